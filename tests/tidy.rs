@@ -292,6 +292,26 @@ fn the_map_names_every_folder() {
     }
 }
 
+/// Cargo looks at every manifest outside of hidden folders, and wants to be told a name where several have programs.
+#[test]
+fn cargo_install_finds_one_package_with_a_program() {
+    let with_programs: Vec<PathBuf> = WalkDir::new(root())
+        .min_depth(1)
+        .into_iter()
+        .filter_entry(|entry| {
+            let name = entry.file_name().to_string_lossy();
+            !name.starts_with('.') && name != "target"
+        })
+        .map(|entry| entry.unwrap().into_path())
+        .filter(|path| path.ends_with("Cargo.toml"))
+        .filter(|manifest| {
+            ["src/main.rs", "src/bin"].iter().any(|path| manifest.with_file_name(path).exists())
+                || fs::read_to_string(manifest).unwrap().contains("[[bin]]")
+        })
+        .collect();
+    assert_eq!(with_programs, [root().join("Cargo.toml")]);
+}
+
 #[test]
 fn nothing_waits_to_be_written() {
     let mut wrong = Vec::new();
