@@ -388,7 +388,7 @@ mod tests {
                 Err(error) => assert!(error.to_string().contains("damaged"), "{error}"),
             }
         }
-        // The same in another order was refused: so would have been all files, by a build that sorts members.
+        // The order of JSON members must not count: a build that sorts them would refuse all files.
         let sorted: BTreeMap<String, serde_json::Value> = serde_json::from_slice(&whole).unwrap();
         fs::write(&file, serde_json::to_vec(&sorted).unwrap()).unwrap();
         open().unwrap();

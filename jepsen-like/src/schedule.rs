@@ -10,7 +10,7 @@ use crate::workload::Workload;
 
 /// Longest time between two steps.
 const WAIT_MAX: Duration = Duration::from_millis(1500);
-/// The same, where the next faults come while peers are still starting.
+/// Longest time between two steps where the next faults come while peers are still starting.
 const HASTE_MAX: Duration = Duration::from_millis(400);
 
 /// How long a run goes on.

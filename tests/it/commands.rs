@@ -56,7 +56,7 @@ async fn a_key_that_nobody_knows_ends_the_start() {
     }
 }
 
-/// The same at a terminal of its own.
+/// Runs the program with the arguments in `line` at a terminal of its own.
 async fn run_at_terminal(folder: &Path, line: &str) -> Output {
     let line = format!("{} {line}", env!("CARGO_BIN_EXE_pontoon"));
     let mut command = Command::new("script");

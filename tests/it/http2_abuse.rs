@@ -89,7 +89,7 @@ async fn rapid_resets_end_the_connection() {
     scene.unharmed("rapid resets").await;
 }
 
-/// The same, slower: each request is under way before it is taken back, by a reset or by what forces us to send one.
+/// Slow resets: each request is under way before it is taken back, by a reset or by what forces us to send one.
 #[tokio::test]
 async fn resets_of_requests_under_way_end_the_connection() {
     for provoked in [false, true] {

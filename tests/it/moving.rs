@@ -114,7 +114,7 @@ async fn a_server_that_refuses_or_is_silent_costs_no_request() {
     for (bad, most) in
         [(free_address(), PATIENCE), (silent.address.clone(), Duration::from_secs(5))]
     {
-        // The same server would be passed over after the first time: each has a service of its own.
+        // A bad server would be passed over after the first time: each has a service of its own.
         let document = document(&[&good.address, &bad]);
         let running = Running::start(STARTUP, &[("app.yml", &document)]).await;
         let web = running.address("web");

@@ -57,7 +57,7 @@ fn http(services: &[(&str, &str, &str)]) -> String {
     format!("http:\n  routers:\n{routers}  services:\n{services}  serversTransports:\n{transports}")
 }
 
-/// The same for TCP: a service for each `(source, address, what its server has, options of its transport)`; clients get
+/// A TCP document: a service for each `(source, address, what its server has, options of its transport)`; clients get
 /// theirs by the address that they come from.
 fn tcp(services: &[(&str, &str, &str, &str)]) -> String {
     let mut parts = [String::new(), String::new(), String::new()];

@@ -65,7 +65,7 @@ struct Host {
     guest: Guest,
     /// Of the peers.
     setting: Setting,
-    /// The same, with the guest as the only peer.
+    /// A setting whose only peer is the guest.
     own: Setting,
     child: Option<Child>,
 }

@@ -280,7 +280,7 @@ mod tests {
         assert_eq!((container.ports[1].outside, &*container.ports[1].ip), (8443, "127.0.0.1"));
     }
 
-    /// The same container, as engine 20.10 tells of it by itself.
+    /// One container, as engine 20.10 lists it and as it answers an inspection.
     #[test]
     fn an_inspection_says_the_same_as_the_list() {
         let labels = json!({"a": "b"});

@@ -263,7 +263,7 @@ impl Known {
         let mut seen = ([0; 32], Duration::ZERO);
         let now = |template: &str| {
             seen = (Sha256::digest(template).into(), clock::now());
-            // The same template says the same, however often it is read.
+            // An unchanged template renders the same text, however often it is read.
             seen = known.filter(|known| known.0 == seen.0).unwrap_or(seen);
             seen.1
         };

@@ -1,6 +1,6 @@
 //! The user's settings for AWS: what the files `config` and `credentials` say of a profile.
 //!
-//! The same keys in the same order as in AWS's own clients.
+//! Which keys are read, and in which order, is as in AWS's own clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 

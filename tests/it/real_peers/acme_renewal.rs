@@ -20,7 +20,7 @@ fn clock(later: &str) -> Vec<(&'static str, String)> {
     vec![("LD_PRELOAD", library), ("FAKETIME", later.into()), ("DONT_FAKE_MONOTONIC", "1".into())]
 }
 
-/// The same installation again, `later`.
+/// Restarts an installation with its clock set to `later`.
 async fn again(mut running: Running, later: &str) -> Running {
     running.signal("TERM");
     running.ended().await;

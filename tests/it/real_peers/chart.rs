@@ -225,7 +225,7 @@ spec:
         let made = objects(&rendered(&release).await);
         assert_eq!(check(&values, &made), Vec::<String>::new(), "{file}");
         cluster.helm(&[&["install"][..], &release].concat()).await;
-        // The same again changes nothing that cannot be changed.
+        // An upgrade with unchanged values touches no immutable field.
         cluster.helm(&[&["upgrade"][..], &release].concat()).await;
         cluster.helm(&["uninstall", "edge", "--namespace", "web"]).await;
     }

@@ -86,7 +86,7 @@ async fn output(command: &mut Command) -> String {
     output_within(PATIENCE, command).await
 }
 
-/// The same for what works long.
+/// Runs a command that must succeed within `limit`; its output, errors included.
 async fn output_within(limit: Duration, command: &mut Command) -> String {
     let shown = format!("{:?}", command.as_std());
     let output = tokio::time::timeout(limit, command.output())

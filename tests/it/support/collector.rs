@@ -60,7 +60,7 @@ impl Collector {
         collector
     }
 
-    /// The same over TLS, or gRPC calls where that offers HTTP/2.
+    /// Takes HTTP requests over TLS, or gRPC calls where that offers HTTP/2.
     pub(crate) async fn https(config: rustls::ServerConfig) -> Self {
         let (listener, collector) = Self::bind(0).await;
         let calls = !config.alpn_protocols.is_empty();

@@ -214,7 +214,7 @@ impl Peer {
         &self.seen
     }
 
-    /// The same for a while; false where neither came.
+    /// Reads for at most `time`, until what was seen is enough or the other side closes; false where neither came.
     pub(crate) async fn within(
         &mut self,
         time: Duration,

@@ -92,7 +92,7 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
     within(PATIENCE, what, look).await
 }
 
-/// The same, for what takes long.
+/// Polls `look` until it finds something, for at most `limit`.
 pub(crate) async fn within<T, F: Future<Output = Option<T>>>(
     limit: Duration,
     what: impl fmt::Display,
@@ -161,7 +161,7 @@ impl Running {
         Self::start_with(folder, &[]).await
     }
 
-    /// The same, with these variables of the environment.
+    /// Starts the program in a prepared folder, with these variables of the environment.
     pub(crate) async fn start_with(
         folder: tempfile::TempDir,
         environment: &[(&str, &str)],
@@ -169,7 +169,7 @@ impl Running {
         Self::start_by(folder, &mut Command::new(env!("CARGO_BIN_EXE_pontoon")), environment).await
     }
 
-    /// The same, after a line of the shell that changes what the program finds: limits, files.
+    /// Starts the program after a line of the shell that changes what the program finds: limits, files.
     pub(crate) async fn start_after(folder: tempfile::TempDir, line: &str) -> Self {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", &format!("{line} && exec \"$0\" \"$@\"")]);
