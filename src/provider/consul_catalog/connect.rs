@@ -3,7 +3,10 @@
 //! As in Traefik v3. We are a service without a proxy before it: our certificate is asked of
 //! Consul, servers are verified by Consul's authorities and by the identity of their service.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use serde::Deserialize;
+use tracing::error;
 
 use crate::config::dynamic::Configuration;
 use crate::config::value::FileOrContent;
@@ -61,6 +64,11 @@ impl Identity {
         })
     }
 
+    /// False where Consul gave no certificate, or no key for it.
+    fn has_certificate(&self) -> bool {
+        !self.certificate.0.is_empty() && !self.key.0.is_empty()
+    }
+
     /// How servers of a service are reached.
     pub(super) fn towards(&self, namespace: &str, datacenter: &str, service: &str) -> Secured {
         Secured {
@@ -74,6 +82,27 @@ impl Identity {
             certificate: self.certificate.clone(),
             key: self.key.clone(),
         }
+    }
+}
+
+/// Whether our certificate was missing at the last look.
+#[derive(Default)]
+pub(super) struct MissingCertificate(AtomicBool);
+
+impl MissingCertificate {
+    /// Logs that `identity` has no certificate, once until it has had one again. True if it logged.
+    pub(super) fn report(&self, provider: &str, service: &str, identity: &Identity) -> bool {
+        let is_missing = !identity.has_certificate();
+        let was_missing = self.0.swap(is_missing, Ordering::Relaxed);
+        let is_news = is_missing && !was_missing;
+        if is_news {
+            error!(
+                provider,
+                service,
+                "no certificate from Consul Connect, so its servers cannot be reached: check `serviceName`"
+            );
+        }
+        is_news
     }
 }
 
@@ -137,6 +166,24 @@ impl Secured {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_certificate_is_reported_once_each_time_that_it_goes() {
+        let missing = MissingCertificate::default();
+        let is_reported = |certificate: &str, key: &str| {
+            let identity = Identity {
+                trust_domain: "1.consul".to_owned(),
+                roots: Vec::new(),
+                certificate: FileOrContent(certificate.to_owned()),
+                key: FileOrContent(key.to_owned()),
+            };
+            missing.report("consulcatalog", "edge", &identity)
+        };
+        assert!(is_reported("", ""));
+        assert!(!is_reported("", ""), "not at every look");
+        assert!(!is_reported("leaf", "key"));
+        assert!(is_reported("leaf", ""), "it is of no use without its key");
+    }
 
     #[test]
     fn servers_are_reached_as_those_that_they_must_be() {

@@ -22,8 +22,8 @@ use super::labels::constraints::About;
 use super::labels::extras::flag;
 use super::listing::{Again, Listing};
 use super::{ProviderError, each_namespace};
-use connect::Identity;
 pub(super) use connect::Secured;
+use connect::{Identity, MissingCertificate};
 pub(crate) use options::ConsulCatalog;
 use options::Endpoint;
 
@@ -38,6 +38,7 @@ pub(crate) struct ConsulCatalogProvider {
     agent: Agent,
     rules: Rules,
     options: ConsulCatalog,
+    missing_certificate: MissingCertificate,
 }
 
 /// An instance and its checks, as `/v1/health/service/NAME` lists them.
@@ -112,6 +113,7 @@ impl ConsulCatalogProvider {
                 ..rules.map_err(named)?
             },
             options: options.clone(),
+            missing_certificate: MissingCertificate::default(),
         })
     }
 
@@ -209,7 +211,10 @@ impl Listing for ConsulCatalogProvider {
 
     async fn look(&self) -> Result<BTreeMap<String, Listed>, Error> {
         let identity = if self.options.connect_aware {
-            Some(Identity::ask(&self.agent, &self.options.service_name).await?)
+            let service = &self.options.service_name;
+            let identity = Identity::ask(&self.agent, service).await?;
+            self.missing_certificate.report(self.name, service, &identity);
+            Some(identity)
         } else {
             None
         };
