@@ -73,27 +73,23 @@ impl Questions {
     /// can have been elected before.
     pub(crate) fn answer(&self, peer: u64, topic: &str, question: &[u8]) -> Option<(u64, Vec<u8>)> {
         let term = self.lead.confirmed_term()?;
-        let answer = self.said((Whom::Leader, topic), (peer, term), question)?;
+        let question = Question { peer: &self.contacts.name(peer), term, bytes: question };
+        let answer = self.said(Whom::Leader, topic, &question)?;
         Some((term, answer))
     }
 
     /// Answers for itself.
     pub(crate) fn tell(&self, peer: u64, topic: &str, question: &[u8]) -> Option<Vec<u8>> {
-        self.said((Whom::Each, topic), (peer, 0), question)
+        let question = Question { peer: &self.contacts.name(peer), term: 0, bytes: question };
+        self.said(Whom::Each, topic, &question)
     }
 
-    fn said(
-        &self,
-        about: (Whom, &str),
-        (peer, term): (u64, u64),
-        question: &[u8],
-    ) -> Option<Vec<u8>> {
-        if question.len() > QUESTION_BYTES_MAX {
+    fn said(&self, whom: Whom, topic: &str, question: &Question<'_>) -> Option<Vec<u8>> {
+        if question.bytes.len() > QUESTION_BYTES_MAX {
             return None;
         }
-        let answerer = Arc::clone(lock(&self.answerers).get(&about)?);
-        let name = self.contacts.name(peer);
-        let answer = answerer(&Question { peer: &name, term, bytes: question })?;
+        let answerer = Arc::clone(lock(&self.answerers).get(&(whom, topic))?);
+        let answer = answerer(question)?;
         (answer.len() <= QUESTION_BYTES_MAX).then_some(answer)
     }
 

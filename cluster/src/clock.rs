@@ -26,7 +26,7 @@ pub(crate) struct Stamps {
 
 impl Stamps {
     /// The next stamp, now that the wall clock shows `wall_ms`; `applied` is the newest of all leaders.
-    pub(crate) fn next(&mut self, (wall_ms, now): (u64, Instant), applied: u64) -> u64 {
+    pub(crate) fn next(&mut self, wall_ms: u64, now: Instant, applied: u64) -> u64 {
         let newest = wall_ms.max(applied);
         let running = self.from.map_or(0, |(stamp, at)| {
             let passed = now.saturating_duration_since(at).as_millis();
@@ -53,11 +53,11 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut stamps = Stamps::default();
-        assert_eq!(stamps.next((5_000, at(0)), 0), 5_000);
-        assert_eq!(stamps.next((5_000, at(0)), 5_000), 5_001, "no two are equal");
-        assert_eq!(stamps.next((6_000, at(1)), 900_000), 900_000, "another leader was ahead");
-        assert_eq!(stamps.next((22_000, at(17)), 900_000), 915_000);
-        assert_eq!(stamps.next((1_000_000, at(18)), 915_000), 1_000_000, "it has caught up");
-        assert_eq!(stamps.next((1_001_000, at(19)), 1_000_000), 1_001_000);
+        assert_eq!(stamps.next(5_000, at(0), 0), 5_000);
+        assert_eq!(stamps.next(5_000, at(0), 5_000), 5_001, "no two are equal");
+        assert_eq!(stamps.next(6_000, at(1), 900_000), 900_000, "another leader was ahead");
+        assert_eq!(stamps.next(22_000, at(17), 900_000), 915_000);
+        assert_eq!(stamps.next(1_000_000, at(18), 915_000), 1_000_000, "it has caught up");
+        assert_eq!(stamps.next(1_001_000, at(19), 1_000_000), 1_001_000);
     }
 }

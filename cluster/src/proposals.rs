@@ -235,6 +235,6 @@ impl Proposals {
     /// The leader's clock, made to rise with every command.
     fn stamp(&self) -> u64 {
         let applied = self.shared.read().state.stamp_ms;
-        lock(&self.stamps).next((clock::now_ms(), Instant::now()), applied)
+        lock(&self.stamps).next(clock::now_ms(), Instant::now(), applied)
     }
 }

@@ -35,6 +35,21 @@ pub(crate) fn host(number: usize) -> String {
     format!("register-{number}.test")
 }
 
+/// A call of the API.
+pub(crate) struct Call<'a> {
+    method: &'a str,
+    target: &'a str,
+    /// Besides those that every call has.
+    headers: Vec<(&'a str, String)>,
+    body: &'a str,
+}
+
+impl<'a> Call<'a> {
+    pub(crate) fn new(method: &'a str, target: &'a str, body: &'a str) -> Self {
+        Self { method, target, headers: Vec::new(), body }
+    }
+}
+
 /// One write to a register.
 pub(crate) struct Write<'a> {
     pub(crate) register: usize,
@@ -83,23 +98,17 @@ impl Client {
         &self.authorization
     }
 
-    pub(crate) async fn call(
-        &self,
-        peer: usize,
-        (method, target): (&str, &str),
-        more: Vec<(&str, String)>,
-        body: &str,
-    ) -> Result<Response, Error> {
-        self.call_within(ANSWER_MAX, peer, (method, target), (more, body)).await
+    pub(crate) async fn call(&self, peer: usize, call: Call<'_>) -> Result<Response, Error> {
+        self.call_within(ANSWER_MAX, peer, call).await
     }
 
     async fn call_within(
         &self,
         limit: Duration,
         peer: usize,
-        (method, target): (&str, &str),
-        (more, body): (Vec<(&str, String)>, &str),
+        call: Call<'_>,
     ) -> Result<Response, Error> {
+        let Call { method, target, headers: more, body } = call;
         let address = self.peers.get(peer).map_or("", |peer| peer.api.as_str());
         let mut headers = vec![("Authorization", self.authorization.to_string())];
         headers.push(("Connection", "close".to_owned()));
@@ -123,17 +132,20 @@ impl Client {
             headers.push(("Idempotency-Key", key.to_owned()));
         }
         let body = router(&host(write.register), write.value).to_string();
-        written(self.call(peer, ("PUT", &target), headers, &body).await, write.value)
+        written(
+            self.call(peer, Call { headers, ..Call::new("PUT", &target, &body) }).await,
+            write.value,
+        )
     }
 
     /// A linearizable read.
     pub(crate) async fn read(&self, peer: usize, number: usize) -> Outcome {
         let target = format!("/api/config/http/routers/{}", register(number));
-        read(self.call(peer, ("GET", &target), Vec::new(), "").await)
+        read(self.call(peer, Call::new("GET", &target, "")).await)
     }
 
     pub(crate) async fn json(&self, peer: usize, target: &str) -> anyhow::Result<Value> {
-        let response = self.call(peer, ("GET", target), Vec::new(), "").await?;
+        let response = self.call(peer, Call::new("GET", target, "")).await?;
         let text = response.text();
         anyhow::ensure!(response.status == 200, "GET {target}: {} {text}", response.status);
         serde_json::from_str(&text).with_context(|| format!("GET {target}: {text}"))
@@ -168,8 +180,8 @@ impl Client {
     pub(crate) async fn leader(&self) -> Option<usize> {
         let mut newest = None;
         for peer in 0..self.peers.len() {
-            let call = ("GET", "/api/cluster");
-            let answer = self.call_within(STATUS_MAX, peer, call, (Vec::new(), "")).await;
+            let call = Call::new("GET", "/api/cluster", "");
+            let answer = self.call_within(STATUS_MAX, peer, call).await;
             let value: Option<Value> =
                 answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
             let Some(status) = value.as_ref().and_then(status) else { continue };
@@ -188,7 +200,7 @@ impl Client {
             (format!("element-{element}-b")): router,
         });
         let body = json!({ "http": { "routers": parts } }).to_string();
-        written(self.call(peer, ("PATCH", "/api/config"), Vec::new(), &body).await, element)
+        written(self.call(peer, Call::new("PATCH", "/api/config", &body)).await, element)
     }
 
     /// The set: elements that are there, and those of which only a part is. `None`: no answer, or none that counts.
@@ -202,7 +214,7 @@ impl Client {
         let target = format!("/api/config/{path}?wait=all");
         let deadline = Instant::now() + PUT_MAX;
         let response = loop {
-            let answer = self.call(peer, ("PUT", &target), Vec::new(), &body.to_string()).await?;
+            let answer = self.call(peer, Call::new("PUT", &target, &body.to_string())).await?;
             // A busy machine may have no leader for a moment.
             if answer.status != 503 || Instant::now() > deadline {
                 break answer;

@@ -107,7 +107,8 @@ impl Network {
     pub(crate) async fn open(
         &mut self,
         to: usize,
-        (relay, address): (&str, &str),
+        relay: &str,
+        address: &str,
     ) -> anyhow::Result<()> {
         self.close(to).await;
         let listener = TcpListener::bind(relay)
@@ -310,7 +311,7 @@ mod tests {
         let relay = held.local_addr().unwrap().to_string();
         drop(held);
         let mut network = Network::new(1);
-        network.open(1, (&relay, &address)).await.unwrap();
+        network.open(1, &relay, &address).await.unwrap();
         network.runs(0, Some(std::process::id()));
         (network, relay)
     }

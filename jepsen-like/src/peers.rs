@@ -162,7 +162,7 @@ pub(crate) fn addresses() -> anyhow::Result<Vec<Address>> {
 }
 
 /// The startup configuration of a peer; `members` says how it finds the others.
-fn configuration(address: &Address, folder: &Path, (members, more): (&str, &str)) -> String {
+fn configuration(address: &Address, folder: &Path, members: &str, more: &str) -> String {
     let Address { name, web, api, secure, cluster, relay } = address;
     let folder = folder.display();
     // A restart is to take as long as the peer needs, not as long as balancers do.
@@ -222,7 +222,8 @@ impl Peers {
     pub(crate) async fn start(
         program: PathBuf,
         clock: Clock,
-        (addresses, surroundings): (&[Address], Surroundings),
+        addresses: &[Address],
+        surroundings: Surroundings,
     ) -> anyhow::Result<Self> {
         let folder = tempfile::Builder::new().prefix("pontoon-jepsen-").tempdir()?;
         let secret = printed(&program, &["cluster", "secret"]).await?;
@@ -259,8 +260,7 @@ impl Peers {
     fn add(&self, address: &Address, members: &str) -> anyhow::Result<PathBuf> {
         let home = self.folder.path().join(&address.name);
         std::fs::create_dir(&home)?;
-        let more = (members, self.surroundings.more.as_str());
-        let text = configuration(address, self.folder.path(), more);
+        let text = configuration(address, self.folder.path(), members, &self.surroundings.more);
         std::fs::write(home.join("pontoon.yml"), text)?;
         std::fs::write(home.join("clock"), clock::RIGHT)?;
         Ok(home)
@@ -391,7 +391,7 @@ impl Peers {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
             Ok(()) | Err(_) => {}
         }
-        self.network.open(index, (&peer.address.relay, &peer.address.cluster)).await?;
+        self.network.open(index, &peer.address.relay, &peer.address.cluster).await?;
         let clocks = self.surroundings.clocks.as_deref();
         let child = start(&self.program, &peer.home, clocks)?;
         self.network.runs(index, child.id());

@@ -169,7 +169,7 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         clocks: plan.faults.contains(&Kind::Clock).then(clock::library).flatten(),
         disks: plan.faults.iter().any(|kind| matches!(kind, Kind::Full | Kind::Power)),
     };
-    let mut peers = Peers::start(program, clock, (&addresses, surroundings)).await?;
+    let mut peers = Peers::start(program, clock, &addresses, surroundings).await?;
     let setting = Setting {
         client: Client::new(peers.addresses(), peers.token()),
         clock,

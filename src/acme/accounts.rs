@@ -88,10 +88,9 @@ impl Authority {
             Some(wire) => wire.clone(),
             None => self.wire.insert(Arc::new(Wire::new(directory, options)?)).clone(),
         };
-        let line = (wire, self.list.clone());
         let stored = stored(book, resolver, directory).filter(|account| !account.url.is_empty());
         if let Some(account) = stored {
-            match Session::restore(line.clone(), &account).await {
+            match Session::restore(wire.clone(), self.list.clone(), &account).await {
                 Ok(session) => {
                     self.update(book, resolver, account, &session).await?;
                     return Ok(session);
@@ -105,7 +104,8 @@ impl Authority {
         }
         // Only the first authority is the one that the binding is for.
         let eab = options.eab.as_ref().filter(|_| directory == options.ca_server);
-        let (session, account) = Session::register(line, directory, options, eab).await?;
+        let (session, account) =
+            Session::register(wire, self.list.clone(), directory, options, eab).await?;
         info!(resolver = resolver.name, directory, account = account.url, "account registered");
         store(book, resolver, &account).await?;
         self.moved = true;

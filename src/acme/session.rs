@@ -66,7 +66,8 @@ pub(crate) struct Session {
 impl Session {
     /// Goes on with an account that is stored.
     pub(crate) async fn restore(
-        (wire, list): (Arc<Wire>, Arc<List>),
+        wire: Arc<Wire>,
+        list: Arc<List>,
         stored: &state::Account,
     ) -> Result<Self, Error> {
         let key = BASE64_STANDARD.decode(stored.key.expose());
@@ -85,7 +86,8 @@ impl Session {
 
     /// Makes an account, with what is to be stored of it. `eab` binds it to one that the customer has already.
     pub(crate) async fn register(
-        (wire, list): (Arc<Wire>, Arc<List>),
+        wire: Arc<Wire>,
+        list: Arc<List>,
         directory: &str,
         options: &Acme,
         eab: Option<&Eab>,

@@ -163,7 +163,7 @@ impl<'a> Catalog<'a> {
         let names = all.values().map(|one| (&*one.service, &*one.owner, one.age));
         let holders = holders(names);
         for listed in all.values_mut().filter(|_| !holders.is_empty()) {
-            if let Some(other) = other_name(&holders, (&listed.service, &listed.owner)) {
+            if let Some(other) = other_name(&holders, &listed.service, &listed.owner) {
                 listed.service = other;
             }
         }

@@ -82,7 +82,11 @@ fn pair(secret: &Secret, mut params: CertificateParams) -> Result<Pair, Error> {
     Ok((chain, PrivateKeyDer::from(PrivatePkcs8KeyDer::from(own.serialize_der()))))
 }
 
-fn client(roots: Arc<RootCertStore>, (chain, key): Pair) -> Result<ClientConfig, Error> {
+fn client(
+    roots: Arc<RootCertStore>,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<ClientConfig, Error> {
     let mut client = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13])?
         .with_root_certificates(roots)
@@ -107,7 +111,7 @@ impl Tls {
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key.clone_key())?;
         server.alpn_protocols = vec![b"h2".to_vec()];
-        let client = client(roots, (chain, key))?;
+        let client = client(roots, chain, key)?;
         Ok(Self { server: Arc::new(server), client: Arc::new(client) })
     }
 
@@ -122,6 +126,7 @@ impl Tls {
         if let Some(year) = ended {
             params.not_after = rcgen::date_time_ymd(year, 1, 1);
         }
-        Arc::new(client(roots(secrets).unwrap(), pair(signer, params).unwrap()).unwrap())
+        let (chain, key) = pair(signer, params).unwrap();
+        Arc::new(client(roots(secrets).unwrap(), chain, key).unwrap())
     }
 }

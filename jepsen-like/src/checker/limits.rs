@@ -1,5 +1,7 @@
 //! `limits`: in no window, whichever its length, more requests pass than the limit of all peers allows.
 
+use std::ops::Range;
+
 use crate::history::{Moment, Outage};
 use crate::journal::Passed;
 
@@ -123,10 +125,11 @@ impl Windows {
 
     /// Adds to the first `count` values.
     fn add(&mut self, count: usize, value: f64) {
-        self.add_below(1, (0, self.leaves), count, value);
+        self.add_below(1, 0..self.leaves, count, value);
     }
 
-    fn add_below(&mut self, node: usize, (from, to): (usize, usize), count: usize, value: f64) {
+    fn add_below(&mut self, node: usize, leaves: Range<usize>, count: usize, value: f64) {
+        let Range { start: from, end: to } = leaves;
         if count <= from {
             return;
         }
@@ -138,22 +141,18 @@ impl Windows {
             return;
         }
         let middle = usize::midpoint(from, to);
-        self.add_below(2 * node, (from, middle), count, value);
-        self.add_below(2 * node + 1, (middle, to), count, value);
+        self.add_below(2 * node, from..middle, count, value);
+        self.add_below(2 * node + 1, middle..to, count, value);
         self.pull(node);
     }
 
     /// Place and value of the largest of the first `count`.
     fn most(&self, count: usize) -> Option<(usize, f64)> {
-        self.most_below(1, (0, self.leaves), count)
+        self.most_below(1, 0..self.leaves, count)
     }
 
-    fn most_below(
-        &self,
-        node: usize,
-        (from, to): (usize, usize),
-        count: usize,
-    ) -> Option<(usize, f64)> {
+    fn most_below(&self, node: usize, leaves: Range<usize>, count: usize) -> Option<(usize, f64)> {
+        let Range { start: from, end: to } = leaves;
         if count <= from || self.at(node) == f64::NEG_INFINITY {
             return None;
         }
@@ -165,15 +164,15 @@ impl Windows {
         if count >= to {
             // All of it counts: only the side with the largest is looked at.
             let below = if self.at(left) >= self.at(right) {
-                (left, (from, middle))
+                (left, from..middle)
             } else {
-                (right, (middle, to))
+                (right, middle..to)
             };
             let (place, _) = self.most_below(below.0, below.1, count)?;
             return Some((place, self.at(node)));
         }
-        let one = self.most_below(left, (from, middle), count);
-        let other = self.most_below(right, (middle, to), count);
+        let one = self.most_below(left, from..middle, count);
+        let other = self.most_below(right, middle..to, count);
         let (place, value) = match (one, other) {
             (Some(one), Some(other)) if other.1 > one.1 => other,
             (Some(one), _) => one,

@@ -125,7 +125,7 @@ fn search(register: usize, steps: &[Step<'_>]) -> Option<String> {
     for (_, kind, index) in events {
         if kind == 0 {
             under_way.push(index);
-            orders = orders.into_iter().map(|order| settled(order, (&[index], steps))).collect();
+            orders = orders.into_iter().map(|order| settled(order, &[index], steps)).collect();
             continue;
         }
         let before: HashSet<u64> = orders.iter().map(|(value, _)| *value).collect();
@@ -155,7 +155,8 @@ fn add(done: &mut Vec<usize>, index: usize) {
 }
 
 /// What only looks takes effect as soon as it can: that leaves all ways open, and there is less to try.
-fn settled((value, mut done): Order, (under_way, steps): (&[usize], &[Step<'_>])) -> Order {
+fn settled(order: Order, under_way: &[usize], steps: &[Step<'_>]) -> Order {
+    let (value, mut done) = order;
     for index in under_way {
         let effect = steps.get(*index).map(|step| step.effect);
         if effect.is_some_and(|effect| effect.writes.is_none() && effect.on(value).is_some()) {
@@ -187,7 +188,7 @@ fn ended(
             };
             let mut done = done.clone();
             add(&mut done, *next);
-            let order = settled((value, done), (under_way, steps));
+            let order = settled((value, done), under_way, steps);
             if tried.insert(order.clone()) {
                 waiting.push(order);
             }
@@ -201,34 +202,36 @@ fn ended(
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
     use crate::random::Random;
 
-    fn operation(action: Action, (start, end): (u64, u64), outcome: Outcome) -> Operation {
-        let (start, end) = (Moment(start), Moment(end));
+    fn operation(action: Action, time: Range<u64>, outcome: Outcome) -> Operation {
+        let (start, end) = (Moment(time.start), Moment(time.end));
         Operation { client: 0, peer: 0, register: 0, action, start, end, outcome }
     }
 
     /// Revisions are ten times the value here.
-    fn write(value: u64, time: (u64, u64)) -> Operation {
+    fn write(value: u64, time: Range<u64>) -> Operation {
         write_if(Condition::Any, value, time)
     }
 
-    fn write_if(condition: Condition, value: u64, time: (u64, u64)) -> Operation {
+    fn write_if(condition: Condition, value: u64, time: Range<u64>) -> Operation {
         let outcome = Outcome::Ok { revision: value * 10, value };
         operation(Action::Write { value, condition }, time, outcome)
     }
 
-    fn read(value: u64, time: (u64, u64)) -> Operation {
+    fn read(value: u64, time: Range<u64>) -> Operation {
         operation(Action::Read, time, Outcome::Ok { revision: value * 10, value })
     }
 
-    fn unknown(value: u64, time: (u64, u64)) -> Operation {
+    fn unknown(value: u64, time: Range<u64>) -> Operation {
         let action = Action::Write { value, condition: Condition::Any };
         operation(action, time, Outcome::Unknown { reason: "no answer".to_owned() })
     }
 
-    fn refused(value: u64, time: (u64, u64), current: u64) -> Operation {
+    fn refused(value: u64, time: Range<u64>, current: u64) -> Operation {
         let action = Action::Write { value, condition: Condition::At(1) };
         let outcome = Outcome::Fail { reason: "412".to_owned(), current: Some(current * 10) };
         operation(action, time, outcome)
@@ -247,44 +250,44 @@ mod tests {
     #[test]
     fn good_histories_are_accepted() {
         good(&[]);
-        good(&[read(0, (0, 1)), write(1, (2, 5)), read(1, (6, 7))]);
+        good(&[read(0, 0..1), write(1, 2..5), read(1, 6..7)]);
         // Two reads during a write: the old value, then the new one.
-        good(&[write(1, (0, 1)), write(2, (2, 9)), read(1, (3, 4)), read(2, (5, 6))]);
+        good(&[write(1, 0..1), write(2, 2..9), read(1, 3..4), read(2, 5..6)]);
         // Both writes at once: either may be last.
-        good(&[write(1, (0, 9)), write(2, (0, 9)), read(1, (10, 11))]);
-        good(&[write(1, (0, 9)), write(2, (0, 9)), read(2, (10, 11))]);
-        good(&[write_if(Condition::Absent, 1, (0, 1)), write_if(Condition::At(10), 2, (2, 3))]);
-        good(&[write(1, (0, 1)), refused(2, (2, 3), 1), write_if(Condition::Present, 3, (4, 5))]);
+        good(&[write(1, 0..9), write(2, 0..9), read(1, 10..11)]);
+        good(&[write(1, 0..9), write(2, 0..9), read(2, 10..11)]);
+        good(&[write_if(Condition::Absent, 1, 0..1), write_if(Condition::At(10), 2, 2..3)]);
+        good(&[write(1, 0..1), refused(2, 2..3, 1), write_if(Condition::Present, 3, 4..5)]);
         // An end and a beginning at the same moment say nothing.
-        good(&[write(1, (0, 5)), read(0, (5, 6))]);
+        good(&[write(1, 0..5), read(0, 5..6)]);
     }
 
     #[test]
     fn writes_of_unknown_outcome_come_late_or_never() {
-        good(&[write(1, (0, 1)), unknown(2, (2, 3)), read(1, (4, 5)), read(1, (6, 7))]);
-        good(&[write(1, (0, 1)), unknown(2, (2, 3)), read(1, (4, 5)), read(2, (6, 7))]);
-        bad(&[write(1, (0, 1)), unknown(2, (2, 3)), read(2, (4, 5)), read(1, (6, 7))]);
-        bad(&[write(1, (0, 1)), read(2, (2, 3)), unknown(2, (4, 5))]);
+        good(&[write(1, 0..1), unknown(2, 2..3), read(1, 4..5), read(1, 6..7)]);
+        good(&[write(1, 0..1), unknown(2, 2..3), read(1, 4..5), read(2, 6..7)]);
+        bad(&[write(1, 0..1), unknown(2, 2..3), read(2, 4..5), read(1, 6..7)]);
+        bad(&[write(1, 0..1), read(2, 2..3), unknown(2, 4..5)]);
     }
 
     #[test]
     fn bad_histories_are_refused() {
         // Lost.
-        bad(&[write(1, (0, 1)), write(2, (2, 3)), read(1, (4, 5))]);
-        bad(&[write(1, (0, 1)), read(0, (2, 3))]);
+        bad(&[write(1, 0..1), write(2, 2..3), read(1, 4..5)]);
+        bad(&[write(1, 0..1), read(0, 2..3)]);
         // Two readers see two writes in different orders.
-        bad(&[write(1, (0, 9)), write(2, (0, 9)), read(1, (10, 11)), read(2, (12, 13))]);
+        bad(&[write(1, 0..9), write(2, 0..9), read(1, 10..11), read(2, 12..13)]);
         // Stale, while a write is under way that somebody has seen.
-        bad(&[write(1, (0, 1)), write(2, (2, 9)), read(2, (3, 4)), read(1, (5, 6))]);
+        bad(&[write(1, 0..1), write(2, 2..9), read(2, 3..4), read(1, 5..6)]);
         // Both have found nothing, or the same value.
-        bad(&[write_if(Condition::Absent, 1, (0, 9)), write_if(Condition::Absent, 2, (0, 9))]);
+        bad(&[write_if(Condition::Absent, 1, 0..9), write_if(Condition::Absent, 2, 0..9)]);
         bad(&[
-            write(1, (0, 1)),
-            write_if(Condition::At(10), 2, (2, 9)),
-            write_if(Condition::At(10), 3, (2, 9)),
+            write(1, 0..1),
+            write_if(Condition::At(10), 2, 2..9),
+            write_if(Condition::At(10), 3, 2..9),
         ]);
         // Refused by what had been written over.
-        bad(&[write(1, (0, 1)), write(2, (2, 3)), refused(3, (4, 5), 1)]);
+        bad(&[write(1, 0..1), write(2, 2..3), refused(3, 4..5, 1)]);
     }
 
     /// A history that a true register made, with operations that overlap.
@@ -296,7 +299,7 @@ mod tests {
             let at = number * 10;
             let before = u64::try_from(random.below(60)).unwrap();
             let after = u64::try_from(random.below(60)).unwrap();
-            let time = (at.saturating_sub(before), at + after);
+            let time = at.saturating_sub(before)..at + after;
             match random.below(4) {
                 0 => {
                     value = number;

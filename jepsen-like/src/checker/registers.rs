@@ -190,33 +190,35 @@ fn check_clock(
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
     use crate::history::Moment;
 
-    /// An operation from `start` to `end` on register 0.
-    fn operation(action: Action, (start, end): (u64, u64), outcome: Outcome) -> Operation {
-        let (start, end) = (Moment(start), Moment(end));
+    /// An operation during `time` on register 0.
+    fn operation(action: Action, time: Range<u64>, outcome: Outcome) -> Operation {
+        let (start, end) = (Moment(time.start), Moment(time.end));
         Operation { client: 0, peer: 0, register: 0, action, start, end, outcome }
     }
 
-    fn write(value: u64, time: (u64, u64), revision: u64) -> Operation {
+    fn write(value: u64, time: Range<u64>, revision: u64) -> Operation {
         write_if(Condition::Any, value, time, revision)
     }
 
-    fn write_if(condition: Condition, value: u64, time: (u64, u64), revision: u64) -> Operation {
+    fn write_if(condition: Condition, value: u64, time: Range<u64>, revision: u64) -> Operation {
         operation(Action::Write { value, condition }, time, Outcome::Ok { revision, value })
     }
 
-    fn read(value: u64, time: (u64, u64), revision: u64) -> Operation {
+    fn read(value: u64, time: Range<u64>, revision: u64) -> Operation {
         operation(Action::Read, time, Outcome::Ok { revision, value })
     }
 
-    fn unknown(value: u64, time: (u64, u64)) -> Operation {
+    fn unknown(value: u64, time: Range<u64>) -> Operation {
         let action = Action::Write { value, condition: Condition::Any };
         operation(action, time, Outcome::Unknown { reason: "no answer".to_owned() })
     }
 
-    fn failed(condition: Condition, value: u64, time: (u64, u64), current: u64) -> Operation {
+    fn failed(condition: Condition, value: u64, time: Range<u64>, current: u64) -> Operation {
         let outcome = Outcome::Fail { reason: "412".to_owned(), current: Some(current) };
         operation(Action::Write { value, condition }, time, outcome)
     }
@@ -235,102 +237,98 @@ mod tests {
     #[test]
     fn a_good_history_is_accepted() {
         accepted(&[
-            read(0, (0, 1), 0),
-            write_if(Condition::Absent, 1, (2, 5), 10),
-            write(2, (3, 9), 12),
+            read(0, 0..1, 0),
+            write_if(Condition::Absent, 1, 2..5, 10),
+            write(2, 3..9, 12),
             // Concurrent with both: any of the two may be seen.
-            read(1, (4, 8), 10),
-            read(2, (4, 7), 12),
-            write_if(Condition::At(12), 3, (10, 12), 15),
-            failed(Condition::At(12), 4, (13, 14), 15),
-            read(3, (20, 21), 15),
+            read(1, 4..8, 10),
+            read(2, 4..7, 12),
+            write_if(Condition::At(12), 3, 10..12, 15),
+            failed(Condition::At(12), 4, 13..14, 15),
+            read(3, 20..21, 15),
         ]);
     }
 
     #[test]
     fn a_write_with_an_unknown_outcome_may_be_there_or_not() {
-        let first = write(1, (0, 1), 10);
-        accepted(&[first.clone(), unknown(2, (2, 3)), read(1, (4, 5), 10)]);
-        accepted(&[first.clone(), unknown(2, (2, 3)), read(2, (4, 5), 11)]);
+        let first = write(1, 0..1, 10);
+        accepted(&[first.clone(), unknown(2, 2..3), read(1, 4..5, 10)]);
+        accepted(&[first.clone(), unknown(2, 2..3), read(2, 4..5, 11)]);
         // It may also come late.
-        accepted(&[first, unknown(2, (2, 3)), read(1, (4, 5), 10), read(2, (6, 7), 11)]);
+        accepted(&[first, unknown(2, 2..3), read(1, 4..5, 10), read(2, 6..7, 11)]);
     }
 
     #[test]
     fn a_lost_write_is_found() {
-        let history = [write(1, (0, 1), 10), write(2, (2, 3), 11), read(1, (4, 5), 10)];
+        let history = [write(1, 0..1, 10), write(2, 2..3, 11), read(1, 4..5, 10)];
         refused(&history, "an acknowledged write is lost");
-        refused(&[write(1, (0, 1), 10), read(0, (4, 5), 0)], "an acknowledged write is lost");
+        refused(&[write(1, 0..1, 10), read(0, 4..5, 0)], "an acknowledged write is lost");
     }
 
     #[test]
     fn a_stale_read_is_found() {
-        let history =
-            [write(1, (0, 1), 10), unknown(2, (2, 9)), read(2, (3, 4), 11), read(1, (5, 6), 10)];
+        let history = [write(1, 0..1, 10), unknown(2, 2..9), read(2, 3..4, 11), read(1, 5..6, 10)];
         refused(&history, "a read went back");
     }
 
     #[test]
     fn reordered_writes_are_found() {
-        refused(&[write(1, (0, 1), 10), write(2, (2, 3), 9)], "a write was reordered");
+        refused(&[write(1, 0..1, 10), write(2, 2..3, 9)], "a write was reordered");
         refused(
-            &[unknown(1, (0, 9)), read(1, (2, 3), 12), write(2, (4, 5), 11)],
+            &[unknown(1, 0..9), read(1, 2..3, 12), write(2, 4..5, 11)],
             "a write was reordered",
         );
-        let other = Operation { register: 1, ..write(2, (2, 3), 9) };
-        refused(&[write(1, (0, 1), 10), other], "a write was reordered");
+        let other = Operation { register: 1, ..write(2, 2..3, 9) };
+        refused(&[write(1, 0..1, 10), other], "a write was reordered");
     }
 
     #[test]
     fn a_write_that_came_twice_is_found() {
-        let history = [write(1, (0, 1), 10), read(1, (2, 3), 12)];
+        let history = [write(1, 0..1, 10), read(1, 2..3, 12)];
         refused(&history, "a value at two revisions");
-        refused(&[write(1, (0, 9), 10), write(2, (0, 9), 10)], "two values at one revision");
-        let other = Operation { register: 1, ..write(2, (0, 9), 10) };
-        refused(&[write(1, (0, 9), 10), other], "two writes at one revision");
+        refused(&[write(1, 0..9, 10), write(2, 0..9, 10)], "two values at one revision");
+        let other = Operation { register: 1, ..write(2, 0..9, 10) };
+        refused(&[write(1, 0..9, 10), other], "two writes at one revision");
     }
 
     #[test]
     fn a_failed_write_that_came_is_found() {
         let history =
-            [write(1, (0, 1), 10), failed(Condition::At(3), 2, (2, 3), 10), read(2, (4, 5), 11)];
+            [write(1, 0..1, 10), failed(Condition::At(3), 2, 2..3, 10), read(2, 4..5, 11)];
         refused(&history, "a failed write was carried out");
     }
 
     #[test]
     fn values_from_nowhere_and_from_the_future_are_found() {
-        refused(&[write(1, (0, 1), 10), read(7, (2, 3), 11)], "nobody wrote what was read");
-        refused(&[read(1, (0, 1), 10), write(1, (2, 3), 10)], "read before it was written");
+        refused(&[write(1, 0..1, 10), read(7, 2..3, 11)], "nobody wrote what was read");
+        refused(&[read(1, 0..1, 10), write(1, 2..3, 10)], "read before it was written");
     }
 
     #[test]
     fn overlooked_writes_are_found() {
-        let history = [
-            write(1, (0, 1), 10),
-            write(2, (2, 9), 11),
-            write_if(Condition::At(10), 3, (2, 9), 12),
-        ];
+        let history =
+            [write(1, 0..1, 10), write(2, 2..9, 11), write_if(Condition::At(10), 3, 2..9, 12)];
         refused(&history, "a write overlooked another one");
-        let history = [write(1, (0, 9), 10), write_if(Condition::Absent, 2, (0, 9), 12)];
+        let history = [write(1, 0..9, 10), write_if(Condition::Absent, 2, 0..9, 12)];
         refused(&history, "a write overlooked another one");
-        let history = [write_if(Condition::At(13), 2, (0, 9), 12)];
+        let history = [write_if(Condition::At(13), 2, 0..9, 12)];
         refused(&history, "a write at a revision that was to come");
     }
 
     #[test]
     fn a_condition_that_was_met_must_not_be_refused() {
-        let history = [write(1, (0, 1), 10), failed(Condition::At(10), 2, (2, 3), 10)];
+        let history = [write(1, 0..1, 10), failed(Condition::At(10), 2, 2..3, 10)];
         refused(&history, "refused although its condition was met");
-        let history = [write(1, (0, 1), 10), failed(Condition::Present, 2, (2, 3), 10)];
+        let history = [write(1, 0..1, 10), failed(Condition::Present, 2, 2..3, 10)];
         refused(&history, "refused although its condition was met");
     }
 
     #[test]
     fn a_write_to_what_is_there_needs_a_value_before() {
-        accepted(&[write(1, (0, 1), 10), write_if(Condition::Present, 2, (2, 3), 12)]);
-        accepted(&[write(1, (2, 5), 10), failed(Condition::Present, 2, (0, 3), 0)]);
+        accepted(&[write(1, 0..1, 10), write_if(Condition::Present, 2, 2..3, 12)]);
+        accepted(&[write(1, 2..5, 10), failed(Condition::Present, 2, 0..3, 0)]);
         refused(
-            &[write_if(Condition::Present, 1, (0, 1), 10), write(2, (2, 3), 12)],
+            &[write_if(Condition::Present, 1, 0..1, 10), write(2, 2..3, 12)],
             "a write to what was not there",
         );
     }
@@ -339,12 +337,12 @@ mod tests {
     fn answers_that_nobody_should_get_are_found() {
         let action = Action::Write { value: 2, condition: Condition::Any };
         let outcome = Outcome::Wrong { reason: "500 broken".to_owned() };
-        refused(&[write(1, (0, 1), 10), operation(action, (2, 3), outcome)], "500 broken");
+        refused(&[write(1, 0..1, 10), operation(action, 2..3, outcome)], "500 broken");
     }
 
     #[test]
     fn a_run_without_writes_shows_nothing() {
         refused(&[], "no write was acknowledged");
-        refused(&[unknown(1, (0, 1))], "no write was acknowledged");
+        refused(&[unknown(1, 0..1)], "no write was acknowledged");
     }
 }

@@ -74,7 +74,8 @@ pub(super) fn set(peers: &Peers, peer: usize, text: &str) -> anyhow::Result<()> 
 pub(super) fn begin(
     peer: usize,
     change: Change,
-    (peers, leads): (&Peers, bool),
+    peers: &Peers,
+    leads: bool,
 ) -> anyhow::Result<Begun> {
     let name = peers.name(peer);
     let change = match change {

@@ -270,7 +270,7 @@ impl Fault {
                 let peer = target.chosen(leader);
                 // Where nobody is known to lead, anybody may.
                 let leads = leader.is_none_or(|leader| leader == peer);
-                clock::begin(peer, *change, (peers, leads))
+                clock::begin(peer, *change, peers, leads)
             }
             Self::Sync(target, delay) => disk::slow(target.chosen(leader), *delay, peers),
             Self::Full(target) => disk::fill(target.chosen(leader), peers).await,

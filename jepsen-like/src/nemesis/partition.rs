@@ -39,7 +39,7 @@ impl Shape {
 }
 
 /// Cuts what one peer sends, what it receives, or both.
-fn cut_off(links: &mut Links, peer: usize, (sends, receives): (bool, bool), cut: Cut) {
+fn cut_off(links: &mut Links, peer: usize, sends: bool, receives: bool, cut: Cut) {
     for (from, row) in links.iter_mut().enumerate() {
         for (to, link) in row.iter_mut().enumerate() {
             if (sends && from == peer) || (receives && to == peer) {
@@ -51,7 +51,7 @@ fn cut_off(links: &mut Links, peer: usize, (sends, receives): (bool, bool), cut:
 
 pub(super) fn begin(shape: Shape, peers: &Peers, leader: Option<usize>) -> Begun {
     let mut cut = Cut { since: Instant::now(), flaps: None };
-    let (peer, ways, what) = match shape {
+    let (peer, (sends, receives), what) = match shape {
         Shape::Alone(target) => (target.chosen(leader), (true, true), "is cut off"),
         Shape::Mute(target) => (target.chosen(leader), (true, false), "is not heard by the others"),
         Shape::Deaf(target) => (target.chosen(leader), (false, true), "does not hear the others"),
@@ -73,7 +73,7 @@ pub(super) fn begin(shape: Shape, peers: &Peers, leader: Option<usize>) -> Begun
             return Begun { peers: vec![first, second], text, mend: Mend::Links };
         }
     };
-    peers.network().change(|links| cut_off(links, peer, ways, cut));
+    peers.network().change(|links| cut_off(links, peer, sends, receives, cut));
     let leads = if leader == Some(peer) { " (the leader)" } else { "" };
     let text = format!("{}{leads} {what}", peers.name(peer));
     Begun { peers: vec![peer], text, mend: Mend::Links }
@@ -90,7 +90,8 @@ mod tests {
             [((true, true), 4), ((true, false), 2), ((false, true), 2), ((false, false), 0)]
         {
             let mut links = Links::default();
-            cut_off(&mut links, 1, ways, cut);
+            let (sends, receives) = ways;
+            cut_off(&mut links, 1, sends, receives, cut);
             let between = |from: usize, to: usize| from != to && links[from][to].cut.is_some();
             let count = (0..PEERS)
                 .flat_map(|from| (0..PEERS).map(move |to| (from, to)))

@@ -61,7 +61,8 @@ async fn wanted(name: &str, number: u32, setting: &Setting) -> bool {
     });
     let body = router.to_string();
     for turn in 0..AGAIN_MAX {
-        let answer = setting.client.call(turn % PEERS, ("PUT", &target), Vec::new(), &body).await;
+        let answer =
+            setting.client.call(turn % PEERS, client::Call::new("PUT", &target, &body)).await;
         if answer.is_ok_and(|answer| matches!(answer.status, 200 | 201)) {
             return true;
         }

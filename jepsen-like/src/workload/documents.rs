@@ -35,6 +35,15 @@ pub(crate) struct User {
     known: [u64; REGISTERS],
 }
 
+/// An operation without its outcome.
+#[derive(Clone, Copy)]
+struct Invocation {
+    peer: usize,
+    register: usize,
+    action: Action,
+    start: Moment,
+}
+
 impl User {
     pub(crate) fn new(number: usize, setting: Setting) -> Self {
         let user = u64::try_from(number).unwrap_or(0);
@@ -78,7 +87,7 @@ impl User {
     pub(crate) async fn read(&mut self, peer: usize, register: usize) -> Operation {
         let start = self.setting.clock.now();
         let outcome = self.setting.client.read(peer, register).await;
-        self.ended((peer, register), Action::Read, start, outcome)
+        self.ended(Invocation { peer, register, action: Action::Read, start }, outcome)
     }
 
     pub(crate) async fn write(
@@ -107,16 +116,12 @@ impl User {
                 }
             }
         }
-        self.ended((peer, register), Action::Write { value, condition }, start, outcome)
+        let action = Action::Write { value, condition };
+        self.ended(Invocation { peer, register, action, start }, outcome)
     }
 
-    fn ended(
-        &mut self,
-        (peer, register): (usize, usize),
-        action: Action,
-        start: Moment,
-        outcome: Outcome,
-    ) -> Operation {
+    fn ended(&mut self, invocation: Invocation, outcome: Outcome) -> Operation {
+        let Invocation { peer, register, action, start } = invocation;
         let end = self.setting.clock.now();
         let operation =
             Operation { client: self.number, peer, register, action, start, end, outcome };

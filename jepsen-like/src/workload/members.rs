@@ -8,7 +8,7 @@ use tokio::process::Child;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Setting, documents, sets};
-use crate::client::Client;
+use crate::client::{Call, Client};
 use crate::journal::Stay;
 use crate::output;
 use crate::peers::{Guest, PEERS};
@@ -121,8 +121,8 @@ impl Host {
     async fn leave(&mut self) -> anyhow::Result<()> {
         let deadline = Instant::now() + CHANGE_MAX;
         loop {
-            let call = ("POST", "/api/cluster/leave");
-            let answer = self.own.client.call(0, call, Vec::new(), "").await;
+            let call = Call::new("POST", "/api/cluster/leave", "");
+            let answer = self.own.client.call(0, call).await;
             if answer.as_ref().is_ok_and(|answer| answer.status == 202) {
                 break;
             }
@@ -154,7 +154,7 @@ impl Host {
             if client.members(peer).await.as_ref().is_ok_and(gone) {
                 return Ok(());
             }
-            let answer = client.call(peer, ("POST", &target), Vec::new(), "").await;
+            let answer = client.call(peer, Call::new("POST", &target, "")).await;
             let said = answer.map(|answer| format!("{} {}", answer.status, answer.text()));
             ensure!(Instant::now() < deadline, "the guest cannot be removed: {said:?}");
             sleep(LOOK).await;

@@ -128,7 +128,12 @@ pub(crate) async fn change(servers: Vec<String>, setting: Setting) {
         }
         let body = service(chosen.into_values()).to_string();
         // Whether it comes or not, sessions must stay.
-        drop(setting.client.call(random.below(PEERS), ("PUT", &target), Vec::new(), &body).await);
+        drop(
+            setting
+                .client
+                .call(random.below(PEERS), client::Call::new("PUT", &target, &body))
+                .await,
+        );
         let pause = random.up_to(CHANGE_MAX);
         let _stopped = setting.stop.run_until_cancelled(sleep(pause)).await;
     }

@@ -16,7 +16,7 @@ use super::variables::{Terms, Variables};
 use super::xml::Element;
 use super::{Records, Txt};
 use crate::config::value::Secret;
-use crate::upstream::aws::{Credentials, Keys, Role, Service};
+use crate::upstream::aws::{Call, Credentials, Keys, Role, Service};
 
 const VERSION: &str = "/2013-04-01";
 /// Pages of zones that are looked through.
@@ -75,8 +75,9 @@ impl Route53 {
     async fn call(&self, method: Method, target: &str, body: String) -> Result<Element, String> {
         let keys = self.credentials.keys(&self.region).await.map_err(|error| error.to_string())?;
         let target = format!("{VERSION}{target}");
-        let answer =
-            self.service.send(&keys, (method, &target), HeaderMap::new(), Bytes::from(body)).await;
+        let call =
+            Call { method, target: &target, headers: HeaderMap::new(), body: Bytes::from(body) };
+        let answer = self.service.send(&keys, call).await;
         let answer = answer.map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(answer.body());
         if answer.status().is_success() {

@@ -71,7 +71,8 @@ impl Client {
     pub(crate) fn new(
         endpoint: &str,
         tls: Option<&ClientTls>,
-        (username, password): (&str, &Secret),
+        username: &str,
+        password: &Secret,
         timeout: Option<Duration>,
     ) -> Result<Self, String> {
         let (endpoint, tls) = completed(endpoint, tls, &Environment::OWN);
@@ -267,7 +268,7 @@ mod tests {
     use super::*;
 
     fn client(endpoint: &str, tls: Option<&ClientTls>) -> Result<Client, String> {
-        Client::new(endpoint, tls, ("", &Secret::default()), None)
+        Client::new(endpoint, tls, "", &Secret::default(), None)
     }
 
     #[test]
@@ -321,7 +322,7 @@ mod tests {
     #[test]
     fn requests_carry_filters_and_credentials() {
         let password = Secret::from("b".to_owned());
-        let client = Client::new("tcp://h:1", None, ("a", &password), None).unwrap();
+        let client = Client::new("tcp://h:1", None, "a", &password, None).unwrap();
         let request = client.request("/x", &[("id", vec!["1"])].into());
         assert_eq!(request.uri(), "/x?filters=%7B%22id%22%3A%5B%221%22%5D%7D");
         assert_eq!(request.headers()[AUTHORIZATION], "Basic YTpi");

@@ -140,7 +140,7 @@ impl<'a> Known<'a> {
             }
             return;
         };
-        let other = other_name(&self.holders, (&container.service, &container.owner));
+        let other = other_name(&self.holders, &container.service, &container.owner);
         let renamed = other.map(|service| Container { service, ..container.clone() });
         let container = renamed.as_ref().unwrap_or(container);
         let instance = format!("{}-{id}", container.service);

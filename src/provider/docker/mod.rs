@@ -76,9 +76,10 @@ impl DockerProvider {
         let local = options.runs_on == RunsOn::EachPeer;
         let here = here.filter(|_| local).map(str::to_owned);
         let named = |error: String| ProviderError::Source(format!("providers.docker: {error}"));
-        let credentials = (options.username.as_str(), &options.password);
+        let (username, password) = (&options.username, &options.password);
         let limit = options.http_client_timeout.positive();
-        let client = Client::new(&options.endpoint, options.tls.as_ref(), credentials, limit);
+        let client =
+            Client::new(&options.endpoint, options.tls.as_ref(), username, password, limit);
         let rules = Rules::parse(&options.constraints, &options.default_rule).map_err(named)?;
         Ok(Self {
             client: client.map_err(named)?,

@@ -42,6 +42,14 @@ pub(super) struct Machine {
     pub(super) runs: bool,
 }
 
+/// The body of a call, and the headers that say how to read it.
+struct Payload {
+    content_type: &'static str,
+    /// `X-Amz-Target`: the operation, where the body does not name it.
+    target: Option<HeaderValue>,
+    body: Bytes,
+}
+
 impl Client {
     /// Finds the region. It does not ask for keys yet.
     pub(super) async fn new(options: &Ecs) -> Result<Self, Error> {
@@ -92,7 +100,8 @@ impl Client {
         let ids: Vec<String> = ids.map(|(i, id)| format!("&InstanceId.{}={id}", i + 1)).collect();
         let body = format!("Action={CALL}&Version=2016-11-15{}", ids.concat());
         let form = "application/x-www-form-urlencoded; charset=utf-8";
-        let text = self.send(&self.ec2, CALL, (form, None), body.into()).await?;
+        let payload = Payload { content_type: form, target: None, body: body.into() };
+        let text = self.send(&self.ec2, CALL, payload).await?;
         read_instances(&text)
             .map_err(|error| Error::Answer { call: CALL, problem: error.to_string() })
     }
@@ -140,8 +149,8 @@ impl Client {
     ) -> Result<T, Error> {
         let target = HeaderValue::try_from(format!("{target}.{call}")).ok();
         let body = input.to_string().into();
-        let how = ("application/x-amz-json-1.1", target);
-        let text = self.send(service, call, how, body).await?;
+        let payload = Payload { content_type: "application/x-amz-json-1.1", target, body };
+        let text = self.send(service, call, payload).await?;
         serde_json::from_str(&text)
             .map_err(|error| Error::Answer { call, problem: error.to_string() })
     }
@@ -150,9 +159,9 @@ impl Client {
         &self,
         service: &Service,
         call: &'static str,
-        (content_type, target): (&'static str, Option<HeaderValue>),
-        body: Bytes,
+        payload: Payload,
     ) -> Result<String, Error> {
+        let Payload { content_type, target, body } = payload;
         let keys = self.credentials.keys(&self.region).await?;
         let target = target.map(|target| (HeaderName::from_static("x-amz-target"), target));
         let headers = HeaderMap::from_iter(target);

@@ -41,7 +41,8 @@ impl Template {
     pub(in crate::provider) fn render(
         &self,
         texts: &[(&str, &str)],
-        (name, map): (&str, &BTreeMap<String, String>),
+        name: &str,
+        map: &BTreeMap<String, String>,
     ) -> Result<String, String> {
         let mut fields = BTreeMap::new();
         for (name, text) in texts {

@@ -96,7 +96,8 @@ impl<'a> Backends<'a> {
     /// The servers of a port. The error is a sentence that names the service.
     pub(crate) fn find(
         &self,
-        (namespace, name): (&str, &str),
+        namespace: &str,
+        name: &str,
         port: &PortRef,
         wish: Wish,
     ) -> Result<Found, String> {
@@ -261,7 +262,7 @@ endpoints: [{addresses: [10.0.0.9], conditions: {ready: false, serving: true, te
     fn find(rules: Rules, name: &str, port: u16, wish: Wish) -> Result<Vec<String>, String> {
         let objects = objects();
         let backends = Backends::new(&objects, rules);
-        backends.find(("default", name), &PortRef::Number(port), wish).map(|found| found.addresses)
+        backends.find("default", name, &PortRef::Number(port), wish).map(|found| found.addresses)
     }
 
     #[test]
@@ -281,13 +282,13 @@ endpoints: [{addresses: [10.0.0.9], conditions: {ready: false, serving: true, te
     fn pods_that_end_keep_their_sessions_and_take_all_where_they_are_alone() {
         let objects = objects();
         let backends = Backends::new(&objects, Rules::default());
-        let found = backends.find(("default", "web"), &PortRef::Number(80), Wish::default());
+        let found = backends.find("default", "web", &PortRef::Number(80), Wish::default());
         let servers = found.unwrap().servers("http");
         assert_eq!(servers[0], json!({"url": "http://10.0.0.1:8080"}));
         assert_eq!(servers[3], json!({"url": "http://10.0.0.4:8080", "fenced": true}));
         for ready in [false, true] {
             let wish = Wish { ready, ..Wish::default() };
-            let found = backends.find(("default", "old"), &PortRef::Number(80), wish).unwrap();
+            let found = backends.find("default", "old", &PortRef::Number(80), wish).unwrap();
             assert_eq!(found.servers("http"), json!([{"url": "http://10.0.0.9:8080"}]));
         }
     }

@@ -76,10 +76,15 @@ impl Draft {
     }
 
     /// Adds a certificate, unless it is there already.
-    pub(crate) fn certificate(&mut self, key: String, pair: (String, String), stores: &[String]) {
-        let (certificate, private) = pair;
+    pub(crate) fn certificate(
+        &mut self,
+        key: String,
+        chain: &str,
+        private_key: &str,
+        stores: &[String],
+    ) {
         self.certificates.entry(key).or_insert_with(
-            || json!({"certFile": certificate, "keyFile": private, "stores": stores}),
+            || json!({"certFile": chain, "keyFile": private_key, "stores": stores}),
         );
     }
 
@@ -109,7 +114,7 @@ impl Draft {
         let (mut guards, mut others) = (Map::new(), Map::new());
         for ((section, kind), objects) in objects {
             for (name, object) in objects {
-                let is_guard = !is_pruned || is_guard((section, kind), &object);
+                let is_guard = !is_pruned || is_guard(kind, &object);
                 let root = if is_guard { &mut guards } else { &mut others };
                 member(member(root, section), kind).insert(name, object);
             }
@@ -131,7 +136,7 @@ impl Draft {
 
 /// True for what may keep somebody out, or check a server. One with an option that we do not know is not used, nor is who
 /// names it: without that option, more might be let through than its author wanted. Of the others, the rest counts.
-fn is_guard((_, kind): Place, object: &Value) -> bool {
+fn is_guard(kind: &str, object: &Value) -> bool {
     // They shape answers, and decide when a request is sent again.
     const HARMLESS: [&str; 6] =
         ["circuitBreaker", "compress", "contentType", "errors", "grpcWeb", "retry"];
@@ -189,8 +194,8 @@ mod tests {
         let mut draft = Draft::default();
         draft.put(MIDDLEWARES, "good", json!({"addPrefix": {"prefix": "/a"}}));
         draft.put(MIDDLEWARES, "bad", json!({"addPrefix": {"prefx": "/a"}}));
-        draft.certificate("b".to_owned(), ("C1\n".to_owned(), "K1\n".to_owned()), &[]);
-        draft.certificate("a".to_owned(), ("C2\n".to_owned(), "K2\n".to_owned()), &[]);
+        draft.certificate("b".to_owned(), "C1\n", "K1\n", &[]);
+        draft.certificate("a".to_owned(), "C2\n", "K2\n", &[]);
         let (configuration, problems) = draft.finish();
         let names: Vec<String> = configuration.http.unwrap().middlewares.into_keys().collect();
         assert_eq!(names, ["good"]);

@@ -119,7 +119,8 @@ impl Names {
         &self,
         objects: &Objects,
         place: Place,
-        (namespace, name): (&str, &str),
+        namespace: &str,
+        name: &str,
     ) -> String {
         let bearer = Bearer::find::<T>(objects, namespace, name);
         // As in Traefik, where other providers name them so.

@@ -76,7 +76,8 @@ pub(crate) fn authorities_of_map(
 /// One entry.
 pub(crate) fn entry(
     objects: &Objects,
-    (namespace, name): (&str, &str),
+    namespace: &str,
+    name: &str,
     entry: &str,
 ) -> Result<String, String> {
     text(secret(objects, namespace, name)?, entry)

@@ -56,6 +56,14 @@ pub(crate) struct Status {
     shared: Option<(List, Vec<Value>)>,
 }
 
+/// An object of any kind, with the status that it has now.
+#[derive(Clone, Copy)]
+pub(crate) struct Subject<'a> {
+    pub(crate) kind: Kind,
+    pub(crate) meta: &'a Meta,
+    pub(crate) status: &'a Value,
+}
+
 /// What of an object is written.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Part {
@@ -73,7 +81,7 @@ impl Status {
     }
 
     /// An object that we make: its labels, annotations, owners and `spec`, but not what it is called.
-    pub(crate) fn whole(kind: Kind, (namespace, name): (&str, &str), mut value: Value) -> Self {
+    pub(crate) fn whole(kind: Kind, namespace: &str, name: &str, mut value: Value) -> Self {
         value["apiVersion"] = kind.api_version().into();
         value["kind"] = kind.name.into();
         value["metadata"]["name"] = name.into();
@@ -88,14 +96,15 @@ impl Status {
         Self { part: Part::Nothing, ..Self::of(kind, meta, Value::Null) }
     }
 
-    /// What we tell in a list with entries of others; `None` where the status that is `known` says so already. Of the entries
+    /// What we tell in a list with entries of others; `None` where the status of `subject` says so already. Of the entries
     /// with our name those are to go that are ours (another installation may have the same name) and are not told any more.
     pub(crate) fn among(
-        (kind, meta): (Kind, &Meta),
-        (list, known): (List, &Value),
+        subject: Subject<'_>,
+        list: List,
         told: &[Value],
         is_ours: impl Fn(&Value) -> bool,
     ) -> Option<Self> {
+        let Subject { kind, meta, status: known } = subject;
         let known = known[list.name].as_array().cloned().unwrap_or_default();
         let ours = known.iter().filter(|one| list.has_our_name(one) && is_ours(one));
         let gone: Vec<Value> = ours.map(|one| one[list.place].clone()).collect();
@@ -104,6 +113,11 @@ impl Status {
             shared: Some((list, gone)),
             ..Self::of(kind, meta, json!({list.name: told}))
         })
+    }
+
+    /// Kind and key of its object.
+    fn id(&self) -> (Kind, String) {
+        (self.kind, key(&self.namespace, &self.name))
     }
 
     /// Changes an object as it is now. False: it says all this already, apart from times.
@@ -206,17 +220,16 @@ impl Writer {
         all: &[Status],
         wanted: &watch::Receiver<Vec<Status>>,
     ) -> Option<Instant> {
-        let id = |status: &Status| (status.kind, key(&status.namespace, &status.name));
-        let (now, ids) = (Instant::now(), all.iter().map(id).collect::<BTreeSet<_>>());
+        let (now, ids) = (Instant::now(), all.iter().map(Status::id).collect::<BTreeSet<_>>());
         self.told.retain(|id, last| last.until > now || ids.contains(id));
         let mut again: Option<Instant> = None;
         for status in all {
-            let (id, value) = (id(status), without_times(&status.value));
+            let (id, value) = (status.id(), without_times(&status.value));
             let last = self.told.get(&id);
             let same = last.filter(|last| last.uid == status.uid && last.value == value);
             let until = same.map(|last| last.until).filter(|until| *until > Instant::now());
             let until = match until {
-                None => self.put_and_note(status, id, value).await,
+                None => self.put_and_note(status, value).await,
                 until => until,
             };
             let Some(until) = until else { return Some(Instant::now() + UNREACHED_AGAIN) };
@@ -229,12 +242,8 @@ impl Writer {
     }
 
     /// Returns until when the same is not told again; `None` where the API cannot be reached.
-    async fn put_and_note(
-        &mut self,
-        status: &Status,
-        id: (Kind, String),
-        value: Value,
-    ) -> Option<Instant> {
+    async fn put_and_note(&mut self, status: &Status, value: Value) -> Option<Instant> {
+        let id = status.id();
         let (pause, problem) = match self.put(status).await {
             Ok(true) => {
                 debug!(kind = %id.0, object = id.1, "status written");

@@ -26,7 +26,8 @@ pub(crate) fn holders<'a>(
 /// The name of `owner` where `name` is another's; `None` where it keeps it.
 pub(crate) fn other_name(
     holders: &BTreeMap<String, String>,
-    (name, owner): (&str, &str),
+    name: &str,
+    owner: &str,
 ) -> Option<String> {
     holders.get(name).filter(|holder| *holder != owner)?;
     Some(exact(owner))
@@ -59,7 +60,7 @@ mod tests {
             ("b", " b", 7),
         ];
         let holders = holders(all.into_iter());
-        let name = |all: (&str, &str)| other_name(&holders, all);
+        let name = |name: &str, owner: &str| other_name(&holders, name, owner);
         assert_eq!(name(("web-a", "web a")), None);
         assert_eq!(name(("web-a", "web.a")).unwrap(), "web_2e_a");
         assert_eq!((name(("b", " b")), name(("b", "b"))), (None, Some("b_".to_owned())));

@@ -49,7 +49,7 @@ impl DefaultRule {
 
     fn of(&self, instance: &Instance<'_>) -> Result<String, String> {
         let texts = [("Name", instance.called), ("ContainerName", instance.name)];
-        self.0.render(&texts, ("Labels", instance.labels))
+        self.0.render(&texts, "Labels", instance.labels)
     }
 }
 

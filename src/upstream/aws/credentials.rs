@@ -314,23 +314,25 @@ impl Machine {
         }
         let base = variable("AWS_EC2_METADATA_SERVICE_ENDPOINT");
         let base = base.unwrap_or_else(|| MACHINE.to_owned()).trim_end_matches('/').to_owned();
-        let lasting = ("x-aws-ec2-metadata-token-ttl-seconds", "300");
-        let token = Self::fetch(Method::PUT, &format!("{base}/latest/api/token"), lasting).await?;
+        let lasting = "x-aws-ec2-metadata-token-ttl-seconds";
+        let token =
+            Self::fetch(Method::PUT, &format!("{base}/latest/api/token"), lasting, "300").await?;
         Ok(Self { base, token })
     }
 
     async fn ask(&self, path: &str) -> Result<String, Error> {
         let url = format!("{}{path}", self.base);
-        Self::fetch(Method::GET, &url, ("x-aws-ec2-metadata-token", &self.token)).await
+        Self::fetch(Method::GET, &url, "x-aws-ec2-metadata-token", &self.token).await
     }
 
     /// Once, and not for long.
     async fn fetch(
         method: Method,
         url: &str,
-        header: (&'static str, &str),
+        header: &'static str,
+        value: &str,
     ) -> Result<String, Error> {
-        let (server, request) = prepared(method, url, &[header])?;
+        let (server, request) = prepared(method, url, &[(header, value)])?;
         let answer = server.fetch(request, false, MACHINE_TIMEOUT, ANSWER_BYTES_MAX).await;
         text(url, &answer.map_err(|error| Error::at(url, error))?)
     }

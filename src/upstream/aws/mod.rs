@@ -86,6 +86,15 @@ pub(crate) struct Service {
     host: HeaderValue,
 }
 
+/// A request to a service.
+pub(crate) struct Call<'a> {
+    pub(crate) method: Method,
+    /// Path and query, whose parameters are sorted.
+    pub(crate) target: &'a str,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
+}
+
 impl Service {
     /// Does not connect yet.
     pub(crate) fn new(name: &'static str, region: &str) -> Result<Self, Error> {
@@ -122,23 +131,22 @@ impl Service {
         body: Bytes,
     ) -> Result<Response<Bytes>, Error> {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-        self.send(keys, (Method::POST, "/"), headers, body).await
+        self.send(keys, Call { method: Method::POST, target: "/", headers, body }).await
     }
 
     /// Sends a signed call to an API with methods and paths.
     pub(crate) async fn send(
         &self,
         keys: &Keys,
-        (method, target): (Method, &str),
-        mut headers: HeaderMap,
-        body: Bytes,
+        mut call: Call<'_>,
     ) -> Result<Response<Bytes>, Error> {
-        headers.insert(HOST, self.host.clone());
+        call.headers.insert(HOST, self.host.clone());
         let time = i64::try_from(clock::now().as_secs()).unwrap_or_default();
         let time = OffsetDateTime::from_unix_timestamp(time).unwrap_or(OffsetDateTime::UNIX_EPOCH);
         let scope = Scope { region: &self.region, service: self.name, time };
-        signed((&method, target), &mut headers, &body, keys, &scope)
+        signed(&mut call, keys, &scope)
             .ok_or_else(|| Error::at("credentials", "the keys cannot be sent"))?;
+        let Call { method, target, headers, body } = call;
         let mut request = Request::new(body);
         *request.method_mut() = method;
         *request.uri_mut() =

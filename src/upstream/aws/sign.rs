@@ -1,11 +1,12 @@
 //! AWS Signature Version 4, for requests whose path and query stand as they are signed.
 
 use aws_lc_rs::hmac::{HMAC_SHA256, Key, Tag, sign};
+use http::HeaderValue;
 use http::header::{AUTHORIZATION, HOST, HeaderName};
-use http::{HeaderMap, HeaderValue, Method};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
+use super::Call;
 use crate::config::value::Secret;
 use crate::hex;
 
@@ -28,15 +29,9 @@ pub(super) struct Scope<'a> {
     pub(super) time: OffsetDateTime,
 }
 
-/// Adds date, token and signature to the headers of a request with this method and target, whose query is in order. `host` is
-/// signed too, and sent as it is.
-pub(super) fn signed(
-    (method, target): (&Method, &str),
-    headers: &mut HeaderMap,
-    body: &[u8],
-    keys: &Keys,
-    scope: &Scope<'_>,
-) -> Option<()> {
+/// Adds date, token and signature to the headers of a call. `host` is signed too, and sent as it is.
+pub(super) fn signed(call: &mut Call<'_>, keys: &Keys, scope: &Scope<'_>) -> Option<()> {
+    let Call { method, target, headers, body } = call;
     let time = scope.time;
     let day = format!("{:04}{:02}{:02}", time.year(), u8::from(time.month()), time.day());
     let moment = format!("{day}T{:02}{:02}{:02}Z", time.hour(), time.minute(), time.second());
@@ -84,6 +79,9 @@ fn hash(key: &[u8], text: &str) -> Tag {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use http::{HeaderMap, Method};
+
     use super::*;
 
     /// `post-vanilla` and `post-sts-header-before` of AWS's own test suite.
@@ -99,8 +97,9 @@ mod tests {
         let signature = |keys: &Keys| {
             let mut headers = HeaderMap::new();
             headers.insert(HOST, HeaderValue::from_static("example.amazonaws.com"));
-            signed((&Method::POST, "/"), &mut headers, b"", keys, &scope).unwrap();
-            headers[AUTHORIZATION].to_str().unwrap().to_owned()
+            let mut call = Call { method: Method::POST, target: "/", headers, body: Bytes::new() };
+            signed(&mut call, keys, &scope).unwrap();
+            call.headers[AUTHORIZATION].to_str().unwrap().to_owned()
         };
         assert_eq!(
             signature(&keys),

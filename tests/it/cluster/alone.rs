@@ -33,27 +33,22 @@ impl One {
         Self { running: Running::start_in(folder).await, token }
     }
 
-    async fn call(
-        &self,
-        (method, path): (&str, &str),
-        more: &[(&str, &str)],
-        body: &str,
-    ) -> Answer {
+    async fn call(&self, method: &str, path: &str, more: &[(&str, &str)], body: &str) -> Answer {
         let mut headers = vec![
             ("Authorization", format!("Bearer {}", self.token)),
             ("Content-Type", "application/json".to_owned()),
         ];
         headers.extend(more.iter().map(|(name, value)| (*name, (*value).to_owned())));
         let address = self.running.address("traefik");
-        exchange(address, (method, path), &headers, body.as_bytes()).await.unwrap()
+        exchange(address, method, path, &headers, body.as_bytes()).await.unwrap()
     }
 
     async fn put(&self, object: &str, body: &str) -> Answer {
-        self.call(("PUT", &format!("/api/config/http/{object}")), &[], body).await
+        self.call("PUT", &format!("/api/config/http/{object}"), &[], body).await
     }
 
     async fn get(&self, path: &str) -> Value {
-        json(&self.call(("GET", path), &[], "").await)
+        json(&self.call("GET", path, &[], "").await)
     }
 
     /// Writes a service and a router to it.
@@ -98,20 +93,20 @@ async fn a_peer_without_a_cluster_takes_writes_and_goes_back() {
 
     let stale = [("If-Match", "\"1\"")];
     let path = "/api/config/http/routers/shop";
-    let refused = one.call(("DELETE", path), &stale, "").await;
+    let refused = one.call("DELETE", path, &stale, "").await;
     assert_eq!(refused.status, 412, "{}", refused.text());
-    assert_eq!(one.call(("DELETE", path), &[], "").await.status, 204);
+    assert_eq!(one.call("DELETE", path, &[], "").await.status, 204);
     one.running.until("/shop", |answer| answer.status == 404).await;
 
     let back = format!("/api/config/rollback?revision={before}");
-    let answer = one.call(("POST", &back), &[], "").await;
+    let answer = one.call("POST", &back, &[], "").await;
     assert_eq!(answer.status, 200, "{}", answer.text());
     one.serves("/shop").await;
     let history = one.get("/api/config/history").await;
     assert_eq!(history.as_array().map(Vec::len), Some(4), "{history}");
     assert_eq!(history[0]["author"], "ann");
 
-    let answer = one.call(("GET", "/api/cluster"), &[], "").await;
+    let answer = one.call("GET", "/api/cluster", &[], "").await;
     assert_eq!(answer.status, 409, "{}", answer.text());
 }
 

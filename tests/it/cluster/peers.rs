@@ -317,7 +317,7 @@ impl Peers {
             more.push(("Authorization", format!("Bearer {token}")));
         }
         more.extend(call.headers.iter().map(|(name, value)| (*name, value.clone())));
-        exchange(self.api(peer), (call.method, call.path), &more, call.body.as_bytes()).await
+        exchange(self.api(peer), call.method, call.path, &more, call.body.as_bytes()).await
     }
 
     /// `GET /api/cluster`
@@ -495,7 +495,8 @@ pub(super) fn json(answer: &Answer) -> Value {
 /// One request on a connection of its own.
 pub(super) async fn exchange(
     address: SocketAddr,
-    (method, path): (&str, &str),
+    method: &str,
+    path: &str,
     headers: &[(&str, String)],
     body: &[u8],
 ) -> std::io::Result<Answer> {

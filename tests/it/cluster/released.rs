@@ -133,7 +133,7 @@ async fn check_peer(peers: &Peers, peer: usize, expected: &Value) {
 /// Each answers, and all have one plan.
 async fn settled(peers: &Peers) -> Option<()> {
     for peer in ALL {
-        let ready = exchange(peers.api(peer), ("GET", "/ready"), &[], b"").await.ok()?;
+        let ready = exchange(peers.api(peer), "GET", "/ready", &[], b"").await.ok()?;
         (ready.status == 200).then_some(())?;
     }
     let status = peers.status(0).await;

@@ -89,7 +89,7 @@ impl Balancer {
             let (path, route) =
                 (format!("/api/config/http/routers/r{number}"), format!("/r{number}"));
             let body = router(&route, 100);
-            let written = exchange(place.api, ("PUT", &path), &headers, body.as_bytes());
+            let written = exchange(place.api, "PUT", &path, &headers, body.as_bytes());
             // One that is not answered, or not now, may fail: there is no such route then.
             if let Ok(Ok(answer)) = timeout(Duration::from_secs(5), written).await
                 && answer.status == 201

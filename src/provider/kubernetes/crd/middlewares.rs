@@ -20,12 +20,19 @@ const SECRET_URN: &str = "urn:k8s:secret:";
 /// And one of a config map.
 const MAP_URN: &str = "urn:k8s:configmap:";
 
+/// A middleware of the cluster, with its name in the document.
+#[derive(Clone, Copy)]
+struct Named<'a> {
+    object: &'a Object<Middleware>,
+    name: &'a str,
+}
+
 impl Context<'_> {
     pub(super) fn middleware(&self, object: &Object<Middleware>, draft: &mut Draft) {
         let (namespace, name) = (&object.meta.namespace, &object.meta.name);
         let own = self.name::<Middleware>(MIDDLEWARES, namespace, name);
         let options = object.spec.iter().map(|(kind, options)| {
-            let made = self.options(object, &own, (kind, options), draft);
+            let made = self.options(Named { object, name: &own }, kind, options, draft);
             Ok((kind.clone(), made.map_err(|problem| format!("`{kind}`: {problem}"))?))
         });
         match options.collect::<Result<Map<_, _>, String>>() {
@@ -36,11 +43,12 @@ impl Context<'_> {
 
     fn options(
         &self,
-        object: &Object<Middleware>,
-        own: &str,
-        (kind, options): (&str, &Value),
+        middleware: Named<'_>,
+        kind: &str,
+        options: &Value,
         draft: &mut Draft,
     ) -> Result<Value, String> {
+        let Named { object, name: own } = middleware;
         let namespace = &object.meta.namespace;
         let mut options = options.clone();
         let Value::Object(members) = &mut options else { return Ok(options) };
@@ -154,7 +162,7 @@ impl Context<'_> {
                 let (name, entry) =
                     named.ok_or_else(|| format!("`{text}`: write `{urn}NAME:ENTRY`"))?;
                 if urn == SECRET_URN {
-                    return secrets::entry(self.objects, (namespace, name), entry).map(drop);
+                    return secrets::entry(self.objects, namespace, name, entry).map(drop);
                 }
                 let map = self.objects.get::<ConfigMap>(namespace, name);
                 let found = map.and_then(|map| map.data.get(entry));

@@ -287,7 +287,7 @@ impl Context<'_> {
         let namespace = self.references.namespace(own, &backend.namespace)?;
         let wish =
             Wish { native: backend.native_lb, node_ports: backend.node_port_lb, ready: true };
-        let found = self.backends.find((namespace, &backend.name), &backend.port, wish)?;
+        let found = self.backends.find(namespace, &backend.name, &backend.port, wish)?;
         Ok(found.addresses)
     }
 
@@ -347,7 +347,7 @@ impl Context<'_> {
 
     /// Our name of an object, whether or not it exists.
     pub(super) fn name<T: Resource>(&self, place: Place, namespace: &str, name: &str) -> String {
-        self.names.object::<T>(self.objects, place, (namespace, name))
+        self.names.object::<T>(self.objects, place, namespace, name)
     }
 
     /// Our name of TLS options. Those that are called `default` are so for all.

@@ -55,7 +55,7 @@ impl Context<'_> {
         // The service's own address goes first; for TCP and UDP it is the other way round.
         let node_ports = backend.node_port_lb && !native;
         let wish = Wish { native: Some(native), node_ports, ready: false };
-        let found = self.backends.find((namespace, &backend.name), &backend.port, wish)?;
+        let found = self.backends.find(namespace, &backend.name, &backend.port, wish)?;
         if !found.external && !backend.health_check.is_null() {
             return Err(format!(
                 "service `{namespace}/{}`: `healthCheck` is for services of the type `ExternalName` only",

@@ -27,8 +27,8 @@ impl Context<'_> {
     ) -> Result<(), String> {
         let key = format!("{namespace}/{secret}");
         if !draft.has_certificate(&key) {
-            let pair = secrets::pair(self.objects, namespace, secret)?;
-            draft.certificate(key, pair, stores);
+            let (chain, private_key) = secrets::pair(self.objects, namespace, secret)?;
+            draft.certificate(key, &chain, &private_key, stores);
         }
         Ok(())
     }

@@ -89,7 +89,8 @@ pub(super) struct Placed {
 pub(super) fn place(
     gateways: &[&Object<Gateway>],
     ours: &[Outside],
-    (range, known): (Option<Range>, &Given),
+    range: Option<Range>,
+    known: &Given,
 ) -> Vec<Placed> {
     let Some(range) = range else {
         let placed = |gateway: &&Object<Gateway>| Placed {
@@ -208,7 +209,7 @@ mod tests {
         };
         let ours = [Outside { ip: ip.to_owned(), ..Outside::default() }];
         let gateways: Vec<_> = gateways.iter().collect();
-        let placed = place(&gateways, &ours, (Range::of(&told).unwrap(), &Given::default()));
+        let placed = place(&gateways, &ours, Range::of(&told).unwrap(), &Given::default());
         let text = |one: Placed| match one.told {
             Ok(told) if one.own.is_empty() => format!("({})", told[0]["value"].as_str().unwrap()),
             Ok(told) => {

@@ -88,7 +88,7 @@ struct Backend<'a> {
 }
 
 impl<'a> Backend<'a> {
-    fn new(route: Route<'a>, router: &'a str, (number, to): (usize, &'a BackendRef)) -> Self {
+    fn new(route: Route<'a>, router: &'a str, number: usize, to: &'a BackendRef) -> Self {
         let namespace = if to.namespace.is_empty() { route.namespace } else { &to.namespace };
         Self { route, router, number, to, namespace }
     }
@@ -133,15 +133,14 @@ impl<'a> Backend<'a> {
 
 impl Finder<'_> {
     /// Adds the service of a rule: its backends by their weights. Returns its name, and what is wrong with a backend;
-    /// requests that such a one would have got are answered 500, and connections are closed. `prefix` is what the rule wants
-    /// of the path.
+    /// requests that such a one would have got are answered 500, and connections are closed.
     pub(super) fn service(
         &self,
-        route: Route<'_>,
-        (router, prefix): (&str, &str),
+        owner: Owner<'_>,
         backends: &[BackendRef],
         draft: &mut Draft,
     ) -> (String, Option<Condition>) {
+        let Owner { route, name: router, .. } = owner;
         if let [one] = backends
             && one.name.ends_with("@internal")
             && one.kind == "TraefikService"
@@ -156,9 +155,9 @@ impl Finder<'_> {
         let mut problem = None;
         let mut children = Vec::new();
         for (number, to) in backends.iter().enumerate() {
-            let found = self.backend(route, (router, prefix), (number, to), draft);
+            let found = self.backend(owner, number, to, draft);
             let (name, wrong) = found.unwrap_or_else(|wrong| {
-                let backend = Backend::new(route, router, (number, to));
+                let backend = Backend::new(route, router, number, to);
                 (refusing(route, backend.service_name(), draft), Some(wrong))
             });
             problem = wrong.or(problem);
@@ -173,12 +172,13 @@ impl Finder<'_> {
     /// The name of a backend's service, which is added if it is one of Kubernetes, and what is wrong with a lesser part of it.
     pub(super) fn backend(
         &self,
-        route: Route<'_>,
-        (router, prefix): (&str, &str),
-        to: (usize, &BackendRef),
+        owner: Owner<'_>,
+        number: usize,
+        to: &BackendRef,
         draft: &mut Draft,
     ) -> Result<(String, Option<Condition>), Condition> {
-        let backend = Backend::new(route, router, to);
+        let Owner { route, name: router, prefix, .. } = owner;
+        let backend = Backend::new(route, router, number, to);
         self.check_grant(backend)?;
         let (group, kind) = backend.kind();
         if (group, kind) != ("core", "Service") {
@@ -224,12 +224,16 @@ impl Finder<'_> {
         name: &str,
         draft: &mut Draft,
     ) -> Result<Option<String>, Condition> {
-        let place = (backend.namespace, backend.to.name.as_str(), found.port.name.as_str());
-        policies::transport(self.objects, place, (backend.route, name), draft).map_err(|why| {
-            let service = key(backend.namespace, &backend.to.name);
-            let message = format!("Cannot apply BackendTLSPolicy for Service {service}: {why}");
-            Condition::fails("ResolvedRefs", "RefNotPermitted", message)
-        })
+        let policy =
+            policies::chosen(self.objects, backend.namespace, &backend.to.name, &found.port.name);
+        let Some(policy) = policy else { return Ok(None) };
+        policies::transport(self.objects, policy, backend.route, name, draft).map(Some).map_err(
+            |why| {
+                let service = key(backend.namespace, &backend.to.name);
+                let message = format!("Cannot apply BackendTLSPolicy for Service {service}: {why}");
+                Condition::fails("ResolvedRefs", "RefNotPermitted", message)
+            },
+        )
     }
 
     /// A service of ours.
@@ -288,7 +292,7 @@ impl Finder<'_> {
         namespace: &str,
         name: &str,
     ) -> Option<String> {
-        let name = self.custom?.object::<T>(self.objects, place, (namespace, name));
+        let name = self.custom?.object::<T>(self.objects, place, namespace, name);
         Some(format!("{name}@kubernetescrd"))
     }
 
@@ -299,8 +303,13 @@ impl Finder<'_> {
             name: backend.to.name.clone(),
             namespace: String::new(),
         };
-        let from = (backend.route.kind, backend.route.namespace);
-        if is_granted(self.objects, from, &to, backend.namespace) {
+        if is_granted(
+            self.objects,
+            backend.route.kind,
+            backend.route.namespace,
+            &to,
+            backend.namespace,
+        ) {
             return Ok(());
         }
         Err(backend.refused("RefNotPermitted", "missing ReferenceGrant"))
@@ -341,7 +350,7 @@ impl Finder<'_> {
         let native = native(&service.meta.annotations)
             .map_err(|why| not_found(format!("parsing service annotations config: {why}")))?;
         let wish = Wish { native, ready: true, ..Wish::default() };
-        let found = self.backends.find((namespace, name), &wanted, wish).map_err(not_found)?;
+        let found = self.backends.find(namespace, name, &wanted, wish).map_err(not_found)?;
         if found.addresses.is_empty() && !self.backends.has_slices(namespace, name) {
             return Err(not_found("endpointslices not found".to_owned()));
         }
@@ -355,7 +364,7 @@ impl Finder<'_> {
             return;
         }
         for to in rules.iter().flat_map(|rule| &rule.backend_refs) {
-            let backend = Backend::new(route, "", (0, to));
+            let backend = Backend::new(route, "", 0, to);
             let service = self.objects.get::<Service>(backend.namespace, &to.name);
             let ports = service.into_iter().flat_map(|service| &service.spec.ports);
             if let Some(port) = ports.into_iter().find(|port| port.port == to.port)

@@ -9,11 +9,11 @@ use crate::provider::kubernetes::crd::resources::Middleware;
 use crate::provider::kubernetes::draft::{Draft, MIDDLEWARES, SERVICES, object};
 use crate::provider::quote::literal;
 
-/// Whose filters they are.
+/// Whom filters and backends belong to.
 #[derive(Clone, Copy)]
 pub(super) struct Owner<'a> {
     pub(super) route: Route<'a>,
-    /// What the names of the middlewares start with.
+    /// What the names of its middlewares and services start with.
     pub(super) name: &'a str,
     /// What the match wants of the path.
     pub(super) prefix: &'a str,
@@ -65,7 +65,7 @@ pub(super) fn filtered(
             "RequestMirror" => {
                 let name = format!("{}-mirror-{number}", owner.name);
                 let to = &filter.request_mirror.backend_ref;
-                match owner.finder.backend(owner.route, (&name, owner.prefix), (0, to), draft) {
+                match owner.finder.backend(Owner { name: &name, ..owner }, 0, to, draft) {
                     Ok((service, _)) => {
                         filtered.mirrors.push(mirror(&service, &filter.request_mirror)?);
                     }

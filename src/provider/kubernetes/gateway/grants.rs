@@ -9,7 +9,8 @@ use crate::provider::kubernetes::objects::Objects;
 /// May an object refer to one of the namespace `namespace`? Its own is always allowed.
 pub(super) fn is_granted(
     objects: &Objects,
-    (kind, own): (&str, &str),
+    kind: &str,
+    own: &str,
     to: &ObjectRef,
     namespace: &str,
 ) -> bool {
@@ -40,7 +41,7 @@ pub(super) struct Realm<'a> {
 impl Realm<'_> {
     /// True if an entry with our name about `parent` is somebody else's. `written` are the parents that the object names now, of
     /// the namespace `own`.
-    pub(super) fn is_foreign(&self, parent: &Value, (own, written): (&str, &[Value])) -> bool {
+    pub(super) fn is_foreign(&self, parent: &Value, own: &str, written: &[Value]) -> bool {
         // Whoever wrote it takes it away, too.
         if !written.is_empty() && !written.contains(parent) {
             return false;

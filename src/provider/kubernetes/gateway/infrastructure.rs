@@ -70,7 +70,7 @@ pub(super) fn wanted(
     };
     let mut made = Vec::new();
     let service = json!({"metadata": meta(&[]), "spec": spec});
-    made.extend(changed(Service::KIND, (namespace, &name), known, service));
+    made.extend(changed(Service::KIND, namespace, &name, known, service));
     let ends: Vec<IpAddr> =
         addresses.iter().filter_map(|one| one["value"].as_str()?.parse().ok()).collect();
     // The API takes no others.
@@ -85,7 +85,7 @@ pub(super) fn wanted(
             "ports": ports,
         });
         let known = objects.get::<EndpointSlice>(namespace, &name).map(|known| &known.meta);
-        made.extend(changed(EndpointSlice::KIND, (namespace, &name), known, slice));
+        made.extend(changed(EndpointSlice::KIND, namespace, &name, known, slice));
     }
     made
 }
@@ -109,7 +109,8 @@ fn ports(listeners: &[&Open<'_>]) -> Vec<Value> {
 /// The object, if it was made of something else, or is not there.
 fn changed(
     kind: Kind,
-    place: (&str, &str),
+    namespace: &str,
+    name: &str,
     known: Option<&Meta>,
     mut object: Value,
 ) -> Option<Status> {
@@ -118,7 +119,7 @@ fn changed(
         return None;
     }
     object["metadata"]["annotations"][MADE_OF] = made_of.into();
-    Some(Status::whole(kind, place, object))
+    Some(Status::whole(kind, namespace, name, object))
 }
 
 /// Services of ours whose gateway does not ask for them any more. Where it is gone, the cluster removes them itself.

@@ -69,7 +69,7 @@ impl Open<'_> {
     pub(super) fn allows(&self, objects: &Objects, namespace: &str, kind: &str) -> bool {
         let allowed = &self.listener.allowed_routes.namespaces;
         let from = if allowed.from.is_empty() { "Same" } else { &allowed.from };
-        is_among(allowed, from, objects, (namespace, &self.meta().namespace))
+        is_among(allowed, from, objects, namespace, &self.meta().namespace)
             && self.kinds.contains(&kind)
     }
 
@@ -102,7 +102,8 @@ pub(super) fn is_among(
     allowed: &AllowedNamespaces,
     from: &str,
     objects: &Objects,
-    (namespace, own): (&str, &str),
+    namespace: &str,
+    own: &str,
 ) -> bool {
     match from {
         "All" => true,
@@ -332,16 +333,17 @@ fn certificates(
     if tls.certificate_refs.is_empty() {
         return Err(invalid("One TLS CertificateRef is required in Terminate mode".to_owned()));
     }
-    let from = (open.parent_kind(), open.meta().namespace.as_str());
+    let (kind, namespace) = (open.parent_kind(), open.meta().namespace.as_str());
     let mut found = Vec::new();
     for certificate in &tls.certificate_refs {
-        found.push(pair(objects, from, certificate, "CertificateRef").map_err(|problem| {
+        let loaded = pair(objects, kind, namespace, certificate, "CertificateRef");
+        found.push(loaded.map_err(|problem| {
             let (is_allowed, message) = problem;
             (if is_allowed { "InvalidCertificateRef" } else { "RefNotPermitted" }, message)
         })?);
     }
-    for (key, pair) in found {
-        draft.certificate(key, pair, &[]);
+    for (key, (chain, private_key)) in found {
+        draft.certificate(key, &chain, &private_key, &[]);
     }
     Ok(())
 }
@@ -350,7 +352,8 @@ fn certificates(
 /// and what is wrong.
 pub(super) fn pair(
     objects: &Objects,
-    from: (&str, &str),
+    from_kind: &str,
+    from_namespace: &str,
     to: &ObjectRef,
     role: &str,
 ) -> Result<(String, (String, String)), (bool, String)> {
@@ -358,10 +361,10 @@ pub(super) fn pair(
     if !matches!((group, kind), ("" | "core", "" | "Secret")) {
         return Err((true, format!("Unsupported TLS {role} group/kind: {group}/{kind}")));
     }
-    let namespace = if to.namespace.is_empty() { from.1 } else { &to.namespace };
+    let namespace = if to.namespace.is_empty() { from_namespace } else { &to.namespace };
     let name = format!("{namespace}/{}", to.name);
     let secret = ObjectRef { kind: "Secret".to_owned(), ..to.clone() };
-    if !is_granted(objects, from, &secret, namespace) {
+    if !is_granted(objects, from_kind, from_namespace, &secret, namespace) {
         return Err((false, format!("Cannot reference {role} {name}: missing ReferenceGrant")));
     }
     let cannot = |why: &str| (true, format!("Cannot load {role} {name}: {why}"));

@@ -15,9 +15,16 @@ use crate::provider::kubernetes::draft::{Draft, Place};
 /// What has been served so far.
 #[derive(Default)]
 pub(super) struct Order {
-    /// By entry point, protocol and rule.
-    taken: BTreeMap<[String; 3], Owner>,
+    taken: BTreeMap<Claim, Owner>,
     ranked: Vec<Ranked>,
+}
+
+/// What only one router can have.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Claim {
+    pub(super) entry_point: String,
+    pub(super) protocol: String,
+    pub(super) rule: String,
 }
 
 /// A rule of a route.
@@ -51,14 +58,10 @@ pub(super) enum Verdict {
 
 impl Order {
     /// Takes a rule at an entry point for a protocol, if nobody has it.
-    pub(super) fn take(
-        &mut self,
-        (entry_point, protocol, rule): (&str, &str, &str),
-        (route, number): (&Any<'_>, usize),
-    ) -> Verdict {
+    pub(super) fn take(&mut self, claim: Claim, route: &Any<'_>, number: usize) -> Verdict {
         let name = format!("{} `{}/{}`", route.kind.name, route.meta.namespace, route.meta.name);
         let own = Owner { route: name, number };
-        match self.taken.entry([entry_point, protocol, rule].map(str::to_owned)) {
+        match self.taken.entry(claim) {
             Entry::Vacant(free) => {
                 free.insert(own);
                 Verdict::Served
@@ -66,6 +69,7 @@ impl Order {
             Entry::Occupied(other) if *other.get() == own => Verdict::Known,
             Entry::Occupied(other) => {
                 let Owner { route, number: first } = other.get();
+                let entry_point = &other.key().entry_point;
                 Verdict::Taken(format!(
                     "rule {number} is not served at the entry point `{entry_point}`: rule {first} of {route} matches the same, and \
                      comes first"

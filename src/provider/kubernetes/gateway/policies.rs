@@ -12,7 +12,7 @@ use super::sites::Shown;
 use super::translate::CONTROLLER;
 use crate::provider::kubernetes::draft::{Draft, TCP_TRANSPORTS, TRANSPORTS, object};
 use crate::provider::kubernetes::objects::{Object, Objects, Resource as _, key};
-use crate::provider::kubernetes::status::{List, Status};
+use crate::provider::kubernetes::status::{List, Status, Subject};
 
 /// The API keeps no more in a status.
 const ANCESTORS_MAX: usize = 16;
@@ -26,14 +26,14 @@ const OPTIONS: [(&str, &str); 3] = [
     ("traefik.io/tls-cipher-suites", "cipherSuites"),
 ];
 
-/// Adds how to speak TLS with a port of a service, if a policy wants it. Its name is returned: `name`, or one like it.
+/// Adds how to speak TLS as a policy wants it. Its name is returned: `name`, or one like it.
 pub(super) fn transport(
     objects: &Objects,
-    (namespace, service, port): (&str, &str, &str),
-    (route, name): (Route<'_>, &str),
+    policy: &Policy,
+    route: Route<'_>,
+    name: &str,
     draft: &mut Draft,
-) -> Result<Option<String>, String> {
-    let Some(policy) = chosen(objects, namespace, service, port) else { return Ok(None) };
+) -> Result<String, String> {
     understood(policy)?;
     // Without its authorities nobody could be trusted.
     let authorities: Result<Vec<String>, Unusable> = authorities(policy, objects).collect();
@@ -60,10 +60,10 @@ pub(super) fn transport(
             return Err(format!("option `{option}` does not count for a {}", route.kind));
         }
         let transport = json!({"tls": tls});
-        return Ok(Some(draft.share(TCP_TRANSPORTS, name.to_owned(), transport)));
+        return Ok(draft.share(TCP_TRANSPORTS, name.to_owned(), transport));
     }
     versions(policy, &mut tls);
-    Ok(Some(draft.share(TRANSPORTS, name.to_owned(), tls)))
+    Ok(draft.share(TRANSPORTS, name.to_owned(), tls))
 }
 
 fn peer_name(one: &AltName) -> Value {
@@ -98,7 +98,7 @@ fn is_ours(option: &str) -> bool {
 }
 
 /// The policy for a port of a service: of several the oldest, and then the first by name.
-fn chosen<'a>(
+pub(super) fn chosen<'a>(
     objects: &'a Objects,
     namespace: &str,
     service: &str,
@@ -148,7 +148,7 @@ pub(super) fn status(policy: &Policy, realm: &Realm<'_>, listeners: &[Open<'_>])
     let known = policy.status["ancestors"].as_array().cloned().unwrap_or_default();
     let own = policy.meta.namespace.as_str();
     let is_ours = |one: &Value| {
-        one["controllerName"] == CONTROLLER && !realm.is_foreign(&one["ancestorRef"], (own, &[]))
+        one["controllerName"] == CONTROLLER && !realm.is_foreign(&one["ancestorRef"], own, &[])
     };
     let ours = listeners.iter().filter_map(|open| {
         let conditions = conditions(policy, realm.objects, open)?;
@@ -173,8 +173,9 @@ pub(super) fn status(policy: &Policy, realm: &Realm<'_>, listeners: &[Open<'_>])
         controller: CONTROLLER,
         most: ANCESTORS_MAX,
     };
-    let subject = (BackendTlsPolicy::KIND, &policy.meta);
-    Status::among(subject, (list, &policy.status), &ours, is_ours)
+    let subject =
+        Subject { kind: BackendTlsPolicy::KIND, meta: &policy.meta, status: &policy.status };
+    Status::among(subject, list, &ours, is_ours)
 }
 
 /// `None` where no route of the listener uses a service of the policy.

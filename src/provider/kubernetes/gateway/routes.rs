@@ -8,7 +8,7 @@ use super::filters::{Owner, filtered};
 use super::grants::Realm;
 use super::hosts::{Hosts, Precision, common};
 use super::listeners::Open;
-use super::order::{Ranked, Verdict};
+use super::order::{Claim, Ranked, Verdict};
 use super::resources::{GROUP, Match, ParentRef, RouteRule, RouteSpec};
 use super::rules::{Rule, anything, grpc, http, prefix, sni};
 use super::translate::CONTROLLER;
@@ -18,7 +18,7 @@ use crate::provider::kubernetes::draft::{
 };
 use crate::provider::kubernetes::objects::{Kind, Meta};
 use crate::provider::kubernetes::references::hash;
-use crate::provider::kubernetes::status::{List, Status};
+use crate::provider::kubernetes::status::{List, Status, Subject};
 use crate::provider::labels::normalized;
 
 /// The API keeps no more in a status.
@@ -32,9 +32,26 @@ pub(super) struct Any<'a> {
     pub(super) status: &'a Value,
 }
 
+/// One of the `parentRefs` of a route.
+struct Parent<'a> {
+    /// As the status repeats it.
+    written: &'a Value,
+    reference: &'a ParentRef,
+    /// Indices of the listeners of the gateway, or the set, that it names.
+    listeners: &'a [usize],
+}
+
+/// The listeners that a route is being attached to.
+struct Listeners<'a, 'b> {
+    all: &'a mut [Open<'b>],
+    /// Indices of those that have the route by now.
+    attached: Vec<usize>,
+}
+
 /// A rule at a listener, for hosts that are equally precise.
 #[derive(Clone, Copy)]
 struct Spot<'a> {
+    finder: &'a Finder<'a>,
     open: &'a Open<'a>,
     entry_point: &'a str,
     /// Where others have a rule already, that is told. Elsewhere the gateway is served at addresses of its own.
@@ -76,22 +93,23 @@ impl Any<'_> {
         draft: &mut Draft,
     ) -> Option<Status> {
         let mut parents = Vec::new();
-        let mut attached = Vec::new();
+        let mut listeners = Listeners { all: listeners, attached: Vec::new() };
         for written in &self.spec.parent_refs {
             let Ok(parent) = serde_json::from_value::<ParentRef>(written.clone()) else { continue };
             let names =
                 |(place, open): (usize, &Open<'_>)| self.names(&parent, open).then_some(place);
-            let ours: Vec<usize> = listeners.iter().enumerate().filter_map(names).collect();
+            let ours: Vec<usize> = listeners.all.iter().enumerate().filter_map(names).collect();
             if !ours.is_empty() {
-                let at = (ours.as_slice(), &mut attached);
-                parents.push(self.parent((written, &parent), at, listeners, (finder, &mut *draft)));
+                let parent = Parent { written, reference: &parent, listeners: &ours };
+                parents.push(self.parent(&parent, &mut listeners, finder, draft));
             }
         }
         let list =
             List { name: "parents", place: "parentRef", controller: CONTROLLER, most: PARENTS_MAX };
-        let written = (self.meta.namespace.as_str(), self.spec.parent_refs.as_slice());
-        let is_ours = |entry: &Value| !realm.is_foreign(&entry["parentRef"], written);
-        Status::among((self.kind, self.meta), (list, self.status), &parents, is_ours)
+        let (own, written) = (self.meta.namespace.as_str(), self.spec.parent_refs.as_slice());
+        let is_ours = |entry: &Value| !realm.is_foreign(&entry["parentRef"], own, written);
+        let subject = Subject { kind: self.kind, meta: self.meta, status: self.status };
+        Status::among(subject, list, &parents, is_ours)
     }
 
     /// True if the gateway, or the set of listeners, is meant; which of the listeners is another question.
@@ -119,15 +137,16 @@ impl Any<'_> {
         common.is_none().then_some(("NoMatchingListenerHostname", why))
     }
 
-    /// Adds what the route is at those of the listeners `ours` that a reference means. `attached` are those that have the route
-    /// by now.
+    /// Adds what the route is at the listeners that a reference to a parent means.
     fn parent(
         &self,
-        (written_ref, parent): (&Value, &ParentRef),
-        (ours, attached): (&[usize], &mut Vec<usize>),
-        listeners: &mut [Open<'_>],
-        (finder, draft): (&Finder<'_>, &mut Draft),
+        parent: &Parent<'_>,
+        listeners: &mut Listeners<'_, '_>,
+        finder: &Finder<'_>,
+        draft: &mut Draft,
     ) -> Value {
+        let Parent { written: written_ref, reference: parent, listeners: ours } = *parent;
+        let Listeners { all: listeners, attached } = listeners;
         let mut accepted = Condition::fails("Accepted", "NoMatchingParent", "no listener is meant");
         let mut resolved = Condition::holds("ResolvedRefs", "ResolvedRefs");
         let mut is_tried = false;
@@ -203,6 +222,7 @@ impl Any<'_> {
                 for (number, rule) in self.spec.rules.iter().enumerate() {
                     let precision = *precision;
                     let at = Spot {
+                        finder,
                         open,
                         entry_point,
                         is_told,
@@ -213,9 +233,9 @@ impl Any<'_> {
                         is_trial,
                     };
                     if self.route(open).streams() {
-                        self.stream(at, (finder, &mut *draft), &mut told);
+                        self.stream(at, draft, &mut told);
                     } else {
-                        self.requests(at, (finder, &mut *draft), &mut told);
+                        self.requests(at, draft, &mut told);
                     }
                 }
             }
@@ -248,18 +268,16 @@ impl Any<'_> {
     }
 
     /// Whether a rule gets a router here. If not, why is told, unless it has one already.
-    fn takes(
-        &self,
-        at: Spot<'_>,
-        text: &str,
-        (finder, draft): (&Finder<'_>, &mut Draft),
-        told: &mut Told,
-    ) -> bool {
+    fn takes(&self, at: Spot<'_>, text: &str, draft: &mut Draft, told: &mut Told) -> bool {
         if at.is_trial {
             return false;
         }
-        let rule = (at.entry_point, at.open.listener.protocol.as_str(), text);
-        match finder.order.borrow_mut().take(rule, (self, at.number)) {
+        let claim = Claim {
+            entry_point: at.entry_point.to_owned(),
+            protocol: at.open.listener.protocol.clone(),
+            rule: text.to_owned(),
+        };
+        match at.finder.order.borrow_mut().take(claim, self, at.number) {
             Verdict::Served => true,
             Verdict::Known => false,
             Verdict::Taken(_) if !at.is_told => false,
@@ -271,20 +289,21 @@ impl Any<'_> {
         }
     }
 
-    fn requests(&self, at: Spot<'_>, made: (&Finder<'_>, &mut Draft), told: &mut Told) {
-        let ((finder, draft), rule) = (made, at.rule);
+    fn requests(&self, at: Spot<'_>, draft: &mut Draft, told: &mut Told) {
+        let Spot { finder, rule, .. } = at;
         let anything = [anything()];
         let matches: &[Match] = if rule.matches.is_empty() { &anything } else { &rule.matches };
         let make = if self.kind.name == "GRPCRoute" { grpc } else { http };
         let hosts = at.open.named(at.hosts);
         for one in matches {
             let wanted = make(&hosts, one);
-            let is_served = self.takes(at, &wanted.text, (finder, &mut *draft), told);
+            let is_served = self.takes(at, &wanted.text, draft, told);
             let mut unused = Draft::default();
             let draft = if is_served { &mut *draft } else { &mut unused };
             let router = self.router(at, &wanted.text);
-            let (service, mut middlewares) =
-                self.answer(at, (&router, &prefix(one)), (finder, &mut *draft), told);
+            let owner =
+                Owner { route: self.route(at.open), name: &router, prefix: &prefix(one), finder };
+            let (service, mut middlewares) = self.answer(rule, owner, draft, told);
             if let Some(guard) = at.open.guard(draft) {
                 middlewares.insert(0, guard);
             }
@@ -299,7 +318,7 @@ impl Any<'_> {
             ]);
             draft.put(ROUTERS, router.clone(), made);
             if is_served {
-                Self::rank(at, (ROUTERS, router), &wanted, finder);
+                Self::rank(at, ROUTERS, router, &wanted);
             }
         }
     }
@@ -307,17 +326,15 @@ impl Any<'_> {
     /// The service of a rule, and the middlewares in front of it.
     fn answer(
         &self,
-        at: Spot<'_>,
-        (router, prefix): (&str, &str),
-        (finder, draft): (&Finder<'_>, &mut Draft),
+        rule: &RouteRule,
+        owner: Owner<'_>,
+        draft: &mut Draft,
         told: &mut Told,
     ) -> (String, Vec<String>) {
-        let (rule, route) = (at.rule, self.route(at.open));
-        let owner = Owner { route, name: router, prefix, finder };
+        let Owner { route, name: router, finder, .. } = owner;
         match filtered(&rule.filters, owner, draft) {
             Ok(mut filtered) => {
-                let (service, wrong) =
-                    finder.service(route, (router, prefix), &rule.backend_refs, draft);
+                let (service, wrong) = finder.service(owner, &rule.backend_refs, draft);
                 told.problem = wrong.or(filtered.problem.take()).or_else(|| told.problem.take());
                 if let Some(asked) = &rule.session_persistence
                     && let Err(why) = sessions::keep(asked, &service, draft)
@@ -336,13 +353,13 @@ impl Any<'_> {
         }
     }
 
-    fn rank(at: Spot<'_>, (place, router): (Place, String), rule: &Rule, finder: &Finder<'_>) {
+    fn rank(at: Spot<'_>, place: Place, router: String, rule: &Rule) {
         let entry_point = at.entry_point.to_owned();
         let hosts = at.hosts.names.clone();
         // Traefik's own take all numbers from 1 on.
         let priority = rule.priority + i64::from(place == ROUTERS);
         let rank = (at.precision, rule.rank);
-        finder.order.borrow_mut().rank(Ranked {
+        at.finder.order.borrow_mut().rank(Ranked {
             place,
             router,
             entry_point,
@@ -362,17 +379,17 @@ impl Any<'_> {
         name
     }
 
-    fn stream(&self, at: Spot<'_>, made: (&Finder<'_>, &mut Draft), told: &mut Told) {
-        let ((finder, draft), open) = (made, at.open);
+    fn stream(&self, at: Spot<'_>, draft: &mut Draft, told: &mut Told) {
+        let Spot { finder, open, .. } = at;
         let (over_tls, over_udp) =
             (open.listener.protocol == "TLS", open.listener.protocol == "UDP");
         let wanted = if over_tls { sni(at.hosts) } else { sni(&Hosts::default()) };
-        let is_served = self.takes(at, &wanted.text, (finder, &mut *draft), told);
+        let is_served = self.takes(at, &wanted.text, draft, told);
         let mut unused = Draft::default();
         let draft = if is_served { &mut *draft } else { &mut unused };
         let router = self.router(at, &wanted.text);
-        let (service, wrong) =
-            finder.service(self.route(open), (&router, "/"), &at.rule.backend_refs, draft);
+        let owner = Owner { route: self.route(open), name: &router, prefix: "/", finder };
+        let (service, wrong) = finder.service(owner, &at.rule.backend_refs, draft);
         told.problem = wrong.or_else(|| told.problem.take());
         let entry_points = [at.entry_point];
         if over_udp {
@@ -393,7 +410,7 @@ impl Any<'_> {
         ]);
         draft.put(TCP_ROUTERS, router.clone(), made);
         if is_served {
-            Self::rank(at, (TCP_ROUTERS, router), &wanted, finder);
+            Self::rank(at, TCP_ROUTERS, router, &wanted);
         }
     }
 }

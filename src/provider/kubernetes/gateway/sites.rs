@@ -137,8 +137,7 @@ fn told(listeners: &[&Open<'_>], generation: i64, known: &Value) -> Value {
 /// The certificate for backends.
 fn shown(gateway: &Object<Gateway>, objects: &Objects) -> Shown {
     let Some(to) = &gateway.spec.tls.backend.client_certificate_ref else { return Shown::Nothing };
-    let from = ("Gateway", gateway.meta.namespace.as_str());
-    match pair(objects, from, to, "ClientCertificateRef") {
+    match pair(objects, "Gateway", &gateway.meta.namespace, to, "ClientCertificateRef") {
         Ok((_, (certificate, key))) => Shown::Pair(certificate, key),
         Err((is_allowed, why)) => {
             let reason = if is_allowed { "InvalidClientCertificateRef" } else { "RefNotPermitted" };
@@ -161,8 +160,8 @@ fn names(set: &Object<ListenerSet>, gateway: &Object<Gateway>) -> bool {
 fn sets<'a>(gateway: &Object<Gateway>, objects: &'a Objects) -> Vec<&'a Object<ListenerSet>> {
     let allowed = &gateway.spec.allowed_listeners.namespaces;
     let is_allowed = |set: &&Object<ListenerSet>| {
-        let namespaces = (set.meta.namespace.as_str(), gateway.meta.namespace.as_str());
-        names(set, gateway) && is_among(allowed, &allowed.from, objects, namespaces)
+        let (namespace, own) = (set.meta.namespace.as_str(), gateway.meta.namespace.as_str());
+        names(set, gateway) && is_among(allowed, &allowed.from, objects, namespace, own)
     };
     let mut sets: Vec<_> = objects.all::<ListenerSet>().filter(is_allowed).collect();
     sets.sort_by_cached_key(|set| Age::of(&set.meta));

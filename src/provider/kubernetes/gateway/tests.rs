@@ -1071,9 +1071,9 @@ fn what_is_said_of_the_gateways_of_others_is_not_ours() {
         (serde_json::json!({"name": "set", "kind": "ListenerSet", "namespace": "unseen"}), true),
     ] {
         let written = [parent.clone()];
-        assert_eq!(realm.is_foreign(&parent, ("default", &written)), is_foreign, "{parent}");
+        assert_eq!(realm.is_foreign(&parent, "default", &written), is_foreign, "{parent}");
         let others = [serde_json::json!({"name": "other"})];
-        assert!(!realm.is_foreign(&parent, ("default", &others)), "it is not named any more");
+        assert!(!realm.is_foreign(&parent, "default", &others), "it is not named any more");
     }
 }
 

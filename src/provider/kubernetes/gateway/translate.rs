@@ -160,14 +160,16 @@ impl Translate for Gateways {
                 names.object::<Middleware>(
                     objects,
                     MIDDLEWARES,
-                    (&one.meta.namespace, &one.meta.name),
+                    &one.meta.namespace,
+                    &one.meta.name,
                 );
             }
             for one in objects.all::<TraefikService>() {
                 names.object::<TraefikService>(
                     objects,
                     SERVICES,
-                    (&one.meta.namespace, &one.meta.name),
+                    &one.meta.namespace,
+                    &one.meta.name,
                 );
             }
             self.draft(objects, custom.map(|_custom| names))
@@ -199,7 +201,7 @@ impl Gateways {
         let mut statuses: Vec<Status> = classes.filter_map(class_status).collect();
         let gateways = objects.all::<Gateway>().filter(|one| self.serves(objects, one));
         let gateways: Vec<_> = gateways.collect();
-        let placed = addresses::place(&gateways, &outside, (self.range(&mut draft), &self.given));
+        let placed = addresses::place(&gateways, &outside, self.range(&mut draft), &self.given);
         let sites = gateways.into_iter().zip(placed);
         let sites: Vec<Site<'_>> =
             sites.map(|(gateway, placed)| Site::new(gateway, objects, placed)).collect();

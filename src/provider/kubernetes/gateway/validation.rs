@@ -72,7 +72,7 @@ fn trusted(objects: &Objects, own: &str, to: &ObjectRef) -> Result<String, (&'st
     let kind = if to.kind.is_empty() { "ConfigMap" } else { &to.kind };
     let asked = ObjectRef { kind: kind.to_owned(), ..to.clone() };
     if matches!(kind, "ConfigMap" | "Secret")
-        && !is_granted(objects, ("Gateway", own), &asked, namespace)
+        && !is_granted(objects, "Gateway", own, &asked, namespace)
     {
         let why = format!("{kind} {namespace}/{}: missing ReferenceGrant", to.name);
         return Err(("RefNotPermitted", why));

@@ -156,7 +156,7 @@ impl Context<'_> {
             let key = format!("{namespace}/{}", tls.secret_name);
             if !draft.has_certificate(&key) {
                 match secrets::pair(self.objects, namespace, &tls.secret_name) {
-                    Ok(pair) => draft.certificate(key, pair, &[]),
+                    Ok((chain, private_key)) => draft.certificate(key, &chain, &private_key, &[]),
                     Err(problem) => draft.problem("Ingress", namespace, name, problem),
                 }
             }
@@ -301,7 +301,7 @@ impl Context<'_> {
         let says = OfService::read(&service.meta.annotations).map_err(about)?;
         let wish = Wish { native: says.native, node_ports: says.node_ports, ready: false };
         let port = wanted.port.wanted();
-        let found = self.backends.find((namespace, &wanted.name), &port, wish)?;
+        let found = self.backends.find(namespace, &wanted.name, &port, wish)?;
         let mut balancer = match says.balancer {
             Value::Null => json!({}),
             balancer => balancer,

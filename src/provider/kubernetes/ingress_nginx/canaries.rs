@@ -14,7 +14,14 @@ use crate::provider::kubernetes::objects::Object;
 use crate::provider::quote::{literal, quoted};
 
 /// By [`spot`].
-pub(super) type Canaries<'a> = BTreeMap<[&'a str; 4], (&'a Object<Ingress>, &'a Backend)>;
+pub(super) type Canaries<'a> = BTreeMap<[&'a str; 4], Canary<'a>>;
+
+/// An ingress that is a canary, and its backend for one path.
+#[derive(Clone, Copy)]
+pub(super) struct Canary<'a> {
+    pub(super) ingress: &'a Object<Ingress>,
+    pub(super) backend: &'a Backend,
+}
 
 impl Context<'_> {
     /// What a canary takes of a path. One that is wrong, or has no servers, takes nothing: the path goes on without it.
@@ -25,28 +32,28 @@ impl Context<'_> {
         main: &str,
         draft: &mut Draft,
     ) -> Option<Split> {
-        let (canary, backend) = self.canaries.get(spot)?;
-        let made = match self.servers(place, backend) {
+        let canary = *self.canaries.get(spot)?;
+        let made = match self.servers(place, canary.backend) {
             Ok(found) if found.addresses.is_empty() => return None,
-            Ok(_) => self.canary(place, (canary, backend), main, draft),
+            Ok(_) => self.canary(place, canary, main, draft),
             Err(problem) => Err(problem),
         };
-        let (namespace, name) = (&canary.meta.namespace, &canary.meta.name);
+        let (namespace, name) = (&canary.ingress.meta.namespace, &canary.ingress.meta.name);
         made.map_err(|problem| draft.problem("Ingress", namespace, name, problem)).ok()
     }
 
     fn canary(
         &self,
         place: &Place<'_>,
-        (canary, backend): (&Object<Ingress>, &Backend),
+        canary: Canary<'_>,
         main: &str,
         draft: &mut Draft,
     ) -> Result<Split, String> {
-        let says = Annotations(&canary.meta.annotations);
+        let says = Annotations(&canary.ingress.meta.annotations);
         // As in nginx, 100 is the least.
         let total = says.number("canary-weight-total").unwrap_or(100).max(100);
         let weight = says.number("canary-weight").unwrap_or(0).clamp(0, total);
-        let new = self.service(place, (backend, format!("{main}-canary")), draft)?;
+        let new = self.service(place, canary.backend, format!("{main}-canary"), draft)?;
         let services =
             json!([{"name": main, "weight": total - weight}, {"name": new, "weight": weight}]);
         let weighted =

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::KubernetesIngressNginx;
 use super::annotations::Annotations;
-use super::canaries::{Canaries, spot};
+use super::canaries::{Canaries, Canary, spot};
 use super::middlewares::{self, Named, Place, reference};
 use super::transports;
 use crate::provider::kubernetes::access::Access;
@@ -137,7 +137,7 @@ impl NginxIngresses {
                 }
                 for path in rule.http.paths.iter().filter(|_| is_canary(ingress)) {
                     let canary = context.canaries.entry(spot(ingress, rule, path));
-                    canary.or_insert((ingress, &path.backend));
+                    canary.or_insert(Canary { ingress, backend: &path.backend });
                 }
             }
         }
@@ -210,7 +210,7 @@ impl Context<'_> {
         }
         let made =
             service.split_once('/').ok_or_else(|| format!("`{service}`: write `NAMESPACE/NAME`"));
-        let made = made.and_then(|place| self.first_port(place));
+        let made = made.and_then(|(namespace, name)| self.first_port(namespace, name));
         match made {
             Ok(found) => {
                 let balancer = json!({"loadBalancer": {"servers": found.servers("http")}});
@@ -234,10 +234,10 @@ impl Context<'_> {
     }
 
     /// The servers of the first port of a service.
-    fn first_port(&self, (namespace, name): (&str, &str)) -> Result<Found, String> {
+    fn first_port(&self, namespace: &str, name: &str) -> Result<Found, String> {
         let service = self.backends.service(namespace, name)?;
         let port = service.spec.ports.first().map_or(0, |port| port.port);
-        self.backends.find((namespace, name), &PortRef::Number(port), Wish::default())
+        self.backends.find(namespace, name, &PortRef::Number(port), Wish::default())
     }
 
     fn ingress(&self, ingress: &Object<Ingress>, draft: &mut Draft) {
@@ -252,8 +252,13 @@ impl Context<'_> {
         }
         for tls in ingress.spec.tls.iter().filter(|tls| !tls.secret_name.is_empty()) {
             match secrets::pair(self.objects, namespace, &tls.secret_name) {
-                Ok(pair) => {
-                    draft.certificate(format!("{namespace}/{}", tls.secret_name), pair, &[]);
+                Ok((chain, private_key)) => {
+                    draft.certificate(
+                        format!("{namespace}/{}", tls.secret_name),
+                        &chain,
+                        &private_key,
+                        &[],
+                    );
                 }
                 Err(problem) => draft.problem("Ingress", namespace, name, problem),
             }
@@ -267,7 +272,8 @@ impl Context<'_> {
                 let service = path.backend.service.as_ref();
                 let service = service.map(|one| format!("-{}-{}", one.name, one.port.wanted()));
                 let service = format!("{start}{}", service.unwrap_or_default());
-                self.location(ingress, (rule, path), (&key, &service), draft);
+                let location = Location { ingress, rule, path, key: &key, service: &service };
+                self.location(location, draft);
             }
         }
     }
@@ -291,25 +297,28 @@ impl Context<'_> {
                 let problem = "its default backend is not used: there is one already";
                 return draft.problem("Ingress", namespace, name, problem);
             }
-            let names = (DEFAULT_BACKEND, DEFAULT_BACKEND);
-            return self.location(ingress, (&IngressRule::default(), &path), names, draft);
+            let location = Location {
+                ingress,
+                rule: &IngressRule::default(),
+                path: &path,
+                key: DEFAULT_BACKEND,
+                service: DEFAULT_BACKEND,
+            };
+            return self.location(location, draft);
         }
         let service = format!("{}-default-backend", self.start(ingress));
         for (number, host) in hosts.into_iter().enumerate() {
             let rule = IngressRule { host: host.to_owned(), ..IngressRule::default() };
             let key = if number == 0 { service.clone() } else { format!("{service}-{number}") };
-            self.location(ingress, (&rule, &path), (&key, &service), draft);
+            let location =
+                Location { ingress, rule: &rule, path: &path, key: &key, service: &service };
+            self.location(location, draft);
         }
     }
 
-    /// `key` and `service` are the names of the router and of its service.
-    fn location(
-        &self,
-        ingress: &Object<Ingress>,
-        (rule, path): (&IngressRule, &HttpPath),
-        (key, service): (&str, &str),
-        draft: &mut Draft,
-    ) {
+    /// Adds all that a path becomes, and reports what is wrong with it.
+    fn location(&self, location: Location<'_>, draft: &mut Draft) {
+        let Location { ingress, rule, path, .. } = location;
         let annotations = Annotations(&ingress.meta.annotations);
         let place = Place {
             options: self.options,
@@ -322,16 +331,16 @@ impl Context<'_> {
             backend: &path.backend,
         };
         if annotations.check().is_err() {
-            return self.refuse(&place, (rule, path), (key, service), draft);
+            return self.refuse(&place, location, draft);
         }
         let passed = if annotations.is_true("ssl-passthrough") {
             self.passthrough(&place, ingress, rule, draft)
         } else {
             Ok(())
         };
-        let made = self.routers(&place, (ingress, rule, path), (key, service), draft);
+        let made = self.routers(&place, location, draft);
         if made.is_err() {
-            self.refuse(&place, (rule, path), (key, service), draft);
+            self.refuse(&place, location, draft);
         }
         for problem in [passed.err(), made.err()].into_iter().flatten() {
             let problem = format!("`{}{}`: {problem}", rule.host, path.path);
@@ -340,13 +349,8 @@ impl Context<'_> {
     }
 
     /// A path that cannot be served as its ingress wants it answers 503, and leaves its requests to no other.
-    fn refuse(
-        &self,
-        place: &Place<'_>,
-        (rule, path): (&IngressRule, &HttpPath),
-        (key, service): (&str, &str),
-        draft: &mut Draft,
-    ) {
+    fn refuse(&self, place: &Place<'_>, location: Location<'_>, draft: &mut Draft) {
+        let Location { rule, path, key, service, .. } = location;
         let Ok(text) = self.rule(place.annotations, &rule.host, path) else { return };
         let nobody = json!({"loadBalancer": {"servers": []}});
         let service = draft.share(SERVICES, service.to_owned(), nobody);
@@ -360,7 +364,7 @@ impl Context<'_> {
             passes_tls_on: place.annotations.is_true("ssl-passthrough")
                 || place.annotations.text("auth-tls-secret").is_some(),
         };
-        self.router(&alike, key, (&text, &service), draft);
+        self.router(&alike, Router { name: key, rule: &text, service: &service }, draft);
     }
 
     /// TLS of a host goes to the servers of its path `/` as it comes. Requests without TLS have routers like others.
@@ -406,7 +410,7 @@ impl Context<'_> {
         let native = place.annotations.is_true("service-upstream").then_some(true);
         let wish = Wish { native, ..Wish::default() };
         let port = wanted.port.wanted();
-        let mut found = self.backends.find((place.namespace, &wanted.name), &port, wish)?;
+        let mut found = self.backends.find(place.namespace, &wanted.name, &port, wish)?;
         // Names outside of the cluster are asked at the target port, as in nginx.
         if let (true, PortRef::Number(port @ 1..)) = (found.external, &found.port.target_port) {
             for address in &mut found.addresses {
@@ -422,7 +426,8 @@ impl Context<'_> {
         let found = self.servers(place, backend)?;
         match place.annotations.text("default-backend") {
             Some(text) if found.addresses.is_empty() => {
-                self.first_port(reference(place, "default-backend", text)?)
+                let (namespace, service) = reference(place, "default-backend", text)?;
+                self.first_port(namespace, service)
             }
             _ => Ok(found),
         }
@@ -432,7 +437,8 @@ impl Context<'_> {
     pub(super) fn service(
         &self,
         place: &Place<'_>,
-        (backend, name): (&Backend, String),
+        backend: &Backend,
+        name: String,
         draft: &mut Draft,
     ) -> Result<String, String> {
         let scheme = place.annotations.scheme().unwrap_or("http");
@@ -453,10 +459,10 @@ impl Context<'_> {
     fn routers(
         &self,
         place: &Place<'_>,
-        (ingress, rule, path): (&Object<Ingress>, &IngressRule, &HttpPath),
-        (key, service): (&str, &str),
+        location: Location<'_>,
         draft: &mut Draft,
     ) -> Result<(), String> {
+        let Location { ingress, rule, path, key, service } = location;
         let annotations = place.annotations;
         let text = self.rule(annotations, &rule.host, path)?;
         let mut made: Vec<Named> = self.error_pages(place, key, draft)?.into_iter().collect();
@@ -472,7 +478,7 @@ impl Context<'_> {
             tls["options"] = name.into();
         }
         made.extend(middlewares::all(place, &authorities)?);
-        let main = self.service(place, (&path.backend, service.to_owned()), draft)?;
+        let main = self.service(place, &path.backend, service.to_owned(), draft)?;
         let split = self.split(place, &spot(ingress, rule, path), &main, draft);
         let to_tls = annotations.is_true("force-ssl-redirect")
             || (!ingress.spec.tls.is_empty() && annotations.text("ssl-redirect") != Some("false"));
@@ -489,21 +495,27 @@ impl Context<'_> {
             passes_tls_on: annotations.is_true("ssl-passthrough"),
         };
         match &split {
-            None => self.router(&alike, key, (&text, &main), draft),
+            None => self.router(&alike, Router { name: key, rule: &text, service: &main }, draft),
             Some(split) => {
-                self.router(&alike, key, (&text, &split.shared), draft);
+                self.router(
+                    &alike,
+                    Router { name: key, rule: &text, service: &split.shared },
+                    draft,
+                );
                 for (name, condition, service) in &split.chosen {
                     let rule = format!("({text}) && ({condition})");
-                    self.router(&alike, &format!("{key}-{name}"), (&rule, service), draft);
+                    let name = format!("{key}-{name}");
+                    self.router(&alike, Router { name: &name, rule: &rule, service }, draft);
                 }
             }
         }
-        self.other_www(annotations, (&rule.host, &main), key, draft);
+        self.other_www(place, &main, key, draft);
         Ok(())
     }
 
     /// Adds a router without and one with TLS. As in Traefik, each has its own middlewares.
-    fn router(&self, alike: &Alike, name: &str, (rule, service): (&str, &str), draft: &mut Draft) {
+    fn router(&self, alike: &Alike, router: Router<'_>, draft: &mut Draft) {
+        let Router { name, rule, service } = router;
         // Whoever comes by a proxy that has ended TLS is not sent away, and has to pass the others, too.
         let options = json!({"redirectScheme": {"scheme": "https", "statusCode": 308}});
         let to_tls = [("redirect-scheme", options)];
@@ -541,13 +553,8 @@ impl Context<'_> {
     }
 
     /// Sends those who ask for the host with `www.` to the one without, or the other way round.
-    fn other_www(
-        &self,
-        annotations: Annotations<'_>,
-        (host, service): (&str, &str),
-        key: &str,
-        draft: &mut Draft,
-    ) {
+    fn other_www(&self, place: &Place<'_>, service: &str, key: &str, draft: &mut Draft) {
+        let Place { annotations, host, .. } = *place;
         let other = host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
         let wanted = annotations.is_true("from-to-www-redirect")
             && !host.is_empty()
@@ -637,7 +644,8 @@ impl Context<'_> {
         let service = match place.annotations.text("default-backend") {
             Some(text) => {
                 let name = format!("default-backend-{key}");
-                let found = self.first_port(reference(place, "default-backend", text)?)?;
+                let (namespace, service) = reference(place, "default-backend", text)?;
+                let found = self.first_port(namespace, service)?;
                 let balancer = json!({"loadBalancer": {"servers": found.servers("http")}});
                 draft.share(SERVICES, name, balancer)
             }
@@ -655,6 +663,26 @@ impl Context<'_> {
         let options = json!({"status": statuses, "service": service, "nginxHeaders": told});
         Ok(Some(("custom-http-errors", json!({"errors": options}))))
     }
+}
+
+/// A path of a rule of an ingress: a `location` of nginx.
+#[derive(Clone, Copy)]
+struct Location<'a> {
+    ingress: &'a Object<Ingress>,
+    rule: &'a IngressRule,
+    path: &'a HttpPath,
+    /// The name of its router.
+    key: &'a str,
+    /// The name of its service.
+    service: &'a str,
+}
+
+/// What the routers of a path differ in.
+#[derive(Clone, Copy)]
+struct Router<'a> {
+    name: &'a str,
+    rule: &'a str,
+    service: &'a str,
 }
 
 /// What the routers of a path have alike.

@@ -136,8 +136,13 @@ impl Knative {
             let start = names.of(ROUTERS, bearer, usual, &safe);
             for tls in ingress.spec.tls.iter().filter(|tls| tls.secret_namespace == *namespace) {
                 match secrets::pair(objects, namespace, &tls.secret_name) {
-                    Ok(pair) => {
-                        draft.certificate(format!("{namespace}/{}", tls.secret_name), pair, &[]);
+                    Ok((chain, private_key)) => {
+                        draft.certificate(
+                            format!("{namespace}/{}", tls.secret_name),
+                            &chain,
+                            &private_key,
+                            &[],
+                        );
                     }
                     Err(problem) => draft.problem("Knative ingress", namespace, name, problem),
                 }
@@ -152,9 +157,8 @@ impl Knative {
                 for (at, path) in rule.http.paths.iter().enumerate() {
                     let key = format!("{start}-rule-{number}-path-{at}");
                     let tls = !ingress.spec.tls.is_empty();
-                    let made =
-                        add(&backends, (&key, entry_points, tls), (&rule.hosts, path), &mut draft);
-                    if let Err(problem) = made {
+                    let route = Route { key: &key, entry_points, tls, hosts: &rule.hosts, path };
+                    if let Err(problem) = add(&backends, route, &mut draft) {
                         draft.problem("Knative ingress", namespace, name, problem);
                     }
                 }
@@ -165,18 +169,25 @@ impl Knative {
     }
 }
 
+/// A path of a rule, and where it is served.
+#[derive(Clone, Copy)]
+struct Route<'a> {
+    /// The name of its router.
+    key: &'a str,
+    entry_points: &'a [String],
+    tls: bool,
+    hosts: &'a [String],
+    path: &'a Path,
+}
+
 /// Adds the router of a path, and its services.
-fn add(
-    backends: &Backends<'_>,
-    (key, entry_points, tls): (&str, &[String], bool),
-    (hosts, path): (&[String], &Path),
-    draft: &mut Draft,
-) -> Result<(), String> {
+fn add(backends: &Backends<'_>, route: Route<'_>, draft: &mut Draft) -> Result<(), String> {
+    let Route { key, entry_points, tls, hosts, path } = route;
     let mut children = Vec::new();
     for (number, split) in path.splits.iter().enumerate() {
         let name = format!("{key}-split-{number}");
-        let place = (split.service_namespace.as_str(), split.service_name.as_str());
-        let found = backends.find(place, &split.service_port, Wish::default())?;
+        let (namespace, service) = (split.service_namespace.as_str(), split.service_name.as_str());
+        let found = backends.find(namespace, service, &split.service_port, Wish::default())?;
         let scheme = if found.port.app_protocol == "kubernetes.io/h2c" { "h2c" } else { "http" };
         let servers =
             found.addresses.iter().map(|place| json!({"url": format!("{scheme}://{place}")}));
