@@ -74,17 +74,17 @@ impl Questions {
     pub(crate) fn answer(&self, peer: u64, topic: &str, question: &[u8]) -> Option<(u64, Vec<u8>)> {
         let term = self.lead.confirmed_term()?;
         let question = Question { peer: &self.contacts.name(peer), term, bytes: question };
-        let answer = self.said(Whom::Leader, topic, &question)?;
+        let answer = self.dispatch(Whom::Leader, topic, &question)?;
         Some((term, answer))
     }
 
     /// Answers for itself.
     pub(crate) fn tell(&self, peer: u64, topic: &str, question: &[u8]) -> Option<Vec<u8>> {
         let question = Question { peer: &self.contacts.name(peer), term: 0, bytes: question };
-        self.said(Whom::Each, topic, &question)
+        self.dispatch(Whom::Each, topic, &question)
     }
 
-    fn said(&self, whom: Whom, topic: &str, question: &Question<'_>) -> Option<Vec<u8>> {
+    fn dispatch(&self, whom: Whom, topic: &str, question: &Question<'_>) -> Option<Vec<u8>> {
         if question.bytes.len() > QUESTION_BYTES_MAX {
             return None;
         }

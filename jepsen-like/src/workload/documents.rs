@@ -87,7 +87,7 @@ impl User {
     pub(crate) async fn read(&mut self, peer: usize, register: usize) -> Operation {
         let start = self.setting.clock.now();
         let outcome = self.setting.client.read(peer, register).await;
-        self.ended(Invocation { peer, register, action: Action::Read, start }, outcome)
+        self.complete(Invocation { peer, register, action: Action::Read, start }, outcome)
     }
 
     pub(crate) async fn write(
@@ -117,10 +117,10 @@ impl User {
             }
         }
         let action = Action::Write { value, condition };
-        self.ended(Invocation { peer, register, action, start }, outcome)
+        self.complete(Invocation { peer, register, action, start }, outcome)
     }
 
-    fn ended(&mut self, invocation: Invocation, outcome: Outcome) -> Operation {
+    fn complete(&mut self, invocation: Invocation, outcome: Outcome) -> Operation {
         let Invocation { peer, register, action, start } = invocation;
         let end = self.setting.clock.now();
         let operation =

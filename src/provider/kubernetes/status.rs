@@ -98,7 +98,7 @@ impl Status {
 
     /// What we tell in a list with entries of others; `None` where the status of `subject` says so already. Of the entries
     /// with our name those are to go that are ours (another installation may have the same name) and are not told any more.
-    pub(crate) fn among(
+    pub(crate) fn in_shared_list(
         subject: Subject<'_>,
         list: List,
         told: &[Value],

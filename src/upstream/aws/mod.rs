@@ -17,7 +17,7 @@ use crate::config::value::ClientTls;
 pub(crate) use credentials::{Credentials, region};
 pub(crate) use profile::Role;
 pub(crate) use sign::Keys;
-use sign::{Scope, signed};
+use sign::{Scope, sign_call};
 
 /// As often as AWS's own clients try a call.
 const TRIES: u32 = 3;
@@ -144,7 +144,7 @@ impl Service {
         let time = i64::try_from(clock::now().as_secs()).unwrap_or_default();
         let time = OffsetDateTime::from_unix_timestamp(time).unwrap_or(OffsetDateTime::UNIX_EPOCH);
         let scope = Scope { region: &self.region, service: self.name, time };
-        signed(&mut call, keys, &scope)
+        sign_call(&mut call, keys, &scope)
             .ok_or_else(|| Error::at("credentials", "the keys cannot be sent"))?;
         let Call { method, target, headers, body } = call;
         let mut request = Request::new(body);

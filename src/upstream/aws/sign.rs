@@ -30,7 +30,7 @@ pub(super) struct Scope<'a> {
 }
 
 /// Adds date, token and signature to the headers of a call. `host` is signed too, and sent as it is.
-pub(super) fn signed(call: &mut Call<'_>, keys: &Keys, scope: &Scope<'_>) -> Option<()> {
+pub(super) fn sign_call(call: &mut Call<'_>, keys: &Keys, scope: &Scope<'_>) -> Option<()> {
     let Call { method, target, headers, body } = call;
     let time = scope.time;
     let day = format!("{:04}{:02}{:02}", time.year(), u8::from(time.month()), time.day());
@@ -98,7 +98,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(HOST, HeaderValue::from_static("example.amazonaws.com"));
             let mut call = Call { method: Method::POST, target: "/", headers, body: Bytes::new() };
-            signed(&mut call, keys, &scope).unwrap();
+            sign_call(&mut call, keys, &scope).unwrap();
             call.headers[AUTHORIZATION].to_str().unwrap().to_owned()
         };
         assert_eq!(

@@ -31,7 +31,7 @@ pub(crate) async fn wait_trouble(peers: &Peers, peer: usize, reason: &str) {
 }
 
 /// What another peer knows of it, and its own metric.
-async fn wait_told(peers: &Peers, asked: usize, peer: usize, trouble: Option<&str>) {
+async fn wait_for_trouble(peers: &Peers, asked: usize, peer: usize, trouble: Option<&str>) {
     eventually("the others know", || async {
         let status = peers.status(asked).await;
         let told = &status["peers"][peer];
@@ -99,13 +99,13 @@ async fn a_peer_without_room_says_so_and_catches_up_when_there_is_some() {
     .await;
     peers.write_until_accepted(0, "later").await;
     wait_trouble(&peers, 2, "no news until there is room on its disk").await;
-    wait_told(&peers, 0, 2, Some("no news until there is room")).await;
+    wait_for_trouble(&peers, 0, 2, Some("no news until there is room")).await;
     let shown = text(&peers.cli(1, &["cluster", "status"]).await);
     assert!(shown.contains("edge-3: no news until there is room"), "{shown}");
     limit(&peers, "unlimited");
     peers.wait_proxied(2, "/later").await;
     wait_ready(&peers, 2).await;
-    wait_told(&peers, 1, 2, None).await;
+    wait_for_trouble(&peers, 1, 2, None).await;
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -140,7 +140,7 @@ async fn a_peer_whose_writes_the_others_have_lost_says_so_and_keeps_them() {
     for _ in 0..2 {
         peers.spawn(&[2]).await;
         wait_trouble(&peers, 2, "writes that the cluster has lost").await;
-        wait_told(&peers, 0, 2, Some("writes that the cluster has lost")).await;
+        wait_for_trouble(&peers, 0, 2, Some("writes that the cluster has lost")).await;
         assert_eq!(
             (peers.proxied(2, "/lost-19").await, peers.proxied(2, "/after").await),
             (200, 404)

@@ -50,7 +50,7 @@ async fn a_write_is_in_force_on_all_peers_when_all_were_waited_for(peers: &Peers
     }
 }
 
-async fn conditional(
+async fn put_if(
     peers: &Peers,
     peer: usize,
     name: &str,
@@ -72,15 +72,15 @@ fn next_priority() -> u64 {
 }
 
 async fn a_stale_condition_is_refused_with_the_current_revision(peers: &Peers) {
-    let (status, body) = conditional(peers, 0, "cond", "If-Match", "*").await;
+    let (status, body) = put_if(peers, 0, "cond", "If-Match", "*").await;
     assert_eq!((status, &body["revision"]), (412, &value!(0)), "{body}");
-    let (status, first) = conditional(peers, 0, "cond", "If-None-Match", "*").await;
+    let (status, first) = put_if(peers, 0, "cond", "If-None-Match", "*").await;
     assert_eq!(status, 201);
     let tag = format!("\"{}\"", first["revision"]);
-    let (status, second) = conditional(peers, 1, "cond", "If-Match", &tag).await;
+    let (status, second) = put_if(peers, 1, "cond", "If-Match", &tag).await;
     assert_eq!(status, 200, "{second}");
     for (peer, condition) in [(2, ("If-Match", &*tag)), (1, ("If-None-Match", "*"))] {
-        let (status, body) = conditional(peers, peer, "cond", condition.0, condition.1).await;
+        let (status, body) = put_if(peers, peer, "cond", condition.0, condition.1).await;
         assert_eq!((status, &body["revision"]), (412, &second["revision"]), "{condition:?}");
     }
     let call = Call {
@@ -100,12 +100,12 @@ async fn presence_is_met_whoever_else_writes(peers: &Peers) {
     let done = AtomicBool::new(false);
     let others = async {
         while !done.load(Ordering::Relaxed) {
-            assert_eq!(conditional(peers, 1, "cond", "X-None", "").await.0, 200);
+            assert_eq!(put_if(peers, 1, "cond", "X-None", "").await.0, 200);
         }
     };
     let present = async {
         for turn in 0..15 {
-            let (status, body) = conditional(peers, turn % 3, "cond", "If-Match", "*").await;
+            let (status, body) = put_if(peers, turn % 3, "cond", "If-Match", "*").await;
             assert_eq!(status, 200, "{body}");
         }
         done.store(true, Ordering::Relaxed);
@@ -139,7 +139,7 @@ async fn a_dry_run_changes_nothing(peers: &Peers) {
     assert_eq!(peers.proxied(1, "/dry").await, 404);
 }
 
-async fn keyed(
+async fn send_keyed(
     peers: &Peers,
     peer: usize,
     call: &Call<'_>,
@@ -162,26 +162,26 @@ async fn a_key_makes_the_first_answer_come_again(peers: &Peers) {
     let tag = format!("\"{before}\"");
     let more = [("Idempotency-Key", "patch-1"), ("If-Match", &*tag)];
     let call = Call { method: "PATCH", path: "/api/config", ..Call::default() };
-    let first = keyed(peers, 0, &call, &more, &patch("/keyed")).await;
+    let first = send_keyed(peers, 0, &call, &more, &patch("/keyed")).await;
     assert_eq!(first.0, 200, "{}", first.1);
     // Somebody else's write, to the same object.
     let other = peers.put(1, "http/routers/keyed", &router("/others", 7)).await;
     assert_eq!(other.status, 200);
-    let again = keyed(peers, 2, &call, &more, &patch("/keyed")).await;
+    let again = send_keyed(peers, 2, &call, &more, &patch("/keyed")).await;
     assert_eq!((again.0, &again.1["revision"]), (200, &first.1["revision"]), "{}", again.1);
     assert_eq!(again.1["changes"], first.1["changes"]);
     let now = json(&peers.call(0, "GET", "/api/config/http/routers/keyed").await);
     assert_eq!(now["rule"], "PathPrefix(`/others`)", "the other write stands");
-    let (status, body) = keyed(peers, 2, &call, &more, &patch("/else")).await;
+    let (status, body) = send_keyed(peers, 2, &call, &more, &patch("/else")).await;
     assert_eq!(status, 409, "another request with the same key: {body}");
 
     // A patch that has nothing to do is remembered as well.
     let more = [("Idempotency-Key", "patch-2")];
-    let nothing = keyed(peers, 1, &call, &more, &patch("/others")).await;
+    let nothing = send_keyed(peers, 1, &call, &more, &patch("/others")).await;
     assert_eq!(nothing.0, 200);
     assert_eq!(nothing.1["changes"], value!([]));
     assert_eq!(peers.put(1, "http/routers/keyed", &router("/third", 8)).await.status, 200);
-    assert_eq!(keyed(peers, 0, &call, &more, &patch("/others")).await.0, 200);
+    assert_eq!(send_keyed(peers, 0, &call, &more, &patch("/others")).await.0, 200);
     let now = json(&peers.call(2, "GET", "/api/config/http/routers/keyed").await);
     assert_eq!(now["rule"], "PathPrefix(`/third`)", "it still does nothing");
 
@@ -189,12 +189,13 @@ async fn a_key_makes_the_first_answer_come_again(peers: &Peers) {
     let object = "/api/config/http/routers/once";
     let putting = Call { method: "PUT", path: object, ..Call::default() };
     let deleting = Call { method: "DELETE", path: object, ..Call::default() };
-    let put = keyed(peers, 0, &putting, &[("Idempotency-Key", "put")], &router("/once", 1)).await;
-    let delete = keyed(peers, 1, &deleting, &[("Idempotency-Key", "delete")], "").await;
+    let put =
+        send_keyed(peers, 0, &putting, &[("Idempotency-Key", "put")], &router("/once", 1)).await;
+    let delete = send_keyed(peers, 1, &deleting, &[("Idempotency-Key", "delete")], "").await;
     assert_eq!((put.0, delete.0), (201, 204));
     let put_again =
-        keyed(peers, 2, &putting, &[("Idempotency-Key", "put")], &router("/once", 1)).await;
-    let delete_again = keyed(peers, 2, &deleting, &[("Idempotency-Key", "delete")], "").await;
+        send_keyed(peers, 2, &putting, &[("Idempotency-Key", "put")], &router("/once", 1)).await;
+    let delete_again = send_keyed(peers, 2, &deleting, &[("Idempotency-Key", "delete")], "").await;
     assert_eq!((put_again.0, delete_again.0), (201, 204));
     assert_eq!(put_again.1["revision"], put.1["revision"]);
     assert_eq!(peers.call(0, "GET", object).await.status, 404);

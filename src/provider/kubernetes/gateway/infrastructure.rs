@@ -70,7 +70,7 @@ pub(super) fn wanted(
     };
     let mut made = Vec::new();
     let service = json!({"metadata": meta(&[]), "spec": spec});
-    made.extend(changed(Service::KIND, namespace, &name, known, service));
+    made.extend(update_if_changed(Service::KIND, namespace, &name, known, service));
     let ends: Vec<IpAddr> =
         addresses.iter().filter_map(|one| one["value"].as_str()?.parse().ok()).collect();
     // The API takes no others.
@@ -85,7 +85,7 @@ pub(super) fn wanted(
             "ports": ports,
         });
         let known = objects.get::<EndpointSlice>(namespace, &name).map(|known| &known.meta);
-        made.extend(changed(EndpointSlice::KIND, namespace, &name, known, slice));
+        made.extend(update_if_changed(EndpointSlice::KIND, namespace, &name, known, slice));
     }
     made
 }
@@ -107,7 +107,7 @@ fn ports(listeners: &[&Open<'_>]) -> Vec<Value> {
 }
 
 /// The object, if it was made of something else, or is not there.
-fn changed(
+fn update_if_changed(
     kind: Kind,
     namespace: &str,
     name: &str,

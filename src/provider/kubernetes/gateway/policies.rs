@@ -175,7 +175,7 @@ pub(super) fn status(policy: &Policy, realm: &Realm<'_>, listeners: &[Open<'_>])
     };
     let subject =
         Subject { kind: BackendTlsPolicy::KIND, meta: &policy.meta, status: &policy.status };
-    Status::among(subject, list, &ours, is_ours)
+    Status::in_shared_list(subject, list, &ours, is_ours)
 }
 
 /// `None` where no route of the listener uses a service of the policy.

@@ -101,7 +101,7 @@ impl Any<'_> {
             let ours: Vec<usize> = listeners.all.iter().enumerate().filter_map(names).collect();
             if !ours.is_empty() {
                 let parent = Parent { written, reference: &parent, listeners: &ours };
-                parents.push(self.parent(&parent, &mut listeners, finder, draft));
+                parents.push(self.attach_to_parent(&parent, &mut listeners, finder, draft));
             }
         }
         let list =
@@ -109,7 +109,7 @@ impl Any<'_> {
         let (own, written) = (self.meta.namespace.as_str(), self.spec.parent_refs.as_slice());
         let is_ours = |entry: &Value| !realm.is_foreign(&entry["parentRef"], own, written);
         let subject = Subject { kind: self.kind, meta: self.meta, status: self.status };
-        Status::among(subject, list, &parents, is_ours)
+        Status::in_shared_list(subject, list, &parents, is_ours)
     }
 
     /// True if the gateway, or the set of listeners, is meant; which of the listeners is another question.
@@ -138,7 +138,7 @@ impl Any<'_> {
     }
 
     /// Adds what the route is at the listeners that a reference to a parent means.
-    fn parent(
+    fn attach_to_parent(
         &self,
         parent: &Parent<'_>,
         listeners: &mut Listeners<'_, '_>,
@@ -233,9 +233,9 @@ impl Any<'_> {
                         is_trial,
                     };
                     if self.route(open).streams() {
-                        self.stream(at, draft, &mut told);
+                        self.add_stream_router(at, draft, &mut told);
                     } else {
-                        self.requests(at, draft, &mut told);
+                        self.add_http_routers(at, draft, &mut told);
                     }
                 }
             }
@@ -268,7 +268,7 @@ impl Any<'_> {
     }
 
     /// Whether a rule gets a router here. If not, why is told, unless it has one already.
-    fn takes(&self, at: Spot<'_>, text: &str, draft: &mut Draft, told: &mut Told) -> bool {
+    fn claim(&self, at: Spot<'_>, text: &str, draft: &mut Draft, told: &mut Told) -> bool {
         if at.is_trial {
             return false;
         }
@@ -289,7 +289,7 @@ impl Any<'_> {
         }
     }
 
-    fn requests(&self, at: Spot<'_>, draft: &mut Draft, told: &mut Told) {
+    fn add_http_routers(&self, at: Spot<'_>, draft: &mut Draft, told: &mut Told) {
         let Spot { finder, rule, .. } = at;
         let anything = [anything()];
         let matches: &[Match] = if rule.matches.is_empty() { &anything } else { &rule.matches };
@@ -297,13 +297,13 @@ impl Any<'_> {
         let hosts = at.open.named(at.hosts);
         for one in matches {
             let wanted = make(&hosts, one);
-            let is_served = self.takes(at, &wanted.text, draft, told);
+            let is_served = self.claim(at, &wanted.text, draft, told);
             let mut unused = Draft::default();
             let draft = if is_served { &mut *draft } else { &mut unused };
             let router = self.router(at, &wanted.text);
             let owner =
                 Owner { route: self.route(at.open), name: &router, prefix: &prefix(one), finder };
-            let (service, mut middlewares) = self.answer(rule, owner, draft, told);
+            let (service, mut middlewares) = self.add_service(rule, owner, draft, told);
             if let Some(guard) = at.open.guard(draft) {
                 middlewares.insert(0, guard);
             }
@@ -324,7 +324,7 @@ impl Any<'_> {
     }
 
     /// The service of a rule, and the middlewares in front of it.
-    fn answer(
+    fn add_service(
         &self,
         rule: &RouteRule,
         owner: Owner<'_>,
@@ -379,12 +379,12 @@ impl Any<'_> {
         name
     }
 
-    fn stream(&self, at: Spot<'_>, draft: &mut Draft, told: &mut Told) {
+    fn add_stream_router(&self, at: Spot<'_>, draft: &mut Draft, told: &mut Told) {
         let Spot { finder, open, .. } = at;
         let (over_tls, over_udp) =
             (open.listener.protocol == "TLS", open.listener.protocol == "UDP");
         let wanted = if over_tls { sni(at.hosts) } else { sni(&Hosts::default()) };
-        let is_served = self.takes(at, &wanted.text, draft, told);
+        let is_served = self.claim(at, &wanted.text, draft, told);
         let mut unused = Draft::default();
         let draft = if is_served { &mut *draft } else { &mut unused };
         let router = self.router(at, &wanted.text);

@@ -273,7 +273,7 @@ impl Context<'_> {
                 let service = service.map(|one| format!("-{}-{}", one.name, one.port.wanted()));
                 let service = format!("{start}{}", service.unwrap_or_default());
                 let location = Location { ingress, rule, path, key: &key, service: &service };
-                self.location(location, draft);
+                self.add_location(location, draft);
             }
         }
     }
@@ -304,7 +304,7 @@ impl Context<'_> {
                 key: DEFAULT_BACKEND,
                 service: DEFAULT_BACKEND,
             };
-            return self.location(location, draft);
+            return self.add_location(location, draft);
         }
         let service = format!("{}-default-backend", self.start(ingress));
         for (number, host) in hosts.into_iter().enumerate() {
@@ -312,12 +312,12 @@ impl Context<'_> {
             let key = if number == 0 { service.clone() } else { format!("{service}-{number}") };
             let location =
                 Location { ingress, rule: &rule, path: &path, key: &key, service: &service };
-            self.location(location, draft);
+            self.add_location(location, draft);
         }
     }
 
     /// Adds all that a path becomes, and reports what is wrong with it.
-    fn location(&self, location: Location<'_>, draft: &mut Draft) {
+    fn add_location(&self, location: Location<'_>, draft: &mut Draft) {
         let Location { ingress, rule, path, .. } = location;
         let annotations = Annotations(&ingress.meta.annotations);
         let place = Place {
@@ -338,7 +338,7 @@ impl Context<'_> {
         } else {
             Ok(())
         };
-        let made = self.routers(&place, location, draft);
+        let made = self.add_routers(&place, location, draft);
         if made.is_err() {
             self.refuse(&place, location, draft);
         }
@@ -456,7 +456,7 @@ impl Context<'_> {
         Ok(draft.share(SERVICES, name, json!({"loadBalancer": balancer})))
     }
 
-    fn routers(
+    fn add_routers(
         &self,
         place: &Place<'_>,
         location: Location<'_>,
@@ -509,7 +509,7 @@ impl Context<'_> {
                 }
             }
         }
-        self.other_www(place, &main, key, draft);
+        self.add_www_redirect(place, &main, key, draft);
         Ok(())
     }
 
@@ -553,7 +553,7 @@ impl Context<'_> {
     }
 
     /// Sends those who ask for the host with `www.` to the one without, or the other way round.
-    fn other_www(&self, place: &Place<'_>, service: &str, key: &str, draft: &mut Draft) {
+    fn add_www_redirect(&self, place: &Place<'_>, service: &str, key: &str, draft: &mut Draft) {
         let Place { annotations, host, .. } = *place;
         let other = host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
         let wanted = annotations.is_true("from-to-www-redirect")

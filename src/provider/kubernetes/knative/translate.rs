@@ -158,7 +158,7 @@ impl Knative {
                     let key = format!("{start}-rule-{number}-path-{at}");
                     let tls = !ingress.spec.tls.is_empty();
                     let route = Route { key: &key, entry_points, tls, hosts: &rule.hosts, path };
-                    if let Err(problem) = add(&backends, route, &mut draft) {
+                    if let Err(problem) = add_route(&backends, route, &mut draft) {
                         draft.problem("Knative ingress", namespace, name, problem);
                     }
                 }
@@ -181,7 +181,7 @@ struct Route<'a> {
 }
 
 /// Adds the router of a path, and its services.
-fn add(backends: &Backends<'_>, route: Route<'_>, draft: &mut Draft) -> Result<(), String> {
+fn add_route(backends: &Backends<'_>, route: Route<'_>, draft: &mut Draft) -> Result<(), String> {
     let Route { key, entry_points, tls, hosts, path } = route;
     let mut children = Vec::new();
     for (number, split) in path.splits.iter().enumerate() {

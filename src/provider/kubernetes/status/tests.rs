@@ -27,7 +27,7 @@ fn only_what_is_ours_changes_in_a_status() {
     let known = json!({"parents": [entry("ours", "a", "old"), entry("theirs", "a", "x")]});
     let told = vec![entry("ours", "a", "new")];
     let subject = Subject { kind: Service::KIND, meta: &Meta::default(), status: &known };
-    let status = Status::among(subject, LIST, &told, |_| true).unwrap();
+    let status = Status::in_shared_list(subject, LIST, &told, |_| true).unwrap();
     // Meanwhile somebody else has written.
     let mut newest = object(&json!({
         "parents": [entry("theirs", "a", "y"), entry("ours", "a", "old"), entry("ours", "b", "x")],
@@ -99,7 +99,7 @@ fn says(text: &str, uid: &str) -> Status {
     let meta = Meta { name: "x".to_owned(), uid: uid.to_owned(), ..Meta::default() };
     let told = vec![entry("ours", "a", text)];
     let subject = Subject { kind: Service::KIND, meta: &meta, status: &Value::Null };
-    Status::among(subject, LIST, &told, |_| true).unwrap()
+    Status::in_shared_list(subject, LIST, &told, |_| true).unwrap()
 }
 
 #[tokio::test]
