@@ -146,7 +146,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("tower", &["src/provider/kubernetes"]),
     ("opentelemetry_proto", &["src/observe"]),
     ("prost", &["src/observe", "src/upstream/spiffe", "src/provider/kv", "cluster"]),
-    ("flate2", &["src/middleware/compress", "src/api", "src/observe", "src/upstream"]),
+    ("flate2", &["src/middleware/compress", "src/api/support.rs", "src/observe", "src/upstream"]),
     ("tikv_jemalloc_sys", &["src/memory.rs"]),
     ("brotli", &["src/middleware/compress"]),
     ("zstd", &["src/middleware/compress"]),

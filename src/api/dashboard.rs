@@ -5,17 +5,16 @@
 //! Differs: the page is our own, loads nothing from elsewhere and shows no advertisement, with and without
 //! `disableDashboardAd`; its parts are told by what follows `#`, and its content security policy allows nothing else.
 
-use std::io::Write as _;
 use std::sync::OnceLock;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use sha2::{Digest as _, Sha256};
 
+use super::support;
 use crate::hex;
+use crate::http::accept_encoding::takes_gzip;
 use crate::http::{Body, Handler, ProxyError, Request, Response};
 
 /// All that the page may load is beside it.
@@ -102,12 +101,10 @@ impl File {
 
     fn packed(&self) -> &Packed {
         self.packed.get_or_init(|| {
-            let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-            let packed = encoder.write_all(self.content).and_then(|()| encoder.finish());
             let digest = hex::lower(&Sha256::digest(self.content));
             let tag = HeaderValue::try_from(format!("W/\"{digest}\""));
             Packed {
-                gzip: packed.expect("a vector takes all that is written").into(),
+                gzip: support::gzip(self.content).into(),
                 tag: tag.expect("hex digits can stand in a header"),
             }
         })
@@ -155,7 +152,7 @@ pub(super) fn file(name: &str, asked: &HeaderMap) -> Result<Response, ProxyError
     headers.insert(header::ETAG, tag.clone());
     if words(asked, &header::IF_NONE_MATCH).any(|one| one.as_bytes() == tag.as_bytes()) {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
-    } else if words(asked, &header::ACCEPT_ENCODING).any(is_gzip) {
+    } else if takes_gzip(asked) {
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         *response.body_mut() = Body::from(gzip.clone());
     } else {
@@ -168,13 +165,6 @@ pub(super) fn file(name: &str, asked: &HeaderMap) -> Result<Response, ProxyError
 fn words<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim)
-}
-
-/// RFC 9110 §12.4.2: a weight of 0 is a refusal.
-fn is_gzip(coding: &str) -> bool {
-    let (name, weight) = coding.split_once(';').unwrap_or((coding, "q=1"));
-    let weight = weight.trim().strip_prefix("q=").and_then(|weight| weight.parse::<f32>().ok());
-    name.trim().eq_ignore_ascii_case("gzip") && weight.is_some_and(|weight| weight > 0.0)
 }
 
 /// From `api.basePath` to the page, below what proxies in front have taken off the path.

@@ -62,7 +62,7 @@ impl Inner {
 fn rate(by_peer: &[(String, Series)], name: &str) -> f64 {
     let found = by_peer.iter().find(|(peer, _)| peer == name);
     let rate = found.and_then(|(_, series)| series.rate.last()).copied().unwrap_or_default();
-    (rate * 1000.0).round() / 1000.0
+    traffic::short(rate)
 }
 
 fn alone(name: &str, revision: u64, by_peer: &[(String, Series)]) -> Value {

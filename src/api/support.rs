@@ -127,7 +127,7 @@ fn tar(files: &[(&str, Vec<u8>)], seconds: u64) -> Vec<u8> {
     archive
 }
 
-fn gzip(content: &[u8]) -> Vec<u8> {
+pub(super) fn gzip(content: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     // Memory takes all that it is given.
     let written = encoder.write_all(content).and_then(|()| encoder.finish());

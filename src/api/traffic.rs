@@ -37,7 +37,7 @@ impl Of {
 }
 
 /// With three digits behind the point, which is more than anybody reads.
-fn short(value: f64) -> f64 {
+pub(super) fn short(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use serde::{Serialize, Serializer};
 
-use super::text::Pool;
+use super::text::{List, Pool};
 
 static LISTS: LazyLock<Pool<Box<[Reason]>>> = LazyLock::new(Pool::default);
 
@@ -62,7 +62,7 @@ impl Reason {
         Self::new(text, About::Missing(kind, name.into()))
     }
 
-    /// The same in other words.
+    /// This reason in other words.
     pub(crate) fn reworded(&self, text: impl Into<Box<str>>) -> Self {
         Self(Arc::new(Parts { text: text.into(), ..Parts::clone(&self.0) }))
     }
@@ -180,47 +180,11 @@ impl Serialize for Reason {
 }
 
 /// Reasons of one object. Equal lists share their memory; an object that works needs none.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Reasons(Option<Arc<Box<[Reason]>>>);
-
-impl Deref for Reasons {
-    type Target = [Reason];
-
-    fn deref(&self) -> &[Reason] {
-        self.0.as_deref().map_or(&[], |list| list)
-    }
-}
+pub(crate) type Reasons = List<Reason>;
 
 impl From<Vec<Reason>> for Reasons {
     fn from(list: Vec<Reason>) -> Self {
-        Self((!list.is_empty()).then(|| LISTS.get(list.into_boxed_slice())))
-    }
-}
-
-impl<'a> IntoIterator for &'a Reasons {
-    type Item = &'a Reason;
-    type IntoIter = std::slice::Iter<'a, Reason>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter()
-    }
-}
-
-impl<const N: usize> PartialEq<[&str; N]> for Reasons {
-    fn eq(&self, other: &[&str; N]) -> bool {
-        **self == other[..]
-    }
-}
-
-impl fmt::Debug for Reasons {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self).finish()
-    }
-}
-
-impl Serialize for Reasons {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self)
+        Self::interned(list.into_boxed_slice(), &LISTS)
     }
 }
 

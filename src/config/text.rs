@@ -149,22 +149,36 @@ impl JsonSchema for Text {
     }
 }
 
-/// A list of texts of which equal ones share their memory; one without texts needs none.
-#[derive(Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Texts(Option<Arc<Box<[Text]>>>);
+/// A list of which equal ones share their memory; an empty one needs none.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) struct List<T>(Option<Arc<Box<[T]>>>);
 
-impl Deref for Texts {
-    type Target = [Text];
+/// An interned list of interned texts.
+pub(crate) type Texts = List<Text>;
 
-    fn deref(&self) -> &[Text] {
+impl<T: Eq + Hash> List<T> {
+    pub(super) fn interned(items: Box<[T]>, pool: &Pool<Box<[T]>>) -> Self {
+        Self((!items.is_empty()).then(|| pool.get(items)))
+    }
+}
+
+impl<T> Default for List<T> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<T> Deref for List<T> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
         self.0.as_deref().map_or(&[], |list| list)
     }
 }
 
 impl<T: Into<Text>> FromIterator<T> for Texts {
     fn from_iter<I: IntoIterator<Item = T>>(texts: I) -> Self {
-        let list: Box<[Text]> = texts.into_iter().map(Into::into).collect();
-        Self((!list.is_empty()).then(|| LISTS.get(list)))
+        Self::interned(texts.into_iter().map(Into::into).collect(), &LISTS)
     }
 }
 
@@ -174,28 +188,28 @@ impl<T: Into<Text>> From<Vec<T>> for Texts {
     }
 }
 
-impl<'a> IntoIterator for &'a Texts {
-    type Item = &'a Text;
-    type IntoIter = std::slice::Iter<'a, Text>;
+impl<'a, T> IntoIterator for &'a List<T> {
+    type Item = &'a T;
+    type IntoIter = std::slice::Iter<'a, T>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.iter()
     }
 }
 
-impl<const N: usize> PartialEq<[&str; N]> for Texts {
-    fn eq(&self, other: &[&str; N]) -> bool {
+impl<'a, T: PartialEq<&'a str>, const N: usize> PartialEq<[&'a str; N]> for List<T> {
+    fn eq(&self, other: &[&'a str; N]) -> bool {
         **self == other[..]
     }
 }
 
-impl fmt::Debug for Texts {
+impl<T: fmt::Debug> fmt::Debug for List<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self).finish()
     }
 }
 
-impl Serialize for Texts {
+impl<T: Serialize> Serialize for List<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self)
     }

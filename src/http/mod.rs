@@ -1,5 +1,6 @@
 //! What a request is: the types that pass from the entry point through middlewares and services to a server.
 
+pub(crate) mod accept_encoding;
 pub(crate) mod alias;
 pub(crate) mod body;
 mod connection;

@@ -3,6 +3,8 @@
 use ::http::HeaderMap;
 use ::http::header::{ACCEPT_ENCODING, HeaderValue};
 
+use crate::http::accept_encoding::{items, takes_gzip};
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Encoding {
     Gzip,
@@ -118,28 +120,7 @@ impl Named {
 
 /// As in Traefik, gzip is only for those who name it: who lists `*` alone gets the body as it is.
 fn gzip_if_named(headers: &HeaderMap) -> Choice {
-    let is_named = items(headers)
-        .any(|(name, weight)| weight > 0.0 && name.eq_ignore_ascii_case(Encoding::Gzip.name()));
-    if is_named { Choice::Encoded(Encoding::Gzip) } else { Choice::Plain }
-}
-
-/// What `Accept-Encoding` lists, with weights.
-fn items(headers: &HeaderMap) -> impl Iterator<Item = (&str, f32)> {
-    let lines = headers.get_all(ACCEPT_ENCODING).iter();
-    lines.flat_map(|line| line.to_str().unwrap_or_default().split(',')).map(item)
-}
-
-/// An item and its weight: 0 where it cannot be read, as for Traefik.
-fn item(text: &str) -> (&str, f32) {
-    let (name, parameter) = match text.split_once(';') {
-        Some((name, parameter)) => (name.trim(), Some(parameter.trim())),
-        None => (text.trim(), None),
-    };
-    let weight = parameter
-        .and_then(|parameter| parameter.split_once('='))
-        .filter(|(name, _)| name.trim().eq_ignore_ascii_case("q"))
-        .map_or(1.0, |(_, weight)| weight.trim().parse().unwrap_or(0.0));
-    (name, if f32::is_finite(weight) { weight } else { 0.0 })
+    if takes_gzip(headers) { Choice::Encoded(Encoding::Gzip) } else { Choice::Plain }
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
-use ::http::{HeaderMap, HeaderValue};
+use ::http::HeaderValue;
+use ::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use async_trait::async_trait;
 use bytes::Bytes;
 use prometheus::core::{Collector, Desc};
@@ -15,6 +15,7 @@ use prometheus::{Registry, TextEncoder};
 use super::family::{Durations, Family, Label, Point, Value};
 use super::process::Process;
 use super::{Metrics, RELOADS, ReaderId};
+use crate::http::accept_encoding::takes_gzip;
 use crate::http::{Body, Handler, ProxyError, Request, Response};
 use crate::observe::otlp::packed;
 
@@ -84,16 +85,6 @@ impl Handler for Exposition {
         response.headers_mut().insert(CONTENT_TYPE, kind);
         Ok(response)
     }
-}
-
-/// Whether whoever asks names gzip, as Prometheus does, and not only to refuse it.
-fn takes_gzip(headers: &HeaderMap) -> bool {
-    let lines = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok());
-    lines.flat_map(|line| line.split(',')).any(|item| {
-        let (name, weight) = item.split_once(';').unwrap_or((item, "q=1"));
-        let weight = weight.trim().strip_prefix("q=").and_then(|weight| weight.parse().ok());
-        name.trim().eq_ignore_ascii_case("gzip") && weight.is_some_and(|weight: f32| weight > 0.0)
-    })
 }
 
 /// A family as the registry has it.
