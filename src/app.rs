@@ -15,9 +15,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::alive;
-use crate::api::calls;
 use crate::api::parts::SettledLater;
 use crate::api::ping::{Draining, Readiness};
+use crate::api::{ControlPlane, calls};
 use crate::compile::{Compiled, Settings};
 use crate::config::startup::{self, Loaded, Startup};
 use crate::control::acme::{Answers, Resolvers};
@@ -105,7 +105,7 @@ fn run_logged(start: Start<'_>, log: observe::log::Handle) -> Result<()> {
         .build()
         .context("starting the control plane's runtime")?;
     let cores = Cores::start().context("starting the data plane's runtimes")?;
-    let result = control.block_on(serve(start, &cores, (log, observers.clone())));
+    let result = control.block_on(serve(start, &cores, log, observers.clone()));
     cores.end();
     observers.shutdown();
     control.shutdown_timeout(CONTROL_GRACE);
@@ -115,7 +115,8 @@ fn run_logged(start: Start<'_>, log: observe::log::Handle) -> Result<()> {
 async fn serve(
     Start { loaded, routes, started }: Start<'_>,
     cores: &Cores,
-    (log, observers): (observe::log::Handle, Arc<Observers>),
+    log: observe::log::Handle,
+    observers: Arc<Observers>,
 ) -> Result<()> {
     let ends = watch_signals(&loaded.startup)?;
     let startup = told(loaded);
@@ -135,18 +136,17 @@ async fn serve(
     };
     let settled = SettledLater::default();
     let leaving = CancellationToken::new();
-    let sources = Providers::default();
-    let of_api = (&store, &sources);
+    let providers = Providers::default();
     let traffic = observers.traffic().unwrap_or_default();
     let traffic = Arc::new(Everywhere::new(traffic, store.cluster().cloned()));
-    let settles = (settled.clone(), leaving.clone());
-    let more = calls(&startup, of_api, &readiness, traffic.clone(), settles)?;
-    let mut services = internal_services(&startup, of_api, &readiness, traffic, more);
+    let plane = ControlPlane { store: store.clone(), providers, readiness, traffic };
+    let more = calls(&startup, &plane, settled.clone(), leaving.clone())?;
+    let mut services = internal_services(&startup, &plane, more);
     services.extend(observers.exposition().map(|it| ("prometheus@internal".to_owned(), it)));
     services.extend(rest(&startup, &store, &view).map(|it| ("rest@internal".to_owned(), it)));
     let challenges = challenges(&startup, &mut services);
     let settings = Arc::new(Settings { limits, ..settings(&startup, services)? });
-    connect(&observers, &view, &store, (&settings, resolvers.as_ref()));
+    connect(&observers, &view, &store, &settings, resolvers.as_ref());
     observers.start(&log, &tasks);
     tasks.spawn(observers.clone().run(log, tasks.stop_token()));
     tasks.spawn(memory::run(tasks.stop_token()));
@@ -162,14 +162,14 @@ async fn serve(
     .with_proofs(has_tls_challenge(&startup).then(|| challenges.proofs.clone()));
     let bound = bind(&startup, &shared)?;
     let addresses = addresses(&bound);
-    let shown = (shown, Answers::new(challenges));
+    let outputs = follow::Outputs { plan, shown, answers: Answers::new(challenges) };
     share_sessions(&startup, &store, &settings.sessions, &tasks).await;
-    let mut follower = Follower::new(store.clone(), settings, plan, tasks.clone(), shown);
+    let mut follower = Follower::new(store.clone(), settings, outputs, tasks.clone());
     // What the store holds is served before a leader is known.
     follower.first().await;
     tasks.spawn(follower.run());
     staple(&startup, &view, &tasks)?;
-    let providers = start_providers(&startup, (&store, &sources), readiness, resolvers, &tasks);
+    let providers = start_providers(&startup, plane, resolvers, &tasks);
     if startup.cluster.as_ref().is_none_or(startup::Cluster::is_alone) {
         wait_for_providers(&store, &view, &providers).await;
     }
@@ -183,7 +183,7 @@ async fn serve(
     tell_ready(&addresses)?;
     started(&Started { startup: &startup, addresses: &addresses, compiled: &view.load().compiled });
     let manager = announce(cores, &tasks, &draining);
-    let serving = Ports::new((cores, shared), (view, tasks.clone()), serving);
+    let serving = Ports::new(cores, shared, view, tasks.clone(), serving);
     let told = Told { ends, leaving, cluster: startup.cluster.clone() };
     serve_until(told, serving, || leave(&manager, &draining, &store), &tasks, &store).await
 }
@@ -274,11 +274,11 @@ fn host_resolver(startup: &Startup, tasks: &Group) -> Option<HostResolver> {
 /// Starts what runs on the leader, and tells the other peers about this one. Gives the names of the providers.
 fn start_providers(
     startup: &Startup,
-    (store, sources): (&Store, &Providers),
-    readiness: Readiness,
+    plane: ControlPlane,
     resolvers: Option<Arc<Resolvers>>,
     tasks: &Group,
 ) -> Vec<&'static str> {
+    let ControlPlane { store, providers: sources, readiness, .. } = plane;
     let (providers, problems) = providers(startup);
     sources.set(&providers);
     let all_built = problems.is_empty();
@@ -301,14 +301,14 @@ fn start_providers(
         providers.into_iter().partition(|provider| provider.is_local());
     let leftovers = Leftovers::new(store.clone(), local.iter().map(|provider| provider.name()));
     for provider in local {
-        leader::run_here(store, provider, throttle, tasks);
+        leader::run_here(&store, provider, throttle, tasks);
     }
     let mut duties: Vec<Arc<dyn Duty>> =
         vec![Arc::new(tickets::Rotation(store.clone())), Arc::new(leftovers)];
     duties.extend(resolvers.map(|resolvers| resolvers as Arc<dyn Duty>));
     tasks.spawn(tickets::follow(store.clone(), tasks.stop_token()));
     let work = leader::Work { providers, throttle, duties };
-    tasks.spawn(leader::lead(store.clone(), work, tasks.clone()));
+    tasks.spawn(leader::lead(store, work, tasks.clone()));
     names
 }
 
@@ -471,7 +471,8 @@ fn connect(
     observers: &Observers,
     view: &follow::View,
     store: &Store,
-    (settings, resolvers): (&Settings, Option<&Arc<Resolvers>>),
+    settings: &Settings,
+    resolvers: Option<&Arc<Resolvers>>,
 ) {
     observers.connect(Arc::new(Numbers {
         view: view.clone(),

@@ -197,10 +197,12 @@ impl Handler for Below {
             self.table.find(&target).ok_or(ProxyError::NotFound)?.clone()
         };
         let route = &router.value;
-        request
-            .exchange()
-            .record()
-            .descend(&self.parent, (&router.name, &route.service, route.leads_on));
+        request.exchange().record().descend(
+            &self.parent,
+            &router.name,
+            &route.service,
+            route.leads_on,
+        );
         route.handler.handle(request).await
     }
 }

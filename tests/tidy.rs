@@ -180,6 +180,36 @@ fn module(path: &str) -> &str {
     inside.split('/').next().unwrap_or(inside).trim_end_matches(".rs")
 }
 
+/// The number of the line that has the byte `at`.
+fn line_of(text: &str, at: usize) -> usize {
+    text[..at].matches('\n').count() + 1
+}
+
+fn first_word(code: &str) -> &str {
+    code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap()
+}
+
+/// Takes apart the brackets that `code` begins with: what stands between their commas, and what follows them.
+fn bracketed(code: &str) -> (Vec<&str>, &str) {
+    let (mut members, mut depth, mut start) = (Vec::new(), 0, 1);
+    for (at, c) in code.char_indices() {
+        match c {
+            '>' if code[..at].ends_with('-') => {}
+            '(' | '[' | '{' | '<' => depth += 1,
+            ')' | ']' | '}' | '>' => depth -= 1,
+            _ => {}
+        }
+        if depth == 0 || (depth == 1 && c == ',') {
+            members.push(code[start..at].trim());
+            start = at + 1;
+        }
+        if depth == 0 {
+            break;
+        }
+    }
+    (members, &code[start..])
+}
+
 #[test]
 fn modules_use_only_rows_above_their_own() {
     let known: BTreeSet<&str> = LAYERS.iter().map(|(name, _)| *name).collect();
@@ -187,15 +217,12 @@ fn modules_use_only_rows_above_their_own() {
     for (path, text) in rust_files("src") {
         let own = module(&path);
         let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == own) else { continue };
-        for (number, line) in text.lines().enumerate() {
-            let mut rest = line;
-            while let Some(at) = rest.find("crate::") {
-                rest = &rest[at + "crate::".len()..];
-                let used: String =
-                    rest.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect();
-                if used != own && known.contains(used.as_str()) && !allowed.contains(&used.as_str())
-                {
-                    wrong.push(format!("{path}:{}: `{own}` uses `{used}`", number + 1));
+        for (at, mark) in text.match_indices("crate::") {
+            let rest = &text[at + mark.len()..];
+            let paths = if rest.starts_with('{') { bracketed(rest).0 } else { vec![rest] };
+            for used in paths.into_iter().map(first_word) {
+                if used != own && known.contains(used) && !allowed.contains(&used) {
+                    wrong.push(format!("{path}:{}: `{own}` uses `{used}`", line_of(&text, at)));
                 }
             }
         }
@@ -235,6 +262,40 @@ fn files_begin_with_what_they_are_for_and_stay_small() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn no_function_packs_parameters_in_a_tuple() {
+    let is_tuple = |code: &str| code.starts_with('(') && bracketed(code).0.len() > 1;
+    let mut wrong = Vec::new();
+    for (path, text) in sources() {
+        for (at, mark) in text.match_indices("fn ") {
+            let name = first_word(&text[at + mark.len()..]);
+            let rest = &text[at + mark.len() + name.len()..];
+            let rest = if rest.starts_with('<') { bracketed(rest).1 } else { rest };
+            if !rest.starts_with('(') {
+                continue;
+            }
+            let mut parameters = bracketed(rest).0.into_iter().filter_map(|it| it.split_once(": "));
+            if parameters.any(|(pattern, kind)| is_tuple(pattern) || is_tuple(kind)) {
+                wrong.push(format!("{path}:{}: `{name}`", line_of(&text, at)));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "give plain parameters, or a struct:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn no_comment_begins_with_the_same() {
+    let mut wrong = Vec::new();
+    for (path, text) in sources() {
+        for (at, _) in text.match_indices(" The same") {
+            if text[..at].ends_with("//") || text[..at].ends_with("//!") {
+                wrong.push(format!("{path}:{}", line_of(&text, at)));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "a comment stands alone:\n{}", wrong.join("\n"));
 }
 
 #[test]

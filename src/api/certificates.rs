@@ -103,7 +103,8 @@ pub(super) fn sorted(names: &[String]) -> Vec<String> {
     names
 }
 
-fn add_order(one: &mut Value, (resolver, id): &Place, record: &Record, served: bool) {
+fn add_order(one: &mut Value, place: &Place, record: &Record, served: bool) {
+    let (resolver, id) = place;
     let state = match record {
         Record { order: Some(_), .. } => "ordering",
         Record { failures: 1.., .. } => "failing",

@@ -76,17 +76,18 @@ impl Asked {
         settings: &Settings,
         entry_point: Option<&str>,
     ) -> Result<Value, String> {
-        self.answer_with((compiled, settings), entry_point, |_, _| None)
+        self.answer_with(compiled, settings, entry_point, |_, _| None)
     }
 
-    /// The same, with the way of the request.
+    /// The explanation of the request, with its way from the entry point to the servers.
     pub(super) fn answer_with_flow(
         &self,
-        (compiled, settings): (&Compiled, &Settings),
+        compiled: &Compiled,
+        settings: &Settings,
         entry_point: Option<&str>,
         addresses: &Addresses,
     ) -> Result<Value, String> {
-        self.answer_with((compiled, settings), entry_point, |explained, host| {
+        self.answer_with(compiled, settings, entry_point, |explained, host| {
             Flow::of_explained(compiled, addresses, explained, host)
         })
     }
@@ -94,7 +95,8 @@ impl Asked {
     /// `flow` is asked with the host of a request over TLS.
     fn answer_with(
         &self,
-        (compiled, settings): (&Compiled, &Settings),
+        compiled: &Compiled,
+        settings: &Settings,
         entry_point: Option<&str>,
         flow: impl Fn(&Explanation, Option<&str>) -> Option<Flow>,
     ) -> Result<Value, String> {

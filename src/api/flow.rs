@@ -36,12 +36,13 @@ pub(super) struct Flow {
 }
 
 impl Flow {
-    /// `host` is the name that the client asks for; `None` where it is shown no certificate.
-    fn new(
-        (compiled, addresses): (&Compiled, &Addresses),
+    /// The way as far as the router. `host` is the name that the client asks for; `None` where it is shown no
+    /// certificate.
+    fn entering(
+        compiled: &Compiled,
+        addresses: &Addresses,
         entry_point: &str,
         host: Option<&str>,
-        (middlewares, service): (Vec<Middleware>, Option<&Service>),
     ) -> Self {
         // A router may name one address of an entry point: `web@192.0.2.7`.
         let name = entry_point.split('@').next().unwrap_or_default();
@@ -52,16 +53,22 @@ impl Flow {
             entry_point: json!({ "name": entry_point, "address": address }),
             certificate: pair
                 .map(|pair| json!({ "names": pair.names, "notAfter": instant(pair.not_after) })),
-            middlewares,
-            service: service.map(shown),
+            middlewares: Vec::new(),
+            service: None,
         }
+    }
+
+    /// Adds the way behind the router.
+    fn through(self, middlewares: Vec<Middleware>, service: Option<&Service>) -> Self {
+        Self { middlewares, service: service.map(shown), ..self }
     }
 
     /// Behind a router, whether it works or not; `None` for what is none.
     pub(super) fn of_router(
         compiled: &Compiled,
         addresses: &Addresses,
-        (kind, router): (Kind, Item<'_>),
+        kind: Kind,
+        router: Item<'_>,
     ) -> Option<Self> {
         let way = match kind {
             Kind::HttpRouter => compiled.way(router.name)?,
@@ -78,8 +85,8 @@ impl Flow {
         // A rule without a host takes names that have no certificate of their own, too.
         let host = way.hosts.first().map_or("", String::as_str);
         let host = router.ends_tls().then_some(host);
-        let behind = (way.middlewares, way.service.as_ref());
-        Some(Self::new((compiled, addresses), entry_point.unwrap_or_default(), host, behind))
+        let flow = Self::entering(compiled, addresses, entry_point.unwrap_or_default(), host);
+        Some(flow.through(way.middlewares, way.service.as_ref()))
     }
 
     /// Of a request that is asked about; `None` if no router takes it.
@@ -90,8 +97,8 @@ impl Flow {
         host: Option<&str>,
     ) -> Option<Self> {
         explained.router.as_ref()?;
-        let behind = (explained.middlewares.clone(), explained.service.as_ref());
-        Some(Self::new((compiled, addresses), &explained.entry_point, host, behind))
+        let flow = Self::entering(compiled, addresses, &explained.entry_point, host);
+        Some(flow.through(explained.middlewares.clone(), explained.service.as_ref()))
     }
 }
 

@@ -47,6 +47,7 @@ use tokio::sync::Semaphore;
 use flow::{Addresses, Flow};
 use index::Index;
 use items::{Item, Kind};
+use ping::Readiness;
 
 use crate::acme::state::State;
 use crate::compile::Report;
@@ -75,6 +76,14 @@ pub(crate) struct Facts {
     pub(crate) disable_dashboard_ad: bool,
     /// `api.dashboard`
     pub(crate) dashboard: bool,
+}
+
+/// The running parts of this peer that the API tells of.
+pub(crate) struct ControlPlane {
+    pub(crate) store: Store,
+    pub(crate) providers: Providers,
+    pub(crate) readiness: Readiness,
+    pub(crate) traffic: Arc<Everywhere>,
 }
 
 /// Traefik's calls that are worked on at once; others wait. Each takes a thread.
@@ -110,13 +119,20 @@ pub(crate) struct Reads {
 impl Reads {
     pub(crate) fn new(
         facts: Facts,
-        (view, store): (View, Store),
+        plane: &ControlPlane,
         control: runtime::Handle,
-        (providers, addresses): (Providers, Addresses),
-        traffic: Arc<Everywhere>,
+        addresses: Addresses,
     ) -> Self {
-        let index = Index::default();
-        Self { facts, view, store, control, providers, addresses, traffic, index }
+        Self {
+            facts,
+            view: plane.readiness.view.clone(),
+            store: plane.store.clone(),
+            control,
+            providers: plane.providers.clone(),
+            addresses,
+            traffic: plane.traffic.clone(),
+            index: Index::default(),
+        }
     }
 
     /// The traffic that a list is to be sorted by, if that is asked: other peers tell theirs.
@@ -140,7 +156,7 @@ impl Reads {
             let place = kind.place(&self.providers, &now.compiled, one.name);
             let source = place.map_or_else(|| json!({}), |place| json!(place));
             fields.insert("source".to_owned(), source);
-            let flow = Flow::of_router(&now.compiled, &self.addresses, (kind, one));
+            let flow = Flow::of_router(&now.compiled, &self.addresses, kind, one);
             fields.insert("flow".to_owned(), json!(flow));
         }
         shown

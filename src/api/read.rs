@@ -150,8 +150,8 @@ impl Inner {
         let (now, settings) = (self.parts.readiness.view.load(), self.parts.settings()?);
         let explained =
             Explained::new(method, url, &headers, query.get("client")).and_then(|asked| {
-                let (plan, addresses) = ((&*now.compiled, &*settings), &self.parts.addresses);
-                asked.answer_with_flow(plan, query.get("entryPoint"), addresses)
+                let addresses = &self.parts.addresses;
+                asked.answer_with_flow(&now.compiled, &settings, query.get("entryPoint"), addresses)
             });
         let mut explained = explained.map_err(Problem::bad_request)?;
         if let Some(fields) = explained.as_object_mut() {

@@ -27,6 +27,14 @@ const BATCH_BYTES: usize = 1 << 20;
 /// An entry's key, its value, and what must be there still.
 type Entry = (String, Bytes, Expected);
 
+/// A certificate resolver that a file names.
+#[derive(Clone, Copy)]
+struct Resolver<'a> {
+    name: &'a str,
+    /// The directory of its authority; `None` where the resolver is not configured.
+    directory: Option<&'a str>,
+}
+
 /// What is done with the certificates of a file.
 #[derive(Debug, Default)]
 struct Import {
@@ -73,8 +81,8 @@ impl Inner {
         }));
         let now = i64::try_from(clock::now().as_secs()).unwrap_or(i64::MAX);
         for (resolver, stored) in file {
-            let directory = self.parts.resolvers.get(&resolver);
-            import.add(&documents, (&resolver, directory.map(String::as_str)), stored, now);
+            let directory = self.parts.resolvers.get(&resolver).map(String::as_str);
+            import.add(&documents, Resolver { name: &resolver, directory }, stored, now);
         }
         let Import { entries, taken, left, warnings } = import;
         let mut revision = documents.revision;
@@ -122,14 +130,9 @@ impl Inner {
 }
 
 impl Import {
-    /// Takes what is better than what is there. `directory` is that of the resolver's authority, if it is configured.
-    fn add(
-        &mut self,
-        documents: &Documents,
-        (resolver, directory): (&str, Option<&str>),
-        stored: Stored,
-        now: i64,
-    ) {
+    /// Takes what is better than what is there.
+    fn add(&mut self, documents: &Documents, resolver: Resolver<'_>, stored: Stored, now: i64) {
+        let Resolver { name: resolver, directory } = resolver;
         if directory.is_none() && !stored.certificates.is_empty() {
             self.warnings.push(format!(
                 "certificatesResolvers.{resolver} is not configured: its certificates are served, but not renewed"
@@ -270,12 +273,14 @@ mod tests {
         let mut import = Import::default();
         let certificates =
             vec![issued("a.test", 2070), issued("b.test", 2070), issued("c.test", 2010)];
-        import.add(&documents, ("le", Some(DIRECTORY)), stored(certificates), now);
+        let resolver = Resolver { name: "le", directory: Some(DIRECTORY) };
+        import.add(&documents, resolver, stored(certificates), now);
         assert_eq!(import.taken, ["b.test@le"]);
         assert_eq!(import.left.len(), 2, "{:?}", import.left);
         assert_eq!(import.entries.len(), 2, "the account and one certificate");
         let mut import = Import::default();
-        import.add(&documents, ("le", None), stored(vec![issued("a.test", 2090)]), now);
+        let resolver = Resolver { name: "le", directory: None };
+        import.add(&documents, resolver, stored(vec![issued("a.test", 2090)]), now);
         assert_eq!(import.entries[0].1.2, Expected::At(Revision(3)));
         assert_eq!(import.warnings.len(), 1);
     }

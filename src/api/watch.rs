@@ -89,7 +89,7 @@ pub(crate) fn start(
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     let feed = async move {
-        feed(replica, from, (draining, allowed), sender).await;
+        feed(replica, from, draining, allowed, sender).await;
         drop(permit);
     };
     Ok((response, feed))
@@ -98,7 +98,8 @@ pub(crate) fn start(
 async fn feed(
     replica: Replica,
     mut from: Revision,
-    (draining, allowed): (Draining, Allowed),
+    draining: Draining,
+    allowed: Allowed,
     sender: mpsc::Sender<Bytes>,
 ) {
     let mut applied = replica.watch();

@@ -378,7 +378,7 @@ impl Inner {
             let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
             let named = named_files(&document, &keys);
             let told: HashSet<&str> = named.iter().map(|fault| fault.key.as_str()).collect();
-            let mut verdict = judge(&sources, &settings, &now.compiled, (PROVIDER, &keys));
+            let mut verdict = judge(&sources, &settings, &now.compiled, PROVIDER, &keys);
             verdict.faults.retain(|fault| !told.contains(fault.key.as_str()));
             verdict.faults.extend(named);
             verdict

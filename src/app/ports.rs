@@ -36,8 +36,10 @@ struct Asked {
 
 impl<'a> Ports<'a> {
     pub(super) fn new(
-        (cores, shared): (&'a Cores, entrypoint::Shared),
-        (view, tasks): (View, Group),
+        cores: &'a Cores,
+        shared: entrypoint::Shared,
+        view: View,
+        tasks: Group,
         always: Vec<Serving>,
     ) -> Self {
         let (asked, failed) = (BTreeMap::new(), BTreeSet::new());

@@ -16,16 +16,14 @@ use crate::api::calls::Calls;
 use crate::api::dashboard::Dashboard;
 use crate::api::flow::Addresses;
 use crate::api::parts::{Parts, SettledLater};
-use crate::api::ping::{Ping, Readiness};
+use crate::api::ping::Ping;
 use crate::api::rest::Rest;
-use crate::api::{Api, Facts, Reads, support};
+use crate::api::{Api, ControlPlane, Facts, Reads, support};
 use crate::config::startup::Startup;
 use crate::control::documents::Store;
 use crate::control::follow;
-use crate::control::traffic::Everywhere;
 use crate::http::{Handler, SharedHandler};
 use crate::observe;
-use crate::provider::Providers;
 
 /// Handlers that answer nothing, for a compilation that is only looked at.
 pub(crate) fn names_of_internal_services(startup: &Startup) -> HashMap<String, SharedHandler> {
@@ -43,12 +41,10 @@ pub(crate) fn names_of_internal_services(startup: &Startup) -> HashMap<String, S
 
 pub(super) fn internal_services(
     startup: &Startup,
-    (store, providers): (&Store, &Providers),
-    readiness: &Readiness,
-    traffic: Arc<Everywhere>,
+    plane: &ControlPlane,
     more: Option<SharedHandler>,
 ) -> HashMap<String, SharedHandler> {
-    let view = &readiness.view;
+    let readiness = &plane.readiness;
     let mut services: HashMap<String, SharedHandler> = HashMap::new();
     let mut add = |name: &str, handler: SharedHandler| {
         services.insert(format!("{name}@internal"), handler);
@@ -88,8 +84,7 @@ pub(super) fn internal_services(
             dashboard: api.dashboard,
         };
         let control = tokio::runtime::Handle::current();
-        let written = (providers.clone(), addresses(startup));
-        let reads = Reads::new(facts, (view.clone(), store.clone()), control, written, traffic);
+        let reads = Reads::new(facts, plane, control, addresses(startup));
         add("api", Arc::new(Api::new(reads, more)));
         if api.dashboard {
             add("dashboard", Arc::new(Dashboard));
@@ -122,10 +117,9 @@ fn addresses(startup: &Startup) -> Addresses {
 /// The API's own calls.
 pub(super) fn calls(
     startup: &Startup,
-    (store, providers): (&Store, &Providers),
-    readiness: &Readiness,
-    traffic: Arc<Everywhere>,
-    (settings, leave): (SettledLater, CancellationToken),
+    plane: &ControlPlane,
+    settings: SettledLater,
+    leave: CancellationToken,
 ) -> Result<Option<SharedHandler>> {
     let Some(api) = &startup.api else { return Ok(None) };
     if api.writable && startup.cluster.is_none() {
@@ -136,11 +130,11 @@ pub(super) fn calls(
     let timeout = startup.cluster.as_ref().map(|cluster| cluster.request_timeout.into());
     let calls = Calls::new(Parts {
         base_path: base_path(&api.base_path),
-        store: store.clone(),
-        name: own_name(store),
-        traffic,
+        store: plane.store.clone(),
+        name: own_name(&plane.store),
+        traffic: plane.traffic.clone(),
         settings,
-        readiness: readiness.clone(),
+        readiness: plane.readiness.clone(),
         control: tokio::runtime::Handle::current(),
         writable: api.writable,
         token_file: (!api.token_file.is_empty()).then(|| api.token_file.clone().into()),
@@ -151,7 +145,7 @@ pub(super) fn calls(
             .filter_map(|(name, options)| Some((name.clone(), options.acme.clone()?.ca_server)))
             .collect(),
         leave,
-        providers: providers.clone(),
+        providers: plane.providers.clone(),
         addresses: addresses(startup),
     })?;
     Ok(Some(Arc::new(calls)))

@@ -228,7 +228,7 @@ fn compiled(
     }
     for (place, ((kind, reason, is_error), names)) in faults.into_iter().enumerate() {
         let hinting = Some(&result).filter(|_| place < HINTS_MAX);
-        let line = told(files, hinting, (kind, &reason), &names);
+        let line = told(files, hinting, kind, &reason, &names);
         if is_error && !misses_another_provider(&reason) {
             findings.errors.push(line);
         } else {
@@ -250,7 +250,8 @@ fn misses_another_provider(reason: &Reason) -> bool {
 fn told(
     files: &Files,
     result: Option<&Compiled>,
-    (kind, reason): (&str, &Reason),
+    kind: &str,
+    reason: &Reason,
     names: &[String],
 ) -> String {
     let (section, what) = kind.split_once('/').unwrap_or_default();
@@ -320,7 +321,7 @@ fn unused(
     let names: Vec<String> =
         keys.iter().map(|(kind, name)| Configuration::entry_key(kind, name)).collect();
     let texts: Vec<&str> = names.iter().map(String::as_str).collect();
-    let faults = judge(sources, settings, result, ("file", &texts)).faults;
+    let faults = judge(sources, settings, result, "file", &texts).faults;
     let named = keys.into_iter().zip(&names).filter_map(|((kind, name), key)| {
         let fault = faults.iter().find(|fault| fault.key == *key)?;
         // Whoever uses a middleware names it.

@@ -25,7 +25,7 @@ const ANSWER_BYTES_MAX: u64 = 256;
 
 #[derive(Args)]
 pub(super) struct Arguments {
-    /// The same flags as the proxy's; without any, the one that runs here is asked
+    /// The flags that the proxy was given; without any, the one that runs here is asked
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     flags: Vec<String>,
 }

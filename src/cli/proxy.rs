@@ -141,7 +141,7 @@ impl Proxy {
         Ok(Self { site, port, servers, tls })
     }
 
-    /// The same as a file.
+    /// What the command asks for, as a configuration file.
     fn configuration(&self) -> String {
         let head = format!(
             "# {FILE}: `pontoon` in this folder runs it, and takes changes of the routes while it runs."

@@ -39,7 +39,8 @@ pub(crate) fn judge(
     sources: &Sources,
     settings: &Settings,
     current: &Compiled,
-    (provider, keys): (&str, &[&str]),
+    provider: &str,
+    keys: &[&str],
 ) -> Verdict {
     let empty = Source::default();
     let source = sources.get(provider).map_or(&empty, |source| &**source);

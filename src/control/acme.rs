@@ -310,7 +310,7 @@ impl Book for Shelf {
         let good = others.filter(|pair| pair.not_after > time);
         let others = good.flat_map(|pair| pair.names.iter().cloned()).collect();
         let mut asked = Arc::new(Asked { wanted: wanted.collect(), others });
-        // The same where it says the same, so that nobody decides anew.
+        // The value from before is kept where it is equal, so that nobody decides anew.
         if let Some((_, before)) = known.as_ref().filter(|(_, before)| *before == asked) {
             asked = before.clone();
         }

@@ -75,6 +75,13 @@ pub(crate) fn view() -> (Shown, View) {
     (Shown { now: now.clone(), changed }, View { now, changed: receiver })
 }
 
+/// Where what is in force is put: for requests, for the API, and for certificate authorities.
+pub(crate) struct Outputs {
+    pub(crate) plan: plan::Handle,
+    pub(crate) shown: Shown,
+    pub(crate) answers: Answers,
+}
+
 /// Follows the store and puts plans in force.
 pub(crate) struct Follower {
     store: Store,
@@ -94,10 +101,10 @@ impl Follower {
     pub(crate) fn new(
         store: Store,
         settings: Arc<Settings>,
-        plan: plan::Handle,
+        outputs: Outputs,
         tasks: Group,
-        (shown, answers): (Shown, Answers),
     ) -> Self {
+        let Outputs { plan, shown, answers } = outputs;
         Self {
             store,
             settings,

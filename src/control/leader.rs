@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
 
 use super::documents::Store;
-use super::publish::publish;
+use super::publish::{Publisher, publish};
 use crate::provider::{Provider, Updates, troubles};
 use crate::task::Group;
 
@@ -77,20 +77,21 @@ pub(crate) fn run_here(
         None => provider.name(),
     };
     // Nobody else writes this document, so no term is newer.
-    start(store, (provider, document), (0, throttle), tasks, &tasks.stop_token());
+    start(store, provider, Publisher { document, term: 0, throttle }, tasks, &tasks.stop_token());
 }
 
 fn start(
     store: &Store,
-    (provider, document): (Arc<dyn Provider>, &'static str),
-    (term, throttle): (u64, Duration),
+    provider: Arc<dyn Provider>,
+    publisher: Publisher,
     tasks: &Group,
     stop: &CancellationToken,
 ) {
+    let document = publisher.document;
     info!(provider = document, "Starting provider");
     troubles::start(document);
     let (updates, intake) = Updates::channel();
-    tasks.spawn(publish(store.clone(), document, intake, (term, throttle), stop.clone()));
+    tasks.spawn(publish(store.clone(), publisher, intake, stop.clone()));
     let (store, stop) = (store.clone(), stop.clone());
     tasks.spawn(async move {
         if let Some(cluster) = store.cluster().filter(|_| !provider.is_local()) {
@@ -126,8 +127,8 @@ async fn published(cluster: &Cluster, document: &str) -> Option<Arc<Document>> {
 impl Work {
     fn start(&self, store: &Store, term: u64, tasks: &Group, stop: &CancellationToken) {
         for provider in &self.providers {
-            let how = (term, self.throttle);
-            start(store, (provider.clone(), provider.name()), how, tasks, stop);
+            let publisher = Publisher { document: provider.name(), term, throttle: self.throttle };
+            start(store, provider.clone(), publisher, tasks, stop);
         }
         for duty in &self.duties {
             info!(duty = duty.name(), term, "starting the leader's work");

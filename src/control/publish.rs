@@ -14,15 +14,26 @@ use crate::provider::{Entries, Intake, troubles};
 /// Between two tries to publish while there is no quorum.
 const AGAIN: Duration = Duration::from_secs(1);
 
+/// Where and how a provider publishes.
+#[derive(Clone, Copy)]
+pub(crate) struct Publisher {
+    /// The name of its document.
+    pub(crate) document: &'static str,
+    /// The fence of what is stored; 0 where nobody else writes the document.
+    pub(crate) term: u64,
+    /// Shortest time between two publications.
+    pub(crate) throttle: Duration,
+}
+
 /// Publishes what a provider sends until `stop`: the first at once, then at most one each `throttle`, the newest. It is
 /// published again where something else has taken its place.
 pub(crate) async fn publish(
     store: Store,
-    provider: &'static str,
+    publisher: Publisher,
     intake: Intake,
-    (term, throttle): (u64, Duration),
     stop: CancellationToken,
 ) {
+    let Publisher { document: provider, term, throttle } = publisher;
     let Intake { newest: mut updates, stored } = intake;
     let mut published: Option<Published> = None;
     let mut applied = store.watch();
@@ -136,8 +147,12 @@ mod tests {
             let document = store.document("file");
             document.is_some_and(|one| one.entries.get("a").is_some_and(|a| *a.bytes == *b"new"))
         };
-        let publishing =
-            publish(store.clone(), "file", intake, (0, Duration::from_millis(1)), stop.clone());
+        let publishing = publish(
+            store.clone(),
+            Publisher { document: "file", term: 0, throttle: Duration::from_millis(1) },
+            intake,
+            stop.clone(),
+        );
         let restoring = async {
             let mut applied = store.watch();
             let limit = Duration::from_secs(5);

@@ -123,7 +123,8 @@ impl Shares {
         &mut self,
         name: &str,
         question: &Question,
-        (this_term, now): (bool, Duration),
+        this_term: bool,
+        now: Duration,
     ) -> Option<Grants> {
         let index = self.names.iter().position(|one| one == name)?;
         let peer = self.peers.get_mut(index)?;

@@ -35,7 +35,7 @@ pub(crate) fn start(
     let timing = Timing::new(interval, options.election_timeout.into());
     let key = cluster.derived_key("limits")?;
     let limits =
-        Limits::shared(timing, (&key, rand::random()), expected(cluster, options), Instant::now());
+        Limits::shared(timing, &key, rand::random(), expected(cluster, options), Instant::now());
     let desk = Arc::new(Desk {
         timing,
         began: Instant::now(),
@@ -134,7 +134,7 @@ impl Desk {
         }
         let (term, shares) = shares.as_mut()?;
         let this_term = question.term == *term;
-        Some(shares.answer(asked.peer, &question, (this_term, now))?.encode())
+        Some(shares.answer(asked.peer, &question, this_term, now)?.encode())
     }
 
     /// Addresses of peers that do not ask, while this one is asked.

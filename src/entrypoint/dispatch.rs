@@ -31,7 +31,8 @@ pub(super) fn decide(
     streams: &Streams,
     first: &[u8],
     client: IpAddr,
-    (starttls, proves): (bool, bool),
+    starttls: bool,
+    proves: bool,
 ) -> Step {
     let plain = || {
         let target = Target { server_name: "", protocols: &[], client };
@@ -121,7 +122,7 @@ mod tests {
 
     /// The router's name, or what else is done.
     fn decided(streams: &Streams, first: &[u8], starttls: bool) -> String {
-        match decide(streams, first, [127, 0, 0, 1].into(), (starttls, false)) {
+        match decide(streams, first, [127, 0, 0, 1].into(), starttls, false) {
             Step::Read => "read".to_owned(),
             Step::Http => "http".to_owned(),
             Step::StartTls => "start TLS".to_owned(),

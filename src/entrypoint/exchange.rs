@@ -197,7 +197,7 @@ impl Requests {
         let recorded = match &self.entry.tracer {
             Some(_) => {
                 let value = route.as_deref().ok().map(|router| &router.value);
-                self.trace(value, (&mut parts, &body), &exchange)
+                self.trace(value, &mut parts, &body, &exchange)
             }
             None => None,
         };
@@ -211,7 +211,8 @@ impl Requests {
     fn trace(
         &self,
         route: Option<&Route>,
-        (parts, body): (&mut Parts, &Body),
+        parts: &mut Parts,
+        body: &Body,
         exchange: &Exchange,
     ) -> Option<Box<Recorded>> {
         let incoming = Incoming {

@@ -462,7 +462,7 @@ fn bind_quic(
     let held = held.map(|socket| Ok(vec![socket.into()]));
     let open = || listen::receive(address, options.reuse_port, shared.limits.len());
     let sockets = held.unwrap_or_else(open).map_err(receive)?;
-    quic::Sockets::new((sockets, is_held), address.port, h3_settings(options))
+    quic::Sockets::new(sockets, is_held, address.port, h3_settings(options))
         .map_err(|source| Error::Quic { name: name.to_owned(), source })
 }
 

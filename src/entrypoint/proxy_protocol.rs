@@ -270,7 +270,7 @@ mod tests {
 
         #[test]
         fn what_was_written_is_read_and_never_early(
-            source: Ipv6Addr, destination: Ipv6Addr, ports: (u16, u16), four: bool, cut: prop::sample::Index,
+            source: Ipv6Addr, destination: Ipv6Addr, ports: [u16; 2], four: bool, cut: prop::sample::Index,
         ) {
             let narrow = |address: Ipv6Addr| if four {
                 IpAddr::V4(Ipv4Addr::from_bits(u32::from(address.segments()[0])))
@@ -278,12 +278,12 @@ mod tests {
                 IpAddr::V6(address)
             };
             let ends = Ends {
-                source: SocketAddr::new(narrow(source), ports.0),
-                destination: SocketAddr::new(narrow(destination), ports.1),
+                source: SocketAddr::new(narrow(source), ports[0]),
+                destination: SocketAddr::new(narrow(destination), ports[1]),
             };
             let line = format!(
                 "PROXY {} {} {} {} {}\r\n", if four { "TCP4" } else { "TCP6" },
-                ends.source.ip(), ends.destination.ip(), ports.0, ports.1,
+                ends.source.ip(), ends.destination.ip(), ports[0], ports[1],
             );
             for header in [line.into_bytes(), v2_of(ends)] {
                 let expected = Parsed::Header { bytes: header.len(), ends: Some(ends) };

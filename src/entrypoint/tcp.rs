@@ -176,7 +176,8 @@ async fn begin(
             let stream = Stream::new(first, socket, open);
             let tls::Accepted { stream, session, http2: is_http2 } = tls::accept(
                 stream,
-                (&entry.tls(ends.local.ip()), entry.proofs.as_deref()),
+                &entry.tls(ends.local.ip()),
+                entry.proofs.as_deref(),
                 ends.local.ip(),
             )
             .await?;
@@ -234,7 +235,7 @@ async fn opening(
     loop {
         if let Some(all) = streams.filter(|_| !header_awaited) {
             let proves = entry.proofs.is_some();
-            match dispatch::decide(all, &first, ends.remote.ip(), (starttls, proves)) {
+            match dispatch::decide(all, &first, ends.remote.ip(), starttls, proves) {
                 Step::Read => {}
                 Step::Http => streams = None,
                 Step::StartTls => {

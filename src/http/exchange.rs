@@ -100,7 +100,9 @@ impl Record {
     pub(crate) fn descend(
         &mut self,
         parent: &Arc<str>,
-        (router, service, leads_on): (&Arc<str>, &Arc<str>, bool),
+        router: &Arc<str>,
+        service: &Arc<str>,
+        leads_on: bool,
     ) {
         if let Some(before) = self.above.iter().position(|(router, _)| router == parent) {
             self.above.truncate(before + 1);

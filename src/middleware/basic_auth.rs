@@ -37,7 +37,7 @@ use crate::http::{Body, ProxyError, Request, Response};
 pub(crate) struct BasicAuth {
     /// `name:hash`; hashes are bcrypt, MD5 as Apache has it (`$apr1$`), or `{SHA}`. They win over the file's.
     pub(crate) users: Secrets,
-    /// The same, one a line; empty lines and those that begin with `#` do not count.
+    /// Users as in `users`, one a line; empty lines and those that begin with `#` do not count.
     pub(crate) users_file: FileOrContent,
     /// Told to the client. Default: `traefik`.
     pub(crate) realm: String,

@@ -196,13 +196,19 @@ mod tests {
         "fallbackDuration": "2s", "recoveryDuration": "1s"}"#;
 
     /// A breaker and the time of its making.
-    fn fuse() -> (Breaker, Instant) {
+    struct Fuse {
+        breaker: Breaker,
+        start: Instant,
+    }
+
+    fn fuse() -> Fuse {
         let start = Instant::now();
-        (serde_json::from_str::<CircuitBreaker>(FUSE).unwrap().breaker(start).unwrap(), start)
+        let breaker = serde_json::from_str::<CircuitBreaker>(FUSE).unwrap().breaker(start).unwrap();
+        Fuse { breaker, start }
     }
 
     /// Asks so many milliseconds after the start; true where the request passed, and was answered with `status`.
-    fn ask((breaker, start): &(Breaker, Instant), at: u64, status: u16) -> bool {
+    fn ask(Fuse { breaker, start }: &Fuse, at: u64, status: u16) -> bool {
         let now = *start + Time::from_millis(at);
         let passes = breaker.lets_pass(now);
         if passes {
@@ -247,7 +253,7 @@ mod tests {
         for (options, period) in [(FUSE, 100), (&longer, 300)] {
             let start = Instant::now();
             let options: CircuitBreaker = serde_json::from_str(options).unwrap();
-            let fuse = (options.breaker(start).unwrap(), start);
+            let fuse = Fuse { breaker: options.breaker(start).unwrap(), start };
             ask(&fuse, 0, 200);
             assert!((1..period).all(|at| ask(&fuse, at, 500)));
             assert!(ask(&fuse, period, 500));

@@ -38,7 +38,7 @@ use crate::http::{Body, ProxyError, Request, Response, path};
 pub(crate) struct DigestAuth {
     /// `name:realm:HA1`, as `htdigest` writes them; those of another realm cannot log in. They win over the file's.
     pub(crate) users: Secrets,
-    /// The same, one a line; empty lines and those that begin with `#` do not count.
+    /// Users as in `users`, one a line; empty lines and those that begin with `#` do not count.
     pub(crate) users_file: FileOrContent,
     /// Told to the client. Default: `traefik`.
     pub(crate) realm: String,

@@ -54,7 +54,8 @@ impl Build for Errors {
     const SPAN: Option<&'static str> = Some("CustomError");
 
     fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
-        let rewrites: Result<_, _> = self.status_rewrites.iter().map(rewrite).collect();
+        let rewrites: Result<_, _> =
+            self.status_rewrites.iter().map(|(from, to)| rewrite(from, *to)).collect();
         let names = self.error_request_headers.as_ref();
         let headers = names.map(|names| names.iter().map(|name| header(name)).collect());
         Ok(Arc::new(Pages {
@@ -68,8 +69,8 @@ impl Build for Errors {
     }
 }
 
-fn rewrite((from, to): (&String, &u16)) -> Result<(Statuses, StatusCode), BuildError> {
-    let status = StatusCode::from_u16(*to).ok().filter(|status| !status.is_informational());
+fn rewrite(from: &String, to: u16) -> Result<(Statuses, StatusCode), BuildError> {
+    let status = StatusCode::from_u16(to).ok().filter(|status| !status.is_informational());
     let status = status.ok_or_else(|| {
         BuildError::option("statusRewrites", format!("`{to}` is no status of a response"))
     })?;

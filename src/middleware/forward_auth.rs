@@ -33,7 +33,7 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, 
 use crate::config::value::ClientTls;
 use crate::http::{Body, BodyError, ProxyError, Request, Response, Template};
 use crate::observe::seldom;
-use crate::observe::trace::Span;
+use crate::observe::trace::{RequestHead, Span};
 use crate::upstream::{FetchError, Server, Transport};
 
 /// As in Traefik, not an option.
@@ -57,7 +57,7 @@ pub(crate) struct ForwardAuth {
     pub(crate) trust_forward_header: Option<bool>,
     /// Headers of the answer that are copied to the request; the client's own of these names are taken off.
     pub(crate) auth_response_headers: Vec<String>,
-    /// The same, by a regular expression over their names as Go writes them (`X-Auth-User`).
+    /// Headers of the answer to copy, by a regular expression over their names as Go writes them (`X-Auth-User`).
     pub(crate) auth_response_headers_regex: String,
     /// Headers of the request that are sent along, beside `X-Forwarded-*`. Default: all.
     pub(crate) auth_request_headers: Vec<String>,
@@ -314,8 +314,9 @@ fn span(
     request: &Request,
     question: &mut ::http::Request<Bytes>,
 ) -> Option<Box<Span>> {
-    let head = (question.method(), question.headers());
-    let span = server.asked("AuthRequest", request.span()?, head, question.uri());
+    let head =
+        RequestHead { method: question.method(), uri: question.uri(), headers: question.headers() };
+    let span = server.asked("AuthRequest", request.span()?, head);
     span.context().write(question.headers_mut());
     Some(Box::new(span))
 }

@@ -41,7 +41,7 @@ pub(crate) struct Headers {
     pub(crate) access_control_allow_methods: Vec<String>,
     /// Origins that are allowed; `*` means any.
     pub(crate) access_control_allow_origin_list: Vec<String>,
-    /// The same, by regular expressions.
+    /// Origins that are allowed, by regular expressions.
     pub(crate) access_control_allow_origin_list_regex: Vec<String>,
     /// `Access-Control-Expose-Headers`
     pub(crate) access_control_expose_headers: Vec<String>,

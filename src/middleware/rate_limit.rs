@@ -285,7 +285,7 @@ mod tests {
     async fn a_limit_of_each_peer_is_not_shared() {
         let timing =
             crate::replica::limits::Timing::new(Wait::from_millis(50), Wait::from_millis(500));
-        let limits = Limits::shared(timing, (&[1; 32], 1), 3, Instant::now());
+        let limits = Limits::shared(timing, &[1; 32], 1, 3, Instant::now());
         let (last, tally) = (service(fine), limits.tally("test@file"));
         for (options, passing) in [
             (r#"{"average": 1, "period": "1h", "burst": 30}"#, 1),

@@ -82,7 +82,7 @@ pub(super) enum Status {
     ForNow,
     /// 301; 308 for other methods than GET.
     ForGood,
-    /// The same for all methods.
+    /// One status for all methods.
     Fixed(StatusCode),
 }
 

@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), "one two\nthree\nfour\n");
     }
 
-    /// The same happened to a file that somebody had removed.
+    /// A file that somebody has removed cannot be renamed, and lines must not be lost for that.
     #[test]
     fn a_file_that_was_removed_is_made_anew_when_it_is_rotated() {
         let folder = tempfile::tempdir().unwrap();

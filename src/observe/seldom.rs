@@ -16,7 +16,7 @@ const CAUSES_MAX: usize = 100;
 pub(crate) fn due(object: &str, cause: &str) -> Option<u64> {
     static SEEN: Mutex<Seen> = Mutex::new(Seen(BTreeMap::new()));
     let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
-    seen.due((object.into(), cause.into()), Instant::now())
+    seen.due(object, cause, Instant::now())
 }
 
 struct Logged {
@@ -27,7 +27,8 @@ struct Logged {
 struct Seen(BTreeMap<(Box<str>, Box<str>), Logged>);
 
 impl Seen {
-    fn due(&mut self, key: (Box<str>, Box<str>), now: Instant) -> Option<u64> {
+    fn due(&mut self, object: &str, cause: &str, now: Instant) -> Option<u64> {
+        let key = (object.into(), cause.into());
         let is_recent = |logged: &Logged| now.saturating_duration_since(logged.at) < PAUSE;
         if let Some(logged) = self.0.get_mut(&key) {
             if is_recent(logged) {
@@ -57,7 +58,7 @@ mod tests {
         let mut seen = Seen(BTreeMap::new());
         let start = Instant::now();
         let mut due = |object: &str, cause: &str, seconds| {
-            seen.due((object.into(), cause.into()), start + Duration::from_secs(seconds))
+            seen.due(object, cause, start + Duration::from_secs(seconds))
         };
         assert_eq!(due("a", "expired", 0), Some(0));
         assert_eq!(due("a", "expired", 1), None);
@@ -72,7 +73,7 @@ mod tests {
     fn causes_without_end_are_bounded() {
         let mut seen = Seen(BTreeMap::new());
         let start = Instant::now();
-        let mut due = |number: usize, at| seen.due((number.to_string().into(), "".into()), at);
+        let mut due = |number: usize, at| seen.due(&number.to_string(), "", at);
         assert_eq!((0..1000).filter_map(|number| due(number, start)).count(), CAUSES_MAX);
         assert_eq!(due(1000, start + PAUSE), Some(0));
         assert!(seen.0.len() <= CAUSES_MAX);

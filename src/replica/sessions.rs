@@ -231,7 +231,7 @@ impl Scope {
 
     /// Gives a session to a server. `instead_of` is the one that it had and that cannot have it any more, or 0. The
     /// limits count for the service from now on: a plan that was only looked at sets none.
-    pub(crate) fn bind(&self, key: u128, (server, instead_of): (u64, u64), limits: Limits) {
+    pub(crate) fn bind(&self, key: u128, server: u64, instead_of: u64, limits: Limits) {
         self.ttl_ms.store(limits.ttl_ms.max(1), Relaxed);
         self.sessions_max.store(limits.sessions_max.clamp(1, SESSIONS_MAX), Relaxed);
         self.note(key, Note { server, instead_of });
@@ -366,8 +366,8 @@ mod tests {
     #[test]
     fn the_loser_of_two_first_requests_follows_the_winner() {
         let (mut log, one, other) = (All::default(), peer(), peer());
-        one.1.bind(5, (1, 0), LIMITS);
-        other.1.bind(5, (2, 0), LIMITS);
+        one.1.bind(5, 1, 0, LIMITS);
+        other.1.bind(5, 2, 0, LIMITS);
         assert_eq!((one.1.find(5), other.1.find(5)), (Some(1), Some(2)), "nobody waits");
         report(&one.0, &mut log, 1);
         report(&other.0, &mut log, 2);
@@ -390,7 +390,7 @@ mod tests {
     #[test]
     fn a_use_is_reported_now_and_then() {
         let (mut log, (sessions, scope)) = (All::default(), peer());
-        scope.bind(5, (1, 0), LIMITS);
+        scope.bind(5, 1, 0, LIMITS);
         report(&sessions, &mut log, 1000);
         assert_eq!((scope.find(5), sessions.noted(9).len()), (Some(1), 0));
         report(&sessions, &mut log, 2000);
@@ -400,9 +400,9 @@ mod tests {
     #[test]
     fn what_is_noted_while_a_report_is_on_its_way_is_kept() {
         let (sessions, scope) = peer();
-        scope.bind(5, (1, 0), LIMITS);
+        scope.bind(5, 1, 0, LIMITS);
         let noted = sessions.noted(9);
-        scope.bind(5, (2, 1), LIMITS);
+        scope.bind(5, 2, 1, LIMITS);
         sessions.settle(&noted);
         assert_eq!(scope.find(5), Some(2));
     }
@@ -412,7 +412,7 @@ mod tests {
         let (sessions, scope) = peer();
         for number in 0..20_000_u32 {
             let key = scope.key(&number.to_be_bytes()).unwrap();
-            scope.bind(key, (1, 0), LIMITS);
+            scope.bind(key, 1, 0, LIMITS);
         }
         let count =
             |max| sessions.noted(max).iter().map(|scope| scope.sessions.len()).sum::<usize>();

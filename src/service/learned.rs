@@ -155,7 +155,7 @@ impl Learned {
         let index = self.first_choice(value, usable)?;
         let (server, _) = self.servers.iter().find(|(_, known)| *known == index)?;
         match key {
-            Some(key) => self.scope.bind(key, (*server, bound.unwrap_or(0)), self.limits),
+            Some(key) => self.scope.bind(key, *server, bound.unwrap_or(0), self.limits),
             None => self.scope.bind_early(value, *server),
         }
         Some(index)
@@ -178,7 +178,7 @@ impl Learned {
             };
             let bound = self.scope.find(key);
             if bound != Some(server) {
-                self.scope.bind(key, (server, bound.unwrap_or(0)), self.limits);
+                self.scope.bind(key, server, bound.unwrap_or(0), self.limits);
             }
         }
     }

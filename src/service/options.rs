@@ -224,7 +224,7 @@ pub(crate) struct HealthCheck {
     /// Time between two probes. Zero and less: the default. Default: 30 s.
     #[default(Duration::from_secs(30))]
     pub(crate) interval: Duration,
-    /// The same for a server that is down. Default: `interval`.
+    /// Time between two probes of a server that is down. Default: `interval`.
     pub(crate) unhealthy_interval: Option<Duration>,
     /// Time limit of a probe. Zero and less: the default. Default: 5 s.
     #[default(Duration::from_secs(5))]

@@ -63,7 +63,8 @@ pub(crate) struct Session {
 /// name among `proofs` get their answer.
 pub(crate) async fn accept<IO>(
     io: IO,
-    (tables, proofs): (&Tables, Option<&Proofs>),
+    tables: &Tables,
+    proofs: Option<&Proofs>,
     local: IpAddr,
 ) -> Result<Accepted<IO>, AcceptError>
 where
@@ -214,7 +215,7 @@ mod tests {
         let digest = [7; 32];
         let proof = crate::tls::proof::proof("proved.test", &digest).unwrap();
         proofs.replace([("proved.test".to_owned(), proof)].into());
-        let accept = accept(server, (&tables, Some(&proofs)), IpAddr::from([127, 0, 0, 1]));
+        let accept = accept(server, &tables, Some(&proofs), IpAddr::from([127, 0, 0, 1]));
         let (accepted, _connected) = tokio::join!(accept, connect);
         accepted
     }

@@ -228,7 +228,7 @@ impl Certificates {
         self.find_at(name, i64::try_from(crate::clock::now().as_secs()).unwrap_or(i64::MAX))
     }
 
-    /// The same, or the one for names that have none.
+    /// The certificate for `name`, or the one for names that have none.
     pub(super) fn shown(&self, name: &str) -> &Arc<Pair> {
         self.find(name).unwrap_or(&self.default)
     }

@@ -204,7 +204,7 @@ mod tests {
         bytes
     }
 
-    /// The same message over records of at most `size` bytes.
+    /// The message in `sent`, over records of at most `size` bytes.
     fn cut(sent: &[u8], size: usize) -> Vec<u8> {
         let mut records = Vec::new();
         for piece in sent[RECORD_HEADER_BYTES..].chunks(size) {

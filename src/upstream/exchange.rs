@@ -27,7 +27,7 @@ use crate::http::{
     Body, Connection as Client, Informational, KeepForwardedFor, OnUpgrade, ProxyError, Response,
     SilentInterim, UntilEnd, Upgraded,
 };
-use crate::observe::trace::{Context, Kind, Span};
+use crate::observe::trace::{Context, Kind, RequestHead, Span};
 
 /// Connections that a request tries before it gives up, where the ones before had not taken it.
 const ATTEMPTS: usize = 3;
@@ -274,26 +274,20 @@ impl Server {
     /// A span of one try, where the request is recorded.
     fn span(&self, parts: &mut Parts) -> Option<Box<Span>> {
         let context = parts.extensions.get::<Context>()?.clone();
-        let span =
-            self.asked("ReverseProxy", &context, (&parts.method, &parts.headers), &parts.uri);
+        let head = RequestHead { method: &parts.method, uri: &parts.uri, headers: &parts.headers };
+        let span = self.asked("ReverseProxy", &context, head);
         span.context().write(&mut parts.headers);
         Some(Box::new(span))
     }
 
     /// A span of a request to this server.
-    pub(crate) fn asked(
-        &self,
-        name: &str,
-        context: &Context,
-        head: (&Method, &HeaderMap),
-        uri: &Uri,
-    ) -> Span {
+    pub(crate) fn asked(&self, name: &str, context: &Context, head: RequestHead<'_>) -> Span {
         let scheme = match self.scheme {
             Scheme::Https => "https",
             Scheme::Http | Scheme::H2c => "http",
         };
         let mut span = context.child(name, Kind::Client);
-        span.client_request(head, (scheme, &self.address), uri);
+        span.client_request(head, scheme, &self.address);
         span
     }
 

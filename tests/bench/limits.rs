@@ -39,7 +39,7 @@ fn take(criterion: &mut Criterion) {
     });
     let interval = std::time::Duration::from_millis(50);
     let timing = Timing::new(interval, 10 * interval);
-    let limits = Limits::shared(timing, (&[7; 32], 1), 3, Instant::now());
+    let limits = Limits::shared(timing, &[7; 32], 1, 3, Instant::now());
     let all = limits.rates(&who, rate);
     group.bench_function("a token of all peers", |bencher| {
         bencher.iter(|| all.take(black_box(next.next()?), Instant::now()).ok());

@@ -35,7 +35,7 @@ pub(super) fn look(pairs: &[Arc<Pair>], orders: &State, findings: &mut Findings)
         let status = status(start, end, now());
         if fails || status != "enabled" {
             let severity = if status == "expired" { Severity::Bad } else { Severity::Warn };
-            findings.add(severity, || served(severity, pair, (start, end), order));
+            findings.add(severity, || served(severity, pair, start, end, order));
         }
     }
     for (names, (resolver, record)) in records {
@@ -45,7 +45,7 @@ pub(super) fn look(pairs: &[Arc<Pair>], orders: &State, findings: &mut Findings)
                 let title = format!("There is no certificate for {name}");
                 let detail =
                     format!("The resolver {resolver} cannot get it: {}", record.last_error);
-                let finding = Finding::new(Severity::Bad, ("certificates", name), "order");
+                let finding = Finding::new(Severity::Bad, "certificates", name, "order");
                 Finding { since: failed_at(record), ..finding.saying(title, detail, again(record)) }
             });
         }
@@ -69,7 +69,8 @@ fn again(record: &Record) -> String {
 fn served(
     severity: Severity,
     pair: &Pair,
-    (start, end): (i64, i64),
+    start: i64,
+    end: i64,
     order: Option<(&str, &Record)>,
 ) -> Finding {
     let name = pair.names.first().cloned().unwrap_or_else(|| pair.common_name());
@@ -98,6 +99,6 @@ fn served(
         }
     };
     let fingerprint = fingerprint(pair).unwrap_or_default();
-    let finding = Finding::new(severity, ("certificates", &fingerprint), "certificate");
+    let finding = Finding::new(severity, "certificates", &fingerprint, "certificate");
     Finding { since, ..finding.saying(title, detail, hint) }
 }

@@ -43,7 +43,8 @@ pub(in crate::api) struct Finding {
 impl Finding {
     pub(super) fn new(
         severity: Severity,
-        (kind, name): (&'static str, &str),
+        kind: &'static str,
+        name: &str,
         what: &'static str,
     ) -> Self {
         Self {
@@ -178,7 +179,7 @@ mod tests {
         let mut findings = Findings::default();
         for number in 0..SHOWN_MAX + 5 {
             let severity = if number % 2 == 0 { Severity::Warn } else { Severity::Bad };
-            findings.add(severity, || Finding::new(severity, ("routers", "a"), "disabled"));
+            findings.add(severity, || Finding::new(severity, "routers", "a", "disabled"));
         }
         let mut all = Findings::default();
         all.add_all(&findings);

@@ -26,7 +26,7 @@ pub(super) fn look(compiled: &Compiled, sources: &Sources) -> Findings {
     for kind in KINDS {
         for one in faulty(kind, &compiled.report) {
             let severity = severity(one.status());
-            findings.add(severity, || object(compiled, (kind, one), severity, hints.next()));
+            findings.add(severity, || object(compiled, kind, one, severity, hints.next()));
         }
     }
     for (provider, source) in sources {
@@ -42,7 +42,7 @@ pub(super) fn look(compiled: &Compiled, sources: &Sources) -> Findings {
                 name => format!("{name} cannot be used for TLS"),
             };
             let hint = advice(split(&problem.name).1);
-            let finding = Finding::new(Severity::Bad, (kind, &problem.name), "tls");
+            let finding = Finding::new(Severity::Bad, kind, &problem.name, "tls");
             finding.saying(title, problem.text.clone(), hint)
         });
     }
@@ -65,7 +65,8 @@ fn faulty(kind: Kind, report: &Report) -> Vec<Item<'_>> {
 
 fn object(
     compiled: &Compiled,
-    (kind, one): (Kind, Item<'_>),
+    kind: Kind,
+    one: Item<'_>,
     severity: Severity,
     hint: Option<usize>,
 ) -> Finding {
@@ -82,7 +83,7 @@ fn object(
         Severity::Bad => format!("The {protocol}{word} {} is disabled", one.name),
         Severity::Warn => format!("The {protocol}{word} {} has a mistake", one.name),
     };
-    let finding = Finding::new(severity, (kind.plural(), one.name), "status");
+    let finding = Finding::new(severity, kind.plural(), one.name, "status");
     let source = one.errors().iter().find_map(|reason| place_in(reason));
     let finding = finding.saying(title, errors.to_string(), near + &advice(one.provider()));
     Finding { of: Some(kind), source, ..finding }
@@ -96,7 +97,7 @@ fn unread(provider: &str, key: &str, error: &str) -> Finding {
     let name = format!("{}@{provider}", name_of(key));
     let title = format!("{} of {provider} cannot be read", path_of(key));
     let finding =
-        Finding::new(Severity::Bad, (known.map_or("objects", |one| one.plural()), &name), "unread");
+        Finding::new(Severity::Bad, known.map_or("objects", |one| one.plural()), &name, "unread");
     let finding = finding.saying(title, error.to_owned(), advice(provider));
     Finding { of: known.copied(), source: place_in(error), ..finding }
 }

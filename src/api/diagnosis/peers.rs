@@ -53,7 +53,7 @@ pub(super) fn look(status: &Status, before: Revision) -> Vec<Finding> {
 }
 
 fn of(peer: &PeerStatus, severity: Severity, what: &'static str) -> Finding {
-    Finding::new(severity, ("peers", &peer.name), what)
+    Finding::new(severity, "peers", &peer.name, what)
 }
 
 fn quorum(status: &Status) -> Option<Finding> {
@@ -65,7 +65,7 @@ fn quorum(status: &Status) -> Option<Finding> {
     let needed = all / 2 + 1;
     let gone: Vec<&str> =
         voters().filter(|peer| !peer.reachable).map(|peer| peer.name.as_str()).collect();
-    let finding = Finding::new(Severity::Bad, ("peers", &status.name), "quorum");
+    let finding = Finding::new(Severity::Bad, "peers", &status.name, "quorum");
     let (title, detail, hint) = if there < needed {
         let detail = format!(
             "{there} of {all} voters can be reached, {needed} are needed. Requests go on; nothing can be changed."

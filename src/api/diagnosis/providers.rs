@@ -8,7 +8,7 @@ use crate::provider::troubles::Trouble;
 pub(super) fn look(troubles: &BTreeMap<String, Trouble>) -> Vec<Finding> {
     let each = |(provider, trouble): (&String, &Trouble)| {
         let since = i64::try_from(trouble.since).ok();
-        let new = |what| Finding::new(Severity::Warn, ("providers", provider), what);
+        let new = |what| Finding::new(Severity::Warn, "providers", provider, what);
         if trouble.texts.is_empty() {
             let title = format!("The provider {provider} has said nothing yet");
             let detail =

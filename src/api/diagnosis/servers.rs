@@ -75,7 +75,7 @@ fn nobody(kind: Kind, service: Item<'_>) -> Finding {
             "Start one of them, or look at what is checked.",
         )
     };
-    let finding = Finding::new(Severity::Bad, ("services", service.name), "no server");
+    let finding = Finding::new(Severity::Bad, "services", service.name, "no server");
     let title = format!("{} {title}", service.name);
     let finding = finding.saying(title, reason + refused, hint.to_owned());
     let since = since(&statuses, true);
@@ -87,7 +87,7 @@ fn some(kind: Kind, service: Item<'_>, statuses: &[ServerStatus]) -> Finding {
     let verb = if failing == 1 { "fails" } else { "fail" };
     let title = format!("{}: {failing} of {all} servers {verb}", service.name);
     let hint = "Start what fails, or take it down until it is mended.".to_owned();
-    let finding = Finding::new(Severity::Warn, ("services", service.name), "servers");
+    let finding = Finding::new(Severity::Warn, "services", service.name, "servers");
     let finding = finding.saying(title, words(statuses), hint);
     Finding { of: Some(kind), since: since(statuses, false), ..finding }
 }

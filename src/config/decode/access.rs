@@ -82,7 +82,7 @@ impl<'a> MapEntries<'a> {
         Self { decoder, rest: all.into_iter(), value: None }
     }
 
-    /// The same for values that are no objects: `a: {b: c}` is `a.b: c`. Flags, variables, labels and TOML take keys
+    /// Entries whose values are no objects: `a: {b: c}` is `a.b: c`. Flags, variables, labels and TOML take keys
     /// apart at their dots.
     pub(super) fn joined(decoder: Decoder<'a>, entries: &'a [Entry]) -> Self {
         let mut all = Vec::with_capacity(entries.len());

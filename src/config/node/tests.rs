@@ -236,7 +236,7 @@ fn json_value() -> impl Strategy<Value = serde_json::Value> {
     })
 }
 
-/// The same value with scalars as texts.
+/// `value` with scalars as texts.
 fn texts(value: &serde_json::Value) -> serde_json::Value {
     match value {
         serde_json::Value::Bool(flag) => flag.to_string().into(),

@@ -51,7 +51,7 @@ impl Peer {
         let number = u64::try_from(key).unwrap();
         let rank = |server: &&u64| (**server).wrapping_mul(0x9e37_79b9).wrapping_add(number) % 97;
         let server = *self.servers.iter().max_by_key(rank).unwrap();
-        self.scope.bind(key, (server, bound.unwrap_or(0)), LIMITS);
+        self.scope.bind(key, server, bound.unwrap_or(0), LIMITS);
         server
     }
 
@@ -94,7 +94,7 @@ impl World {
     }
 
     /// A report that comes into the log or not, and whose sender hears of it or not.
-    fn report(&mut self, peer: usize, (comes, heard): (bool, bool)) {
+    fn report(&mut self, peer: usize, comes: bool, heard: bool) {
         let noted = self.peers[peer].sessions.noted(100);
         if comes {
             self.now_ms += self.chance.random_range(1..1000);
@@ -119,8 +119,9 @@ impl World {
             }
             50..65 => self.peers[peer].apply(&self.log),
             65..85 => {
-                let fate = (self.chance.random_range(0..3) > 0, self.chance.random_range(0..3) > 0);
-                self.report(peer, fate);
+                let comes = self.chance.random_range(0..3) > 0;
+                let heard = self.chance.random_range(0..3) > 0;
+                self.report(peer, comes, heard);
             }
             85..93 => {
                 let passing = (4..7_u64).filter(|_| self.chance.random_range(0..2) > 0);
@@ -138,7 +139,7 @@ impl World {
     /// All is well for a while: everything is reported and applied, and all peers must say the same.
     fn agree(&mut self) {
         for peer in (0..PEERS).chain(0..PEERS) {
-            self.report(peer, (true, true));
+            self.report(peer, true, true);
         }
         for peer in 0..PEERS {
             while self.peers[peer].applied < self.log.len() {

@@ -68,7 +68,7 @@ struct World {
 
 fn node(start: Instant, now: Duration, rate: Rate, members: usize, boot: u64) -> Node {
     let members = u32::try_from(members).unwrap();
-    let limits = Limits::shared(timing(), (&[1; 32], boot), members, start + now);
+    let limits = Limits::shared(timing(), &[1; 32], boot, members, start + now);
     let who = Identity { kind: "rate", name: "a@file", user: "r@file", options: b"" };
     let rates = limits.rates(&who, rate);
     Node { limits, rates, term: 0, sent: None, asked: now, alive: true }
@@ -236,7 +236,7 @@ impl World {
             }
         }
         let this_term = question.term == term as u64 + 1;
-        shares.answer(&from.to_string(), question, (this_term, now))
+        shares.answer(&from.to_string(), question, this_term, now)
     }
 
     /// The most that passed in any window above what the rate lets pass in it.
@@ -347,8 +347,8 @@ fn of_too_many_sources_the_busiest_have_leases() {
     let mut claims: Vec<Claim> = (0..4096).map(|source| claim(source, 1.0)).collect();
     let mut ask = |sequence, claims: &[Claim]| {
         let now = Duration::from_millis(50 * sequence);
-        let grants = shares.answer("a", &question(sequence, claims.to_vec()), (true, now)).unwrap();
-        shares.answer("b", &question(sequence, Vec::new()), (true, now)).unwrap();
+        let grants = shares.answer("a", &question(sequence, claims.to_vec()), true, now).unwrap();
+        shares.answer("b", &question(sequence, Vec::new()), true, now).unwrap();
         grants.grants
     };
     assert_eq!(ask(1, &claims).len(), 4096);
@@ -364,10 +364,10 @@ fn who_speaks_otherwise_or_too_late_gets_no_leases() {
     let mut shares = two();
     let now = Duration::from_secs(1);
     let stranger = Question { fingerprint: 8, ..question(1, vec![claim(1, 1.0)]) };
-    let answer = shares.answer("a", &stranger, (true, now)).unwrap();
+    let answer = shares.answer("a", &stranger, true, now).unwrap();
     assert!(answer.grants.is_empty());
-    assert!(shares.answer("a", &question(1, Vec::new()), (true, now)).is_none(), "overtaken");
-    assert!(shares.answer("c", &question(1, Vec::new()), (true, now)).is_none(), "nobody");
+    assert!(shares.answer("a", &question(1, Vec::new()), true, now).is_none(), "overtaken");
+    assert!(shares.answer("c", &question(1, Vec::new()), true, now).is_none(), "nobody");
     assert_eq!(shares.silent(now), ["b"]);
 }
 

@@ -53,7 +53,8 @@ pub(super) struct Sockets {
 
 impl Sockets {
     pub(super) fn new(
-        (by_core, held): (Vec<UdpSocket>, bool),
+        by_core: Vec<UdpSocket>,
+        held: bool,
         port: u16,
         settings: h3::Settings,
     ) -> Result<Self, tls::quic::Error> {

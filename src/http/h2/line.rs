@@ -1,6 +1,7 @@
 //! What the requests of a connection share of it: the way out, and the windows of the whole connection.
 
 use ::http::header::{CONTENT_LENGTH, DATE};
+use ::http::response::Parts;
 use ::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 
@@ -51,10 +52,11 @@ impl Line {
     pub(super) fn put_response(
         &mut self,
         stream: u32,
-        (status, headers): (StatusCode, &mut HeaderMap),
+        response: &mut Parts,
         length: Option<u64>,
         ends: bool,
     ) {
+        let (status, headers) = (response.status, &mut response.headers);
         let known = head::survey(headers);
         let resets_table = std::mem::take(&mut self.has_table_set);
         self.output.put_fields(stream, ends, |out| {

@@ -358,7 +358,7 @@ where
                     let mut timer = Timer::default();
                     timer.set_after(settings.read_timeout);
                     let (upload, received) =
-                        Upload::new(length, expects, (timer, interim.clone()), &waker);
+                        Upload::new(length, expects, timer, interim.clone(), &waker);
                     (upload, Body::stream(received))
                 } else {
                     (Upload::none(), Body::Empty)

@@ -168,7 +168,7 @@ impl<F: Future<Output = Response>> Stream<F> {
         let is_empty = bodiless || body.is_end_stream();
         let length = if is_empty { None } else { body.size_hint().exact() };
         let ends = is_empty || self.is_head;
-        line.put_response(self.id, (parts.status, &mut parts.headers), length, ends);
+        line.put_response(self.id, &mut parts, length, ends);
         if ends {
             self.has_answered(line);
         } else {

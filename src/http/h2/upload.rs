@@ -161,7 +161,8 @@ impl Upload {
     pub(super) fn new(
         length: Option<u64>,
         expects: bool,
-        (timer, interim): (Timer, Interim),
+        timer: Timer,
+        interim: Interim,
         waker: &Waker,
     ) -> (Self, Received) {
         let cell = Arc::new(Cell::default());

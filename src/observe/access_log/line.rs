@@ -330,7 +330,9 @@ impl Line<'_> {
         if let Some(trailers) = trailers.filter(|trailers| !trailers.is_empty()) {
             names.extend(trailers.keys().map(|name| (name.as_str(), TRAILER, trailers)));
         }
-        names.sort_unstable_by(|one, other| in_lower_case(one).cmp(in_lower_case(other)));
+        names.sort_unstable_by(|(name, mark, _), (other, other_mark, _)| {
+            in_lower_case(name, mark).cmp(in_lower_case(other, other_mark))
+        });
         for (name, mark, all) in names {
             let value = match self.fields.header(name) {
                 Mode::Drop => continue,
@@ -346,9 +348,7 @@ impl Line<'_> {
 }
 
 /// A header's name, as it is sorted.
-fn in_lower_case<'a>((name, mark, _): &(&'a str, &'a str, &HeaderMap)) -> impl Iterator<Item = u8> {
-    let mark: &'a str = mark;
-    let name: &'a str = name;
+fn in_lower_case(name: &str, mark: &str) -> impl Iterator<Item = u8> {
     mark.bytes().map(|byte| byte.to_ascii_lowercase()).chain(name.bytes())
 }
 

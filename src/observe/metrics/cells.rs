@@ -187,13 +187,21 @@ pub(super) struct Core {
     pub(super) conventions: Conventions,
 }
 
+/// How finely durations are kept.
+#[derive(Clone, Copy)]
+pub(super) struct Resolution<'a> {
+    /// Upper bounds of the buckets, in seconds.
+    pub(super) bounds: &'a [f64],
+    /// A sink wants single durations.
+    pub(super) samples: bool,
+}
+
 impl Core {
-    /// Counts a request. `header_labels` is empty unless labels are taken from headers; `samples`: a sink wants single
-    /// durations.
+    /// Counts a request. `header_labels` is empty unless labels are taken from headers.
     pub(super) fn count(
         &mut self,
         summary: &Summary<'_>,
-        how: (&[f64], bool),
+        resolution: Resolution<'_>,
         header_labels: Option<Box<[String]>>,
     ) {
         for (service, status, duration) in summary.answered {
@@ -207,13 +215,13 @@ impl Core {
                 response_bytes: 0,
                 ..summary.clone()
             };
-            self.count_part(Part::Service, &hidden, how, header_labels.clone());
+            self.count_part(Part::Service, &hidden, resolution, header_labels.clone());
         }
         if let Some(answer) = other_answer(summary) {
-            self.count_part(Part::Service, &answer, how, header_labels.clone());
-            self.count_part(Part::AllButService, summary, how, header_labels);
+            self.count_part(Part::Service, &answer, resolution, header_labels.clone());
+            self.count_part(Part::AllButService, summary, resolution, header_labels);
         } else {
-            self.count_part(Part::All, summary, how, header_labels);
+            self.count_part(Part::All, summary, resolution, header_labels);
         }
     }
 
@@ -222,7 +230,7 @@ impl Core {
         &mut self,
         part: Part,
         summary: &Summary<'_>,
-        (bounds, samples): (&[f64], bool),
+        Resolution { bounds, samples }: Resolution<'_>,
         header_labels: Option<Box<[String]>>,
     ) {
         let call = Call::of(summary);

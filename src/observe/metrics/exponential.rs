@@ -31,7 +31,8 @@ pub(super) fn bounds() -> Vec<f64> {
 pub(super) fn point(
     durations: &Durations,
     attributes: Vec<KeyValue>,
-    (since, now): (u64, u64),
+    since: u64,
+    now: u64,
 ) -> ExponentialHistogramDataPoint {
     let counts: Vec<u64> = durations.buckets.iter().map(|(_, count)| *count).collect();
     let (shortest, counts) = counts.split_first().unwrap_or((&0, &[]));
@@ -80,7 +81,7 @@ mod tests {
         let buckets = bounds.into_iter().zip(counts.buckets.iter().copied()).collect();
         let durations =
             Durations { count: counts.requests, sum: counts.seconds, buckets, samples: Vec::new() };
-        point(&durations, Vec::new(), (1, 2))
+        point(&durations, Vec::new(), 1, 2)
     }
 
     #[test]

@@ -83,13 +83,13 @@ impl Datagrams {
             match self.dialect {
                 Dialect::StatsD => {
                     if let Some(value) = without_labels(family) {
-                        write(&mut lines, &name, &value, "", (1000.0, "ms"));
+                        write(&mut lines, &name, &value, "", self.dialect);
                     }
                 }
                 Dialect::Datadog => {
                     for point in &family.points {
                         let tags = tags(&point.labels);
-                        write(&mut lines, &name, &point.value, &tags, (1.0, "h"));
+                        write(&mut lines, &name, &point.value, &tags, self.dialect);
                     }
                 }
             }
@@ -220,19 +220,17 @@ fn tags(labels: &[Label]) -> String {
     text
 }
 
-/// The lines of one series. `factor` and `unit` are those of durations.
-fn write(
-    lines: &mut Vec<String>,
-    name: &str,
-    value: &Value,
-    tags: &str,
-    (factor, unit): (f64, &str),
-) {
+/// The lines of one series.
+fn write(lines: &mut Vec<String>, name: &str, value: &Value, tags: &str, dialect: Dialect) {
     match value {
         Value::Counter(0.0) => {}
         Value::Counter(value) => lines.push(format!("{name}:{value:.6}|c{tags}")),
         Value::Gauge(value) => lines.push(format!("{name}:{value:.6}|g{tags}")),
         Value::Durations(Durations { count, samples, .. }) => {
+            let (factor, unit) = match dialect {
+                Dialect::StatsD => (1000.0, "ms"),
+                Dialect::Datadog => (1.0, "h"),
+            };
             let kept = samples.len() as f64;
             let rate = if (*count as f64) > kept {
                 format!("|@{:.6}", kept / *count as f64)

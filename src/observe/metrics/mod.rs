@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use ::http::{HeaderMap, HeaderName};
 use tracing::warn;
 
-use self::cells::{Core, Scope};
+use self::cells::{Core, Resolution, Scope};
 use self::families::Families;
 use self::family::Family;
 use self::reader::{Keeps, Reader, ReaderId, Reading};
@@ -175,7 +175,7 @@ impl Metrics {
         }
         let labels = self.wants_headers().then(|| self.labels_of(summary.request_headers));
         let mut core = self.cores.local();
-        core.count(summary, (&self.bounds, self.samples), labels);
+        core.count(summary, Resolution { bounds: &self.bounds, samples: self.samples }, labels);
         if self.conventions {
             core.conventions.count(summary, &self.bounds);
         }

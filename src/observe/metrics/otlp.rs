@@ -58,9 +58,9 @@ impl Sink for Otlp {
     }
 
     fn encode(&self, families: &[Family], now: Duration) -> Vec<Vec<u8>> {
-        let times = (self.since, nanoseconds(now));
+        let (since, now) = (self.since, nanoseconds(now));
         let metrics =
-            families.iter().map(|family| metric(family, self.is_exponential, times)).collect();
+            families.iter().map(|family| metric(family, self.is_exponential, since, now)).collect();
         let request = ExportMetricsServiceRequest {
             resource_metrics: vec![ResourceMetrics {
                 resource: Some(self.resource.clone()),
@@ -83,9 +83,9 @@ fn nanoseconds(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-fn metric(family: &Family, is_exponential: bool, times: (u64, u64)) -> Metric {
+fn metric(family: &Family, is_exponential: bool, since: u64, now: u64) -> Metric {
     let cumulative = AggregationTemporality::Cumulative.into();
-    let numbers = || family.points.iter().filter_map(|point| number(point, times)).collect();
+    let numbers = || family.points.iter().filter_map(|point| number(point, since, now)).collect();
     let data = match family.points.first().map(|point| &point.value) {
         Some(Value::Counter(_)) => Data::Sum(Sum {
             data_points: numbers(),
@@ -95,7 +95,9 @@ fn metric(family: &Family, is_exponential: bool, times: (u64, u64)) -> Metric {
         Some(Value::Gauge(_)) | None => Data::Gauge(Gauge { data_points: numbers() }),
         Some(Value::Durations(_)) if is_exponential => {
             let point = |one: &Point| match &one.value {
-                Value::Durations(value) => Some(exponential::point(value, attributes(one), times)),
+                Value::Durations(value) => {
+                    Some(exponential::point(value, attributes(one), since, now))
+                }
                 Value::Counter(_) | Value::Gauge(_) => None,
             };
             Data::ExponentialHistogram(ExponentialHistogram {
@@ -104,7 +106,11 @@ fn metric(family: &Family, is_exponential: bool, times: (u64, u64)) -> Metric {
             })
         }
         Some(Value::Durations(_)) => Data::Histogram(Histogram {
-            data_points: family.points.iter().filter_map(|one| durations(one, times)).collect(),
+            data_points: family
+                .points
+                .iter()
+                .filter_map(|one| durations(one, since, now))
+                .collect(),
             aggregation_temporality: cumulative,
         }),
     };
@@ -127,7 +133,7 @@ fn attributes(point: &Point) -> Vec<KeyValue> {
     labels.map(attribute).collect()
 }
 
-fn number(point: &Point, (since, now): (u64, u64)) -> Option<NumberDataPoint> {
+fn number(point: &Point, since: u64, now: u64) -> Option<NumberDataPoint> {
     let value = match point.value {
         Value::Counter(value) | Value::Gauge(value) => value,
         Value::Durations(_) => return None,
@@ -140,7 +146,7 @@ fn number(point: &Point, (since, now): (u64, u64)) -> Option<NumberDataPoint> {
     })
 }
 
-fn durations(point: &Point, (since, now): (u64, u64)) -> Option<HistogramDataPoint> {
+fn durations(point: &Point, since: u64, now: u64) -> Option<HistogramDataPoint> {
     let Value::Durations(Durations { count, sum, buckets, .. }) = &point.value else { return None };
     let within: u64 = buckets.iter().map(|(_, count)| count).sum();
     let above = count.saturating_sub(within);
@@ -170,7 +176,7 @@ mod tests {
         });
         let points = vec![Point { labels: vec![Label::new("code", "200")], value }];
         let family = Family { name: "x_seconds".into(), help: "Help.", points };
-        let metric = metric(&family, false, (1, 2));
+        let metric = metric(&family, false, 1, 2);
         assert_eq!((metric.unit.as_str(), metric.description.as_str()), ("s", "Help."));
         let Some(Data::Histogram(histogram)) = metric.data else { panic!("no histogram") };
         let point = &histogram.data_points[0];

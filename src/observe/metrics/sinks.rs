@@ -38,31 +38,31 @@ impl Sinks {
             sinks.prometheus(options);
         }
         if let Some(options) = &options.datadog {
-            let labels = (
+            let wanted = labelled(
                 options.add_entry_points_labels,
                 options.add_routers_labels,
                 options.add_services_labels,
             );
             let sink = Datagrams::new(Dialect::Datadog, &options.address, &options.prefix);
-            sinks.changes(sink, labels, options.push_interval);
+            sinks.changes(sink, wanted, options.push_interval);
         }
         if let Some(options) = &options.stats_d {
-            let labels = (
+            let wanted = labelled(
                 options.add_entry_points_labels,
                 options.add_routers_labels,
                 options.add_services_labels,
             );
             let sink = Datagrams::new(Dialect::StatsD, &options.address, &options.prefix);
-            sinks.changes(sink, labels, options.push_interval);
+            sinks.changes(sink, wanted, options.push_interval);
         }
         if let Some(options) = &options.influx_db2 {
-            let labels = (
+            let wanted = labelled(
                 options.add_entry_points_labels,
                 options.add_routers_labels,
                 options.add_services_labels,
             );
             match Influx::new(options, connect) {
-                Ok(sink) => sinks.changes(sink, labels, options.push_interval),
+                Ok(sink) => sinks.changes(sink, wanted, options.push_interval),
                 Err(problem) => error!(problem, "metrics.influxDB2: cannot be used"),
             }
         }
@@ -106,14 +106,7 @@ impl Sinks {
     }
 
     /// A sink that is told of changes, with single durations.
-    fn changes(
-        &mut self,
-        sink: impl Sink + 'static,
-        (entry_points, routers, services): (bool, bool, bool),
-        every: value::Duration,
-    ) {
-        let wanted =
-            Wanted { entry_points, routers, services, by_header: false, conventions: false };
+    fn changes(&mut self, sink: impl Sink + 'static, wanted: Wanted, every: value::Duration) {
         let reading = Reading { wanted, bounds: Vec::new(), keeps: Keeps::Changes };
         self.push(sink, reading, every);
     }
@@ -133,4 +126,9 @@ impl Sinks {
     pub(in crate::observe) fn is_empty(&self) -> bool {
         self.readings.is_empty()
     }
+}
+
+/// The series of entry points, routers and services, each if it is asked for, and no others.
+fn labelled(entry_points: bool, routers: bool, services: bool) -> Wanted {
+    Wanted { entry_points, routers, services, by_header: false, conventions: false }
 }

@@ -38,7 +38,7 @@ use super::outlet::Connect;
 pub(crate) use context::Context;
 pub(crate) use ids::Ids;
 pub(crate) use server::{Incoming, Recorded};
-pub(crate) use span::{Kind, Span};
+pub(crate) use span::{Kind, RequestHead, Span};
 
 /// How much is told of a router's requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -65,7 +65,7 @@ impl Tracer {
         server.text("entry_point", incoming.entry_point);
         server.server_request(&parts.method, &parts.uri, parts.version, &parts.headers);
         let forwarded = first(&parts.headers, "x-forwarded-for");
-        server.peer((incoming.client.ip(), incoming.client.port()), &forwarded);
+        server.peer(incoming.client.ip(), incoming.client.port(), &forwarded);
         if let Some(bytes) = incoming.body {
             server.body_size(bytes);
         }

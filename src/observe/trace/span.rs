@@ -40,6 +40,14 @@ pub(crate) struct Span {
     data: Option<Box<Data>>,
 }
 
+/// What a span tells of a request that is sent.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestHead<'a> {
+    pub(crate) method: &'a Method,
+    pub(crate) uri: &'a Uri,
+    pub(crate) headers: &'a HeaderMap,
+}
+
 impl Span {
     pub(super) fn new(
         context: Context,
@@ -98,12 +106,8 @@ impl Span {
     }
 
     /// Describes the request that is sent to `scheme://authority`.
-    pub(crate) fn client_request(
-        &mut self,
-        (method, headers): (&Method, &HeaderMap),
-        (scheme, authority): (&str, &str),
-        uri: &Uri,
-    ) {
+    pub(crate) fn client_request(&mut self, head: RequestHead<'_>, scheme: &str, authority: &str) {
+        let RequestHead { method, uri, headers } = head;
         let (host, port) = host_and_port(authority);
         let port = port.unwrap_or(if scheme == "https" { 443 } else { 80 });
         let query = uri.query().unwrap_or_default();
@@ -142,7 +146,7 @@ impl Span {
     }
 
     /// Says who sent it. `forwarded` is what is believed of `X-Forwarded-For`.
-    pub(super) fn peer(&mut self, (ip, port): (IpAddr, u16), forwarded: &str) {
+    pub(super) fn peer(&mut self, ip: IpAddr, port: u16, forwarded: &str) {
         let peer = ip.to_canonical().to_string();
         let first = forwarded.split(',').next().unwrap_or_default().trim();
         let client = if first.is_empty() { peer.clone() } else { first.to_owned() };

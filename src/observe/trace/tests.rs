@@ -153,8 +153,8 @@ fn only_detailed_traces_have_inner_spans() {
         let inside = router.as_ref().map_or(context, Span::context);
         let mut client = inside.child("ReverseProxy", Kind::Client);
         let uri = Uri::from_static("/a?b=c");
-        let asked = (&Method::GET, &parts.headers);
-        client.client_request(asked, ("http", "[::1]:8080"), &uri);
+        let asked = RequestHead { method: &Method::GET, uri: &uri, headers: &parts.headers };
+        client.client_request(asked, "http", "[::1]:8080");
         client.response(StatusCode::NOT_FOUND, Version::HTTP_2, None);
         let mut headers = HeaderMap::new();
         client.context().write(&mut headers);

@@ -63,11 +63,11 @@ impl Flights {
     }
 
     pub(super) fn claims(&self, moment: &Moment, rules: &Rules, each: impl FnMut(u64, Claim)) {
-        self.table.claims(&self.amount, (moment, rules), each);
+        self.table.claims(&self.amount, moment, rules, each);
     }
 
-    pub(super) fn lease(&self, source: u64, lease: &Lease, now: f64, rules: &Rules) {
-        self.table.lease(&self.amount, (source, lease), (now, rules));
+    pub(super) fn lease(&self, lease: &Lease, now: f64, rules: &Rules) {
+        self.table.lease(&self.amount, lease, now, rules);
     }
 }
 

@@ -137,14 +137,15 @@ impl Limits {
     /// Limits of a peer that is alone: only counted, never shared.
     pub(crate) fn alone() -> Arc<Self> {
         let keys = [0_u8, 1].map(|number| RandomState::new().hash_one(number));
-        Arc::new(Self::new((keys, None), Instant::now()))
+        Arc::new(Self::new(keys, None, Instant::now()))
     }
 
     /// Limits that `members` peers share, of a program that starts now. `key` is the same for all of them, `boot` is of this
     /// start alone.
     pub(crate) fn shared(
         timing: Timing,
-        (key, boot): (&[u8; 32], u64),
+        key: &[u8; 32],
+        boot: u64,
         members: u32,
         now: Instant,
     ) -> Arc<Self> {
@@ -161,10 +162,10 @@ impl Limits {
             claimed: Mutex::default(),
             wanted: Notify::new(),
         };
-        Arc::new(Self::new((keys, Some(shared)), now))
+        Arc::new(Self::new(keys, Some(shared), now))
     }
 
-    fn new((keys, shared): ([u64; 2], Option<Shared>), started: Instant) -> Self {
+    fn new(keys: [u64; 2], shared: Option<Shared>, started: Instant) -> Self {
         Self {
             started,
             keys,
@@ -361,11 +362,12 @@ impl Limits {
         let flights: HashMap<u64, Arc<Flights>> = self.flights.all().into_iter().collect();
         for grant in &grants.grants {
             let share = Share::lease(f64::from(grant.part), sent);
-            let lease = table::Lease { share, gift: f64::from(grant.gift) };
+            let lease =
+                table::Lease { source: grant.of.source, share, gift: f64::from(grant.gift) };
             if let Some(rates) = tables.get(&grant.of.limiter) {
-                rates.lease(grant.of.source, &lease, now, &rules);
+                rates.lease(&lease, now, &rules);
             } else if let Some(flights) = flights.get(&grant.of.limiter) {
-                flights.lease(grant.of.source, &lease, now, &rules);
+                flights.lease(&lease, now, &rules);
             }
         }
         shared.heard.store(sent.to_bits(), Ordering::Relaxed);

@@ -78,11 +78,11 @@ impl Rates {
     }
 
     pub(super) fn claims(&self, moment: &Moment, rules: &Rules, each: impl FnMut(u64, Claim)) {
-        self.table.claims(&self.rate, (moment, rules), each);
+        self.table.claims(&self.rate, moment, rules, each);
     }
 
-    pub(super) fn lease(&self, source: u64, lease: &Lease, now: f64, rules: &Rules) {
-        self.table.lease(&self.rate, (source, lease), (now, rules));
+    pub(super) fn lease(&self, lease: &Lease, now: f64, rules: &Rules) {
+        self.table.lease(&self.rate, lease, now, rules);
     }
 
     #[cfg(test)]

@@ -24,6 +24,7 @@ pub(super) struct Moment {
 
 /// What the leader gives.
 pub(super) struct Lease {
+    pub(super) source: u64,
     pub(super) share: Share,
     /// Of the burst: what others have given back.
     pub(super) gift: f64,
@@ -79,12 +80,8 @@ impl<E: Entry> Table<E> {
         self.listed.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn lease(
-        &self,
-        limit: &E::Limit,
-        (source, lease): (u64, &Lease),
-        (now, rules): (f64, &Rules),
-    ) {
+    pub(super) fn lease(&self, limit: &E::Limit, lease: &Lease, now: f64, rules: &Rules) {
+        let source = lease.source;
         let Some(mut shard) = self.shard(source) else { return };
         let entry = shard.entry(source, limit, now, rules);
         entry.lease(limit, lease, now, rules);
@@ -96,7 +93,8 @@ impl<E: Entry> Table<E> {
     pub(super) fn claims(
         &self,
         limit: &E::Limit,
-        (moment, rules): (&Moment, &Rules),
+        moment: &Moment,
+        rules: &Rules,
         mut each: impl FnMut(u64, Claim),
     ) {
         if self.listed.load(Ordering::Relaxed) == 0 {

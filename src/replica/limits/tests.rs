@@ -14,7 +14,7 @@ pub(crate) fn timing() -> Timing {
 }
 
 fn limits(members: u32) -> Arc<Limits> {
-    Limits::shared(timing(), (&[7; 32], 1), members, Instant::now())
+    Limits::shared(timing(), &[7; 32], 1, members, Instant::now())
 }
 
 fn rates(limits: &Arc<Limits>, interval: f64, burst: f64) -> Arc<Rates> {
@@ -139,7 +139,7 @@ fn limiters_of_the_same_identity_share_their_buckets() {
 #[test]
 fn peers_agree_on_names_and_nobody_else_can_make_them() {
     let source = |key: [u8; 32]| {
-        let limits = Limits::shared(timing(), (&key, 1), 2, Instant::now());
+        let limits = Limits::shared(timing(), &key, 1, 2, Instant::now());
         heard(&limits, limits.started);
         let rates = rates(&limits, 1.0, 4.0);
         admitted(&rates, b"192.0.2.1", limits.started);

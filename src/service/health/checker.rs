@@ -33,6 +33,13 @@ pub(crate) trait Probe: Send + Sync {
 /// Who asks a server, and what it is asked about.
 pub(crate) type Target = (Box<dyn Probe>, Arc<Health>);
 
+/// The times of a health check as they are configured, over HTTP or TCP.
+pub(crate) struct Times {
+    pub(crate) interval: value::Duration,
+    pub(crate) unhealthy_interval: Option<value::Duration>,
+    pub(crate) timeout: value::Duration,
+}
+
 /// How often servers are asked, and how long they may take.
 pub(crate) struct Rhythm {
     interval: Duration,
@@ -41,28 +48,24 @@ pub(crate) struct Rhythm {
 }
 
 impl Rhythm {
-    /// From the options of `service`; `defaults`, interval and timeout, stand in for what is not above zero.
-    pub(crate) fn new(
-        service: &str,
-        (interval, unhealthy_interval, timeout): (
-            value::Duration,
-            Option<value::Duration>,
-            value::Duration,
-        ),
-        defaults: (value::Duration, value::Duration),
-    ) -> Self {
+    /// From the options of `service`; `defaults` stand in for what is not above zero.
+    pub(crate) fn new(service: &str, times: &Times, defaults: &Times) -> Self {
         let positive = |value: value::Duration, default: value::Duration, option: &str| {
             value.positive().unwrap_or_else(|| {
                 error!(service, option, "health check: not above zero, default used");
                 default.into()
             })
         };
-        let interval = positive(interval, defaults.0, "interval");
-        let unhealthy_interval = match unhealthy_interval {
-            Some(interval) => positive(interval, defaults.0, "unhealthyInterval"),
+        let interval = positive(times.interval, defaults.interval, "interval");
+        let unhealthy_interval = match times.unhealthy_interval {
+            Some(interval) => positive(interval, defaults.interval, "unhealthyInterval"),
             None => interval,
         };
-        Self { interval, unhealthy_interval, timeout: positive(timeout, defaults.1, "timeout") }
+        Self {
+            interval,
+            unhealthy_interval,
+            timeout: positive(times.timeout, defaults.timeout, "timeout"),
+        }
     }
 }
 
@@ -83,12 +86,12 @@ impl Checker {
         servers: impl Iterator<Item = (Arc<str>, Arc<Health>)>,
         transport: &Arc<upstream::Transport>,
     ) -> Result<Self, BuildError> {
-        let defaults = HealthCheck::default();
-        let rhythm = Rhythm::new(
-            service,
-            (options.interval, options.unhealthy_interval, options.timeout),
-            (defaults.interval, defaults.timeout),
-        );
+        let times = |check: &HealthCheck| Times {
+            interval: check.interval,
+            unhealthy_interval: check.unhealthy_interval,
+            timeout: check.timeout,
+        };
+        let rhythm = Rhythm::new(service, &times(options), &times(&HealthCheck::default()));
         let mut targets: Vec<Target> = Vec::new();
         for (url, health) in servers {
             let probe = HttpProbe::new(options, &url, rhythm.timeout, transport)?;
@@ -123,7 +126,7 @@ impl Checker {
             let asked = Instant::now();
             let result = probe.ask().await;
             drop(permit);
-            self.note(probe, health, (result, asked.elapsed()));
+            self.note(probe, health, result, asked.elapsed());
             // Counted from when it was due, so that slow answers do not stretch the rhythm.
             due = (due + self.interval_of(health)).max(Instant::now());
             health.set_due(due);
@@ -134,12 +137,7 @@ impl Checker {
         if health.is_up() { self.interval } else { self.unhealthy_interval }
     }
 
-    fn note(
-        &self,
-        probe: &dyn Probe,
-        health: &Health,
-        (result, took): (Result<(), String>, Duration),
-    ) {
+    fn note(&self, probe: &dyn Probe, health: &Health, result: Result<(), String>, took: Duration) {
         let (service, url) = (&self.service, probe.server());
         let news = health.set_up(result.is_ok());
         match &result {
@@ -184,10 +182,10 @@ mod tests {
         let health = &built.targets[0].1;
         assert_eq!(built.interval_of(health), Duration::from_secs(30));
         let took = Duration::from_millis(3);
-        built.note(&*built.targets[0].0, health, (Err("refused".into()), took));
+        built.note(&*built.targets[0].0, health, Err("refused".into()), took);
         assert_eq!(&*health.checked().unwrap().said, "refused");
         assert_eq!(built.interval_of(health), Duration::from_secs(2));
-        built.note(&*built.targets[0].0, health, (Ok(()), took));
+        built.note(&*built.targets[0].0, health, Ok(()), took);
         assert_eq!(&*health.checked().unwrap().said, "well, in 3 ms");
         assert!(health.is_up());
     }

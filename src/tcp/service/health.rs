@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::{BuildError, options};
-use crate::service::health::{Checker, Health, Probe, Rhythm, Target};
+use crate::service::health::{Checker, Health, Probe, Rhythm, Target, Times};
 use crate::tcp::Transport;
 use crate::tcp::proxy_protocol::Version;
 use crate::upstream::{self, StreamServer};
@@ -27,19 +27,20 @@ pub(super) fn checker<'a>(
     options: &options::HealthCheck,
     service: &str,
     servers: impl Iterator<Item = (&'a options::Server, Arc<Health>)>,
-    (transport, header): (&Arc<Transport>, Option<Version>),
+    transport: &Arc<Transport>,
+    header: Option<Version>,
 ) -> Result<Arc<Checker>, BuildError> {
     for (name, text) in [("send", &options.send), ("expect", &options.expect)] {
         if text.len() > TEXT_BYTES_MAX {
             return Err(BuildError::TooLong(name));
         }
     }
-    let default = options::HealthCheck::default();
-    let rhythm = Rhythm::new(
-        service,
-        (options.interval, options.unhealthy_interval, options.timeout),
-        (default.interval, default.timeout),
-    );
+    let times = |check: &options::HealthCheck| Times {
+        interval: check.interval,
+        unhealthy_interval: check.unhealthy_interval,
+        timeout: check.timeout,
+    };
+    let rhythm = Rhythm::new(service, &times(options), &times(&options::HealthCheck::default()));
     let mut seen = Vec::new();
     let mut targets: Vec<Target> = Vec::new();
     for (server, health) in servers {
@@ -155,7 +156,7 @@ mod tests {
             let transport = Transport::build(&ServersTransport::default(), None).unwrap();
             let server = options::Server { address: "a:1".to_owned(), tls: false };
             let servers = [(&server, Arc::default()), (&server, Arc::default())];
-            checker(&options, "x@p", servers.into_iter(), (&transport, None)).map(|_| ())
+            checker(&options, "x@p", servers.into_iter(), &transport, None).map(|_| ())
         };
         assert_eq!(checked(json!({"interval": 0, "port": 7})), Ok(()));
         let long = checked(json!({"send": "x".repeat(65536)}));

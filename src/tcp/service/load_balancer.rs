@@ -91,7 +91,7 @@ impl LoadBalancer {
                 let health = known.get(server.address.as_str()).cloned().unwrap_or_default();
                 (server, health)
             });
-            health::checker(check, name, servers, (transport, header))
+            health::checker(check, name, servers, transport, header)
         });
         let phases = previous.map_or_else(Phases::new, |previous| previous.turns.phases());
         Ok(Self {

@@ -69,10 +69,17 @@ fn at(time: Duration) -> OcspGeneralizedTime {
     DateTime::from_unix_duration(time).unwrap().into()
 }
 
+/// When a response holds.
+#[derive(Clone, Copy)]
+struct Validity {
+    from: Duration,
+    end: Option<Duration>,
+}
+
 /// A response about `question` that `key` signs, with `certificates`.
 fn response(
     question: &Question,
-    (from, end): (Duration, Option<Duration>),
+    Validity { from, end }: Validity,
     status: CertStatus,
     key: &KeyPair,
     certificates: &[Vec<u8>],
@@ -116,8 +123,8 @@ fn hours(count: u64) -> Duration {
     Duration::from_hours(count)
 }
 
-fn fresh() -> (Duration, Option<Duration>) {
-    (hours(499_999), Some(NOW + hours(3)))
+fn fresh() -> Validity {
+    Validity { from: hours(499_999), end: Some(NOW + hours(3)) }
 }
 
 fn asked() -> (Authority, Question) {
@@ -147,10 +154,13 @@ fn the_issuers_answer_is_good_until_its_end() {
     let judged =
         |times| question.judge(&response(&question, times, CertStatus::good(), key, &[]), NOW);
     assert_eq!(judged(fresh()), Ok(Good { renew: NOW + hours(1), end: NOW + hours(3) }));
-    let open = judged((NOW, None)).unwrap();
+    let open = judged(Validity { from: NOW, end: None }).unwrap();
     assert_eq!(open.end, NOW + hours(24));
-    assert_eq!(judged((hours(499_998), Some(NOW))), Err(Error::Late));
-    assert_eq!(judged((NOW + hours(1), Some(NOW + hours(2)))), Err(Error::Early));
+    assert_eq!(judged(Validity { from: hours(499_998), end: Some(NOW) }), Err(Error::Late));
+    assert_eq!(
+        judged(Validity { from: NOW + hours(1), end: Some(NOW + hours(2)) }),
+        Err(Error::Early)
+    );
     let of = |status| question.judge(&response(&question, fresh(), status, key, &[]), NOW);
     assert_eq!(of(CertStatus::unknown()), Err(Error::Unknown));
     let revoked = x509_ocsp::RevokedInfo { revocation_time: at(NOW), revocation_reason: None };
