@@ -44,7 +44,7 @@ impl Compiled {
         if let Some(near) = nearest_of(short, known.iter().map(|name| &**name)) {
             return Some(format!("{near}@{provider}"));
         }
-        // The same name elsewhere.
+        // Another provider may have an object of this name.
         let others = self.memory.sources.iter().filter(|(other, _)| ***other != *provider);
         let mut others = others.map(|(other, source)| (other, names(source, kind)));
         let elsewhere = others.find(|(_, names)| names.iter().any(|name| **name == *short));

@@ -166,7 +166,6 @@ pub(crate) struct Compiled {
 struct Memory {
     /// What it was built from, with that of the provider `internal`.
     sources: Sources,
-    handlers: HashMap<String, SharedHandler>,
     objects: objects::Built,
     tls: Arc<tls::Tls>,
     routers: routers::All,
@@ -191,7 +190,7 @@ impl Compiled {
     }
 }
 
-/// Compiles `sources`.
+/// Compiles `sources`. `previous` is empty, or was compiled with these `settings`.
 pub(crate) fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> Compiled {
     let memory = &previous.memory;
     let mut sources = sources.clone();
@@ -202,22 +201,17 @@ pub(crate) fn compile(sources: &Sources, settings: &Settings, previous: &Compile
     } else {
         memory.tls.clone()
     };
-    let dirty = memory.objects.dirty(&changes, &memory.handlers, &settings.internal_services);
+    let dirty = memory.objects.dirty(&changes);
     let objects = objects::Objects::new(&sources, settings, &memory.objects, &dirty);
-    let routers = routers::compile(
-        &routers::Context { sources: &sources, settings, tls: &tls, objects: &objects },
-        routers::affected(&changes, &dirty, &tls, &memory.tls, memory),
-        &memory.routers,
-    );
+    let context = routers::Context { sources: &sources, settings, tls: &tls, objects: &objects };
+    let routers = routers::compile(&context, &changes, &dirty, memory);
     let (mut built, made) = objects.finish();
     let same_tls = Arc::ptr_eq(&tls, &memory.tls);
-    let streams =
-        streams::compile((&sources, settings), (&tls, same_tls), &memory.sources, &memory.streams);
+    let streams = streams::compile(&sources, settings, &tls, memory);
     let mut touched = dirty;
     touched.extend(made);
-    touched.extend(routers.touched());
-    built.note_users(&routers);
-    touched.extend(built.sweep(&touched));
+    touched.extend(built.note_users(&routers));
+    touched.extend(built.sweep(&touched, &routers.all));
     let input = report::Input {
         sources: &sources,
         built: &built,
@@ -228,9 +222,8 @@ pub(crate) fn compile(sources: &Sources, settings: &Settings, previous: &Compile
     };
     let (report, digest) = report::make(&input, &previous.report, &memory.digest);
     let generation = previous.plan.generation + 1;
-    let routed = tables::Routed { routers: &routers, streams: &streams, before: &memory.streams };
-    let (plan, tables) =
-        tables::make(&routed, settings, (&tls, same_tls), &memory.tables, generation);
+    let routed = tables::Routed { routers: &routers, streams: &streams, tls: &tls };
+    let (plan, tables) = tables::make(&routed, settings, memory, generation);
     let (certificates, listed_certificates) = if same_tls {
         (previous.certificates.clone(), previous.listed_certificates.clone())
     } else {
@@ -245,7 +238,6 @@ pub(crate) fn compile(sources: &Sources, settings: &Settings, previous: &Compile
         listed_certificates,
         memory: Arc::new(Memory {
             sources,
-            handlers: settings.internal_services.clone(),
             objects: built,
             tls,
             routers: routers.all,

@@ -17,7 +17,8 @@ use crate::router::options::{Observability, Options};
 pub(super) fn draft(
     context: &Context<'_>,
     provider: &Arc<str>,
-    (name, origin): (&str, &Arc<str>),
+    name: &str,
+    origin: &Arc<str>,
     options: &Arc<Options>,
 ) -> Vec<Draft> {
     let settings = context.settings;

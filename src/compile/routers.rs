@@ -2,32 +2,32 @@
 //!
 //! Traefik: routers.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+mod all;
+mod route;
+
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use pontoon_cluster::Map;
 
-use super::change::{Changes, Key, Kind};
-use super::conflicts;
-use super::intern;
-use super::layers::{self, LAYERS_MAX};
+use super::change::{Changes, Key};
 use super::models::draft;
 use super::objects::Objects;
-use super::report::{Applied, RouterReport, Status};
+use super::report::{RouterReport, Status};
 use super::source::{INTERNAL, Sources, no_entry_point, qualify, split};
 use super::tls::{DEFAULT, Tls};
 use super::wanted::no_certificate;
-use super::{Memory, Settings, withheld};
+use super::{Memory, Settings, conflicts};
 use crate::config::reason::{self, Reason};
-use crate::config::text::{Text, Texts, shared};
-use crate::http::{Limited, SharedHandler};
-use crate::middleware::recursion::Guarded;
-use crate::middleware::router_span::Traced;
-use crate::middleware::{Chain, Link, Shared};
-use crate::observe::trace::Traces;
-use crate::plan::{Below, Observed, Route};
+use crate::config::text::{Text, Texts};
+use crate::http::SharedHandler;
+use crate::middleware::{Link, Shared};
+use crate::plan::{Below, Route};
 use crate::router::options::{Observability, Options};
 use crate::router::{Entry, Rule, Syntax};
+
+pub(crate) use all::All;
+use route::finish_all;
 
 /// From this number of changed routers on, and if they are half of all, all are compiled.
 const WHOLE_FROM: usize = 1000;
@@ -139,117 +139,6 @@ impl Parts {
     }
 }
 
-/// All routers.
-#[derive(Clone, Default)]
-pub(crate) struct All {
-    /// By their names. Of two with the same name, one.
-    names: Map<Arc<str>, Arc<Kept>>,
-    /// Names of what one written router became, where that is not one router of the same name.
-    several: Map<Arc<str>, Arc<[Arc<str>]>>,
-    /// Names of those that stand below others.
-    layered: BTreeSet<Arc<str>>,
-    /// Those, and the routers that they name as their parents, as written: a change of one may change any other.
-    family: Arc<BTreeSet<Arc<str>>>,
-    /// Routers that ask for other TLS options than the default.
-    specials: usize,
-    /// All of them, where two have the same name, or TLS options are in conflict: then a change of one router may
-    /// change any other.
-    irregular: Option<Arc<[Arc<Kept>]>>,
-}
-
-impl All {
-    pub(crate) fn get(&self, name: &str) -> Option<&Arc<Kept>> {
-        self.names.get(name)
-    }
-
-    /// Of two with the same name, one.
-    pub(crate) fn names(&self) -> &Map<Arc<str>, Arc<Kept>> {
-        &self.names
-    }
-
-    /// By rising names.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Kept>> {
-        let all = self.irregular.as_deref().unwrap_or_default().iter();
-        all.chain(self.names.values().filter(|_| self.irregular.is_none()))
-    }
-
-    /// What one written router became.
-    pub(crate) fn of(&self, origin: &str) -> Vec<&Arc<Kept>> {
-        if self.irregular.is_some() {
-            return self.iter().filter(|router| **router.origin() == *origin).collect();
-        }
-        if let Some(names) = self.several.get(origin) {
-            return names.iter().filter_map(|name| self.names.get(&**name)).collect();
-        }
-        let one = self.names.get(origin).filter(|one| **one.origin() == *origin);
-        one.into_iter().collect()
-    }
-
-    /// `routers` by rising names.
-    fn new(routers: Vec<Arc<Kept>>, conflicts: bool) -> Self {
-        let names: Map<_, _> = routers.iter().map(|one| (one.name.clone(), one.clone())).collect();
-        let mut groups: BTreeMap<&Arc<str>, Vec<Arc<str>>> = BTreeMap::new();
-        for router in &routers {
-            groups.entry(router.origin()).or_default().push(router.name.clone());
-        }
-        groups.retain(|origin, names| **names != [Arc::clone(origin)]);
-        let several =
-            groups.into_iter().map(|(origin, names)| (origin.clone(), names.into())).collect();
-        let layered = routers.iter().filter(|one| one.is_layered()).map(|one| one.name.clone());
-        let mut all = Self {
-            several,
-            layered: layered.collect(),
-            family: Arc::default(),
-            specials: routers.iter().filter(|router| router.asks_other_tls()).count(),
-            irregular: (conflicts || names.len() != routers.len()).then(|| routers.into()),
-            names,
-        };
-        all.find_family();
-        all
-    }
-
-    fn find_family(&mut self) {
-        let layered = self.layered.iter().filter_map(|name| self.names.get(&**name));
-        let mut family = BTreeSet::new();
-        for router in layered {
-            family.extend(parents(&router.original, router.provider()).map(Arc::from));
-            family.insert(router.origin().clone());
-        }
-        self.family = Arc::new(family);
-    }
-
-    /// With some routers changed; `None` if that makes two have the same name.
-    fn with(&self, removed: &[Arc<Kept>], added: &[Arc<Kept>]) -> Option<Self> {
-        let mut next = self.clone();
-        for router in removed {
-            next.names.remove(&*router.name);
-            next.several.remove(&**router.origin());
-            next.layered.remove(&router.name);
-            next.specials -= usize::from(router.asks_other_tls());
-        }
-        let mut groups: BTreeMap<&Arc<str>, Vec<Arc<str>>> = BTreeMap::new();
-        for router in added {
-            if next.names.insert(router.name.clone(), router.clone()).is_some() {
-                return None;
-            }
-            if router.is_layered() {
-                next.layered.insert(router.name.clone());
-            }
-            next.specials += usize::from(router.asks_other_tls());
-            groups.entry(router.origin()).or_default().push(router.name.clone());
-        }
-        for (origin, names) in groups {
-            if *names != [Arc::clone(origin)] {
-                next.several.insert(origin.clone(), names.into());
-            }
-        }
-        if removed.iter().chain(added).any(|router| router.is_layered()) {
-            next.find_family();
-        }
-        Some(next)
-    }
-}
-
 /// What came of a compilation.
 pub(crate) struct Outcome {
     pub(crate) all: All,
@@ -260,46 +149,23 @@ pub(crate) struct Outcome {
     pub(crate) anew: bool,
 }
 
-impl Outcome {
-    /// Routers that are gone, and those that are new.
-    pub(crate) fn changed(&self) -> impl Iterator<Item = (&Arc<Kept>, bool)> {
-        let gone = self.removed.iter().map(|router| (router, false));
-        gone.chain(self.added.iter().map(|router| (router, true)))
-    }
-
-    /// Services and middlewares that routers have begun or ceased to name.
-    pub(crate) fn touched(&self) -> BTreeSet<Key> {
-        self.changed().flat_map(|(router, _)| router.uses()).collect()
-    }
-}
-
-/// Routers that must be compiled.
-pub(crate) enum Affected {
-    All,
-    /// By the qualified names of what is written.
-    Some(BTreeSet<Arc<str>>),
-}
-
-/// Which routers a change concerns.
-pub(crate) fn affected(
+/// Which routers a change concerns, by the qualified names of what is written; `None` where all are to be compiled.
+fn affected(
+    context: &Context<'_>,
     changes: &Changes,
     dirty: &BTreeSet<Key>,
-    tls: &Arc<Tls>,
-    old_tls: &Arc<Tls>,
     memory: &Memory,
-) -> Affected {
+) -> Option<BTreeSet<Arc<str>>> {
     let routers = &memory.routers;
-    if routers.irregular.is_some() || !tls.accepts_as(old_tls) {
-        return Affected::All;
+    if routers.irregular.is_some() || !context.tls.accepts_as(&memory.tls) {
+        return None;
     }
     let mut origins: BTreeSet<Arc<str>> = changes.routers.iter().cloned().collect();
     let users = dirty.iter().filter_map(|key| memory.objects.users(key));
     let named = users.flat_map(Map::keys).filter_map(|name| routers.get(name));
     origins.extend(named.map(|router| router.origin().clone()));
-    if origins.len() >= WHOLE_FROM && origins.len() * 2 >= routers.names.len() {
-        return Affected::All;
-    }
-    Affected::Some(origins)
+    let are_few = origins.len() < WHOLE_FROM || origins.len() * 2 < routers.names().len();
+    are_few.then(|| with_family(context, origins, routers))
 }
 
 /// A router on its way: options with the entry point's model applied.
@@ -349,13 +215,15 @@ fn parents<'a>(options: &'a Options, provider: &'a str) -> impl Iterator<Item = 
 }
 
 /// Compiles the affected routers; all others stay.
-pub(crate) fn compile(context: &Context<'_>, affected: Affected, previous: &All) -> Outcome {
-    if let Affected::Some(origins) = affected
-        && let Some(outcome) = some(context, &with_family(context, origins, previous), previous)
-    {
-        return outcome;
-    }
-    whole(context, previous)
+pub(super) fn compile(
+    context: &Context<'_>,
+    changes: &Changes,
+    dirty: &BTreeSet<Key>,
+    memory: &Memory,
+) -> Outcome {
+    affected(context, changes, dirty, memory)
+        .and_then(|origins| compile_only(context, &origins, &memory.routers))
+        .unwrap_or_else(|| compile_all(context, &memory.routers))
 }
 
 /// A router as it is written, with the name of its provider.
@@ -385,13 +253,17 @@ fn with_family(
 }
 
 /// `None` if what changes may change others.
-fn some(context: &Context<'_>, origins: &BTreeSet<Arc<str>>, previous: &All) -> Option<Outcome> {
+fn compile_only(
+    context: &Context<'_>,
+    origins: &BTreeSet<Arc<str>>,
+    previous: &All,
+) -> Option<Outcome> {
     let mut before: Vec<Arc<Kept>> = Vec::new();
     let mut drafts = Vec::new();
     for origin in origins {
         before.extend(previous.of(origin).into_iter().cloned());
         if let Some((provider, options)) = written(context, origin) {
-            drafts.extend(draft(context, provider, (split(origin).0, origin), options));
+            drafts.extend(draft(context, provider, split(origin).0, origin, options));
         }
     }
     for draft in &mut drafts {
@@ -414,12 +286,12 @@ fn some(context: &Context<'_>, origins: &BTreeSet<Arc<str>>, previous: &All) -> 
     Some(Outcome { all, removed, added, anew: false })
 }
 
-fn whole(context: &Context<'_>, previous: &All) -> Outcome {
+fn compile_all(context: &Context<'_>, previous: &All) -> Outcome {
     let mut drafts = Vec::new();
     for (provider, source) in context.sources {
         for (name, options) in &source.routers {
             let origin: Arc<str> = format!("{name}@{provider}").into();
-            drafts.extend(draft(context, provider, (name, &origin), options));
+            drafts.extend(draft(context, provider, name, &origin, options));
         }
     }
     for draft in &mut drafts {
@@ -529,216 +401,4 @@ fn tls(context: &Context<'_>, draft: &mut Draft) {
         return;
     }
     draft.tls_options = name;
-}
-
-/// Routers as the plan has them, those below before those above.
-fn finish_all(context: &Context<'_>, mut drafts: Vec<Draft>, previous: &All) -> Vec<Arc<Kept>> {
-    let layers = layers::arrange(&mut drafts);
-    let mut drafts: Vec<Option<Draft>> = drafts.into_iter().map(Some).collect();
-    let mut done: Vec<Option<Arc<Kept>>> = vec![None; drafts.len()];
-    for &place in &layers.order {
-        let below = layers.below(place).iter();
-        let below: Vec<Arc<Kept>> =
-            below.filter_map(|child| done.get(*child).cloned().flatten()).collect();
-        if let (Some(draft), Some(done)) =
-            (drafts.get_mut(place).and_then(Option::take), done.get_mut(place))
-        {
-            *done = Some(finish(context, draft, &below, previous));
-        }
-    }
-    done.into_iter().flatten().collect()
-}
-
-/// Middlewares and service of a draft; the router as the plan has it.
-fn finish(
-    context: &Context<'_>,
-    mut draft: Draft,
-    below: &[Arc<Kept>],
-    previous: &All,
-) -> Arc<Kept> {
-    context.objects.begin(&draft.name);
-    let layered = draft.is_layered();
-    let idle = draft.status == Status::Disabled;
-    // Traefik finds the priority of what it begins to build.
-    let begun = if layered { draft.errors.is_empty() } else { !draft.using.is_empty() };
-    let priority = if begun { draft.options.effective_priority() } else { draft.options.priority };
-    let parts = if idle { None } else { parts(context, &mut draft, below, previous) };
-    let has_tls = draft.options.tls.is_some() && !layered;
-    // Without a host, a router goes by what the hosts of its requests have.
-    let proving =
-        context.tls.proving(&draft.tls_options).filter(|_| has_tls && !draft.hosts.is_empty());
-    let report = RouterReport {
-        priority,
-        options: draft.options,
-        applied: (!layered).then(|| {
-            let (entry_points, observability) = (draft.entry_points, draft.observed);
-            let tls = has_tls.then(|| draft.tls_options.clone());
-            intern::applied(Applied { entry_points, observability, tls })
-        }),
-        status: draft.status,
-        using: draft.using.into(),
-        errors: draft.errors.into(),
-    };
-    let same = |old: &Arc<Kept>| {
-        old.report == report
-            && old.is_made_of(parts.as_ref())
-            && old.entry.as_ref().is_none_or(|entry| entry.value.proving.as_ref() == proving)
-            && (old.idle, old.withheld) == (idle, draft.withheld)
-            && Arc::ptr_eq(&old.original, &draft.original)
-            && *old.origin() == draft.origin
-    };
-    if let Some(old) = previous.get(&draft.name).filter(|old| same(old)) {
-        return old.clone();
-    }
-    let route = match &parts {
-        Some(parts) => Some(route(context.settings.traced, parts, &draft.name, &report)),
-        None => draft.withheld.then(withheld::route),
-    };
-    let route = route.map(|route| Route { proving: proving.cloned(), ..route });
-    let entry = route.zip(draft.rule.as_ref()).map(|(value, rule)| {
-        let mut providers = (0..).zip(&context.settings.precedence);
-        let place = providers.find(|(_, name)| **name == *draft.provider);
-        Arc::new(Entry {
-            rule: rule.clone(),
-            priority: report.priority,
-            precedence: place.map_or(u32::MAX, |(place, _)| place),
-            name: draft.name.clone(),
-            value,
-        })
-    });
-    Arc::new(Kept {
-        origin: (draft.origin != draft.name).then(|| Box::new(draft.origin)),
-        name: draft.name,
-        original: draft.original,
-        report,
-        rule: draft.rule,
-        entry,
-        parts: parts.filter(|parts| !parts.is_service()).map(Box::new),
-        idle,
-        withheld: draft.withheld,
-    })
-}
-
-fn route(traced: bool, parts: &Parts, name: &str, report: &RouterReport) -> Route {
-    let provider = split(name).1;
-    let observed = report.applied.as_ref().map(|applied| &applied.observability);
-    let verbosity = observed.map_or("", |one| one.trace_verbosity.as_str());
-    let metadata = observed.and_then(|one| one.metadata.as_ref());
-    let ingress = metadata.and_then(|metadata| metadata.ingress.clone());
-    let observed =
-        |choose: fn(&Observability) -> Option<bool>| observed.and_then(choose).unwrap_or(true);
-    let traces = Traces::of(observed(|one| one.tracing), verbosity);
-    let service: Arc<str> = match &parts.below {
-        Some(_) => format!("{name}-muxer").into(),
-        None => shared(&qualify(&report.options.service, provider)),
-    };
-    // Those below others are asked within the trace of the router above, whose verbosity counts.
-    let layered = report.applied.is_none();
-    let detailed = traced && (traces == Traces::Detailed || layered);
-    let handler: SharedHandler = if parts.middlewares.is_empty() {
-        parts.service.clone()
-    } else {
-        let links = parts.middlewares.iter();
-        let middlewares = if detailed {
-            links.map(Link::shared).collect()
-        } else {
-            links.map(|link| link.middleware.clone()).collect()
-        };
-        Arc::new(Chain::new(middlewares, parts.service.clone()))
-    };
-    let handler =
-        if report.options.default_rule { Arc::new(Guarded::new(name, handler)) } else { handler };
-    let handler = match &report.options.responding_timeouts {
-        Some(timeouts) => {
-            let (read, write) = (timeouts.read_timeout, timeouts.write_timeout);
-            Arc::new(Limited { read, write, inner: handler })
-        }
-        None => handler,
-    };
-    Route {
-        leads_on: parts.below.is_some(),
-        handler: if detailed {
-            let rule = (*report.options.rule).into();
-            Arc::new(Traced { router: name.into(), rule, service: service.clone(), inner: handler })
-        } else {
-            handler
-        },
-        observed: Observed {
-            access_logs: observed(|one| one.access_logs),
-            metrics: observed(|one| one.metrics),
-            traces,
-        },
-        proving: None,
-        ingress,
-        internal: service.ends_with("@internal"),
-        service,
-    }
-}
-
-fn parts(
-    context: &Context<'_>,
-    draft: &mut Draft,
-    below: &[Arc<Kept>],
-    previous: &All,
-) -> Option<Parts> {
-    let provider = draft.provider.clone();
-    let options = draft.options.clone();
-    let names = options.middlewares.iter();
-    // All are tried, so that what has been tried does not depend on what was wrong before.
-    let chains: Vec<_> =
-        names.map(|name| context.objects.chain(&qualify(name, &provider), &draft.name)).collect();
-    let chains: Result<Vec<Vec<Link>>, Reason> = chains.into_iter().collect();
-    let last = match &*options.service {
-        _ if !below.is_empty() => {
-            let old = previous.get(&draft.name).and_then(|old| old.parts.as_ref()?.below.clone());
-            layer(&draft.name, below, old).map(|below| {
-                let handler: SharedHandler = below.clone();
-                (handler, Some(below))
-            })
-        }
-        "" => Err("router must have either a service or child routers".into()),
-        name => context.objects.service(&qualify(name, &provider)).map(|service| {
-            let handler: SharedHandler = service;
-            (handler, None)
-        }),
-    };
-    match (last, chains) {
-        (Ok((service, below)), Ok(chains)) => {
-            Some(Parts { middlewares: chains.into_iter().flatten().collect(), service, below })
-        }
-        (Err(error), _) | (_, Err(error)) => {
-            let named = options.middlewares.iter().map(|name| (Kind::Middleware, name));
-            let named = named.chain([(Kind::Service, &options.service)]);
-            let named = named.map(|(kind, name)| Key::new(kind, qualify(name, &provider)));
-            draft.withheld = context.objects.have_mistake(named.collect());
-            draft.disable(error);
-            None
-        }
-    }
-}
-
-/// The routers below `name`: those without errors, as in Traefik.
-fn layer(
-    name: &Arc<str>,
-    below: &[Arc<Kept>],
-    old: Option<Arc<Below>>,
-) -> Result<Arc<Below>, Reason> {
-    let sound = below.iter().filter(|child| child.withheld || child.report.errors.is_empty());
-    let mut sound: Vec<&Arc<Kept>> = sound.filter(|child| child.entry.is_some()).collect();
-    if sound.is_empty() {
-        let skipped = below.len();
-        let text = "building child routers muxer: no child routers could be added to muxer";
-        return Err(format!("{text} ({skipped} skipped)").into());
-    }
-    let deepest = sound.iter().filter_map(|child| child.below()).map(Below::depth).max();
-    let depth = deepest.unwrap_or(0) + 1;
-    if depth >= LAYERS_MAX {
-        return Err(format!("routers may be nested {LAYERS_MAX} deep").into());
-    }
-    sound.sort_by(|a, b| a.name.cmp(&b.name));
-    let entries: Vec<_> = sound.iter().filter_map(|child| child.entry.clone()).collect();
-    Ok(match old {
-        Some(old) if old.is_of(&entries) => old,
-        _ => Arc::new(Below::new(name.clone(), entries, depth)),
-    })
 }

@@ -3,11 +3,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use super::Settings;
 use super::routers::{Kept as Router, Outcome};
 use super::source::INTERNAL;
 use super::streams::Streams;
 use super::tls::{Agreed, DEFAULT, Tls};
+use super::{Memory, Settings};
 use crate::config::text::Text;
 use crate::plan::{self, EntryPoint, Https, Plan, Route, near_name};
 use crate::router::Entry;
@@ -53,20 +53,20 @@ impl<'a> Place<'a> {
 pub(crate) struct Routed<'a> {
     pub(crate) routers: &'a Outcome,
     pub(crate) streams: &'a Arc<Streams>,
-    /// What the last plan was made of.
-    pub(crate) before: &'a Arc<Streams>,
+    pub(crate) tls: &'a Arc<Tls>,
 }
 
 /// Makes the plan from the last one; an entry point whose routes and handshakes are the same stays the same.
-pub(crate) fn make(
+pub(super) fn make(
     routed: &Routed<'_>,
     settings: &Settings,
-    (tls, same_tls): (&Tls, bool),
-    previous: &Kept,
+    memory: &Memory,
     generation: u64,
 ) -> (Plan, Kept) {
-    let Routed { routers, streams, before } = routed;
-    let same_streams = Arc::ptr_eq(streams, before);
+    let Routed { routers, streams, tls } = routed;
+    let same_streams = Arc::ptr_eq(streams, &memory.streams);
+    let same_tls = Arc::ptr_eq(tls, &memory.tls);
+    let previous = &memory.tables;
     let mut kept = Kept::new();
     let more = asked_for(routed, settings, previous);
     let whole = settings.entry_points.keys().map(|name| Place { name, whole: None });

@@ -7,10 +7,9 @@ use pontoon_cluster::Map;
 
 use super::super::change::{Changes, Key, Kind};
 use super::super::report::Users;
-use super::super::routers::{Kept, Outcome};
+use super::super::routers::{All, Kept, Outcome};
 use super::super::source::qualify;
 use crate::config::reason::{About, Reason};
-use crate::http::SharedHandler;
 use crate::middleware::Shared;
 use crate::service::Service;
 use crate::service::health::Checker;
@@ -61,8 +60,6 @@ pub(crate) struct Built {
     pub(super) own: Map<Arc<str>, Arc<Own>>,
     /// Routers that name an object, whether it exists or not.
     users: Map<Key, Users>,
-    /// How many of these name it only, since they are disabled whatever it is.
-    idle: Map<Key, usize>,
     /// Health checks, by service.
     pub(super) checked: Map<Arc<str>, Arc<[Arc<Checker>]>>,
 }
@@ -74,22 +71,8 @@ impl Built {
     }
 
     /// What must be built anew: what has changed, and what holds it.
-    pub(crate) fn dirty(
-        &self,
-        changes: &Changes,
-        old: &HashMap<String, SharedHandler>,
-        new: &HashMap<String, SharedHandler>,
-    ) -> BTreeSet<Key> {
+    pub(crate) fn dirty(&self, changes: &Changes) -> BTreeSet<Key> {
         let mut dirty = changes.objects.clone();
-        for name in old.keys().chain(new.keys()) {
-            let same = match (old.get(name), new.get(name)) {
-                (Some(one), Some(other)) => Arc::ptr_eq(one, other),
-                (None, _) | (_, None) => false,
-            };
-            if !same {
-                dirty.insert(Key::service(name.as_str()));
-            }
-        }
         if dirty.is_empty() {
             return dirty;
         }
@@ -154,8 +137,8 @@ impl Built {
         self.users.get(key)
     }
 
-    /// Notes who uses what after routers have changed.
-    pub(crate) fn note_users(&mut self, routers: &Outcome) {
+    /// Notes who uses what after routers have changed; says whose users these are.
+    pub(crate) fn note_users(&mut self, routers: &Outcome) -> Vec<Key> {
         let mut edits: BTreeMap<Key, Edit<'_>> = BTreeMap::new();
         for router in &routers.removed {
             router.uses().for_each(|key| edits.entry(key).or_default().gone.push(&router.name));
@@ -163,15 +146,7 @@ impl Built {
         for router in &routers.added {
             router.uses().for_each(|key| edits.entry(key).or_default().new.push(&router.name));
         }
-        for (router, new) in routers.changed().filter(|(router, _)| router.is_idle()) {
-            for key in router.uses().collect::<BTreeSet<_>>() {
-                let count = self.idle.get(&key).copied().unwrap_or(0);
-                match if new { count + 1 } else { count - 1 } {
-                    0 => drop(self.idle.remove(&key)),
-                    count => drop(self.idle.insert(key, count)),
-                }
-            }
-        }
+        let touched = edits.keys().cloned().collect();
         for (key, Edit { gone, new }) in edits {
             let mut users = self.users.get(&key).cloned().unwrap_or_default();
             for name in gone {
@@ -188,22 +163,21 @@ impl Built {
                 self.users.insert(key, users);
             }
         }
-    }
-
-    /// True if a router wants it built.
-    fn is_asked_for(&self, key: &Key) -> bool {
-        let idle = self.idle.get(key).copied().unwrap_or(0);
-        self.users.get(key).is_some_and(|users| users.len() > idle)
+        touched
     }
 
     /// Garbage collection, by marking from the routers: lets go of what nothing uses any more, if one of `touched` is such; says
     /// what.
-    pub(crate) fn sweep(&mut self, touched: &BTreeSet<Key>) -> Vec<Key> {
-        if !touched.iter().any(|key| !self.is_asked_for(key) && self.has(key)) {
+    pub(crate) fn sweep(&mut self, touched: &BTreeSet<Key>, routers: &All) -> Vec<Key> {
+        let is_asked_for = |key: &Key| {
+            let users = self.users.get(key).into_iter().flat_map(Map::keys);
+            users.filter_map(|name| routers.get(name)).any(|router| !router.is_idle())
+        };
+        if !touched.iter().any(|key| !is_asked_for(key) && self.has(key)) {
             return Vec::new();
         }
         let mut live: HashSet<&Key> = HashSet::new();
-        let mut open: Vec<&Key> = self.users.keys().filter(|key| self.is_asked_for(key)).collect();
+        let mut open: Vec<&Key> = self.users.keys().filter(|key| is_asked_for(key)).collect();
         while let Some(key) = open.pop() {
             if live.insert(key) {
                 open.extend(self.needs(key));

@@ -10,11 +10,11 @@ mod udp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Settings;
 use super::digest::Sum;
 use super::report::{ObjectReport, RouterReport, Status};
 use super::source::{Source, Sources, no_entry_point};
 use super::tls::Tls;
+use super::{Memory, Settings};
 use crate::config::reason::Reason;
 use crate::service::health::Checker;
 
@@ -40,14 +40,15 @@ struct Context<'a> {
     tls: &'a Tls,
 }
 
-/// Compiles those of `sources`, or gives back `previous`, which was compiled from `before`.
-pub(crate) fn compile(
-    (sources, settings): (&Sources, &Settings),
-    (tls, same_tls): (&Tls, bool),
-    before: &Sources,
-    previous: &Arc<Streams>,
+/// Compiles those of `sources`, or gives back the last ones where nothing of theirs has changed.
+pub(super) fn compile(
+    sources: &Sources,
+    settings: &Settings,
+    tls: &Arc<Tls>,
+    memory: &Memory,
 ) -> Arc<Streams> {
-    if same_tls && same(before, sources) {
+    let previous = &memory.streams;
+    if Arc::ptr_eq(tls, &memory.tls) && same(&memory.sources, sources) {
         return previous.clone();
     }
     let context = Context { sources, settings, tls };

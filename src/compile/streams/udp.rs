@@ -35,22 +35,20 @@ impl Udp {
         // UDP services have no transports.
         let transports = Transports::new(sources, settings, &nothing);
         let services = Services::new(sources, &transports, &previous.built);
-        let mut all: Vec<(Arc<str>, &Arc<str>, &Arc<Options>)> = Vec::new();
+        let mut all: Vec<(Arc<str>, &Arc<Options>)> = Vec::new();
         for (provider, source) in sources {
             let routers = source.udp_routers.iter();
             all.extend(
-                routers.map(|(short, options)| {
-                    (format!("{short}@{provider}").into(), provider, options)
-                }),
+                routers.map(|(short, options)| (format!("{short}@{provider}").into(), options)),
             );
         }
         // Of several routers on an entry point, the last by name has it.
         all.sort_by(|(a, ..), (b, ..)| b.cmp(a));
         let mut routes: HashMap<String, Arc<Route>> = HashMap::new();
         let mut routers = BTreeMap::new();
-        for (name, provider, options) in all {
+        for (name, options) in all {
             let mut findings = Findings::new();
-            let route = route(context, &services, (&name, provider), options, &mut findings);
+            let route = route(context, &services, &name, options, &mut findings);
             if let Some(route) = route {
                 for entry_point in findings.using.clone() {
                     match routes.get(&entry_point) {
@@ -79,10 +77,11 @@ impl Udp {
 fn route(
     context: Context<'_>,
     services: &Services<'_, OverUdp>,
-    (name, provider): (&Arc<str>, &str),
+    name: &Arc<str>,
     options: &Options,
     findings: &mut Findings,
 ) -> Option<Arc<Route>> {
+    let provider = split(name).1;
     let all = context.settings.entry_points.iter().filter(|(_, model)| model.udp);
     let entry_points: Vec<String> = match options.entry_points.as_slice() {
         [] => all.map(|(name, _)| name.clone()).collect(),

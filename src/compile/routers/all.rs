@@ -1,0 +1,119 @@
+//! The compiled routers by name, and what tells whether a change of one may change others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use pontoon_cluster::Map;
+
+use super::{Kept, parents};
+
+/// All routers.
+#[derive(Clone, Default)]
+pub(crate) struct All {
+    /// By their names. Of two with the same name, one.
+    names: Map<Arc<str>, Arc<Kept>>,
+    /// Names of what one written router became, where that is not one router of the same name.
+    several: Map<Arc<str>, Arc<[Arc<str>]>>,
+    /// Names of those that stand below others.
+    layered: BTreeSet<Arc<str>>,
+    /// Those, and the routers that they name as their parents, as written: a change of one may change any other.
+    pub(super) family: Arc<BTreeSet<Arc<str>>>,
+    /// Routers that ask for other TLS options than the default.
+    pub(super) specials: usize,
+    /// All of them, where two have the same name, or TLS options are in conflict: then a change of one router may
+    /// change any other.
+    pub(super) irregular: Option<Arc<[Arc<Kept>]>>,
+}
+
+impl All {
+    pub(crate) fn get(&self, name: &str) -> Option<&Arc<Kept>> {
+        self.names.get(name)
+    }
+
+    /// Of two with the same name, one.
+    pub(crate) fn names(&self) -> &Map<Arc<str>, Arc<Kept>> {
+        &self.names
+    }
+
+    /// By rising names.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Kept>> {
+        let all = self.irregular.as_deref().unwrap_or_default().iter();
+        all.chain(self.names.values().filter(|_| self.irregular.is_none()))
+    }
+
+    /// What one written router became.
+    pub(crate) fn of(&self, origin: &str) -> Vec<&Arc<Kept>> {
+        if self.irregular.is_some() {
+            return self.iter().filter(|router| **router.origin() == *origin).collect();
+        }
+        if let Some(names) = self.several.get(origin) {
+            return names.iter().filter_map(|name| self.names.get(&**name)).collect();
+        }
+        let one = self.names.get(origin).filter(|one| **one.origin() == *origin);
+        one.into_iter().collect()
+    }
+
+    /// `routers` by rising names.
+    pub(super) fn new(routers: Vec<Arc<Kept>>, conflicts: bool) -> Self {
+        let names: Map<_, _> = routers.iter().map(|one| (one.name.clone(), one.clone())).collect();
+        let mut groups: BTreeMap<&Arc<str>, Vec<Arc<str>>> = BTreeMap::new();
+        for router in &routers {
+            groups.entry(router.origin()).or_default().push(router.name.clone());
+        }
+        groups.retain(|origin, names| **names != [Arc::clone(origin)]);
+        let several =
+            groups.into_iter().map(|(origin, names)| (origin.clone(), names.into())).collect();
+        let layered = routers.iter().filter(|one| one.is_layered()).map(|one| one.name.clone());
+        let mut all = Self {
+            several,
+            layered: layered.collect(),
+            family: Arc::default(),
+            specials: routers.iter().filter(|router| router.asks_other_tls()).count(),
+            irregular: (conflicts || names.len() != routers.len()).then(|| routers.into()),
+            names,
+        };
+        all.find_family();
+        all
+    }
+
+    fn find_family(&mut self) {
+        let layered = self.layered.iter().filter_map(|name| self.names.get(&**name));
+        let mut family = BTreeSet::new();
+        for router in layered {
+            family.extend(parents(&router.original, router.provider()).map(Arc::from));
+            family.insert(router.origin().clone());
+        }
+        self.family = Arc::new(family);
+    }
+
+    /// With some routers changed; `None` if that makes two have the same name.
+    pub(super) fn with(&self, removed: &[Arc<Kept>], added: &[Arc<Kept>]) -> Option<Self> {
+        let mut next = self.clone();
+        for router in removed {
+            next.names.remove(&*router.name);
+            next.several.remove(&**router.origin());
+            next.layered.remove(&router.name);
+            next.specials -= usize::from(router.asks_other_tls());
+        }
+        let mut groups: BTreeMap<&Arc<str>, Vec<Arc<str>>> = BTreeMap::new();
+        for router in added {
+            if next.names.insert(router.name.clone(), router.clone()).is_some() {
+                return None;
+            }
+            if router.is_layered() {
+                next.layered.insert(router.name.clone());
+            }
+            next.specials += usize::from(router.asks_other_tls());
+            groups.entry(router.origin()).or_default().push(router.name.clone());
+        }
+        for (origin, names) in groups {
+            if *names != [Arc::clone(origin)] {
+                next.several.insert(origin.clone(), names.into());
+            }
+        }
+        if removed.iter().chain(added).any(|router| router.is_layered()) {
+            next.find_family();
+        }
+        Some(next)
+    }
+}
