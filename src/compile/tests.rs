@@ -862,7 +862,7 @@ fn a_write_of_a_tcp_object_that_cannot_work_is_a_fault() {
         ["services/s", "middlewares/m", "services/bad", "middlewares/bad", "serversTransports/bad"];
     let keys = keys.map(|key| format!("tcp/{key}"));
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-    let verdict = verdict::judge(&sources, &settings, &Compiled::default(), ("file", &keys));
+    let verdict = verdict::judge(&sources, &settings, &Compiled::default(), "file", &keys);
     let faults: Vec<&str> = verdict.faults.iter().map(|fault| fault.key.as_str()).collect();
     assert_eq!(faults, keys[2..]);
 }

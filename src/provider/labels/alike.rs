@@ -61,9 +61,9 @@ mod tests {
         ];
         let holders = holders(all.into_iter());
         let name = |name: &str, owner: &str| other_name(&holders, name, owner);
-        assert_eq!(name(("web-a", "web a")), None);
-        assert_eq!(name(("web-a", "web.a")).unwrap(), "web_2e_a");
-        assert_eq!((name(("b", " b")), name(("b", "b"))), (None, Some("b_".to_owned())));
-        assert_eq!(name(("c", "c")), None);
+        assert_eq!(name("web-a", "web a"), None);
+        assert_eq!(name("web-a", "web.a").unwrap(), "web_2e_a");
+        assert_eq!((name("b", " b"), name("b", "b")), (None, Some("b_".to_owned())));
+        assert_eq!(name("c", "c"), None);
     }
 }

@@ -46,9 +46,10 @@ impl SwarmProvider {
     /// Does not connect yet. The error names the option.
     pub(crate) fn new(options: &Swarm) -> Result<Self, ProviderError> {
         let named = |error: String| ProviderError::Source(format!("providers.swarm: {error}"));
-        let credentials = (options.username.as_str(), &options.password);
+        let (username, password) = (options.username.as_str(), &options.password);
         let limit = options.http_client_timeout.positive();
-        let client = Client::new(&options.endpoint, options.tls.as_ref(), credentials, limit);
+        let client =
+            Client::new(&options.endpoint, options.tls.as_ref(), username, password, limit);
         let rules = Rules::parse(&options.constraints, &options.default_rule).map_err(named)?;
         Ok(Self {
             client: client.map_err(named)?,
