@@ -2,7 +2,7 @@
 """proxybench: proxy CPU microseconds per request, against haproxy and nginx in the same run.
 
 Needs only the Python standard library and, from Debian: haproxy nginx wrk nghttp2-client
-apache2-utils openssl gcc (optional: caddy, linux-perf).
+apache2-utils openssl gcc (optional: caddy, linux-perf; traefik from `tests/peers`).
 """
 import argparse, fcntl, http.client, json, os, re, resource, shlex, shutil, signal, socket, struct
 import statistics as st
@@ -117,6 +117,9 @@ https://127.0.0.1:{https}, https://localhost:{https} {{
 
 PEERS = {
     "haproxy": (HAPROXY, "haproxy -db -q -f {config}", {}),
+    # As most people run it: `option forwardfor` and no other header.
+    "haproxy-forwardfor": (re.sub(r" +http-request set-header.*\n", "", HAPROXY), "haproxy -db -q -f {config}", {}),
+    "traefik": (open(os.path.join(HERE, "pontoon.yml")).read(), "traefik --configFile={config}", {"file": "pontoon.yml"}),
     "haproxy-splice": (HAPROXY, "haproxy -db -q -f {config}", {"extra": "option splice-auto"}),
     "nginx": (NGINX, "nginx -p {dir} -c {config} -g 'daemon off;'", {}),
     # nginx defaults proxy_buffers to 8 x 4k; this variant is what tuning guides recommend for big bodies
@@ -126,21 +129,46 @@ PEERS = {
 }
 
 # ----------------------------------------------------------------------------- workloads
+# What a browser sends beside `Host`: twelve fields in all.
+BROWSER = [
+    "Connection: keep-alive",
+    "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0",
+    "Accept: text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8",
+    "Accept-Language: en-US,en;q=0.5",
+    "Accept-Encoding: gzip, deflate, br, zstd",
+    "Referer: https://shop.example/products/shoes?page=2",
+    "Cookie: session=4f9c2b7e1a8d4c3fb6e05a917d2c8e4b; theme=dark; consent=1",
+    "Upgrade-Insecure-Requests: 1",
+    "Sec-Fetch-Dest: document",
+    "Sec-Fetch-Mode: navigate",
+    "Sec-Fetch-Site: same-origin",
+]
+
 # name: (tool, port key, path, connections, extra, description)
 W = {
     "w1":  ("wrk", "http",  "/b/100",     64, {},              "h1 keep-alive, 100 B body, 64 conns"),
+    "w1k": ("wrk", "http",  "/b/1024",    64, {},              "h1 keep-alive, 1 KB body, 64 conns"),
+    "w1b": ("wrk", "http",  "/b/1024",    64, {"head": BROWSER}, "h1 keep-alive, a browser's head, 1 KB body, 64 conns"),
     "w2":  ("wrk", "http",  "/b/10240",   64, {},              "h1 keep-alive, 10 KB body, 64 conns"),
+    "w3s": ("wrk", "http",  "/b/102400",  64, {},              "h1 keep-alive, 100 KB body, 64 conns"),
     "w3":  ("wrk", "http",  "/b/1048576", 16, {},              "h1 keep-alive, 1 MB body, 16 conns"),
     "w4":  ("wrk", "https", "/b/100",     64, {},              "TLS 1.3 keep-alive, 100 B body, 64 conns"),
     "w4b": ("wrk", "https", "/b/1048576", 16, {},              "TLS 1.3 keep-alive, 1 MB body, 16 conns"),
     "w5":  ("ab",  "https", "/b/100",     32, {},              "TLS 1.3 full handshake per request"),
     "w6":  ("h2load", "https", "/b/100",  10, {"m": 32},       "HTTP/2 over TLS, 10 conns x 32 streams, h1 upstream"),
+    "w6k": ("h2load", "https", "/b/1024", 10, {"m": 32},       "HTTP/2 over TLS, 1 KB body"),
+    "w6x": ("h2load", "https", "/b/10240", 10, {"m": 32},      "HTTP/2 over TLS, 10 KB body"),
     "w6c": ("h2load", "h2c",  "/b/100",   10, {"m": 32},       "h2c prior knowledge, 10 conns x 32 streams, h1 upstream"),
     "w7":  ("wrk", "http",  "/b/100",     64, {"close": 1},    "new TCP connection per request, 100 B body"),
     "w1lo": ("wrk", "http", "/b/100",      1, {},              "h1 keep-alive, 1 connection (latency-bound; wake-up cost)"),
     "rss": ("rss", "http",  "/b/100",  8000, {},               "memory per idle keep-alive connection, 8000 plain"),
     "rsstls": ("rss", "https", "/b/100", 4000, {},             "memory per idle keep-alive connection, 4000 TLS"),
+    "rssws": ("rss", "http", "/ws",    4000, {},               "memory per idle WebSocket that has sent 3 KB each way, 4000"),
 }
+
+
+def head_arguments(wl):
+    return [word for field in W[wl][4].get("head", []) for word in ("-H", field)]
 
 # ----------------------------------------------------------------------------- process accounting
 
@@ -258,6 +286,18 @@ def wait_port(port, proc, t=15):
     raise RuntimeError(f"port {port} did not open")
 
 
+def wait_route(port):
+    """Traefik listens before it has routers."""
+    for _ in range(200):
+        time.sleep(0.05)
+        c = http.client.HTTPConnection("127.0.0.1", port, timeout=5)
+        c.request("GET", "/")
+        status = c.getresponse().status
+        c.close()
+        if status != 404:
+            return
+
+
 class Proxy:
     def __init__(self, name, template, cmd, extra, slot, a):
         self.name, self.a = name, a
@@ -287,7 +327,7 @@ class Proxy:
 
     def start(self):
         self.log = open(os.path.join(self.dir, "log"), "ab")
-        env = dict(os.environ, GOMAXPROCS=str(self.a.threads))
+        env = dict(os.environ, PONTOON_CORES=str(self.a.threads), GOMAXPROCS=str(self.a.threads))
         self.p = subprocess.Popen(self.cmd, stdout=self.log, stderr=self.log, stdin=subprocess.DEVNULL,
                                   preexec_fn=prep(self.a.proxy_cpus), env=env, cwd=self.dir)
         try:
@@ -295,7 +335,7 @@ class Proxy:
         except RuntimeError as e:
             with open(os.path.join(self.dir, "log"), errors="replace") as f:
                 raise RuntimeError(f"{self.name}: {e}; log ends: {f.read()[-800:]}") from None
-        time.sleep(0.2)
+        wait_route(self.v["http"])
         self.pids = tree(self.p.pid)
 
     def stop(self):
@@ -354,7 +394,7 @@ def load(wl, px, dur, a, n=None):
     url = f"{scheme}://localhost:{port}{path}"
     r = dict(requests=0, errors=0, seconds=0.0, p50=None, p99=None)
     if tool == "wrk":
-        cmd = ["wrk", "-t1", f"-c{conns}", f"-d{dur}s", "--latency", "--timeout", "10s"]
+        cmd = ["wrk", "-t1", f"-c{conns}", f"-d{dur}s", "--latency", "--timeout", "10s", *head_arguments(wl)]
         if ex.get("close"):
             cmd += ["-H", "Connection: close"]
         out = sh(cmd + [url], a, dur + 20)
@@ -404,11 +444,14 @@ def measure(wl, px, a, backend_pid):
     tool = W[wl][0]
     if tool == "rss":
         return measure_rss(wl, px, a)
-    w = load(wl, px, a.warmup, a)                      # warm-up, and the calibration for h2load
     n = None
-    if tool == "h2load":
-        w = load(wl, px, 0, a, max(2000, int(w["requests"] / w["seconds"])))
+    if tool == "h2load":                               # it runs by number: the warm-up says how many
+        w = load(wl, px, 0, a, 5000)
+        if a.warmup:
+            w = load(wl, px, 0, a, max(2000, int(a.warmup * w["requests"] / w["seconds"])))
         n = max(2000, int(a.duration * w["requests"] / w["seconds"]))
+    elif a.warmup:
+        load(wl, px, a.warmup, a)
     px.pids = tree(px.p.pid)
     perf = None
     if a.perf:
@@ -462,12 +505,19 @@ end = time.time() + 60
 port, n, tls = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3] == "1"
 ctx = ssl.create_default_context(); ctx.check_hostname = False; ctx.verify_mode = ssl.CERT_NONE
 req = b"GET /b/100 HTTP/1.1\r\nHost: localhost\r\n\r\n"
+tunnel = sys.argv[4] == "/ws"
 cs = []
 for i in range(n):
     s = socket.create_connection(("127.0.0.1", port), 10)
     s.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if time.time() > end: raise SystemExit(f"only {i} connections in 60 s")
     if tls: s = ctx.wrap_socket(s, server_hostname="localhost")
+    if tunnel:
+        s.sendall(b"GET /ws HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+                  b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
+        if not s.recv(4096).startswith(b"HTTP/1.1 101"): raise SystemExit("no upgrade")
+        # The server echoes it, so it comes back looking like a response.
+        req = b"HTTP/1.1 200" + b" " * 2956 + b"\r\n\r\n" + b"x" * 100
     s.sendall(req); b = b""
     while not (b.find(b"\r\n\r\n") > 0 and b.endswith(b"x" * 100)):
         d = s.recv(4096)
@@ -482,7 +532,7 @@ for s in cs[:: max(1, n // 100)]:
     alive += s.recv(4096).startswith(b"HTTP/1.1 200")
 print(alive, len(cs[:: max(1, n // 100)]), flush=True)
 """
-    p = subprocess.Popen([sys.executable, "-c", script, str(px.v[pk]), str(n), "1" if pk == "https" else "0"],
+    p = subprocess.Popen([sys.executable, "-c", script, str(px.v[pk]), str(n), "1" if pk == "https" else "0", path],
                          stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                          preexec_fn=prep(a.load_cpus))
     line = p.stdout.readline().decode().strip()
@@ -631,7 +681,8 @@ def main():
                 px.stop()
             print(f"# {px.name}: ok {'; '.join(notes[px.name])}", flush=True)
         for rnd in range(a.rounds):
-            for wl in wls:
+            # Memory is the same in each round.
+            for wl in (wl for wl in wls if rnd == 0 or W[wl][0] != "rss"):
                 order = proxies[rnd % len(proxies):] + proxies[:rnd % len(proxies)]
                 if lock:
                     fcntl.flock(lock, fcntl.LOCK_EX)
@@ -705,6 +756,7 @@ def main():
                 cells += [f"{med('rss_mb'):.0f}", f"{med('rss0_mb'):.0f}"]
             print(f"| {px.name} | " + " | ".join(cells) + " |")
         print()
+    print_overview(res, ref)
     fail = 0
     for spec in a.max_ratio:
         k, lim = spec.split("=")
@@ -715,6 +767,22 @@ def main():
         print(f"BAR {name} {wl} / {rf}: median ratio {st.median(q) if q else float('nan'):.3f} limit {lim}: {'PASS' if ok else 'FAIL'}")
         fail |= not ok
     sys.exit(1 if fail else 0)
+
+
+def print_overview(res, ref):
+    """The table of docs/PERFORMANCE.md: CPU as a ratio to `ref`, memory as it is."""
+    names = list(next(iter(res.values())))
+    print("| workload | " + " | ".join(names) + " |\n|---|" + "---:|" * len(names))
+    for wl, by in res.items():
+        def cell(name):
+            if W[wl][0] == "rss":
+                values, form = [x["kb_per_conn"] for x in by[name] if "kb_per_conn" in x], "{:.1f} kB"
+            elif name == ref:
+                values, form = [x["cpu_us"] for x in by[name] if "cpu_us" in x], "{:.1f} µs"
+            else:
+                values, form = ratios(by, name, ref, "cpu_us"), "{:.2f}"
+            return form.format(st.median(values)) if values else "failed"
+        print(f"| {wl}: {W[wl][5]} | " + " | ".join(map(cell, names)) + " |")
 
 
 def ratios(by, name, ref, key):
