@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use tokio::runtime::{Builder, Handle};
+use tokio::time::{Duration, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
@@ -16,6 +17,9 @@ use tracing::error;
 const COUNT_VARIABLE: &str = "PONTOON_CORES";
 /// Threads of a core's runtime for what blocks, such as the check of a password.
 const BLOCKING_THREADS_MAX: usize = 64;
+/// tokio wakes its own thread, by two system calls, for a timer that is earlier than all it has. With this one always set, the
+/// timeouts of connections never are.
+const STANDING_ALARM: Duration = Duration::from_secs(10);
 
 thread_local! {
     static CURRENT: Cell<Option<usize>> = const { Cell::new(None) };
@@ -127,7 +131,8 @@ fn start(core: usize, stop: CancellationToken) -> io::Result<Core> {
     let handle = runtime.handle().clone();
     let thread = thread::Builder::new().name(name).spawn(move || {
         enter(core);
-        runtime.block_on(stop.cancelled());
+        runtime
+            .block_on(async { while timeout(STANDING_ALARM, stop.cancelled()).await.is_err() {} });
         // Does not wait for what blocks: a shutdown must not hang on a password check.
         runtime.shutdown_background();
     })?;

@@ -3,7 +3,7 @@
 //! They are coalesced: all timers of a thread that are due in the same slice of time share one alarm. A [`Timer`] that is moved to a
 //! later time, as happens with each request, does nothing but note it: it looks again when its alarm has rung.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
@@ -12,10 +12,15 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{Shared, WeakShared};
+use rustix::time::{ClockId, Timespec, clock_gettime};
 use tokio::time::{Instant, Sleep};
+
+use crate::cores;
 
 /// A timer rings at most this much late, and never early.
 const SLICE: Duration = Duration::from_millis(50);
+/// Between two ticks of the kernel, at most: it has 100 or more a second.
+const TICK_MAX: Duration = Duration::from_millis(10);
 /// Alarms that nobody waits for are swept out once so many are listed.
 const SWEEP_MIN: usize = 64;
 
@@ -23,6 +28,24 @@ type Alarm = Shared<Sleep>;
 
 thread_local! {
     static ALARMS: RefCell<Alarms> = RefCell::default();
+    /// A tick of the kernel, and a time by which it is over.
+    static TICK: Cell<Option<(Timespec, Instant)>> = const { Cell::new(None) };
+}
+
+/// Now or up to a tick later, to count timeouts from. A core reads the exact clock once a tick, whatever its requests.
+pub(crate) fn coarse_now() -> Instant {
+    if cores::here().is_none() {
+        return Instant::now();
+    }
+    let tick = clock_gettime(ClockId::MonotonicCoarse);
+    match TICK.get() {
+        Some((known, end)) if known == tick => end,
+        _ => {
+            let end = Instant::now() + TICK_MAX;
+            TICK.set(Some((tick, end)));
+            end
+        }
+    }
 }
 
 #[derive(Default)]
@@ -77,7 +100,7 @@ impl Timer {
 
     /// Sets the timer to `after` from now; `None` for never.
     pub(crate) fn set_after(&mut self, after: Option<Duration>) {
-        self.deadline = after.and_then(|after| Instant::now().checked_add(after));
+        self.deadline = after.and_then(|after| coarse_now().checked_add(after));
     }
 
     /// When the timer is due.

@@ -2,18 +2,24 @@
 
 use tracing::debug;
 
+use crate::http::splice;
+
 /// What we need beside connections: log, store, peers, files.
 const RESERVED: u64 = 128;
+/// There is one pipe for so many files: connections come first.
+const FILES_PER_PIPE: u64 = 512;
 /// Used where the limit cannot be learned: what systems give by default.
 const FALLBACK: u64 = 1024;
 /// More would only be memory: the tables of a million connections stay in reach.
 const CONNECTIONS_MAX: u64 = 1_000_000;
 
 /// How many connections of clients a core may hold, when each may need one to a server too. Raises the process's
-/// soft limit to the hard one first, as Go programs do.
+/// soft limit to the hard one first, as Go programs do, and sets some aside for pipes.
 pub(super) fn connections_max(cores: usize) -> usize {
     let files = raise_limit().unwrap_or(FALLBACK);
-    let connections = (files.saturating_sub(RESERVED) / 2).clamp(16, CONNECTIONS_MAX);
+    let pipes = (files / FILES_PER_PIPE).min(splice::PIPES_MAX as u64);
+    splice::limit(usize::try_from(pipes).unwrap_or(0));
+    let connections = (files.saturating_sub(RESERVED + 2 * pipes) / 2).clamp(16, CONNECTIONS_MAX);
     usize::try_from(connections).unwrap_or(usize::MAX).div_ceil(cores.max(1))
 }
 

@@ -1,13 +1,14 @@
 //! The path of one request: clean-up, router, middlewares and service, and the response back (ARCHITECTURE.md,
 //! "A request", steps 5 to 9).
 
+use std::cell::Cell;
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use ::http::header::{ALT_SVC, HOST};
+use ::http::header::ALT_SVC;
 use ::http::request::Parts;
 use ::http::{HeaderValue, Method, StatusCode};
 use futures_util::FutureExt;
@@ -81,6 +82,7 @@ impl Requests {
             let (size, headers) = (observer.wants_origin_size(), observer.wants_headers());
             connection.noted = Noted { size, headers };
         }
+        connection.defers_forwarded = entry.tracer.is_none() && !connection.noted.headers;
         let local = ends.local.ip();
         Self { entry, connection: Arc::new(connection), local, trusted, alt_svc }
     }
@@ -121,7 +123,11 @@ impl Requests {
             let prepared = self.entry.pipeline.prepare(&mut parts, &self.connection, self.trusted);
             observation.prepared(&parts);
             match prepared {
-                Ok(()) => self.routing(parts, body, exchange),
+                Ok(defers_forwarded) => {
+                    let mut request = Request::new(parts, body, exchange);
+                    request.defers_forwarded = defers_forwarded;
+                    self.routing(request)
+                }
                 Err(error) => Routing::Now((Err(error), None)),
             }
         };
@@ -156,65 +162,55 @@ impl Requests {
         }
     }
 
-    fn routing(&self, parts: Box<Parts>, body: Body, exchange: Arc<Exchange>) -> Routing {
-        match self.look_up(&parts, &exchange) {
-            Some(answer) => {
-                Routing::Later(Box::pin(self.clone().find_with(answer, parts, body, exchange)))
-            }
-            None => Routing::Now(self.find(parts, body, exchange)),
+    fn routing(&self, request: Request) -> Routing {
+        match self.look_up(&request) {
+            Some(answer) => Routing::Later(Box::pin(self.clone().find_with(answer, request))),
+            None => Routing::Now(self.find(request)),
         }
     }
 
     /// With `hostResolver`, notes the name behind the request's host; the answer to wait for where it is not known.
-    fn look_up(&self, parts: &Parts, exchange: &Exchange) -> Option<oneshot::Receiver<Arc<str>>> {
+    fn look_up(&self, request: &Request) -> Option<oneshot::Receiver<Arc<str>>> {
         let resolver = self.entry.host_resolver.as_ref()?;
-        let host = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+        let host = request.host().unwrap_or_default();
         match resolver.flat(&canonical_host(host)) {
             Flat::Known(flat) => {
-                exchange.set_flat_host(flat);
+                request.exchange().set_flat_host(flat);
                 None
             }
             Flat::Soon(answer) => Some(answer),
         }
     }
 
-    async fn find_with(
-        self,
-        answer: oneshot::Receiver<Arc<str>>,
-        parts: Box<Parts>,
-        body: Body,
-        exchange: Arc<Exchange>,
-    ) -> Traced {
+    async fn find_with(self, answer: oneshot::Receiver<Arc<str>>, request: Request) -> Traced {
         // Without an answer, because we end, the host is matched as it is.
         if let Ok(flat) = answer.await {
-            exchange.set_flat_host(flat);
+            request.exchange().set_flat_host(flat);
         }
-        self.find(parts, body, exchange)
+        self.find(request)
     }
 
-    fn find(&self, mut parts: Box<Parts>, body: Body, exchange: Arc<Exchange>) -> Traced {
-        let route = self.route(&parts, &exchange);
-        let recorded = match &self.entry.tracer {
-            Some(_) => {
-                let value = route.as_deref().ok().map(|router| &router.value);
-                self.trace(value, &mut parts, &body, &exchange)
-            }
-            None => None,
-        };
+    fn find(&self, mut request: Request) -> Traced {
+        let rule_reads_forwarded = Cell::new(false);
+        let mut route = self.route(&request, &rule_reads_forwarded);
+        if request.defers_forwarded && rule_reads_forwarded.get() {
+            request.insert_forwarded();
+            route = self.route(&request, &rule_reads_forwarded);
+        }
+        let value = route.as_deref().ok().map(|router| &router.value);
+        if value.is_some_and(|route| route.handler.reads_forwarded()) {
+            request.insert_forwarded();
+        }
+        let recorded = self.trace(value, &mut request);
         // Behind the choice of a router, so that an unknown path stays unknown, and the log names who has refused.
-        let allowed = self.entry.pipeline.check_encoded_characters(parts.uri.path());
-        let request = allowed.map(|()| Request::new(parts, body, exchange));
-        (route.map(|route| (route, request)), recorded)
+        let allowed = self.entry.pipeline.check_encoded_characters(request.uri().path());
+        (route.map(|route| (route, allowed.map(|()| request))), recorded)
     }
 
     /// Begins the trace of a request, where its router, or else the entry point, wants it.
-    fn trace(
-        &self,
-        route: Option<&Route>,
-        parts: &mut Parts,
-        body: &Body,
-        exchange: &Exchange,
-    ) -> Option<Box<Recorded>> {
+    fn trace(&self, route: Option<&Route>, request: &mut Request) -> Option<Box<Recorded>> {
+        let tracer = self.entry.tracer.as_ref()?;
+        let (parts, body, exchange) = request.parts_mut();
         let incoming = Incoming {
             entry_point: &self.entry.name,
             client: self.connection.remote,
@@ -222,13 +218,18 @@ impl Requests {
             internal: route.is_some_and(|route| route.internal),
             body: body.size_hint().exact(),
         };
-        let (ids, recorded) = self.entry.tracer.as_ref()?.begin(parts, &incoming)?;
+        let (ids, recorded) = tracer.begin(parts, &incoming)?;
         exchange.trace.get_or_init(|| ids);
         recorded
     }
 
     /// The route in the plan that is in force now; the request keeps it to its end.
-    fn route(&self, parts: &Parts, exchange: &Exchange) -> Result<Arc<Routed>, ProxyError> {
+    fn route(
+        &self,
+        request: &Request,
+        reads_forwarded: &Cell<bool>,
+    ) -> Result<Arc<Routed>, ProxyError> {
+        let exchange = request.exchange();
         let plan = self.entry.plan.load();
         let found = plan.entry_points.get(&self.entry.name);
         let whole = found.ok_or(ProxyError::NotFound)?;
@@ -236,8 +237,9 @@ impl Requests {
         // It knows the TLS options of all.
         let entry_point = near.unwrap_or(whole);
         let client = self.connection.remote.ip();
-        let target = Target::new(&parts.method, &parts.uri, &parts.headers, client)
+        let target = Target::new(request.method(), request.uri(), request.headers(), client)
             .map_err(|_invalid| ProxyError::BadRequest("percent-encoding of the path"))?
+            .noting(reads_forwarded)
             .with_flat_host(exchange.flat_host());
         let is_secure = self.connection.tls.is_some();
         if let Some(tls) = &self.connection.tls

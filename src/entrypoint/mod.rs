@@ -2,6 +2,7 @@
 //!
 //! [`bind`] takes the port, [`Bound::serve`] starts accepting on every core, [`Serving::drain`] ends it.
 
+mod accept;
 mod address;
 mod aliases;
 mod datagrams;
@@ -44,13 +45,13 @@ pub(crate) use address::{Address, AddressError, Protocol};
 pub(crate) use inherited::tell_unused as tell_unused_sockets;
 pub(crate) use options::Options;
 
+use self::accept::Core;
 use self::datagrams::Datagrams;
 use self::host_resolver::HostResolver;
 use self::networks::Networks;
 use self::pipeline::Pipeline;
 use self::places::Places;
 use self::proxy_protocol::Policy;
-use self::tcp::Core;
 use crate::cores::{self, Cores};
 use crate::http::{Closing, h1, h2, h3};
 use crate::observe::Observer;
@@ -168,6 +169,7 @@ struct Entry {
     trust_all: bool,
     trusted: Networks,
     append_forwarded_for: bool,
+    /// For what comes before HTTP: PROXY header, handshake.
     read_timeout: Duration,
     /// When it takes no more connections.
     closing: Closing,
@@ -238,11 +240,6 @@ impl Entry {
         let plan = self.plan.load();
         let found = plan.near(&self.name, local).or_else(|| plan.entry_points.get(&self.name));
         found.and_then(|entry| entry.streams.clone())
-    }
-
-    /// For what comes before HTTP: PROXY header, handshake.
-    fn read_deadline(&self) -> Instant {
-        Instant::now() + self.read_timeout
     }
 }
 
@@ -480,8 +477,11 @@ impl Bound {
         let places = || self.limits.iter().zip(cores.handles());
         match self.sockets {
             Sockets::Tcp(listeners) => {
-                for (listener, (limit, handle)) in listeners.into_iter().zip(places()) {
-                    parts.push(serve_tcp(&self.entry, listener, limit, handle).map_err(register)?);
+                let all: Arc<[_]> = places()
+                    .map(|(limit, handle)| Arc::new(Core::new(&self.entry, limit, handle)))
+                    .collect();
+                for (listener, core) in listeners.into_iter().zip(&*all) {
+                    parts.push(core.serve(listener, &all).map_err(register)?);
                 }
             }
             Sockets::Udp { sockets, idle, sessions_max } => {
@@ -522,26 +522,6 @@ type Part = (Group, Group);
 
 fn groups(handle: &Handle) -> Part {
     (Group::new(handle.clone()), Group::new(handle.clone()))
-}
-
-fn serve_tcp(
-    entry: &Arc<Entry>,
-    listener: TcpListener,
-    places: &Arc<Places>,
-    handle: &Handle,
-) -> io::Result<Part> {
-    let listener = {
-        let _on_the_core = handle.enter();
-        tokio::net::TcpListener::from_std(listener)?
-    };
-    let (acceptor, connections) = groups(handle);
-    let core = Arc::new(Core {
-        entry: entry.clone(),
-        places: places.clone(),
-        connections: connections.clone(),
-    });
-    acceptor.spawn(tcp::accept(listener, core, acceptor.stop_token()));
-    Ok((acceptor, connections))
 }
 
 fn serve_udp(

@@ -6,11 +6,11 @@ use std::time::Duration;
 use ::http::header::{HOST, HeaderMap, HeaderName, HeaderValue};
 use ::http::request::Parts;
 use ::http::{Method, Uri, Version};
-use bytes::Bytes;
-use http_body::{Body as _, Frame};
+use http_body::Body as _;
+use tokio::time::Instant;
 
 use crate::config::value::IngressMetadata;
-use crate::http::{Body, BodyError, Exchange, Reason, Response, UntilEnd, boxed};
+use crate::http::{Body, Exchange, Piece, Reason, Response, UntilEnd, boxed};
 use crate::observe::trace::Recorded;
 use crate::observe::{Observer, Protocol, Summary, Tls, grpc_status};
 use crate::plan::{Observed, Routed};
@@ -106,7 +106,7 @@ impl Observation {
             }
             Some(_) | None => {
                 let exchange = inner.exchange.clone();
-                Body::watched(body, move |given| exchange.add_request_bytes(data_bytes(given)))
+                body.counted(move |piece| exchange.add_request_bytes(piece.map_or(0, Piece::len)))
             }
         }
     }
@@ -177,7 +177,7 @@ impl Observation {
                 let has_trailers =
                     self.inner.as_ref().is_some_and(|it| it.protocol.has_grpc_status());
                 let length = response.body().size_hint().exact().filter(|_| !has_trailers);
-                response.map(|body| Body::watched(body, move |given| self.see(given, length)))
+                response.map(|body| body.counted(move |piece| self.see(piece, length)))
             }
         }
     }
@@ -190,15 +190,15 @@ impl Observation {
 
     /// Counts what is taken of the response's body. The observation ends with it, at the latest when it is dropped; where its
     /// `length` is known, with the last byte.
-    fn see(&mut self, given: Option<&Result<Frame<Bytes>, BodyError>>, length: Option<u64>) {
-        let Some(Ok(frame)) = given else {
+    fn see(&mut self, piece: Option<&Piece>, length: Option<u64>) {
+        let Some(piece) = piece else {
             self.inner = None;
             self.recorded = None;
             return;
         };
         if let Some(inner) = &mut self.inner {
-            inner.response_bytes += data_bytes(given);
-            if let Some(trailers) = frame.trailers_ref() {
+            inner.response_bytes += piece.len();
+            if let Some(trailers) = piece.trailers() {
                 inner.grpc_status = grpc_status(trailers).or(inner.grpc_status);
                 if inner.observer.wants_headers() {
                     inner.response_trailers = Some(trailers.clone());
@@ -224,7 +224,8 @@ impl Drop for Inner {
         };
         let was_asked = record.asked.is_some() || !record.answered.is_empty();
         let told_bytes = if was_asked { self.told_bytes } else { 0 };
-        let since_asked = record.asked.map(|asked| asked.elapsed()).unwrap_or_default();
+        let now = Instant::now();
+        let since_asked = record.asked.map(|asked| now - asked).unwrap_or_default();
         let (origin_status, origin_duration, origin_bytes) = match record.origin_status {
             // It was still to answer when the client left.
             0 if self.status == 0 && record.asked.is_some() => {
@@ -266,7 +267,7 @@ impl Drop for Inner {
             status,
             request_bytes: self.exchange.request_bytes() + told_bytes,
             response_bytes,
-            duration: self.exchange.started.elapsed(),
+            duration: now - self.exchange.started,
             tls: connection.tls.as_ref().map(|tls| Tls {
                 version: tls.version,
                 cipher: tls.cipher,
@@ -279,10 +280,4 @@ impl Drop for Inner {
             internal: self.internal,
         });
     }
-}
-
-/// Bytes of a frame of data.
-fn data_bytes(given: Option<&Result<Frame<Bytes>, BodyError>>) -> u64 {
-    let frame = given.and_then(|given| given.as_ref().ok());
-    frame.and_then(Frame::data_ref).map_or(0, |data| data.len() as u64)
 }

@@ -45,13 +45,13 @@ impl Pipeline {
     }
 
     /// Brings a request into the form that routers and servers see. `trusted`: the client's `X-Forwarded-*` are
-    /// believed.
+    /// believed. True where our forwarded headers are deferred.
     pub(super) fn prepare(
         &self,
         parts: &mut Parts,
         connection: &Connection,
         trusted: bool,
-    ) -> Result<(), ProxyError> {
+    ) -> Result<bool, ProxyError> {
         make_room(&mut parts.headers)?;
         if matches!(parts.version, Version::HTTP_2 | Version::HTTP_3) {
             join_cookies(&mut parts.headers);
@@ -61,8 +61,7 @@ impl Pipeline {
         }
         settle_host(parts, connection)?;
         self.clean_target(parts)?;
-        self.forwarded.apply(&mut parts.headers, connection, trusted);
-        Ok(())
+        Ok(self.forwarded.apply(&mut parts.headers, connection, trusted))
     }
 
     /// The body of a request, with the trailers that its headers could be.

@@ -25,6 +25,7 @@ const SAID_EVERY: Duration = Duration::from_mins(1);
 /// The places of one core, for all of its entry points.
 pub(super) struct Places {
     free: Arc<Semaphore>,
+    count: usize,
     batch: usize,
     told: Mutex<Told>,
 }
@@ -49,7 +50,7 @@ impl Batch {
 impl Places {
     pub(super) fn new(count: usize) -> Self {
         let batch = count.div_ceil(BATCHES).max(1);
-        Self { free: Arc::new(Semaphore::new(count)), batch, told: Mutex::default() }
+        Self { free: Arc::new(Semaphore::new(count)), count, batch, told: Mutex::default() }
     }
 
     /// For what cannot be told to go.
@@ -57,8 +58,21 @@ impl Places {
         &self.free
     }
 
+    /// How many connections the core holds.
+    pub(super) fn taken(&self) -> usize {
+        self.count - self.free.available_permits()
+    }
+
+    /// A place, if one is free.
+    pub(super) fn try_take(&self) -> Option<OwnedSemaphorePermit> {
+        self.free.clone().try_acquire_owned().ok()
+    }
+
     /// A place, for which the oldest connections may have to go.
     pub(super) async fn take(&self) -> Result<OwnedSemaphorePermit, AcquireError> {
+        if let Some(place) = self.try_take() {
+            return Ok(place);
+        }
         loop {
             if let Ok(place) = timeout(ROOM_AFTER, self.free.clone().acquire_owned()).await {
                 return place;

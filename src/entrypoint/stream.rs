@@ -14,6 +14,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::Entry;
 use super::places::Batch;
 use crate::http::Drain;
+use crate::http::splice::Socket;
 use crate::task::Group;
 
 /// Gives what was read before, then the rest of the socket. Counts as an open connection until it is dropped,
@@ -52,6 +53,10 @@ impl Open {
         Self { entry: entry.clone(), _permit: permit, batch, _held: connections.hold() }
     }
 
+    pub(super) fn entry(&self) -> &Arc<Entry> {
+        &self.entry
+    }
+
     /// Begins when the connection is to end between two requests.
     pub(super) fn drain(&self) -> Drain {
         self.batch.drain().clone()
@@ -63,6 +68,12 @@ impl Drop for Open {
         if let Some(observer) = &self.entry.observer {
             observer.connection_closed(&self.entry.name);
         }
+    }
+}
+
+impl Socket for Stream {
+    fn plain_tcp(&self) -> Option<&TcpStream> {
+        self.first.is_empty().then_some(&self.rest)
     }
 }
 

@@ -1,134 +1,61 @@
-//! Connections of clients: accepted, opened, handed to HTTP (ARCHITECTURE.md, "A request", steps 1 to 4).
+//! Connections of clients: opened, and handed to HTTP (ARCHITECTURE.md, "A request", steps 2 to 4).
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout_at;
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tracing::debug;
 
 use super::Entry;
 use super::dispatch::{self, Step};
 use super::exchange::{Ends, Requests};
-use super::places::{Intake, Places};
 use super::proxy_protocol::{self, Parsed};
 use super::stream::{Open, Stream};
-use crate::http::{Drain, h1, h2};
+use crate::http::splice::Socket;
+use crate::http::{Drain, h1, h2, pinned};
 use crate::plan::Streams;
-use crate::task::Group;
 use crate::tcp::{self, Admission, Ending};
+use crate::timer::Timer;
 use crate::tls;
 use crate::tls::hello::HANDSHAKE_RECORD;
 
-/// First and longest pause when the process or the system has no descriptor or memory left for a connection.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Read at once from a new connection: a `ClientHello` with a post-quantum key share fits.
 const FIRST_BYTES: usize = 2048;
-
-/// One core's part of an entry point.
-pub(super) struct Core {
-    pub(super) entry: Arc<Entry>,
-    /// Bounds the core's connections over all entry points.
-    pub(super) places: Arc<Places>,
-    /// The connections; its stop token tells them to drain.
-    pub(super) connections: Group,
-}
-
-impl Core {
-    fn intake(&self) -> Intake {
-        let stop = self.connections.stop_token();
-        Intake::new(self.places.clone(), stop, self.entry.closing.clone())
-    }
-}
-
-/// Accepts connections until `stop`, and then those that the kernel has accepted for us already.
-pub(super) async fn accept(listener: TcpListener, core: Arc<Core>, stop: CancellationToken) {
-    let mut stopped = std::pin::pin!(stop.cancelled());
-    let mut pause = PAUSE_MIN;
-    let mut intake = core.intake();
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = &mut stopped => break,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, peer)) => {
-                pause = PAUSE_MIN;
-                // Room is made for a client that waits, not for one that may come.
-                let permit = tokio::select! {
-                    biased;
-                    permit = core.places.take() => permit,
-                    () = &mut stopped => break,
-                };
-                let Ok(permit) = permit else { break };
-                start(
-                    &core,
-                    stream,
-                    peer,
-                    Open::new(&core.entry, permit, intake.next(), &core.connections),
-                );
-            }
-            Err(error) if is_exhaustion(&error) => {
-                warn!(%error, entry_point = %core.entry.name, "cannot accept; pausing");
-                tokio::select! {
-                    () = &mut stopped => break,
-                    () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
-                }
-            }
-            Err(error) => debug!(%error, "a connection broke before it was accepted"),
-        }
-    }
-    // The runtime has to see them first.
-    tokio::task::yield_now().await;
-    while let Some(accepted) = listener.accept().now_or_never() {
-        let (stream, peer) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) if is_exhaustion(&error) => break,
-            Err(_broken) => continue,
-        };
-        let Ok(permit) = core.places.free().clone().try_acquire_owned() else { break };
-        start(
-            &core,
-            stream,
-            peer,
-            Open::new(&core.entry, permit, intake.next(), &core.connections),
-        );
-    }
-}
-
-/// True for errors that the next accept would meet again.
-fn is_exhaustion(error: &io::Error) -> bool {
-    let lasting = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM];
-    error.raw_os_error().is_some_and(|code| lasting.contains(&code))
-}
-
-fn start(core: &Arc<Core>, stream: TcpStream, peer: SocketAddr, open: Open) {
-    core.connections.spawn(connection(core.clone(), stream, peer, open));
-}
 
 /// HTTP on a connection, from its first request to its last.
 type Conversation = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A connection, from its first byte to its last. Its two halves are boxed each: an idle connection holds no memory
 /// for a handshake, nor a plain one for TLS.
-async fn connection(core: Arc<Core>, stream: TcpStream, peer: SocketAddr, open: Open) {
-    let deadline = core.entry.read_deadline();
-    let begin = Box::pin(timeout_at(deadline, begin(core, stream, peer, open)));
-    match begin.await {
-        Ok(Ok(Some(conversation))) => conversation.await,
-        Ok(Ok(None)) => {}
-        Ok(Err(error)) => debug!(%error, %peer, "connection refused"),
-        Err(_elapsed) => debug!(%peer, "the client did not begin in time"),
+pub(super) fn connection(
+    socket: TcpStream,
+    ends: Ends,
+    open: Open,
+) -> impl Future<Output = ()> + Send {
+    let begin = pinned(|| async move {
+        let (peer, mut timer) = (ends.remote, Timer::default());
+        timer.set_after(Some(open.entry().read_timeout));
+        tokio::select! {
+            biased;
+            begun = begin(socket, ends, open) => match begun {
+                Ok(conversation) => return conversation,
+                Err(error) => debug!(%error, %peer, "connection refused"),
+            },
+            () = poll_fn(|cx| timer.poll(cx)) => debug!(%peer, "the client did not begin in time"),
+        }
+        None
+    });
+    async move {
+        let conversation = begin.await;
+        if let Some(conversation) = conversation {
+            conversation.await;
+        }
     }
 }
 
@@ -149,13 +76,11 @@ enum BeginError {
 
 /// Who the client is, what it speaks, and TLS. `None`: the client left without a word, or a drain came first.
 async fn begin(
-    core: Arc<Core>,
     socket: TcpStream,
-    peer: SocketAddr,
+    ends: Ends,
     open: Open,
 ) -> Result<Option<Conversation>, BeginError> {
-    let (entry, drain) = (core.entry.clone(), open.drain());
-    let ends = Ends { remote: canonical(peer), local: canonical(socket.local_addr()?) };
+    let (entry, drain) = (open.entry().clone(), open.drain());
     let streams = entry.streams(ends.local.ip());
     let opened = tokio::select! {
         biased;
@@ -332,18 +257,18 @@ pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
 
 fn http1<IO>(io: IO, first: Bytes, requests: Requests, drain: Drain) -> Conversation
 where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    IO: Socket + Send + 'static,
 {
     let settings = requests.entry().h1.clone();
-    Box::pin(async move {
-        let ended = h1::serve(io, first, settings, requests, drain).await;
-        debug!(?ended, "HTTP/1 connection ended");
+    pinned(|| {
+        h1::serve(io, first, settings, requests, drain)
+            .map(|ended| debug!(?ended, "HTTP/1 connection ended"))
     })
 }
 
 fn http2<IO>(io: IO, requests: Requests, drain: Drain) -> Conversation
 where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    IO: Socket + Send + 'static,
 {
     let settings = requests.entry().h2.clone();
     let service = move |parts, body, interim| requests.exchange(parts, body, interim);
@@ -367,24 +292,5 @@ mod tests {
         ] {
             assert_eq!(protocol(first.as_bytes()), expected, "{first:?}");
         }
-    }
-
-    #[tokio::test]
-    async fn a_connection_is_small_while_it_idles() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let shared = super::super::Shared::new(crate::plan::Handle::default(), None, None);
-        let entry = Entry::new("web", &super::super::Options::default(), &shared);
-        let core = Arc::new(Core {
-            entry: Arc::new(entry.unwrap()),
-            places: Arc::new(Places::new(1)),
-            connections: Group::new(tokio::runtime::Handle::current()),
-        });
-        let permit = core.places.take().await.unwrap();
-        let batch = core.intake().next();
-        let open = Open::new(&core.entry, permit, batch, &core.connections);
-        let peer = stream.local_addr().unwrap();
-        let future = connection(core, stream, peer, open);
-        assert!(size_of_val(&future) <= 256, "{} bytes", size_of_val(&future));
     }
 }

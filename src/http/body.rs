@@ -9,6 +9,7 @@ use ::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 
+use super::splice::Piped;
 use super::{fields, h1};
 
 /// Why a body ended early. The text names the side.
@@ -18,6 +19,70 @@ pub(crate) type BodyError = Box<dyn Error + Send + Sync>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the time limit of the body has passed")]
 pub(crate) struct Late;
+
+/// What a body gives to a reader that can splice.
+pub(crate) enum Piece {
+    Frame(Frame<Bytes>),
+    Piped(Piped),
+}
+
+impl Piece {
+    /// Bytes of data; trailers have none.
+    pub(crate) fn len(&self) -> u64 {
+        match self {
+            Self::Frame(frame) => frame.data_ref().map_or(0, |data| data.len() as u64),
+            Self::Piped(piped) => piped.len() as u64,
+        }
+    }
+
+    pub(crate) fn trailers(&self) -> Option<&HeaderMap> {
+        match self {
+            Self::Frame(frame) => frame.trailers_ref(),
+            Self::Piped(_) => None,
+        }
+    }
+
+    pub(crate) fn into_frame(self) -> Result<Frame<Bytes>, BodyError> {
+        match self {
+            Self::Frame(frame) => Ok(frame),
+            Self::Piped(piped) => Ok(Frame::data(piped.into_bytes()?)),
+        }
+    }
+}
+
+/// Where a body that streams comes from. Any `http_body::Body` is one that never splices, so that whatever wraps a body
+/// sees all its bytes unless it says otherwise.
+pub(crate) trait Source: Send {
+    /// The next piece. `splices`: the reader would like it in a pipe.
+    fn poll_piece(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        splices: bool,
+    ) -> Poll<Option<Result<Piece, BodyError>>>;
+
+    fn has_ended(&self) -> bool;
+
+    /// Bytes that are still to come.
+    fn left(&self) -> SizeHint;
+}
+
+impl<B: HttpBody<Data = Bytes, Error = BodyError> + Send> Source for B {
+    fn poll_piece(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        _splices: bool,
+    ) -> Poll<Option<Result<Piece, BodyError>>> {
+        self.poll_frame(cx).map_ok(Piece::Frame)
+    }
+
+    fn has_ended(&self) -> bool {
+        self.is_end_stream()
+    }
+
+    fn left(&self) -> SizeHint {
+        self.size_hint()
+    }
+}
 
 /// A body of a request or a response. The common kinds cost no allocation.
 #[derive(Default)]
@@ -29,16 +94,34 @@ pub(crate) enum Body {
     /// Comes from a client over HTTP/1.
     Client(h1::Incoming),
     /// Anything else that streams.
-    Stream(Pin<Box<dyn HttpBody<Data = Bytes, Error = BodyError> + Send>>),
+    Stream(Pin<Box<dyn Source>>),
 }
 
 impl Body {
     /// Wraps any body that streams.
-    pub(crate) fn stream<B>(body: B) -> Self
-    where
-        B: HttpBody<Data = Bytes, Error = BodyError> + Send + 'static,
-    {
+    pub(crate) fn stream(body: impl Source + 'static) -> Self {
         Self::Stream(Box::pin(body))
+    }
+
+    /// The next piece: in a pipe where the reader `splices` and the source can.
+    pub(crate) fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+        splices: bool,
+    ) -> Poll<Option<Result<Piece, BodyError>>> {
+        match self {
+            Self::Empty | Self::Full(_) => Pin::new(self).poll_piece(cx, splices),
+            Self::Client(body) => Pin::new(body).poll_piece(cx, splices),
+            Self::Stream(body) => body.as_mut().poll_piece(cx, splices),
+        }
+    }
+
+    /// This body, which can still be spliced; `count` is shown each piece, and its end or error as `None`.
+    pub(crate) fn counted(
+        self,
+        count: impl FnMut(Option<&Piece>) + Send + Unpin + 'static,
+    ) -> Self {
+        Self::stream(Counted { body: self, count })
     }
 
     /// `body` as it is; `see` is shown each of its frames, its error, and its end as `None`. It is dropped with the body.
@@ -52,7 +135,7 @@ impl Body {
 
     /// This body; `guard` is dropped with it, when what it counts is over.
     pub(crate) fn guarded<G: Send + Unpin + 'static>(self, guard: G) -> Self {
-        Self::watched(self, move |_| {
+        self.counted(move |_| {
             let _kept = &guard;
         })
     }
@@ -76,7 +159,7 @@ impl Body {
         match &self {
             Self::Empty | Self::Full(_) => self,
             // Over HTTP/1, only what has no length has trailers.
-            Self::Client(body) if body.size_hint().exact().is_some() => self,
+            Self::Client(body) if body.left().exact().is_some() => self,
             Self::Client(_) | Self::Stream(_) => Self::stream(Treated { body: self, treat }),
         }
     }
@@ -186,6 +269,32 @@ impl HttpBody for Joined {
     }
 }
 
+/// A body and who is told how much of it passes.
+struct Counted<C> {
+    body: Body,
+    count: C,
+}
+
+impl<C: FnMut(Option<&Piece>) + Send + Unpin> Source for Counted<C> {
+    fn poll_piece(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        splices: bool,
+    ) -> Poll<Option<Result<Piece, BodyError>>> {
+        let given = ready!(self.body.poll_next(cx, splices));
+        (self.count)(given.as_ref().and_then(|piece| piece.as_ref().ok()));
+        Poll::Ready(given)
+    }
+
+    fn has_ended(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn left(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
 /// A body and who is shown what it gives.
 struct Watched<B, S> {
     body: B,
@@ -263,8 +372,9 @@ impl HttpBody for Body {
                 *self = Self::Empty;
                 Poll::Ready(Some(Ok(Frame::data(all))))
             }
-            Self::Client(body) => Pin::new(body).poll_frame(cx),
-            Self::Stream(body) => body.as_mut().poll_frame(cx),
+            Self::Client(_) | Self::Stream(_) => {
+                Poll::Ready(ready!(self.poll_next(cx, false)).map(|piece| piece?.into_frame()))
+            }
         }
     }
 
@@ -272,8 +382,8 @@ impl HttpBody for Body {
         match self {
             Self::Empty => true,
             Self::Full(bytes) => bytes.is_empty(),
-            Self::Client(body) => body.is_end_stream(),
-            Self::Stream(body) => body.is_end_stream(),
+            Self::Client(body) => body.has_ended(),
+            Self::Stream(body) => (**body).has_ended(),
         }
     }
 
@@ -281,8 +391,8 @@ impl HttpBody for Body {
         match self {
             Self::Empty => SizeHint::with_exact(0),
             Self::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Client(body) => body.size_hint(),
-            Self::Stream(body) => body.size_hint(),
+            Self::Client(body) => body.left(),
+            Self::Stream(body) => (**body).left(),
         }
     }
 }

@@ -21,6 +21,8 @@ pub(crate) struct Connection {
     pub(crate) tls: Option<TlsSession>,
     /// Whether `remote_ip` goes to `X-Forwarded-For`: entry-point option `forwardedHeaders.notAppendXForwardedFor`.
     pub(crate) append_forwarded_for: bool,
+    /// No log and no trace reads the headers of its requests, so that forwarded ones may be deferred.
+    pub(crate) defers_forwarded: bool,
     /// What is noted of requests to servers and of their responses.
     pub(crate) noted: Noted,
     /// Connections to servers that know this client by its connection.
@@ -40,6 +42,7 @@ impl Connection {
             remote_ip,
             tls,
             append_forwarded_for: true,
+            defers_forwarded: false,
             noted: Noted::default(),
             own: Own::default(),
             host: Remembered::default(),

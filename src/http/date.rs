@@ -31,7 +31,7 @@ pub(super) fn put(out: &mut Vec<u8>) {
 
 /// Hands the value for now to `take`.
 pub(super) fn with_today<T>(take: impl FnOnce(&HeaderValue) -> T) -> Option<T> {
-    let second = clock::now().as_secs();
+    let second = clock::coarse_seconds();
     TODAY.with_borrow_mut(|today| match today {
         Some((made_for, value)) if *made_for == second => Some(take(value)),
         _ => {

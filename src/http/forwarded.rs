@@ -2,6 +2,9 @@
 //!
 //! Traefik: forwarded headers of entry points. `X-Forwarded-For` gets the client's address last of all,
 //! in front of the server (`upstream`).
+//!
+//! Where no rule, middleware, log or trace reads them, they are deferred: they never enter the request's map, and are written
+//! as text into the head that the server gets.
 
 use std::fs;
 use std::sync::OnceLock;
@@ -54,8 +57,14 @@ impl Forwarded {
         Self { kept: kept.iter().map(|name| name.to_ascii_lowercase()).collect(), adds_scheme }
     }
 
-    /// Brings the headers of a request into the state in which routers and servers see them.
-    pub(crate) fn apply(&self, headers: &mut HeaderMap, connection: &Connection, trusted: bool) {
+    /// Brings the headers of a request into the state in which routers and servers see them. True where ours are deferred, and
+    /// left to [`insert`] or [`put`].
+    pub(crate) fn apply(
+        &self,
+        headers: &mut HeaderMap,
+        connection: &Connection,
+        trusted: bool,
+    ) -> bool {
         let mut seen = Seen::default();
         for name in headers.keys() {
             seen.note(name);
@@ -64,7 +73,12 @@ impl Forwarded {
             remove_managed(headers);
             seen.managed = false;
         }
-        rewrite(headers, connection, seen);
+        let defers = connection.defers_forwarded
+            && !(seen.managed || seen.upgrade || self.adds_scheme)
+            && headers.contains_key(HOST);
+        if !defers {
+            rewrite(headers, connection, seen);
+        }
         if self.adds_scheme
             && let Some(scheme) = headers.get(&FORWARDED_PROTO).cloned()
         {
@@ -74,10 +88,16 @@ impl Forwarded {
         if seen.connection {
             self.remove_listed(headers);
         }
+        defers
     }
 
     /// Drops the headers that `Connection` lists, and `Connection` but for what goes on.
     fn remove_listed(&self, headers: &mut HeaderMap) {
+        if let Some(usual) = usual_option(headers).filter(|_| self.kept.is_empty()) {
+            headers.remove(CONNECTION);
+            headers.remove(usual);
+            return;
+        }
         let lines: Vec<HeaderValue> = headers.get_all(CONNECTION).iter().cloned().collect();
         let listed = lines.iter().filter_map(|line| line.to_str().ok()).flat_map(|line| {
             line.split(',').map(|name| name.trim().to_ascii_lowercase()).filter(|n| !n.is_empty())
@@ -100,6 +120,40 @@ impl Forwarded {
             Ok(value) if !stay.is_empty() => headers.insert(CONNECTION, value),
             _ => headers.remove(CONNECTION),
         };
+    }
+}
+
+/// What `Connection` lists, where that is no more than what nearly all clients say.
+fn usual_option(headers: &HeaderMap) -> Option<&'static HeaderName> {
+    static USUAL: [HeaderName; 2] =
+        [HeaderName::from_static("keep-alive"), HeaderName::from_static("close")];
+    let mut lines = headers.get_all(CONNECTION).iter();
+    let only = lines.next().filter(|_| lines.next().is_none())?;
+    USUAL.iter().find(|usual| only.as_bytes().eq_ignore_ascii_case(usual.as_ref()))
+}
+
+/// Puts deferred headers into the map after all.
+pub(super) fn insert(headers: &mut HeaderMap, connection: &Connection) {
+    rewrite(headers, connection, Seen::default());
+}
+
+/// Writes deferred headers, `X-Forwarded-For` among them, as lines of HTTP/1.
+pub(crate) fn put(out: &mut Vec<u8>, host: &HeaderValue, connection: &Connection) {
+    let mut line = |start: &str, value: &[u8]| {
+        out.extend_from_slice(start.as_bytes());
+        out.extend_from_slice(value);
+        out.extend_from_slice(b"\r\n");
+    };
+    let (scheme, port) = if connection.tls.is_some() { ("https", "443") } else { ("http", "80") };
+    line("X-Real-Ip: ", connection.remote_ip.as_bytes());
+    line("X-Forwarded-Proto: ", scheme.as_bytes());
+    line("X-Forwarded-Port: ", port_in(host).unwrap_or(port.as_bytes()));
+    line("X-Forwarded-Host: ", host.as_bytes());
+    if let Some(name) = host_name() {
+        line("X-Forwarded-Server: ", name.as_bytes());
+    }
+    if connection.append_forwarded_for {
+        line("X-Forwarded-For: ", connection.remote_ip.as_bytes());
     }
 }
 
@@ -188,23 +242,20 @@ pub(crate) fn port(
     host: Option<&HeaderValue>,
     connection: &Connection,
 ) -> HeaderValue {
-    let host = host.map(HeaderValue::as_bytes).unwrap_or_default();
-    let colon = host.iter().rposition(|&byte| byte == b':');
-    let given = match colon.and_then(|colon| host.split_at_checked(colon)) {
-        // A colon inside brackets belongs to an address.
-        Some((name, [_, port @ ..]))
-            if !port.is_empty() && (!name.contains(&b':') || name.ends_with(b"]")) =>
-        {
-            connection.port(port)
-        }
-        _ => None,
-    };
+    let given = host.and_then(port_in).and_then(|port| connection.port(port));
     given.unwrap_or_else(|| {
         let tls = connection.tls.is_some();
         let scheme = headers.get(&FORWARDED_PROTO).map(HeaderValue::as_bytes);
         let secure = tls || matches!(scheme, Some(b"https" | b"wss"));
         HeaderValue::from_static(if secure { "443" } else { "80" })
     })
+}
+
+fn port_in(host: &HeaderValue) -> Option<&[u8]> {
+    let mut parts = host.as_bytes().rsplitn(2, |&byte| byte == b':');
+    let (port, name) = (parts.next()?, parts.next()?);
+    // A colon inside brackets belongs to an address.
+    (!port.is_empty() && (!name.contains(&b':') || name.ends_with(b"]"))).then_some(port)
 }
 
 fn is_websocket(headers: &HeaderMap) -> bool {

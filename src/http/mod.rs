@@ -24,6 +24,7 @@ pub(crate) mod path;
 pub(crate) mod pattern;
 mod place;
 mod request;
+pub(crate) mod splice;
 pub(crate) mod upgrade;
 mod variables;
 
@@ -34,7 +35,7 @@ use std::sync::Arc;
 use ::http::uri::PathAndQuery;
 use async_trait::async_trait;
 
-pub(crate) use body::{Body, BodyError, Late};
+pub(crate) use body::{Body, BodyError, Late, Piece, Source};
 pub(crate) use connection::{Connection, Noted, TlsSession};
 pub(crate) use date::{retry_after, text as date_text};
 pub(crate) use drain::{Closing, Drain};
@@ -80,6 +81,11 @@ pub(crate) type Response = ::http::Response<Body>;
 #[async_trait]
 pub(crate) trait Handler: Send + Sync {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError>;
+
+    /// False where it hands requests straight to servers, whose heads can get the forwarded headers as text.
+    fn reads_forwarded(&self) -> bool {
+        true
+    }
 }
 
 /// What [`Handler::handle`] gives, for those who write it themselves: [`pinned`] costs less than `async_trait`'s box.

@@ -8,7 +8,7 @@ use ::http::uri::PathAndQuery;
 use ::http::{Extensions, HeaderMap, HeaderValue, Method, Uri, Version};
 
 use super::path::Emptied;
-use super::{Body, Exchange, KeepForwardedFor, Semicolons, Spelled};
+use super::{Body, Exchange, KeepForwardedFor, Semicolons, Spelled, forwarded};
 use crate::observe::trace::{Context, Span};
 
 /// A request on its way to a server. Middlewares change it in place. Its head is boxed where it is made: a request
@@ -17,11 +17,20 @@ pub(crate) struct Request {
     parts: Box<Parts>,
     body: Body,
     exchange: Arc<Exchange>,
+    /// Its forwarded headers are not in the map. Only handlers without [`super::Handler::reads_forwarded`] get it so.
+    pub(crate) defers_forwarded: bool,
 }
 
 impl Request {
     pub(crate) fn new(parts: Box<Parts>, body: Body, exchange: Arc<Exchange>) -> Self {
-        Self { parts, body, exchange }
+        Self { parts, body, exchange, defers_forwarded: false }
+    }
+
+    /// Puts deferred forwarded headers into the map, for somebody who reads them.
+    pub(crate) fn insert_forwarded(&mut self) {
+        if std::mem::take(&mut self.defers_forwarded) {
+            forwarded::insert(&mut self.parts.headers, &self.exchange.connection);
+        }
     }
 
     pub(crate) fn into_parts(self) -> (Box<Parts>, Body, Arc<Exchange>) {
@@ -136,7 +145,7 @@ impl Request {
         if let Some(spelled) = self.parts.extensions.get::<Spelled>() {
             parts.extensions.insert(spelled.clone());
         }
-        Self { parts: Box::new(parts), body, exchange: self.exchange.clone() }
+        Self { parts: Box::new(parts), body, exchange: self.exchange.clone(), ..*self }
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct Upgraded {
 
 impl Upgraded {
     pub(crate) fn new(io: impl Stream + 'static, read: Bytes) -> Self {
+        // Even when empty it would hold the whole buffer of the head, for as long as the tunnel lasts.
+        let read = if read.is_empty() { Bytes::new() } else { read };
         Self { io: Box::new(io), read }
     }
 }

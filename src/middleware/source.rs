@@ -78,8 +78,12 @@ impl Source {
 
     /// The source of `request`; empty where it has none.
     pub(super) fn of<'a>(&self, request: &'a Request) -> Cow<'a, [u8]> {
+        let client = &request.exchange().connection;
         match self {
             Self::Address(address) => match address.of(request) {
+                Some(Found::Ip(ip)) if ip == client.remote.ip() => {
+                    Cow::Borrowed(client.remote_ip.as_bytes())
+                }
                 Some(Found::Ip(ip)) => Cow::Owned(ip.to_string().into_bytes()),
                 Some(Found::Text(text)) => Cow::Borrowed(text.as_bytes()),
                 None => Cow::Borrowed(b""),

@@ -1,9 +1,10 @@
 //! What matchers look at: a request's head, prepared once for all rules.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::net::IpAddr;
 
-use ::http::header::HOST;
+use ::http::header::{GetAll, HOST, HeaderName, HeaderValue};
 use ::http::{HeaderMap, Method, Uri};
 
 /// The head of a request as matchers see it. Preparing it allocates only where something must be changed.
@@ -16,6 +17,7 @@ pub(crate) struct Target<'a> {
     method: &'a Method,
     headers: &'a HeaderMap,
     client: IpAddr,
+    reads_forwarded: Option<&'a Cell<bool>>,
 }
 
 /// A path with an escape that is none. To be answered with 400 and an empty body.
@@ -41,6 +43,7 @@ impl<'a> Target<'a> {
             method,
             headers,
             client: client.to_canonical(),
+            reads_forwarded: None,
         })
     }
 
@@ -73,8 +76,18 @@ impl<'a> Target<'a> {
         self.method
     }
 
-    pub(crate) fn headers(&self) -> &HeaderMap {
-        self.headers
+    /// Sets `reads_forwarded` when a rule asks for what may be one of the forwarded headers that an entry point defers.
+    pub(crate) fn noting(self, reads_forwarded: &'a Cell<bool>) -> Self {
+        Self { reads_forwarded: Some(reads_forwarded), ..self }
+    }
+
+    pub(crate) fn header(&self, name: &HeaderName) -> GetAll<'_, HeaderValue> {
+        if let Some(noted) = self.reads_forwarded
+            && (name.as_str().starts_with("x-forwarded-") || name.as_str() == "x-real-ip")
+        {
+            noted.set(true);
+        }
+        self.headers.get_all(name)
     }
 
     pub(crate) fn client(&self) -> IpAddr {

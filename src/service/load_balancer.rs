@@ -246,6 +246,10 @@ impl Handler for LoadBalancer {
     {
         pinned(move || self.answer(request))
     }
+
+    fn reads_forwarded(&self) -> bool {
+        self.learned.is_some() || self.hash_by.is_some()
+    }
 }
 
 impl LoadBalancer {

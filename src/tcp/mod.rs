@@ -3,7 +3,6 @@
 //!
 //! Traefik v3: TCP.
 
-mod copy;
 pub(crate) mod middleware;
 pub(crate) mod options;
 mod proxy_protocol;
@@ -15,8 +14,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tokio::io::{AsyncRead, AsyncWrite};
 
+pub(crate) use crate::http::upgrade::Stream;
 use crate::tls::Acceptance;
 
 pub(crate) use middleware::{Admission, Middleware};
@@ -27,11 +26,6 @@ pub(crate) use transport::Transport;
 pub(crate) const POSTGRES_REQUEST: &[u8] = &[0, 0, 0, 8, 4, 0xd2, 0x16, 0x2f];
 /// The answer of a server that speaks TLS.
 pub(crate) const POSTGRES_ANSWER: u8 = b'S';
-
-/// A stream of bytes both ways.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<IO: AsyncRead + AsyncWrite + Send + Unpin> Stream for IO {}
 
 /// A client's connection on its way to a server.
 pub(crate) struct Connection {

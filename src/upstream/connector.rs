@@ -20,6 +20,7 @@ use super::records::Records;
 use super::silence::Limited;
 use super::tls::Configs;
 use crate::http::ProxyError;
+use crate::http::splice::Socket;
 
 /// As in Traefik, not an option.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -249,6 +250,15 @@ async fn handshake(
         _ => Protocol::Http1,
     };
     Ok((Stream::Tls(Box::new(stream)), protocol))
+}
+
+impl Socket for Stream {
+    fn plain_tcp(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Plain(socket) => Some(socket),
+            Self::Tls(_) | Self::Unix(_) | Self::Limited(_) => None,
+        }
+    }
 }
 
 impl AsyncRead for Stream {

@@ -42,6 +42,8 @@ pub(super) struct Way<'a> {
     pub(super) started: Instant,
     /// Who asks, where that is a client of ours.
     pub(super) client: Option<&'a Arc<Client>>,
+    /// The client's forwarded headers are still to be written.
+    pub(super) defers_forwarded: bool,
     /// A new connection may be made.
     pub(super) dials: bool,
 }
@@ -50,7 +52,14 @@ impl<'a> Way<'a> {
     /// Of a request of our own, for a client or not.
     pub(super) fn of(client: Option<&'a Arc<Client>>) -> Self {
         let started = Instant::now();
-        Self { leaves_http: false, informational: None, started, client, dials: true }
+        Self {
+            leaves_http: false,
+            informational: None,
+            started,
+            client,
+            defers_forwarded: false,
+            dials: true,
+        }
     }
 }
 
@@ -197,15 +206,23 @@ impl Server {
     /// Makes a request ready for this server.
     fn aim(&self, outgoing: &mut Outgoing) -> Result<(), ProxyError> {
         let Outgoing { request, is_prepared, upgrade, target, .. } = outgoing;
+        let is_first = !std::mem::replace(is_prepared, true);
+        if is_first {
+            *upgrade = headers::clean_request(request.headers_mut())?;
+        }
+        let lacks_client = is_first || request.defers_forwarded;
+        // As text they go into a head of HTTP/1 that has the client's `Host`.
+        if self.scheme != Scheme::Http || !self.pass_host_header {
+            request.insert_forwarded();
+        }
+        let appends = lacks_client && !request.defers_forwarded;
         let (parts, _, exchange) = request.parts_mut();
-        if !*is_prepared {
-            *is_prepared = true;
-            *upgrade = headers::clean_request(&mut parts.headers)?;
-            let client = &exchange.connection;
-            let keep = parts.extensions.get::<KeepForwardedFor>().is_some();
-            if client.append_forwarded_for && !keep {
-                headers::append_forwarded_for(&mut parts.headers, &client.remote_ip);
-            }
+        let client = &exchange.connection;
+        if appends
+            && client.append_forwarded_for
+            && parts.extensions.get::<KeepForwardedFor>().is_none()
+        {
+            headers::append_forwarded_for(&mut parts.headers, &client.remote_ip);
         }
         if !self.pass_host_header {
             parts.headers.insert(HOST, self.host.clone());
@@ -222,6 +239,7 @@ impl Server {
         let is_first = !outgoing.is_prepared;
         self.aim(outgoing)?;
         let Outgoing { request, upgrade, unpacks, started, .. } = outgoing;
+        let defers_forwarded = request.defers_forwarded;
         let (parts, body, exchange) = request.parts_mut();
         let (client, started) = (Some(&exchange.connection), *started);
         let leaves_http = upgrade.is_some();
@@ -238,7 +256,7 @@ impl Server {
         };
         let silent = parts.extensions.get::<SilentInterim>().is_some();
         let informational = exchange.informational.as_ref().filter(|_| !silent);
-        let way = Way { leaves_http, informational, started, client, dials };
+        let way = Way { leaves_http, informational, started, client, defers_forwarded, dials };
         let span = self.span(parts);
         if is_first {
             *unpacks = gzip::ask(&parts.method, &mut parts.headers);
@@ -348,7 +366,7 @@ impl Server {
         way: Way<'_>,
         mut leased: Option<Lease>,
     ) -> Result<Answer, ProxyError> {
-        let Way { leaves_http, informational, started, client, dials } = way;
+        let Way { leaves_http, informational, started, client, defers_forwarded, dials } = way;
         if !parts.headers.contains_key(HOST) {
             parts.headers.insert(HOST, self.host.clone());
         }
@@ -377,12 +395,12 @@ impl Server {
                         Some(client) => Home::Client(client.clone(), self.pool.clone()),
                         None => Home::Pool(cell),
                     };
-                    let informational = informational.cloned();
                     let extras = h1::Extras {
                         body: std::mem::take(body),
                         informational,
                         head_timeout,
                         may_go_on: !dials,
+                        forwarded: client.filter(|_| defers_forwarded).map(AsRef::as_ref),
                     };
                     let sent = connection.send(parts, extras, move |it| home.put_back(it)).await;
                     let failure = match sent {

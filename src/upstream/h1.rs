@@ -18,12 +18,14 @@ use std::time::Duration;
 use ::http::request::Parts;
 use ::http::{Method, StatusCode, header};
 use bytes::Bytes;
-use http_body::{Body as HttpBody, Frame, SizeHint};
-use tokio::io::{AsyncRead, AsyncWrite};
+use http_body::{Frame, SizeHint};
 
 use self::send::Sending;
 use crate::http::h1::{self, Decoder, Limits, ResponseHead, Wire};
-use crate::http::{Body, BodyError, Informational, Response, Upgraded};
+use crate::http::splice::Socket;
+use crate::http::{
+    Body, BodyError, Connection as Client, Informational, Piece, Response, Source, Upgraded,
+};
 use crate::timer::Timer;
 
 /// Heads of responses.
@@ -42,6 +44,8 @@ const SEND_ON_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const REUSE_MAX: Duration = Duration::from_millis(50);
 const READ: usize = 16 * 1024;
 const READ_LARGE: usize = 64 * 1024;
+/// Reads grow to this while the server fills them and the client takes them.
+const READ_MAX: usize = 256 * 1024;
 
 /// Why there is no response, or no end of it.
 #[derive(Debug, thiserror::Error)]
@@ -73,15 +77,17 @@ pub(crate) struct Failure {
 }
 
 /// What is sent, besides the head.
-pub(crate) struct Extras {
+pub(crate) struct Extras<'a> {
     pub(crate) body: Body,
     /// Interim responses go there.
-    pub(crate) informational: Option<Informational>,
+    pub(crate) informational: Option<&'a Informational>,
     /// From the end of the request to the end of the response's head; `None` for as long as it takes.
     pub(crate) head_timeout: Option<Duration>,
     /// There are other servers for a request that may be repeated, should this one hang up: one that ends drops those that
     /// have only just come. (A server without others may hang up because of the request.)
     pub(crate) may_go_on: bool,
+    /// The client whose forwarded headers are not among those of the request.
+    pub(crate) forwarded: Option<&'a Client>,
 }
 
 /// What a server answers.
@@ -109,7 +115,7 @@ impl<IO> Connection<IO> {
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> Connection<IO> {
+impl<IO: Socket + Send + 'static> Connection<IO> {
     /// False where the server has closed the connection, or has sent something that nobody asked for.
     pub(crate) fn is_alive(&mut self) -> bool {
         let mut cx = Context::from_waker(Waker::noop());
@@ -122,13 +128,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> Connection<IO> {
     pub(crate) async fn send<G>(
         self,
         parts: &Parts,
-        extras: Extras,
+        extras: Extras<'_>,
         give_back: G,
     ) -> Result<Answer, Failure>
     where
         G: FnOnce(Self) + Send + Unpin + 'static,
     {
-        let Extras { body, informational, head_timeout, may_go_on } = extras;
+        let Extras { body, informational, head_timeout, may_go_on, forwarded } = extras;
         let repeats = self.used || may_go_on;
         let mut talk = Talk {
             wire: self.wire,
@@ -137,8 +143,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> Connection<IO> {
             received: false,
         };
         talk.wire.written = 0;
-        talk.sending.put_head(&mut talk.wire, parts);
-        match talk.final_head(parts, informational.as_ref(), head_timeout).await {
+        talk.sending.put_head(&mut talk.wire, parts, forwarded);
+        match talk.final_head(parts, informational, head_timeout).await {
             Ok(head) => talk.answer(head, parts, give_back),
             Err(error) => {
                 let safe = talk.wire.written == 0 || (repeats && may_be_repeated(parts));
@@ -171,7 +177,7 @@ struct Talk<IO> {
     received: bool,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> Talk<IO> {
+impl<IO: Socket + Send + 'static> Talk<IO> {
     /// The head that is not an interim one.
     async fn final_head(
         &mut self,
@@ -313,9 +319,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin + Send + 'static> Talk<IO> {
             talk: Some(self),
             give_back: keep_alive.then_some(give_back),
             fault: None,
+            room: READ_LARGE,
         };
         *response.body_mut() = receiving.whole().map_err(|error| fail(Error::Body(error)))?;
-        if matches!(response.body(), Body::Empty) && !receiving.is_end_stream() {
+        if matches!(response.body(), Body::Empty) && !receiving.has_ended() {
             *response.body_mut() = match &receiving.talk {
                 Some(talk) if talk.sending.goes_on() => apart::receive(receiving),
                 _ => Body::stream(receiving),
@@ -344,11 +351,13 @@ struct Receiving<IO, G> {
     give_back: Option<G>,
     /// Why the request could not be sent to its end, until it is told.
     fault: Option<BodyError>,
+    /// For the next read of a large body.
+    room: usize,
 }
 
 impl<IO, G> Receiving<IO, G>
 where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    IO: Socket + Send + 'static,
     G: FnOnce(Connection<IO>) + Send + Unpin + 'static,
 {
     /// The body where all of it is here: most responses are short, and cost no stream. Otherwise what is here is
@@ -401,45 +410,50 @@ where
     }
 }
 
-impl<IO, G> HttpBody for Receiving<IO, G>
+impl<IO, G> Source for Receiving<IO, G>
 where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    IO: Socket + Send + 'static,
     G: FnOnce(Connection<IO>) + Send + Unpin + 'static,
 {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
+    fn poll_piece(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        splices: bool,
+    ) -> Poll<Option<Result<Piece, BodyError>>> {
         let this = &mut *self;
         if let Some(frame) = this.ahead.pop_front() {
-            return Poll::Ready(Some(Ok(frame)));
+            return Poll::Ready(Some(Ok(Piece::Frame(frame))));
         }
         loop {
             this.poll_send(cx);
             let Some(talk) = &mut this.talk else {
                 return Poll::Ready(this.fault.take().map(Err));
             };
-            let frame = this.decoder.decode(&mut talk.wire.read);
-            if this.decoder.is_done() || frame.is_err() {
-                if frame.is_err() {
+            let mut piece =
+                this.decoder.decode(&mut talk.wire.read).map(|frame| frame.map(Piece::Frame));
+            if splices && matches!(piece, Ok(None)) {
+                piece = Ok(ready!(talk.wire.poll_splice(cx, &mut this.decoder)).map(Piece::Piped));
+            }
+            if this.decoder.is_done() || piece.is_err() {
+                if piece.is_err() {
                     this.give_back = None;
                 }
                 this.release();
-                return Poll::Ready(frame.map_err(|error| Error::Body(error).into()).transpose());
+                return Poll::Ready(piece.map_err(|error| Error::Body(error).into()).transpose());
             }
-            if let Ok(Some(frame)) = frame {
-                return Poll::Ready(Some(Ok(frame)));
+            if let Ok(Some(piece)) = piece {
+                return Poll::Ready(Some(Ok(piece)));
             }
             let large = this.decoder.left().is_none_or(|left| left > READ as u64);
-            let result =
-                match ready!(talk.wire.poll_fill(cx, if large { READ_LARGE } else { READ })) {
-                    Ok(1..) => continue,
-                    Ok(0) => this.decoder.end_of_input().map_err(Error::Body),
-                    Err(error) => Err(Error::Read(error)),
-                };
+            let result = match ready!(talk.wire.poll_fill(cx, if large { this.room } else { READ }))
+            {
+                Ok(count @ 1..) => {
+                    this.room = (2 * count).clamp(READ_LARGE, READ_MAX);
+                    continue;
+                }
+                Ok(0) => this.decoder.end_of_input().map_err(Error::Body),
+                Err(error) => Err(Error::Read(error)),
+            };
             this.give_back = None;
             if result.is_ok() {
                 this.release();
@@ -449,11 +463,11 @@ where
         }
     }
 
-    fn is_end_stream(&self) -> bool {
+    fn has_ended(&self) -> bool {
         self.ahead.is_empty() && self.talk.is_none() && self.fault.is_none()
     }
 
-    fn size_hint(&self) -> SizeHint {
+    fn left(&self) -> SizeHint {
         let ahead = self.ahead.iter().filter_map(Frame::data_ref).map(Bytes::len).sum::<usize>();
         match &self.decoder {
             Decoder::Length(left) => SizeHint::with_exact(left + ahead as u64),

@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::connector::{ConnectError, Stream};
+use super::gather::Gathering;
 use super::spawn;
 use crate::http::Body;
 
@@ -84,7 +85,7 @@ impl Multiplexed {
             .keep_alive_timeout(settings.ping_timeout)
             .keep_alive_while_idle(true);
         let (sender, mut connection) = builder
-            .handshake(TokioIo::new(stream))
+            .handshake(TokioIo::new(Gathering::new(stream)))
             .await
             .map_err(|error| ConnectError::Refused(describe(&error)))?;
         let streams_max = Arc::new(AtomicUsize::new(STREAMS_AT_FIRST));

@@ -1,17 +1,11 @@
 //! Which headers cross the proxy: hop-by-hop rules (RFC 9110, 7.6.1) as Go's `ReverseProxy` applies them.
 
-use ::http::header::{
-    CONNECTION, CONTENT_LENGTH, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE,
-    TRANSFER_ENCODING, UPGRADE,
-};
+use ::http::header::{CONNECTION, CONTENT_LENGTH, Entry, HOST, TE, UPGRADE};
 use ::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 
 use crate::http::ProxyError;
 
-const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
-const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
-const HTTP2_SETTINGS: HeaderName = HeaderName::from_static("http2-settings");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// Removes what was meant for us from a request. Gives the protocol that the client wants to switch to.
@@ -63,36 +57,36 @@ pub(super) fn requested_upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
 /// Adds the client's address to `X-Forwarded-For`, folding several lines into one. An empty line stands for an address, too, as
 /// with Go.
 pub(super) fn append_forwarded_for(headers: &mut HeaderMap, client: &HeaderValue) {
-    let mut all = Vec::new();
-    for line in headers.get_all(&FORWARDED_FOR) {
-        all.extend_from_slice(line.as_bytes());
-        all.extend_from_slice(b", ");
-    }
-    let folded = if all.is_empty() {
-        client.clone()
-    } else {
-        all.extend_from_slice(client.as_bytes());
-        // Values joined by a comma are a value again.
-        HeaderValue::from_maybe_shared(Bytes::from(all)).unwrap_or_else(|_error| client.clone())
+    let mut known = match headers.entry(FORWARDED_FOR) {
+        Entry::Occupied(known) => known,
+        Entry::Vacant(none) => {
+            none.insert(client.clone());
+            return;
+        }
     };
-    headers.insert(FORWARDED_FOR, folded);
+    let lines: Vec<&[u8]> = known.iter().chain([client]).map(HeaderValue::as_bytes).collect();
+    // Values joined by a comma are a value again.
+    let folded = HeaderValue::from_maybe_shared(Bytes::from(lines.join(b", ".as_slice())));
+    known.insert(folded.unwrap_or_else(|_error| client.clone()));
 }
 
 /// One pass over the names, since most messages have none of them.
 fn has_hop_by_hop(headers: &HeaderMap) -> bool {
-    headers.keys().any(|name| {
-        matches!(
-            name.as_str(),
-            "connection"
-                | "keep-alive"
-                | "te"
-                | "transfer-encoding"
-                | "upgrade"
-                | "proxy-connection"
-                | "proxy-authenticate"
-                | "proxy-authorization"
-        )
-    })
+    headers.keys().any(is_hop_by_hop)
+}
+
+fn is_hop_by_hop(name: &HeaderName) -> bool {
+    matches!(
+        name.as_str(),
+        "connection"
+            | "keep-alive"
+            | "te"
+            | "transfer-encoding"
+            | "upgrade"
+            | "proxy-connection"
+            | "proxy-authenticate"
+            | "proxy-authorization"
+    )
 }
 
 fn remove_hop_by_hop(headers: &mut HeaderMap) {
@@ -100,6 +94,8 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
         .get_all(CONNECTION)
         .iter()
         .flat_map(|value| value.as_bytes().split(|&byte| byte == b','))
+        // What most servers list goes anyway.
+        .filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"))
         .filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok())
         // Whose message it is and where it ends is not for `Connection` to say.
         .filter(|name| name != HOST && name != CONTENT_LENGTH)
@@ -107,17 +103,8 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
     for name in listed {
         headers.remove(name);
     }
-    for name in [
-        CONNECTION,
-        KEEP_ALIVE,
-        PROXY_CONNECTION,
-        PROXY_AUTHENTICATE,
-        PROXY_AUTHORIZATION,
-        TE,
-        TRANSFER_ENCODING,
-        UPGRADE,
-        HTTP2_SETTINGS,
-    ] {
+    let goes = |name: &&HeaderName| is_hop_by_hop(name) || name.as_str() == "http2-settings";
+    while let Some(name) = headers.keys().find(goes).cloned() {
         headers.remove(name);
     }
 }

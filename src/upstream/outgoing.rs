@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use ::http::{HeaderValue, Uri};
-use http_body::{Body as _, Frame};
+use http_body::Body as _;
 use tokio::time::Instant;
 
 use super::pool::Lease;
-use crate::http::{Body, Exchange, ProxyError, Request, Response};
+use crate::http::{Exchange, ProxyError, Request, Response};
 
 /// A request that can be sent to any server of a service, until something of it was sent.
 pub(crate) struct Outgoing {
@@ -92,10 +92,9 @@ fn note(result: &mut Result<Response, ProxyError>, exchange: &Arc<Exchange>) {
     record.origin_bytes = Some(size.unwrap_or(0));
     if size.is_none() {
         let (body, exchange) = (std::mem::take(response.body_mut()), exchange.clone());
-        *response.body_mut() = Body::watched(body, move |given| {
-            let data = given.and_then(|given| given.as_ref().ok()).and_then(Frame::data_ref);
-            if let (Some(data), Some(bytes)) = (data, &mut exchange.record().origin_bytes) {
-                *bytes += data.len() as u64;
+        *response.body_mut() = body.counted(move |piece| {
+            if let (Some(piece), Some(bytes)) = (piece, &mut exchange.record().origin_bytes) {
+                *bytes += piece.len();
             }
         });
     }

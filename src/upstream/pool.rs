@@ -16,7 +16,7 @@ use super::h1::Connection;
 use super::h2::{self, Multiplexed};
 use super::silence;
 use super::tls::Configs;
-use crate::cores;
+use crate::{cores, timer};
 
 /// Times that a request waits for a connection which others then have filled, before it makes one of its own.
 const SHARED_DIALS_MAX: usize = 4;
@@ -295,7 +295,7 @@ impl Cell {
     /// Takes back an HTTP/1 connection that is ready for another request.
     pub(super) fn put_back(self: &Arc<Self>, connection: Connection<Stream>) {
         let mut state = self.lock();
-        let refused = state.http1.push(connection, Instant::now());
+        let refused = state.http1.push(connection, timer::coarse_now());
         let (watched, trimmed) = (state.watched, state.trimmed || !state.http1.is_over());
         drop(state);
         // One too many is closed, outside of the lock.

@@ -3,12 +3,8 @@
 //! As in Traefik there is no time limit: a WebSocket may be silent for as long as it likes. An end of one direction is
 //! passed on and the other goes on. The client's side ends when its entry point does.
 
-use tokio::io::copy_bidirectional_with_sizes;
-
+use super::relay;
 use crate::http::{OnUpgrade, Upgraded};
-
-/// Bytes of buffer for each direction.
-const BUFFER: usize = 16 * 1024;
 
 /// Waits until the client has got its response, then copies.
 pub(super) async fn run(client: OnUpgrade, mut server: Upgraded) {
@@ -19,9 +15,7 @@ pub(super) async fn run(client: OnUpgrade, mut server: Upgraded) {
             return;
         }
     };
-    if let Err(error) =
-        copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER, BUFFER).await
-    {
+    if let Err(error) = relay::until_broken(&mut client, &mut server).await {
         tracing::debug!(%error, "tunnel broke off");
     }
 }

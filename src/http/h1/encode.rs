@@ -3,18 +3,20 @@
 //! Field names are written as Go writes them (`Content-Type`), since some peers compare them letter by letter.
 
 use std::io::Write;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, StatusCode, Version};
-use http_body::Frame;
+use http_body::{Body as _, Frame};
 
 use super::chunked::may_be_trailer;
-use super::wire::Wire;
-use crate::http::reason;
+use super::wire::{COPIED_MAX, Wire};
+use crate::http::splice::Socket;
+use crate::http::{Body, BodyError, Piece, reason};
 
 /// Room that is made for a head and a small body: a parked connection has no buffer, and this is one step to the size
 /// of a usual head, not many.
-pub(crate) const HEAD_WRITE: usize = 1024;
+pub(crate) const HEAD_WRITE: usize = 1024 + COPIED_MAX;
 
 /// How the body being written says where it ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +34,39 @@ pub(crate) enum BodyEncoder {
 pub(crate) struct WrongLength;
 
 impl BodyEncoder {
+    /// Puts the next piece of `body`, or its end. A body of known length is spliced where both its ends can. False for the end.
+    pub(crate) fn poll_put<IO: Socket>(
+        &mut self,
+        cx: &mut Context<'_>,
+        wire: &mut Wire<IO>,
+        body: &mut Body,
+    ) -> Poll<Result<bool, BodyError>> {
+        let splices = matches!(self, Self::Length(_)) && wire.io.plain_tcp().is_some();
+        match ready!(body.poll_next(cx, splices)).transpose()? {
+            Some(Piece::Piped(piped)) if splices => {
+                self.count(piped.len())?;
+                wire.push_piped(piped);
+            }
+            Some(piece) => self.put(wire, piece.into_frame()?, body.is_end_stream())?,
+            None => {
+                self.end(wire)?;
+                return Poll::Ready(Ok(false));
+            }
+        }
+        Poll::Ready(Ok(true))
+    }
+
+    /// Takes `bytes` off the length that the head says.
+    fn count(&mut self, bytes: usize) -> Result<(), WrongLength> {
+        if let Self::Length(left) = self {
+            *left = left.checked_sub(bytes as u64).ok_or(WrongLength)?;
+            if *left == 0 {
+                *self = Self::Done;
+            }
+        }
+        Ok(())
+    }
+
     /// Puts a frame; `last` where the body says that nothing follows.
     pub(crate) fn put<IO>(
         &mut self,
@@ -60,11 +95,8 @@ impl BodyEncoder {
         match self {
             Self::Done if data.is_empty() => {}
             Self::Done => return Err(WrongLength),
-            Self::Length(left) => {
-                *left = left.checked_sub(data.len() as u64).ok_or(WrongLength)?;
-                if *left == 0 {
-                    *self = Self::Done;
-                }
+            Self::Length(_) => {
+                self.count(data.len())?;
                 wire.push(data, Bytes::new());
             }
             // An empty chunk would end the body.
@@ -160,6 +192,13 @@ fn common(name: &str) -> Option<&'static str> {
         "range" => "Range: ",
         "referer" => "Referer: ",
         "retry-after" => "Retry-After: ",
+        "sec-ch-ua" => "Sec-Ch-Ua: ",
+        "sec-ch-ua-mobile" => "Sec-Ch-Ua-Mobile: ",
+        "sec-ch-ua-platform" => "Sec-Ch-Ua-Platform: ",
+        "sec-fetch-dest" => "Sec-Fetch-Dest: ",
+        "sec-fetch-mode" => "Sec-Fetch-Mode: ",
+        "sec-fetch-site" => "Sec-Fetch-Site: ",
+        "sec-fetch-user" => "Sec-Fetch-User: ",
         "server" => "Server: ",
         "set-cookie" => "Set-Cookie: ",
         "strict-transport-security" => "Strict-Transport-Security: ",

@@ -80,10 +80,7 @@ impl Decoder {
             Self::Length(_) | Self::UntilClose if input.is_empty() => Ok(None),
             Self::Length(left) => {
                 let count = usize::try_from(*left).unwrap_or(usize::MAX).min(input.len());
-                *left = left.saturating_sub(count as u64);
-                if *left == 0 {
-                    *self = Self::Done;
-                }
+                self.skip(count);
                 Ok(Some(Frame::data(input.split_to(count).freeze())))
             }
             Self::UntilClose => Ok(Some(Frame::data(input.split().freeze()))),
@@ -94,6 +91,13 @@ impl Decoder {
                 }
                 Ok(frame)
             }
+        }
+    }
+
+    /// Notes that `count` bytes of a body of known length have been taken.
+    pub(super) fn skip(&mut self, count: usize) {
+        if let Self::Length(left) = self {
+            *self = Self::new(Framing::Length(left.saturating_sub(count as u64)));
         }
     }
 

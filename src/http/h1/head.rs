@@ -124,11 +124,11 @@ fn may_be_whole(input: &[u8], scanned: &mut usize) -> bool {
 }
 
 /// Every line of a head ends with CRLF. httparse has refused a CR without LF; this refuses the opposite.
-fn has_bare_line_feed(head: &[u8]) -> bool {
-    let balance = head.iter().fold(0_i32, |balance, &byte| {
-        balance + i32::from(byte == b'\n') - i32::from(byte == b'\r')
-    });
-    balance != 0
+/// Lines end before each field's name, before the empty line, and with it.
+fn has_bare_line_feed(head: &[u8], fields: &[Field]) -> bool {
+    let follows_crlf =
+        |field: &Field| head.get(..field.name.0).is_some_and(|before| before.ends_with(b"\r\n"));
+    !(head.ends_with(b"\r\n\r\n") && fields.iter().all(follows_crlf))
 }
 
 /// Takes a request's head from `input`; `None` where more is needed.
@@ -163,9 +163,6 @@ pub(crate) fn request(
         return Err(TOO_LARGE);
     }
     let head = input.split_to(line.used).freeze();
-    if has_bare_line_feed(&head) {
-        return Err(bad("line feed without carriage return"));
-    }
     FIELDS.with_borrow(|fields| build_request(&head, line, fields)).map(Some)
 }
 
@@ -352,6 +349,9 @@ fn build_request(
     line: RequestLine,
     fields: &[Field],
 ) -> Result<RequestHead, Refusal> {
+    if has_bare_line_feed(head, fields) {
+        return Err(bad("line feed without carriage return"));
+    }
     if line.method == Method::CONNECT {
         return Err(NO_TUNNEL);
     }

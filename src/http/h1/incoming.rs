@@ -9,13 +9,12 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use bytes::Bytes;
 use http::{HeaderMap, StatusCode, Version, header};
-use http_body::{Body, Frame, SizeHint};
+use http_body::SizeHint;
 
 use super::encode::{put_field, put_status_line};
 use super::framing::DecodeError;
-use crate::http::{BodyError, Deadlines, Late};
+use crate::http::{BodyError, Deadlines, Late, Piece, Source};
 
 /// Interim heads that wait to be written; a handler that sends more loses them.
 const INTERIM_BYTES_MAX: usize = 64 * 1024;
@@ -70,11 +69,13 @@ pub(super) struct State {
     reader: Option<Waker>,
     /// The body was asked for more.
     pub(super) wanted: bool,
+    /// By a reader that takes it in a pipe.
+    pub(super) splices: bool,
     /// Somebody holds the body and has not taken all of it.
     pub(super) is_read: bool,
     /// The response is through, and the connection waits for whoever still reads the body.
     pub(super) lingers: bool,
-    ready: Option<Frame<Bytes>>,
+    ready: Option<Piece>,
     end: Option<Result<(), Fault>>,
     /// Interim responses are possible: the client speaks HTTP/1.1 and the final head is not written yet.
     interim_open: bool,
@@ -118,9 +119,9 @@ impl State {
         }
     }
 
-    pub(super) fn deliver(&mut self, frame: Frame<Bytes>) {
+    pub(super) fn deliver(&mut self, piece: Piece) {
         self.wanted = false;
-        self.ready = Some(frame);
+        self.ready = Some(piece);
         self.wake_reader();
     }
 
@@ -173,14 +174,12 @@ impl Incoming {
     }
 }
 
-impl Body for Incoming {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
+impl Source for Incoming {
+    fn poll_piece(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        splices: bool,
+    ) -> Poll<Option<Result<Piece, BodyError>>> {
         if self.ended {
             return Poll::Ready(None);
         }
@@ -190,16 +189,16 @@ impl Body for Incoming {
             self.ended = true;
             return Poll::Ready(Some(Err(Fault::Over.into())));
         }
-        if let Some(frame) = state.ready.take() {
-            if let (Some(left), Some(data)) = (&mut self.left, frame.data_ref()) {
-                *left = left.saturating_sub(data.len() as u64);
+        if let Some(piece) = state.ready.take() {
+            if let Some(left) = &mut self.left {
+                *left = left.saturating_sub(piece.len());
                 self.ended = *left == 0;
             }
-            self.ended |= frame.is_trailers();
+            self.ended |= piece.trailers().is_some();
             if self.ended {
                 state.let_go();
             }
-            return Poll::Ready(Some(Ok(frame)));
+            return Poll::Ready(Some(Ok(piece)));
         }
         if let Some(end) = state.end {
             self.ended = true;
@@ -207,16 +206,17 @@ impl Body for Incoming {
             return Poll::Ready(end.err().map(|fault| Err(fault.told())));
         }
         state.wanted = true;
+        state.splices = splices;
         state.reader = Some(cx.waker().clone());
         state.wake_connection(Some(cx));
         Poll::Pending
     }
 
-    fn is_end_stream(&self) -> bool {
+    fn has_ended(&self) -> bool {
         self.ended
     }
 
-    fn size_hint(&self) -> SizeHint {
+    fn left(&self) -> SizeHint {
         self.left.map_or_else(SizeHint::default, SizeHint::with_exact)
     }
 }

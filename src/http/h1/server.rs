@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::encode::put_length;
@@ -23,8 +22,9 @@ use super::framing::Decoder;
 use super::head::{self, Limits, Refusal, RequestHead};
 use super::incoming::Owned;
 use super::wire::Wire;
+use crate::http::splice::Socket;
 use crate::http::upgrade::{self, Upgraded};
-use crate::http::{Body, Drain, Informational, Response, reason};
+use crate::http::{Body, Drain, Informational, Response, pinned, reason};
 use crate::timer::Timer;
 
 /// Body of a request that nobody reads is thrown away up to this size, to keep the connection.
@@ -115,45 +115,50 @@ enum After {
 
 /// Serves a connection to its end. `already_read` is what was read of `io` before, to tell protocols apart. Once
 /// `drain` has begun, the next response says `Connection: close`; a client that asks nothing any more has some time to.
-pub(crate) async fn serve<IO, S>(
+///
+/// No `async fn`: its future would keep room for `io` twice, and TLS makes that a kilobyte.
+pub(crate) fn serve<IO, S>(
     io: IO,
     already_read: Bytes,
     settings: Arc<Settings>,
     service: S,
     drain: Drain,
-) -> Ended
+) -> impl Future<Output = Ended>
 where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    IO: Socket + Send + 'static,
     S: Service,
 {
     let mut connection = Connection::new(Wire::new(io, already_read), settings);
-    let mut draining = std::pin::pin!(drain.begun());
-    loop {
-        connection.begin_wait();
-        let next = poll_fn(|cx| connection.poll_head(cx, &drain, draining.as_mut())).await;
-        let head = match next {
-            Ok(head) => head,
-            Err(NoRequest::Ended(ended)) => {
-                connection.close(false, &drain).await;
-                return ended;
+    async move {
+        let mut draining = std::pin::pin!(drain.begun());
+        loop {
+            connection.begin_wait();
+            let next = poll_fn(|cx| connection.poll_head(cx, &drain, draining.as_mut())).await;
+            let exchange = match next {
+                // In a box: an idle connection holds no room for a request.
+                Ok(head) => pinned(|| connection.exchange(head, &service, &drain)),
+                Err(NoRequest::Ended(ended)) => {
+                    connection.close(false, &drain).await;
+                    return ended;
+                }
+                Err(NoRequest::Refused(refusal)) => {
+                    connection.refuse(refusal, &drain).await;
+                    return Ended::Refused(refusal.status.as_u16());
+                }
+            };
+            match exchange.await {
+                Ok(After::KeepAlive) => {}
+                Ok(After::Close) => {
+                    connection.close(connection.is_unread(), &drain).await;
+                    return Ended::Closed;
+                }
+                Ok(After::Upgrade(sender)) => {
+                    let Connection { wire, .. } = connection;
+                    sender.give(Upgraded::new(wire.io, wire.read.freeze()));
+                    return Ended::Upgraded;
+                }
+                Err(ended) => return ended,
             }
-            Err(NoRequest::Refused(refusal)) => {
-                connection.refuse(refusal, &drain).await;
-                return Ended::Refused(refusal.status.as_u16());
-            }
-        };
-        match connection.exchange(head, &service, &drain).await {
-            Ok(After::KeepAlive) => {}
-            Ok(After::Close) => {
-                connection.close(connection.is_unread(), &drain).await;
-                return Ended::Closed;
-            }
-            Ok(After::Upgrade(sender)) => {
-                let Connection { wire, .. } = connection;
-                sender.give(Upgraded::new(wire.io, wire.read.freeze()));
-                return Ended::Upgraded;
-            }
-            Err(ended) => return ended,
         }
     }
 }
@@ -241,7 +246,7 @@ impl<IO> Connection<IO> {
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
+impl<IO: Socket> Connection<IO> {
     /// Waits for the next head.
     fn poll_head(
         &mut self,

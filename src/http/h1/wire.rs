@@ -7,13 +7,16 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio_util::io::poll_read_buf;
+
+use super::framing::Decoder;
+use crate::http::splice::{self, Piped, Socket};
 
 /// A head is read through the stack, so that a connection that waits for one holds no buffer.
 const HEAD_READ: usize = 4096;
 /// Bodies up to this size are copied behind their head: cheaper than a second slice.
-const COPIED_MAX: usize = 1024;
+pub(super) const COPIED_MAX: usize = 1024;
 /// A write buffer that has grown over this is given back when it is empty.
 const FLAT_KEPT_MAX: usize = 16 * 1024;
 
@@ -27,8 +30,10 @@ pub(crate) struct Wire<IO> {
     flat_written: usize,
     /// Written second.
     body: Bytes,
-    /// Written last.
+    /// Written third.
     tail: Bytes,
+    /// Written last.
+    piped: Option<Piped>,
     unflushed: bool,
     /// Bytes of this message that the stream has taken.
     pub(crate) written: u64,
@@ -43,6 +48,7 @@ impl<IO> Wire<IO> {
             flat_written: 0,
             body: Bytes::new(),
             tail: Bytes::new(),
+            piped: None,
             unflushed: false,
             written: 0,
         }
@@ -77,13 +83,26 @@ impl<IO> Wire<IO> {
         }
     }
 
+    /// Puts bytes that wait in a pipe behind what is already waiting.
+    pub(super) fn push_piped(&mut self, piped: Piped) {
+        debug_assert!(self.takes_more(), "one body at a time");
+        self.piped = Some(piped);
+    }
+
     /// True where another piece of body can be taken.
     pub(crate) fn takes_more(&self) -> bool {
-        self.body.is_empty() && self.tail.is_empty() && self.flat.len() < FLAT_KEPT_MAX
+        self.body.is_empty()
+            && self.tail.is_empty()
+            && self.piped.is_none()
+            && self.flat.len() < FLAT_KEPT_MAX
     }
 
     /// True where nothing waits to be written; it may still wait to be flushed.
     pub(crate) fn is_written(&self) -> bool {
+        self.are_buffers_written() && self.piped.is_none()
+    }
+
+    fn are_buffers_written(&self) -> bool {
         self.flat_written == self.flat.len() && self.body.is_empty() && self.tail.is_empty()
     }
 
@@ -131,10 +150,27 @@ impl<IO: AsyncRead + Unpin> Wire<IO> {
     }
 }
 
-impl<IO: AsyncWrite + Unpin> Wire<IO> {
+impl<IO: Socket> Wire<IO> {
+    /// Takes the next bytes of a body into a pipe, once nothing is left that was read ahead. `None` where they have to be
+    /// read: never more than the body has, so the next message stays in the socket.
+    pub(crate) fn poll_splice(
+        &mut self,
+        cx: &mut Context<'_>,
+        decoder: &mut Decoder,
+    ) -> Poll<Option<Piped>> {
+        let (Some(socket), Some(left @ splice::BYTES_MIN..)) =
+            (self.io.plain_tcp(), decoder.left())
+        else {
+            return Poll::Ready(None);
+        };
+        debug_assert!(self.read.is_empty(), "what was read ahead comes first");
+        let piped = ready!(Piped::poll_fill(socket, cx, left));
+        Poll::Ready(piped.inspect(|piped| decoder.skip(piped.len())))
+    }
+
     /// Writes all that waits, and flushes.
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.is_written() {
+        while !self.are_buffers_written() {
             let flat = self.flat.get(self.flat_written..).unwrap_or_default();
             let io = Pin::new(&mut self.io);
             let count = if self.body.is_empty() && self.tail.is_empty() {
@@ -149,6 +185,10 @@ impl<IO: AsyncWrite + Unpin> Wire<IO> {
             }
             self.unflushed = true;
             self.advance(count);
+        }
+        while self.piped.is_some() {
+            let socket = self.io.plain_tcp().ok_or(io::ErrorKind::Unsupported)?;
+            self.written += ready!(Piped::poll_drain(&mut self.piped, socket, cx))? as u64;
         }
         if self.unflushed {
             ready!(Pin::new(&mut self.io).poll_flush(cx))?;

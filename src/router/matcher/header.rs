@@ -36,7 +36,7 @@ impl Header {
 
     pub(super) fn matches(&self, target: &Target<'_>) -> bool {
         self.name.as_ref().is_some_and(|name| {
-            target.headers().get_all(name).iter().any(|value| value == self.value.as_ref())
+            target.header(name).iter().any(|value| value == self.value.as_ref())
         })
     }
 }

@@ -32,7 +32,7 @@ impl HeaderRegexp {
 
     pub(super) fn matches(&self, target: &Target<'_>) -> bool {
         self.name.as_ref().is_some_and(|name| {
-            let mut values = target.headers().get_all(name).iter();
+            let mut values = target.header(name).iter();
             values.any(|value| self.pattern.is_match_bytes(value.as_bytes()))
         })
     }

@@ -21,10 +21,10 @@ use crate::service::health::{Checker, Health};
 use crate::service::rest::Rest;
 use crate::service::state::Ruling;
 use crate::service::{ServerStatus, State};
-use crate::tcp::copy::both_ways;
 use crate::tcp::proxy_protocol::Version;
 use crate::tcp::transport::{Cut, cut};
 use crate::tcp::{Connection, Error, Handler, POSTGRES_ANSWER, POSTGRES_REQUEST, Transport};
+use crate::upstream::relay::both_ways;
 use crate::upstream::{Dial, ServerStream, StreamServer, race};
 
 /// How long a server may take to answer the request for TLS.

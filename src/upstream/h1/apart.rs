@@ -11,18 +11,18 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::PollSender;
 
 use super::{Connection, REUSE_MAX, Receiving, SEND_ON_BYTES_MAX, SEND_ON_TIME_MAX, Talk};
-use crate::http::{Body, BodyError};
+use crate::http::splice::Socket;
+use crate::http::{Body, BodyError, Piece, Source as _};
 
 /// Sends what is left of a request whose response is through.
 pub(super) async fn send_on<IO, G>(mut talk: Talk<IO>, give_back: Option<G>)
 where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    IO: Socket + Send + 'static,
     G: FnOnce(Connection<IO>) + Send + Unpin + 'static,
 {
     let answered = Instant::now();
@@ -63,10 +63,10 @@ where
 /// The body of a response, received by a task that sends the rest of the request even while nobody takes the response.
 pub(super) fn receive<IO, G>(mut receiving: Receiving<IO, G>) -> Body
 where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    IO: Socket + Send + 'static,
     G: FnOnce(Connection<IO>) + Send + Unpin + 'static,
 {
-    let left = receiving.size_hint().exact();
+    let left = receiving.left().exact();
     let (sender, frames) = mpsc::channel(1);
     crate::upstream::spawn(async move {
         let taken = sender.clone();
@@ -88,7 +88,7 @@ fn poll_pass<IO, G>(
     cx: &mut Context<'_>,
 ) -> Poll<()>
 where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    IO: Socket + Send + 'static,
     G: FnOnce(Connection<IO>) + Send + Unpin + 'static,
 {
     loop {
@@ -100,10 +100,10 @@ where
                 return Poll::Pending;
             }
         }
-        let Some(item) = ready!(Pin::new(&mut *receiving).poll_frame(cx)) else {
+        let Some(item) = ready!(Pin::new(&mut *receiving).poll_piece(cx, false)) else {
             return Poll::Ready(());
         };
-        if sender.send_item(item).is_err() {
+        if sender.send_item(item.and_then(Piece::into_frame)).is_err() {
             return Poll::Ready(());
         }
     }

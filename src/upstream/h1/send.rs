@@ -1,16 +1,15 @@
 //! The request on its way to the server.
 
-use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use ::http::request::Parts;
 use ::http::{Method, header};
 use http_body::Body as _;
-use tokio::io::AsyncWrite;
 
 use super::Error;
 use crate::http::h1::{BodyEncoder, HEAD_WRITE, Wire, put_field, put_length};
-use crate::http::{Body, Spelled};
+use crate::http::splice::Socket;
+use crate::http::{Body, Connection as Client, Spelled, forwarded};
 
 /// What of a request is still to be sent.
 pub(super) struct Sending {
@@ -60,7 +59,12 @@ impl Sending {
     }
 
     /// Puts the head: `Host` first, as Go does, then the others, then how the body is framed.
-    pub(super) fn put_head<IO>(&self, wire: &mut Wire<IO>, parts: &Parts) {
+    pub(super) fn put_head<IO>(
+        &self,
+        wire: &mut Wire<IO>,
+        parts: &Parts,
+        forwarded: Option<&Client>,
+    ) {
         let out = wire.flat();
         out.reserve(HEAD_WRITE);
         out.extend_from_slice(parts.method.as_str().as_bytes());
@@ -75,6 +79,9 @@ impl Sending {
         out.extend_from_slice(b" HTTP/1.1\r\n");
         if let Some(host) = parts.headers.get(header::HOST) {
             put_field(out, &header::HOST, host.as_bytes());
+            if let Some(client) = forwarded {
+                forwarded::put(out, host, client);
+            }
         } else {
             put_field(out, &header::HOST, authority.unwrap_or_default().as_bytes());
         }
@@ -150,7 +157,7 @@ impl Sending {
 
     /// Writes what can be written; true once there is nothing more to write. An error is the body's own: that the
     /// server takes no more is kept, since it may have answered before it closed.
-    pub(super) fn poll<IO: AsyncWrite + Unpin>(
+    pub(super) fn poll<IO: Socket>(
         &mut self,
         cx: &mut Context<'_>,
         wire: &mut Wire<IO>,
@@ -161,19 +168,12 @@ impl Sending {
         loop {
             let mut waits = self.held;
             if !self.held && self.encoder != BodyEncoder::Done && wire.takes_more() {
-                match Pin::new(&mut self.body).poll_frame(cx) {
-                    Poll::Ready(Some(Ok(frame))) => {
-                        self.touched = true;
-                        let last = self.body.is_end_stream();
-                        let put = self.encoder.put(wire, frame, last);
-                        put.map_err(|error| Error::RequestBody(error.into()))?;
+                match self.encoder.poll_put(cx, wire, &mut self.body) {
+                    Poll::Ready(Ok(was_piece)) => {
+                        self.touched |= was_piece;
                         continue;
                     }
-                    Poll::Ready(Some(Err(error))) => return Err(Error::RequestBody(error)),
-                    Poll::Ready(None) => {
-                        let end = self.encoder.end(wire);
-                        end.map_err(|error| Error::RequestBody(error.into()))?;
-                    }
+                    Poll::Ready(Err(error)) => return Err(Error::RequestBody(error)),
                     Poll::Pending => waits = true,
                 }
             }

@@ -23,8 +23,14 @@ fn post(path: &str) -> Parts {
     parts
 }
 
-fn extras(body: impl Into<Body>) -> Extras {
-    Extras { body: body.into(), informational: None, head_timeout: None, may_go_on: false }
+fn extras(body: impl Into<Body>) -> Extras<'static> {
+    Extras {
+        body: body.into(),
+        informational: None,
+        head_timeout: None,
+        may_go_on: false,
+        forwarded: None,
+    }
 }
 
 fn streamed(pieces: &'static [&'static str]) -> Body {

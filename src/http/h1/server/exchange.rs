@@ -7,7 +7,6 @@ use std::task::{Context, Poll, ready};
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, Version, header, response};
 use http_body::Body as _;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::{
@@ -18,7 +17,8 @@ use crate::http::h1::encode::{BodyEncoder, HEAD_WRITE, put_field, put_length, pu
 use crate::http::h1::framing::{Decoder, Framing};
 use crate::http::h1::head::{RequestHead, parse_length};
 use crate::http::h1::incoming::{Fault, Incoming, Interim};
-use crate::http::{Body, Drain, Informational, Response, date, upgrade};
+use crate::http::splice::Socket;
+use crate::http::{Body, Drain, Informational, Piece, Response, date, upgrade};
 
 /// Room that is made to read a part of a body.
 const BODY_READ: usize = 16 * 1024;
@@ -39,7 +39,7 @@ struct Call {
     interim: Option<Informational>,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
+impl<IO: Socket> Connection<IO> {
     /// Has a request answered, and writes the answer.
     pub(super) async fn exchange<S: Service>(
         &mut self,
@@ -214,13 +214,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
 
     /// Reads the next part of the request's body for the handler.
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Result<bool, Ended> {
-        loop {
+        let piece = loop {
             match self.decoder.decode(&mut self.wire.read) {
-                Ok(Some(frame)) => {
-                    self.cell.lock().deliver(frame);
-                    self.set_timer();
-                    return Ok(true);
-                }
+                Ok(Some(frame)) => break Piece::Frame(frame),
                 Ok(None) if self.decoder.is_done() => {
                     self.cell.lock().finish(Ok(()));
                     self.set_timer();
@@ -233,6 +229,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
                     return Ok(true);
                 }
             }
+            if self.cell.lock().splices {
+                match self.wire.poll_splice(cx, &mut self.decoder) {
+                    Poll::Ready(Some(piped)) => break Piece::Piped(piped),
+                    Poll::Ready(None) => {}
+                    Poll::Pending => return Ok(false),
+                }
+            }
             let large = self.decoder.left().is_some_and(|left| left > BODY_READ as u64);
             let room = if large { BODY_READ_LARGE } else { BODY_READ };
             match self.wire.poll_fill(cx, room) {
@@ -240,7 +243,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
                 Poll::Ready(Ok(0) | Err(_)) => return Err(Ended::ClientGone),
                 Poll::Ready(Ok(_)) => {}
             }
-        }
+        };
+        self.cell.lock().deliver(piece);
+        self.set_timer();
+        Ok(true)
     }
 
     /// Puts the final head. Gives how the body is to be written, and whether the connection stays: in a drain as long as
@@ -321,18 +327,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             loop {
                 let mut waits = false;
                 if *encoder != BodyEncoder::Done && self.wire.takes_more() {
-                    match Pin::new(&mut *body).poll_frame(cx) {
-                        Poll::Ready(Some(Ok(frame))) => {
-                            let last = body.is_end_stream();
-                            encoder
-                                .put(&mut self.wire, frame, last)
-                                .map_err(|_error| Ended::Aborted)?;
-                            continue;
-                        }
-                        Poll::Ready(Some(Err(_))) => return Poll::Ready(Err(Ended::Aborted)),
-                        Poll::Ready(None) => {
-                            encoder.end(&mut self.wire).map_err(|_error| Ended::Aborted)?;
-                        }
+                    match encoder.poll_put(cx, &mut self.wire, body) {
+                        Poll::Ready(Ok(_)) => continue,
+                        Poll::Ready(Err(_)) => return Poll::Ready(Err(Ended::Aborted)),
                         Poll::Pending => waits = true,
                     }
                 }

@@ -1,4 +1,4 @@
-//! Bytes both ways between a client and a server.
+//! Bytes both ways between a client and a server: of TCP services, and of upgraded connections.
 //!
 //! What is read goes through one buffer that all connections of a core share; a connection has memory of its own only
 //! for what the other side does not take at once. An end of one side is passed on, and the other may go on for a
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::ReadBuf;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::Stream;
+use crate::http::upgrade::Stream;
 
 /// Read at once.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -25,7 +25,7 @@ thread_local! {
 }
 
 /// Copies until both directions have ended. Once one has, the other may go on for `cut`; `None`: for ever.
-pub(super) async fn both_ways(
+pub(crate) async fn both_ways(
     client: &mut (dyn Stream + '_),
     server: &mut (dyn Stream + '_),
     cut: Option<Duration>,
@@ -55,6 +55,20 @@ pub(super) async fn both_ways(
         if up_ended && down_ended { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
+}
+
+/// Copies until both directions have ended, or a side is broken.
+pub(super) async fn until_broken(
+    client: &mut (dyn Stream + '_),
+    server: &mut (dyn Stream + '_),
+) -> io::Result<()> {
+    let (mut up, mut down) = (Direction::default(), Direction::default());
+    poll_fn(|cx| {
+        let up_ended = up.poll_unbroken(cx, client, server)?.is_ready();
+        let down_ended = down.poll_unbroken(cx, server, client)?.is_ready();
+        if up_ended && down_ended { Poll::Ready(Ok(())) } else { Poll::Pending }
+    })
+    .await
 }
 
 /// From one side to the other.
@@ -92,19 +106,32 @@ impl Direction {
         from: &mut (dyn Stream + '_),
         to: &mut (dyn Stream + '_),
     ) -> Poll<()> {
-        loop {
-            let step = match self.state {
-                State::Open => ready!(self.poll_copy(cx, from, to)),
-                State::Ending => {
-                    ready!(Pin::new(&mut *to).poll_shutdown(cx)).map(|()| State::Ended)
-                }
-                State::Ended => return Poll::Ready(()),
-            };
+        while ready!(self.poll_unbroken(cx, from, to)).is_err() {
             // What cannot be read or written any more is at its end; the other direction notices by itself.
-            self.state = step.unwrap_or(match self.state {
+            self.state = match self.state {
                 State::Open => State::Ending,
                 State::Ending | State::Ended => State::Ended,
-            });
+            };
+        }
+        Poll::Ready(())
+    }
+
+    /// Ready once the end has been passed on, and with the first error.
+    fn poll_unbroken(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut (dyn Stream + '_),
+        to: &mut (dyn Stream + '_),
+    ) -> Poll<io::Result<()>> {
+        loop {
+            self.state = match self.state {
+                State::Open => ready!(self.poll_copy(cx, from, to))?,
+                State::Ending => {
+                    ready!(Pin::new(&mut *to).poll_shutdown(cx))?;
+                    State::Ended
+                }
+                State::Ended => return Poll::Ready(Ok(())),
+            };
         }
     }
 

@@ -1,0 +1,194 @@
+//! Accepts connections, and spreads them evenly over the cores (ARCHITECTURE.md, "A request", step 1).
+//!
+//! `SO_REUSEPORT` spreads by a hash, which is even for thousands of connections and not for the few long ones of a CDN. A
+//! core that holds a quarter more than the mean hands what it accepts to the one that holds least.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use super::Entry;
+use super::exchange::Ends;
+use super::places::{Intake, Places};
+use super::stream::Open;
+use super::tcp::{canonical, connection};
+use crate::task::Group;
+
+/// First and longest pause when the process or the system has no descriptor or memory left for a connection.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// One core's part of an entry point.
+pub(super) struct Core {
+    entry: Arc<Entry>,
+    runtime: Handle,
+    /// Bounds the core's connections over all entry points.
+    places: Arc<Places>,
+    /// The connections; its stop token tells them to drain.
+    connections: Group,
+    intake: Mutex<Intake>,
+}
+
+impl Core {
+    pub(super) fn new(entry: &Arc<Entry>, places: &Arc<Places>, runtime: &Handle) -> Self {
+        let connections = Group::new(runtime.clone());
+        let intake = Intake::new(places.clone(), connections.stop_token(), entry.closing.clone());
+        Self {
+            entry: entry.clone(),
+            runtime: runtime.clone(),
+            places: places.clone(),
+            connections,
+            intake: Mutex::new(intake),
+        }
+    }
+
+    /// Accepts from now on. Gives the groups of the acceptor and of the connections.
+    pub(super) fn serve(
+        self: &Arc<Self>,
+        listener: std::net::TcpListener,
+        all: &Arc<[Arc<Self>]>,
+    ) -> io::Result<super::Part> {
+        let _on_the_core = self.runtime.enter();
+        let acceptor = Acceptor {
+            address: canonical(listener.local_addr()?),
+            listener: TcpListener::from_std(listener)?,
+            own: self.clone(),
+            all: all.clone(),
+        };
+        let group = Group::new(self.runtime.clone());
+        group.spawn(acceptor.run(group.stop_token()));
+        Ok((group, self.connections.clone()))
+    }
+
+    fn start(&self, socket: TcpStream, ends: Ends, place: OwnedSemaphorePermit) {
+        let batch = self.intake.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let open = Open::new(&self.entry, place, batch, &self.connections);
+        self.connections.spawn(connection(socket, ends, open));
+    }
+
+    /// Moves a socket from the reactor of the calling core to that of this one.
+    fn adopt(&self, socket: TcpStream) -> io::Result<TcpStream> {
+        let socket = socket.into_std()?;
+        let _on_the_core = self.runtime.enter();
+        TcpStream::from_std(socket)
+    }
+}
+
+struct Acceptor {
+    listener: TcpListener,
+    address: SocketAddr,
+    own: Arc<Core>,
+    all: Arc<[Arc<Core>]>,
+}
+
+impl Acceptor {
+    /// Accepts connections until `stop`, and then those that the kernel has accepted for us already.
+    async fn run(self, stop: CancellationToken) {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
+            () = self.accept_all() => {}
+        }
+        // The runtime has to see them first.
+        tokio::task::yield_now().await;
+        while let Some(accepted) = self.accept().now_or_never() {
+            let (socket, ends) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) if is_exhaustion(&error) => break,
+                Err(_broken) => continue,
+            };
+            let Some(place) = self.own.places.try_take() else { break };
+            self.own.start(socket, ends, place);
+        }
+    }
+
+    async fn accept_all(&self) {
+        let mut pause = PAUSE_MIN;
+        loop {
+            match self.admit_one().await {
+                Ok(()) => pause = PAUSE_MIN,
+                Err(error) if is_exhaustion(&error) => {
+                    warn!(%error, entry_point = %self.own.entry.name, "cannot accept; pausing");
+                    tokio::time::sleep(pause).await;
+                    pause = (pause * 2).min(PAUSE_MAX);
+                }
+                Err(error) => debug!(%error, "a connection broke before it was accepted"),
+            }
+        }
+    }
+
+    async fn accept(&self) -> io::Result<(TcpStream, Ends)> {
+        let (socket, peer) = self.listener.accept().await?;
+        let is_any = self.address.ip().is_unspecified();
+        let local = if is_any { canonical(socket.local_addr()?) } else { self.address };
+        Ok((socket, Ends { remote: canonical(peer), local }))
+    }
+
+    /// Gives the next connection to a core.
+    async fn admit_one(&self) -> io::Result<()> {
+        let (socket, ends) = self.accept().await?;
+        let loads = self.all.iter().map(|core| (core.places.taken(), core));
+        if let Some(other) = relief(self.own.places.taken(), loads)
+            && let Some(place) = other.places.try_take()
+        {
+            other.start(other.adopt(socket)?, ends, place);
+        } else {
+            // Room is made for a client that waits, not for one that may come.
+            let place = self.own.places.take().await.map_err(io::Error::other)?;
+            self.own.start(socket, ends, place);
+        }
+        Ok(())
+    }
+}
+
+/// The core with the fewest connections, where `own` are a quarter more than the mean of all.
+fn relief<C>(own: usize, loads: impl ExactSizeIterator<Item = (usize, C)>) -> Option<C> {
+    let (cores, mut sum) = (loads.len(), 0);
+    let (least, core) = loads.inspect(|(load, _)| sum += load).min_by_key(|(load, _)| *load)?;
+    (least < own && 4 * own * cores >= 5 * sum).then_some(core)
+}
+
+/// True for errors that the next accept would meet again.
+fn is_exhaustion(error: &io::Error) -> bool {
+    let lasting = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM];
+    error.raw_os_error().is_some_and(|code| lasting.contains(&code))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quarter_above_the_mean_goes_to_the_core_with_least() {
+        let of_first =
+            |loads: &[usize]| relief(loads[0], loads.iter().copied().zip(0..loads.len()));
+        assert_eq!(of_first(&[7]), None);
+        assert_eq!(of_first(&[0, 0]), None);
+        assert_eq!(of_first(&[1, 0]), Some(1));
+        assert_eq!(of_first(&[124, 100, 76]), None);
+        assert_eq!(of_first(&[125, 100, 75]), Some(2));
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_small_while_it_idles() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let local = listener.local_addr().unwrap();
+        let socket = TcpStream::connect(local).await.unwrap();
+        let shared = super::super::Shared::new(crate::plan::Handle::default(), None, None);
+        let entry = Entry::new("web", &super::super::Options::default(), &shared).unwrap();
+        let core = Core::new(&Arc::new(entry), &Arc::new(Places::new(1)), &Handle::current());
+        let batch = core.intake.lock().unwrap().next();
+        let open =
+            Open::new(&core.entry, core.places.try_take().unwrap(), batch, &core.connections);
+        let future = connection(socket, Ends { remote: local, local }, open);
+        assert!(size_of_val(&future) <= 256, "{} bytes", size_of_val(&future));
+    }
+}

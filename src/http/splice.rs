@@ -1,0 +1,160 @@
+//! Zero-copy bodies: `splice(2)` moves their bytes from one socket into a pipe, and from there to another socket.
+//!
+//! Pipes are few, since each takes two descriptors and pages of the kernel: a body that gets none is copied.
+
+use std::cell::RefCell;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
+use tokio::io::{AsyncRead, AsyncWrite, Interest};
+use tokio::net::TcpStream;
+
+/// Less than this is cheaper to copy.
+pub(crate) const BYTES_MIN: u64 = 16 * 1024;
+/// Pipes of the process: together half of what Linux lets a user have (`fs.pipe-user-pages-soft`).
+pub(crate) const PIPES_MAX: usize = 128;
+/// Linux counts a page for each fragment of a packet, however large that is.
+const PIPE_SIZE: usize = 256 * 1024;
+/// What a slow reader can keep waiting in a pipe.
+const FILL_MAX: usize = 1024 * 1024;
+/// Empty pipes that a core keeps.
+const IDLE_MAX: usize = 4;
+
+static LIMIT: AtomicUsize = AtomicUsize::new(PIPES_MAX);
+static OPEN: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    static IDLE: RefCell<Vec<Ends>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Lets the process have no more than `pipes`.
+pub(crate) fn limit(pipes: usize) {
+    LIMIT.store(pipes, Relaxed);
+}
+
+/// A connection that HTTP/1 is spoken over.
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {
+    /// Its socket, where nothing stands in between: no TLS, no buffer, no time limit.
+    fn plain_tcp(&self) -> Option<&TcpStream> {
+        None
+    }
+}
+
+impl<IO: Socket> Socket for tokio_rustls::server::TlsStream<IO> {}
+
+#[cfg(test)]
+impl Socket for tokio::io::DuplexStream {}
+
+#[cfg(test)]
+impl Socket for TcpStream {}
+
+struct Ends {
+    read: OwnedFd,
+    write: OwnedFd,
+}
+
+impl Ends {
+    fn open() -> Option<Self> {
+        let one_more = |open| (open < LIMIT.load(Relaxed)).then_some(open + 1);
+        OPEN.fetch_update(Relaxed, Relaxed, one_more).ok()?;
+        let Ok((read, write)) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK) else {
+            OPEN.fetch_sub(1, Relaxed);
+            return None;
+        };
+        if let Err(error) = fcntl_setpipe_size(&write, PIPE_SIZE) {
+            tracing::debug!(%error, "a pipe stays small");
+        }
+        Some(Self { read, write })
+    }
+
+    /// Only for an empty pipe: whoever takes it next would get another client's bytes.
+    fn put_back(self) {
+        IDLE.with_borrow_mut(|idle| {
+            if idle.len() < IDLE_MAX {
+                idle.push(self);
+            }
+        });
+    }
+}
+
+impl Drop for Ends {
+    fn drop(&mut self) {
+        OPEN.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Bytes of a body that wait in a pipe. Dropping them closes it.
+pub(crate) struct Piped {
+    ends: Ends,
+    bytes: usize,
+}
+
+impl Piped {
+    /// Takes what has come at `socket`, up to `most` bytes. `None` where an ordinary read has to: there is no pipe, the
+    /// call is forbidden, or the connection has ended.
+    pub(crate) fn poll_fill(
+        socket: &TcpStream,
+        cx: &mut Context<'_>,
+        most: u64,
+    ) -> Poll<Option<Self>> {
+        let most = usize::try_from(most).unwrap_or(FILL_MAX).min(FILL_MAX);
+        while ready!(socket.poll_read_ready(cx)).is_ok()
+            && let Some(ends) = IDLE.with_borrow_mut(Vec::pop).or_else(Ends::open)
+        {
+            let filled = socket.try_io(Interest::READABLE, || {
+                Ok(splice(socket, None, &ends.write, None, most, SpliceFlags::NONBLOCK)?)
+            });
+            if let Ok(bytes @ 1..) = filled {
+                return Poll::Ready(Some(Self { ends, bytes }));
+            }
+            ends.put_back();
+            if !filled.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+                break;
+            }
+        }
+        Poll::Ready(None)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.bytes
+    }
+
+    /// Writes once from `slot` to `socket`, and says how much. The slot is emptied with its last byte.
+    pub(crate) fn poll_drain(
+        slot: &mut Option<Self>,
+        socket: &TcpStream,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        let Some(Self { ends, bytes }) = slot else { return Poll::Ready(Ok(0)) };
+        let count = loop {
+            ready!(socket.poll_write_ready(cx))?;
+            let drained = socket.try_io(Interest::WRITABLE, || {
+                Ok(splice(&ends.read, None, socket, None, *bytes, SpliceFlags::NONBLOCK)?)
+            });
+            match drained {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                drained => break drained?,
+            }
+        };
+        *bytes -= count;
+        if let Some(empty) = slot.take_if(|piped| piped.bytes == 0) {
+            empty.ends.put_back();
+        }
+        Poll::Ready(Ok(count))
+    }
+
+    /// Copies the bytes after all, for a reader that cannot splice.
+    pub(crate) fn into_bytes(self) -> io::Result<Bytes> {
+        let mut bytes = vec![0; self.bytes];
+        if rustix::io::read(&self.ends.read, &mut bytes)? < self.bytes {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.ends.put_back();
+        Ok(bytes.into())
+    }
+}
