@@ -7,7 +7,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, ReadBuf};
+use tokio::net::TcpStream;
 use tokio_util::io::poll_read_buf;
 
 use super::framing::Decoder;
@@ -35,6 +37,8 @@ pub(crate) struct Wire<IO> {
     /// Written last.
     piped: Option<Piped>,
     unflushed: bool,
+    /// The stream is shut down right behind what waits.
+    pub(super) closes: bool,
     /// Bytes of this message that the stream has taken.
     pub(crate) written: u64,
 }
@@ -50,6 +54,7 @@ impl<IO> Wire<IO> {
             tail: Bytes::new(),
             piped: None,
             unflushed: false,
+            closes: false,
             written: 0,
         }
     }
@@ -172,13 +177,16 @@ impl<IO: Socket> Wire<IO> {
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.are_buffers_written() {
             let flat = self.flat.get(self.flat_written..).unwrap_or_default();
-            let io = Pin::new(&mut self.io);
             let count = if self.body.is_empty() && self.tail.is_empty() {
-                ready!(io.poll_write(cx, flat))?
+                let last = self.io.plain_tcp().filter(|_| self.closes);
+                match last.and_then(|socket| send_corked(socket, flat)) {
+                    Some(count) => count,
+                    None => ready!(Pin::new(&mut self.io).poll_write(cx, flat))?,
+                }
             } else {
                 let all = [IoSlice::new(flat), IoSlice::new(&self.body), IoSlice::new(&self.tail)];
                 let all = if flat.is_empty() { all.get(1..) } else { Some(&all[..]) };
-                ready!(io.poll_write_vectored(cx, all.unwrap_or_default()))?
+                ready!(Pin::new(&mut self.io).poll_write_vectored(cx, all.unwrap_or_default()))?
             };
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
@@ -201,4 +209,10 @@ impl<IO: Socket> Wire<IO> {
     pub(crate) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
     }
+}
+
+/// Has the kernel hold the last bytes back for the FIN: one packet and one wake-up of the peer, not two. `None` where an ordinary
+/// write has to wait, or to say what is wrong.
+fn send_corked(socket: &TcpStream, bytes: &[u8]) -> Option<usize> {
+    SockRef::from(socket).send_with_flags(bytes, libc::MSG_MORE | libc::MSG_NOSIGNAL).ok()
 }

@@ -18,7 +18,7 @@ use super::line::Line;
 use super::upload::Upload;
 use crate::http::interim::Interim;
 use crate::http::{Body, BodyError, Late, Response};
-use crate::timer::Timer;
+use crate::timer::{Timer, coarse_now};
 
 /// How long a client that has its response may pause in sending a body that nobody reads, and how long it may take for
 /// all of it. Some lose a response when a reset comes with it.
@@ -179,7 +179,7 @@ impl<F: Future<Output = Response>> Stream<F> {
     /// The response is on its way. Where the client still sends its body, it may go on for a while: some servers answer first
     /// and read then.
     fn has_answered(&mut self, line: &mut Line) {
-        self.answer = Answer::Sent(Instant::now() + REST_MAX);
+        self.answer = Answer::Sent(coarse_now() + REST_MAX);
         if self.upload.is_open {
             self.upload.settle(self.id, line);
             if !self.upload.is_read() {
@@ -193,7 +193,7 @@ impl<F: Future<Output = Response>> Stream<F> {
     pub(super) fn has_sent(&mut self) {
         if let Answer::Sent(until) = self.answer {
             // While somebody reads it, a pause may be the reader's.
-            let pause = Instant::now() + PAUSE_MAX;
+            let pause = coarse_now() + PAUSE_MAX;
             self.timer.set(Some(if self.upload.is_read() { until } else { until.min(pause) }));
         }
     }

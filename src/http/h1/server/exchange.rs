@@ -61,6 +61,8 @@ impl<IO: Socket> Connection<IO> {
             _ => response.into_parts(),
         };
         let (mut encoder, keep_alive) = self.put_head(&parts, &body, &meta, drain);
+        self.wire.closes =
+            !keep_alive && matches!(body, Body::Empty | Body::Full(_)) && !self.cell.lock().is_read;
         let written = poll_fn(|cx| self.poll_write(cx, &mut encoder, &mut body)).await;
         drop(body);
         // Without its last chunk the client sees that the response is not whole, and may have a use for what there is.
