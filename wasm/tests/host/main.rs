@@ -1,0 +1,1 @@
+//! Guests in a few lines of text.
