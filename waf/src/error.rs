@@ -1,0 +1,88 @@
+//! Why a rule set cannot be read or compiled.
+
+use std::{fmt, io, path::PathBuf, sync::Arc};
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot read `{}`: {source}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error(
+        "no rule set found: it is a folder with `rules/*.conf`, as a release of the Core Rule Set has"
+    )]
+    NoRuleSet,
+    #[error(
+        "the rule set has more than {files} files or {bytes} bytes: keep only rules in its folder"
+    )]
+    TooLarge { files: usize, bytes: usize },
+    #[error("the Core Rule Set {version} is too old: use version 4")]
+    TooOld { version: String },
+    #[error("`crsEnabled` needs a rule set: set `waf.rules` or run `pontoon waf install`")]
+    NotInstalled,
+    #[error("{place}: {problem}")]
+    Directive { place: Place, problem: Problem },
+    #[error("`{name}` must be {expected}")]
+    Option { name: &'static str, expected: &'static str },
+    #[error("exclusion {number}: {remedy}")]
+    Exclusion { number: usize, remedy: &'static str },
+}
+
+/// Where a directive stands. Numbers count from 1.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Place {
+    File { name: Arc<str>, line: usize },
+    Entry(usize),
+}
+
+impl Place {
+    pub(crate) fn error(&self, problem: Problem) -> Error {
+        Error::Directive { place: self.clone(), problem }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File { name, line } => write!(formatter, "{name}, line {line}"),
+            Self::Entry(number) => write!(formatter, "entry {number} of `directives`"),
+        }
+    }
+}
+
+/// What is wrong with a directive.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Problem {
+    #[error("unknown or unsupported {kind} `{name}`: correct it or take it out")]
+    Unknown { kind: &'static str, name: String },
+    #[error("found `{found}`: write {expected}")]
+    Invalid { found: String, expected: &'static str },
+    #[error("a quote is left open: close it")]
+    OpenQuote,
+    #[error("the expression does not compile ({0}): write it in the syntax of RE2")]
+    Expression(String),
+    #[error("the rule has no id: add `id:NUMBER` to its actions")]
+    NoId,
+    #[error("id {id} is taken ({first}): give each rule an id of its own")]
+    DuplicateId { id: u32, first: Place },
+    #[error("no `SecRule` follows `chain`: add one, or take `chain` out")]
+    OpenChain,
+    #[error(
+        "id, phase, skips and disruptive actions belong to the first rule of a chain: move them there"
+    )]
+    ActionInChain,
+    #[error("the rule set has no file `{0}`: only its files can be named, as `@owasp_crs/NAME`")]
+    NoFile(String),
+    #[error("`{0}` is part of the rule set: set `crsEnabled: true`")]
+    NotEnabled(String),
+    #[error("too many includes, or a file includes itself: include each file once")]
+    Includes,
+}
+
+impl Problem {
+    pub(crate) fn unknown(kind: &'static str, name: &str) -> Self {
+        Self::Unknown { kind, name: crate::report::printable(name.as_bytes(), 80) }
+    }
+
+    pub(crate) fn invalid(found: &str, expected: &'static str) -> Self {
+        Self::Invalid { found: crate::report::printable(found.as_bytes(), 80), expected }
+    }
+}

@@ -1,0 +1,1 @@
+//! The gate never changes a verdict.

@@ -1,0 +1,199 @@
+//! The variables that a request and its response fill.
+
+use std::net::SocketAddr;
+
+use crate::{
+    body::{self, Bounds, Fault, Sink},
+    seclang::variable::Variable,
+    text::Text,
+    transform,
+};
+
+pub(crate) struct Input {
+    /// By variable. A single value is a field without a name.
+    fields: [Vec<Field>; Variable::COUNT],
+}
+
+pub(crate) struct Field {
+    pub(crate) name: Text,
+    pub(crate) value: Text,
+    /// Whether it is secret though its name does not tell, as in XML.
+    pub(crate) is_secret: bool,
+}
+
+impl Field {
+    /// What `variable` shows of it.
+    pub(crate) fn text(&self, variable: Variable) -> &Text {
+        if variable.names_of().is_some() { &self.name } else { &self.value }
+    }
+}
+
+/// The field that a value was made of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(crate) variable: Variable,
+    pub(crate) index: usize,
+}
+
+impl Input {
+    pub(crate) fn empty() -> Self {
+        Self { fields: [const { Vec::new() }; Variable::COUNT] }
+    }
+
+    pub(crate) fn new(request: &http::request::Parts, client: SocketAddr, id: &str) -> Self {
+        let mut input = Self::empty();
+        let (uri, method, protocol) =
+            (&request.uri, request.method.as_str(), format!("{:?}", request.version));
+        let target = match (uri.path(), uri.query()) {
+            ("", _) => uri.to_string(),
+            (path, None) => path.to_owned(),
+            (path, Some(query)) => [path, query].join("?"),
+        };
+        let path = transform::percent_decode(uri.path().as_bytes());
+        input.add_headers(Variable::RequestHeaders, &request.headers);
+        let host = input.get(Variable::RequestHeaders, b"host");
+        let server = http::uri::Authority::try_from(host)
+            .map_or_else(|_| host.to_vec(), |host| host.host().into());
+        input.set(Variable::ServerName, server.to_ascii_lowercase());
+        input.set(Variable::RequestLine, [method, &target, &protocol].join(" "));
+        input.set(Variable::RequestMethod, method);
+        input.set(Variable::RequestProtocol, protocol);
+        input.set(Variable::RequestUri, target);
+        input.set(Variable::QueryString, uri.query().unwrap_or_default());
+        input.set(
+            Variable::RequestBasename,
+            path.rsplit(|byte| b"/\\".contains(byte)).next().unwrap_or_default(),
+        );
+        input.set(Variable::RequestFilename, path);
+        input.set(Variable::RemoteAddr, client.ip().to_canonical().to_string());
+        input.set(Variable::RemotePort, client.port().to_string());
+        input.set(Variable::UniqueId, id);
+        input
+    }
+
+    /// Takes the query and the cookies apart.
+    pub(crate) fn parse_head(&mut self, bounds: Bounds) -> Result<(), Fault> {
+        let query = self.get(Variable::QueryString, b"").to_vec();
+        let cookies = self.all(Variable::RequestHeaders, b"cookie").collect::<Vec<_>>().join(&b';');
+        let of_query = body::form(&query, Variable::ArgsGet, &mut Sink::new(self, bounds));
+        self.measure_arguments();
+        let mut sink = Sink::new(self, bounds);
+        for cookie in cookies
+            .split(|&byte| byte == b';')
+            .map(<[u8]>::trim_ascii)
+            .filter(|cookie| !cookie.is_empty())
+        {
+            let (name, value) = body::cut(cookie, b'=');
+            sink.add(Variable::RequestCookies, name.trim_ascii(), value.trim_ascii())?;
+        }
+        of_query
+    }
+
+    pub(crate) fn measure_arguments(&mut self) {
+        let bytes: usize = self
+            .fields(Variable::Args)
+            .map(|field| field.name.bytes().len() + field.value.bytes().len())
+            .sum();
+        self.set(Variable::ArgsCombinedSize, bytes.to_string());
+    }
+
+    pub(crate) fn add_response(&mut self, response: &http::response::Parts) {
+        self.add_headers(Variable::ResponseHeaders, &response.headers);
+        self.set(Variable::ResponseStatus, response.status.as_str());
+        self.set(Variable::ResponseProtocol, format!("{:?}", response.version));
+        self.set(
+            Variable::ResponseContentType,
+            body::media_type(self.get(Variable::ResponseHeaders, b"content-type")),
+        );
+        self.set(
+            Variable::ResponseContentLength,
+            self.get(Variable::ResponseHeaders, b"content-length").to_vec(),
+        );
+    }
+
+    fn add_headers(&mut self, variable: Variable, headers: &http::HeaderMap) {
+        self.list(variable).reserve(headers.len());
+        for (name, value) in headers {
+            self.add(variable, name.as_str().into(), value.as_bytes().into()).is_secret =
+                value.is_sensitive();
+        }
+    }
+
+    fn list(&mut self, variable: Variable) -> &mut Vec<Field> {
+        self.fields.get_mut(variable as usize).expect("there is a list for each variable")
+    }
+
+    pub(crate) fn add(&mut self, variable: Variable, name: Vec<u8>, value: Vec<u8>) -> &mut Field {
+        self.list(variable).push_mut(Field {
+            name: Text::new(name),
+            value: Text::new(value),
+            is_secret: false,
+        })
+    }
+
+    pub(crate) fn set(&mut self, variable: Variable, value: impl Into<Vec<u8>>) {
+        *self.list(variable) = Vec::with_capacity(1);
+        self.add(variable, Vec::new(), value.into());
+    }
+
+    pub(crate) fn set_flag(&mut self, variable: Variable, is_set: bool) {
+        self.set(variable, if is_set { "1" } else { "0" });
+    }
+
+    #[inline]
+    pub(crate) fn fields(&self, variable: Variable) -> impl Iterator<Item = &Field> {
+        let list =
+            |variable: Variable| self.fields.get(variable as usize).map_or(&[][..], Vec::as_slice);
+        let stored = match variable.names_of().unwrap_or(variable) {
+            Variable::Args => {
+                return list(Variable::ArgsGet).iter().chain(list(Variable::ArgsPost));
+            }
+            Variable::RequestUriRaw => Variable::RequestUri,
+            Variable::MultipartFilename => Variable::Files,
+            Variable::MultipartUnmatchedBoundary => Variable::MultipartStrictError,
+            Variable::ReqbodyProcessorError => Variable::ReqbodyError,
+            other => other,
+        };
+        list(stored).iter().chain(&[])
+    }
+
+    pub(crate) fn field(&self, origin: Origin) -> Option<&Field> {
+        self.fields(origin.variable).nth(origin.index)
+    }
+
+    pub(crate) fn name(&self, origin: Origin) -> &[u8] {
+        self.field(origin).map_or(b"", |field| field.name.bytes())
+    }
+
+    /// The first member with this name, or the first of all for an empty name.
+    pub(crate) fn locate(&self, variable: Variable, name: &[u8]) -> Option<Origin> {
+        let index = self
+            .fields(variable)
+            .position(|field| name.is_empty() || field.name.bytes().eq_ignore_ascii_case(name))?;
+        Some(Origin { variable, index })
+    }
+
+    /// Empty where there is no such member.
+    pub(crate) fn get(&self, variable: Variable, name: &[u8]) -> &[u8] {
+        self.locate(variable, name)
+            .and_then(|origin| self.field(origin))
+            .map_or(b"", |field| field.text(variable).bytes())
+    }
+
+    pub(crate) fn all(
+        &self,
+        variable: Variable,
+        name: &'static [u8],
+    ) -> impl Iterator<Item = &[u8]> {
+        self.fields(variable)
+            .filter(move |field| field.name.bytes() == name)
+            .map(|field| field.value.bytes())
+    }
+
+    pub(crate) fn forget_derived(&mut self) {
+        for field in self.fields.iter_mut().flatten() {
+            field.name.forget_derived();
+            field.value.forget_derived();
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! One request on its way through the five phases.
+
+use std::{cell::Cell, sync::Arc};
+
+use crate::{
+    BodyLimit, Match, Mode, OverLimit, Refusal, Report,
+    body::{Fault, Processor, Sink},
+    evaluate::{Evaluation, State},
+    input::Input,
+    rules::Program,
+    seclang::{action::Disruption, variable::Variable},
+    transform::hex_digits,
+};
+
+/// The id under which a body beyond its limit is reported, and can be excluded.
+pub const RULE_BODY_LIMIT: u32 = 200_010;
+/// The id under which a request is refused that cannot be inspected within the bounds of the engine.
+pub const RULE_BOUNDS: u32 = 200_011;
+
+const MATCHES_MAX: usize = 50;
+const MATCHES_PER_RULE_MAX: usize = 10;
+const LOCATION_BYTES_MAX: usize = 2048;
+/// Transformed values beyond this are dropped, and made again if another rule wants them.
+const KEPT_BYTES_MAX: usize = 16 << 20;
+/// What may stay of them while the request waits for its server.
+const KEPT_BYTES_IDLE_MAX: usize = 64 << 10;
+
+/// Its methods are called in their order. They return a refusal only where it is to be enforced.
+pub struct Transaction(Box<Inspection>);
+
+struct Inspection {
+    program: Arc<Program>,
+    input: Input,
+    state: State,
+    report: Report,
+    enforced: Option<Refusal>,
+    /// The last phase that an `allow` has ended.
+    allowed_through: u8,
+    /// A bound that the head exceeds.
+    exceeded: Option<&'static str>,
+}
+
+impl Transaction {
+    pub(crate) fn new(program: Arc<Program>, input: Input) -> Self {
+        let state = State::new(&program);
+        Self(Box::new(Inspection {
+            program,
+            input,
+            state,
+            report: Report::default(),
+            enforced: None,
+            allowed_through: 0,
+            exceeded: None,
+        }))
+    }
+
+    /// Phase 1.
+    pub fn request_head(&mut self) -> Option<Refusal> {
+        if self.0.runs(1) {
+            self.0.read_head();
+            self.0.run(1);
+            // Rules may have switched the firewall off for this request, and its bounds with it.
+            if let Some(message) = self.0.exceeded
+                && self.0.runs(2)
+            {
+                self.0.exceed(RULE_BOUNDS, Variable::Args, message, Some(400));
+            }
+        }
+        self.0.enforced.clone()
+    }
+
+    /// How much of this request's body is inspected, now that phase 1 may have allowed it or turned that off.
+    pub fn request_body_limit(&self) -> Option<BodyLimit> {
+        (self.0.runs(2) && self.0.state.request_access).then_some(self.0.program.settings.request)
+    }
+
+    /// Phase 2, also for a request without a body. Unless it `is_whole`, `body` is the beginning of a longer one.
+    pub fn request_body(&mut self, body: &[u8], is_whole: bool) -> Option<Refusal> {
+        if self.request_body_limit().is_some() {
+            self.0.read_body(body, is_whole);
+        }
+        self.0.run(2);
+        self.0.enforced.clone()
+    }
+
+    /// Phase 3.
+    pub fn response_head(&mut self, response: &http::response::Parts) -> Option<Refusal> {
+        if self.0.program.checks_responses {
+            self.0.input.add_response(response);
+            self.0.run(3);
+        } else {
+            self.0.input.set(Variable::ResponseStatus, response.status.as_str());
+        }
+        self.0.enforced.clone()
+    }
+
+    /// How much of the response's body is inspected: nothing of other types, compressed bodies and event streams.
+    pub fn response_body_limit(&self) -> Option<BodyLimit> {
+        let Inspection { program, input, state, .. } = &*self.0;
+        let media_type = input.get(Variable::ResponseContentType, b"");
+        let is_inspected = state.response_access
+            && self.0.runs(4)
+            && media_type != b"text/event-stream"
+            && program.settings.response_types.iter().any(|wanted| wanted.as_bytes() == media_type)
+            && input
+                .all(Variable::ResponseHeaders, b"content-encoding")
+                .all(|coding| coding.eq_ignore_ascii_case(b"identity"));
+        is_inspected.then_some(program.settings.response)
+    }
+
+    /// Phase 4, also where no body is inspected.
+    pub fn response_body(&mut self, body: &[u8], is_whole: bool) -> Option<Refusal> {
+        if let Some(limit) = self.response_body_limit() {
+            let is_cut = !is_whole || body.len() > limit.bytes;
+            self.0.input.set(Variable::ResponseBody, body.get(..limit.bytes).unwrap_or(body));
+            self.0.input.set_flag(Variable::OutboundDataError, is_cut);
+            if is_cut {
+                self.0.exceed_limit(Variable::ResponseBody, limit, 500);
+            }
+        }
+        self.0.run(4);
+        self.0.enforced.clone()
+    }
+
+    /// Phase 5, which refuses nothing.
+    pub fn finish(mut self) -> Report {
+        self.0.run(5);
+        Report { score: self.0.state.score, ..self.0.report }
+    }
+}
+
+impl Inspection {
+    fn runs(&self, phase: u8) -> bool {
+        self.state.mode != Mode::Off
+            && phase > self.allowed_through
+            && (self.enforced.is_none() || phase == 5)
+    }
+
+    fn read_head(&mut self) {
+        let path = self.input.get(Variable::RequestFilename, b"");
+        let switches = self.program.switches.iter();
+        self.state.switches = switches
+            .map(|switch| {
+                switch.exclusion.as_ref().is_some_and(|exclusion| exclusion.holds_at(path))
+            })
+            .collect();
+        self.state.processor =
+            Processor::of(self.input.get(Variable::RequestHeaders, b"content-type"));
+        self.input
+            .set(Variable::ReqbodyProcessor, self.state.processor.map_or("", Processor::name));
+        if let Err(Fault::Bound(message)) = self.input.parse_head(self.program.settings.bounds) {
+            self.exceeded = Some(message);
+        }
+    }
+
+    fn read_body(&mut self, body: &[u8], is_whole: bool) {
+        let (mut limit, bounds) = (self.program.settings.request, self.program.settings.bounds);
+        let processor = self.state.processor.unwrap_or(Processor::Raw);
+        if processor != Processor::Multipart {
+            limit.bytes = limit.bytes.min(bounds.no_files_bytes);
+        }
+        let is_cut = !is_whole || body.len() > limit.bytes;
+        self.input.set(Variable::RequestBodyLength, body.len().to_string());
+        self.input.set_flag(Variable::InboundDataError, is_cut);
+        self.input.set_flag(Variable::MultipartStrictError, false);
+        let mut body = body.get(..limit.bytes).unwrap_or(body);
+        if is_cut {
+            self.exceed_limit(Variable::RequestBody, limit, 413);
+            body = without_cut_character(body);
+        }
+        if self.enforced.is_some() {
+            return;
+        }
+        let mut error = None;
+        match processor.parse(body, &mut Sink::new(&mut self.input, bounds)) {
+            Ok(()) => {}
+            Err(Fault::Unfinished) => error = (!is_cut).then_some("it ends too early"),
+            Err(Fault::Malformed(why)) => error = Some(why),
+            Err(Fault::TooLong) => self.exceed_limit(
+                Variable::RequestBody,
+                BodyLimit { bytes: bounds.no_files_bytes, ..limit },
+                413,
+            ),
+            Err(Fault::Bound(message)) => {
+                self.exceed(RULE_BOUNDS, Variable::RequestBody, message, Some(400));
+            }
+        }
+        self.input.set_flag(Variable::ReqbodyError, error.is_some());
+        if let Some(why) = error {
+            self.input.set(Variable::ReqbodyErrorMsg, why);
+        }
+        if !body.is_empty() {
+            self.input.measure_arguments();
+            if matches!(processor, Processor::Form | Processor::Raw)
+                || error.is_some()
+                || self.state.forces_body_variable
+            {
+                self.input
+                    .set(Variable::RequestBody, body.get(..bounds.no_files_bytes).unwrap_or(body));
+            }
+        }
+    }
+
+    fn exceed_limit(&mut self, variable: Variable, limit: BodyLimit, status: u16) {
+        let (status, outcome) = match limit.over {
+            OverLimit::Refuse => (Some(status), ""),
+            OverLimit::Pass => (None, "; the rest was not inspected"),
+        };
+        let message =
+            format!("The body is longer than the limit of {} bytes{outcome}", limit.bytes);
+        self.exceed(RULE_BODY_LIMIT, variable, &message, status);
+    }
+
+    /// Reports a limit of the engine as if it were a rule, unless an exclusion lifts it.
+    fn exceed(&mut self, rule: u32, variable: Variable, message: &str, status: Option<u16>) {
+        let active =
+            self.program.switches.iter().zip(&self.state.switches).filter(|(_, is_on)| **is_on);
+        if active
+            .filter_map(|(switch, _)| switch.exclusion.as_ref())
+            .any(|exclusion| exclusion.lifts(rule))
+        {
+            return;
+        }
+        self.report.matches.push(Match {
+            rule,
+            message: message.to_owned(),
+            variable: variable.name().to_owned(),
+            ..Match::default()
+        });
+        if let Some(status) = status {
+            self.refuse(Refusal { status, rule, location: None });
+        }
+    }
+
+    fn refuse(&mut self, refusal: Refusal) {
+        if self.state.mode == Mode::Block {
+            self.report.refusal = Some(self.enforced.get_or_insert(refusal).clone());
+        } else if self.state.mode == Mode::Detect {
+            self.report.refusal.get_or_insert(refusal);
+        }
+    }
+
+    fn run(&mut self, phase: u8) {
+        let program = self.program.clone();
+        let Some(rules) = program.phases.get(usize::from(phase) - 1) else { return };
+        let kept_bytes = Cell::new(0);
+        let was_exhausted = self.state.is_exhausted();
+        let mut position = 0;
+        while self.runs(phase)
+            && let Some(rule) = rules.get(position)
+        {
+            let (processor, score) = (self.state.processor, self.state.score);
+            let mut evaluation = Evaluation {
+                program: &program,
+                rule,
+                input: &self.input,
+                state: &mut self.state,
+                kept_bytes: &kept_bytes,
+            };
+            position += 1;
+            if evaluation.run() {
+                position = rule.next;
+                if rule.detects() {
+                    record(&evaluation, score, &mut self.report);
+                }
+                if let Disruption::Allow { through_phase } = rule.disruption {
+                    self.allowed_through = through_phase.max(phase);
+                } else if phase < 5
+                    && let Some(refusal) = refusal(&evaluation)
+                {
+                    self.refuse(refusal);
+                }
+            }
+            if processor != self.state.processor {
+                self.input.set(
+                    Variable::ReqbodyProcessor,
+                    self.state.processor.map_or("", Processor::name),
+                );
+            }
+            if kept_bytes.get() > KEPT_BYTES_MAX {
+                self.input.forget_derived();
+                kept_bytes.set(0);
+            }
+        }
+        if kept_bytes.get() > KEPT_BYTES_IDLE_MAX {
+            self.input.forget_derived();
+        }
+        if self.state.is_exhausted() && !was_exhausted && phase < 5 {
+            self.exceed(
+                RULE_BOUNDS,
+                Variable::Tx,
+                "The rules write too much for this request",
+                Some(400),
+            );
+        }
+    }
+}
+
+fn record(evaluation: &Evaluation<'_>, score_before: u32, report: &mut Report) {
+    // The rule that refuses is always told.
+    let is_cause = evaluation.rule.refuses() && report.refusal.is_none();
+    let room = MATCHES_MAX
+        .saturating_sub(report.matches.len())
+        .clamp(is_cause.into(), MATCHES_PER_RULE_MAX);
+    let hits = &evaluation.state.hits;
+    if room > 0 {
+        // The first match also carries what earlier links of the chain have scored.
+        let score =
+            hits.iter().skip(1).fold(evaluation.state.score - score_before, |score, hit| {
+                score.saturating_sub(hit.score)
+            });
+        report.matches.push(Match { score, ..Match::new(evaluation, hits.first()) });
+        report
+            .matches
+            .extend(hits.iter().take(room).skip(1).map(|hit| Match::new(evaluation, Some(hit))));
+    }
+}
+
+fn refusal(evaluation: &Evaluation<'_>) -> Option<Refusal> {
+    let rule = evaluation.rule;
+    match &rule.disruption {
+        Disruption::Pass | Disruption::Allow { .. } => None,
+        Disruption::Deny => {
+            Some(Refusal { status: rule.status.unwrap_or(403), rule: rule.id, location: None })
+        }
+        Disruption::Redirect(target) => {
+            let mut location = String::new();
+            for &byte in evaluation.expand(target).iter().take(LOCATION_BYTES_MAX) {
+                if byte.is_ascii_graphic() {
+                    location.push(byte.into());
+                } else {
+                    location.push('%');
+                    location.extend(hex_digits(byte).map(char::from));
+                }
+            }
+            let status =
+                rule.status.filter(|status| matches!(status, 301..=303 | 307 | 308)).unwrap_or(302);
+            Some(Refusal { status, rule: rule.id, location: Some(location) })
+        }
+    }
+}
+
+/// Takes off a last character that the limit may have cut in two, plain or percent-encoded: rules refuse bad encodings.
+fn without_cut_character(body: &[u8]) -> &[u8] {
+    let ([whole @ .., b'%'] | [whole @ .., b'%', _] | whole) = body;
+    let mut rest = whole;
+    for _ in 0..4 {
+        match rest {
+            [before @ .., 0x80..0xc0]
+            | [before @ .., b'%', b'8' | b'9' | b'A' | b'B' | b'a' | b'b', _] => rest = before,
+            [before @ .., 0xc0..=0xff] | [before @ .., b'%', b'C'..=b'F' | b'c'..=b'f', _] => {
+                return before;
+            }
+            _ => break,
+        }
+    }
+    whole
+}
