@@ -1,7 +1,8 @@
 //! How much passes: requests, errors and durations of the last hour, by entry point, router, service and server.
 //!
-//! A request costs one look-up in a table of its own core. Once a second the control plane takes the tables and adds them
-//! to the hour. Metrics are something else: they have labels for methods and codes, no past, and are off by default.
+//! A request costs one look-up in a table of its own core. Once a second the control plane swaps each table for a second one,
+//! which is all that a core can wait for, and moves its counts to the hour. Names stay in both while their way is in use.
+//! Metrics are something else: they have labels for methods and codes, no past, and are off by default.
 //!
 //! Errors are answers of 500 and more. Of a tunnel only the request counts, not its duration. Requests of routers of our
 //! own (the API, `ping`), and of those that neither metrics nor access log may tell of, do not count.
@@ -26,8 +27,12 @@ use crate::cores::PerCore;
 pub(crate) use self::history::Series;
 pub(crate) use self::wire::{Asked, NAMES_MAX, POINTS_MAX, Told};
 
-/// Ways of one core between two looks; beyond, only the whole is counted.
-const WAYS_MAX: usize = 16_384;
+/// Ways in a table of one core; beyond, only the whole is counted.
+const WAYS_MAX: usize = 16_384 + KEPT_MAX;
+/// Ways that stay in a table after a look, so that there is always room for new ones.
+const KEPT_MAX: usize = 8192;
+/// Seconds without a request after which a way leaves a table.
+const KEPT_SECONDS: u32 = 300;
 /// Names of each kind; beyond, new ones are not counted until others are an hour old. Each has about 1 kB.
 const HOURS_MAX: usize = 32_768;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -63,6 +68,8 @@ type Names = Box<[(Kind, Arc<str>)]>;
 #[derive(Debug)]
 struct Passed {
     names: Names,
+    /// The second of the last look that found requests.
+    used: u32,
     count: Count,
     durations: Durations,
 }
@@ -119,6 +126,7 @@ impl Traffic {
         let (sum, durations) = if has_room {
             let new = || Passed {
                 names: names(summary),
+                used: 0,
                 count: Count::default(),
                 durations: Durations::default(),
             };
@@ -144,7 +152,7 @@ impl Traffic {
         }
     }
 
-    /// Adds what the cores have counted up to the second `now`. `spare` holds their empty tables, which keep their room.
+    /// Adds what the cores have counted up to the second `now`. `spare` holds their other tables, without counts.
     fn look(&self, now: u32, spare: &mut Vec<Core>) {
         let mut taken = 0;
         self.cores.each(|core| {
@@ -161,9 +169,18 @@ impl Traffic {
         for core in spare {
             let rest = std::mem::take(&mut core.rest);
             hours.all.add(now, rest, &std::mem::take(&mut core.rest_durations));
-            for (_, passed) in core.ways.drain() {
-                hours.add(&passed);
-            }
+            let mut kept = 0;
+            core.ways.retain(|_, passed| {
+                if passed.count.requests > 0 {
+                    hours.add(passed);
+                    passed.count = Count::default();
+                    passed.durations = Durations::default();
+                    passed.used = now;
+                }
+                let stays = kept < KEPT_MAX && now.saturating_sub(passed.used) < KEPT_SECONDS;
+                kept += usize::from(stays);
+                stays
+            });
         }
         if now.is_multiple_of(FORGET_EVERY) {
             for names in &mut hours.names {
@@ -211,7 +228,12 @@ impl Traffic {
 impl Hours {
     fn add(&mut self, passed: &Passed) {
         self.all.add(self.now, passed.count, &passed.durations);
-        for (kind, name) in &passed.names {
+        for (place, named) in passed.names.iter().enumerate() {
+            // A router that balances itself names its service twice.
+            if passed.names.iter().take(place).any(|earlier| earlier == named) {
+                continue;
+            }
+            let (kind, name) = named;
             let Some(names) = self.names.get_mut(*kind as usize) else { continue };
             if names.len() >= HOURS_MAX && !names.contains_key(name) {
                 continue;
@@ -237,20 +259,16 @@ impl Way {
     }
 }
 
-/// Each name once: a router that balances itself names one service only.
+/// All names of a way, equal ones too: an address that is not held could become that of another name.
 fn names(summary: &Summary<'_>) -> Names {
-    let mut names = vec![(Kind::EntryPoint, summary.entry_point.clone())];
+    let entry_point = std::iter::once((Kind::EntryPoint, summary.entry_point));
     let routers = summary.above.iter().map(|(router, _)| router).chain(summary.router);
     let services = summary.routed_to.into_iter().chain(summary.service);
     let servers = summary.server_url.into_iter();
-    let all = routers.map(|name| (Kind::Router, name));
+    let all = entry_point.chain(routers.map(|name| (Kind::Router, name)));
     let all = all.chain(services.map(|name| (Kind::Service, name)));
-    for (kind, name) in all.chain(servers.map(|name| (Kind::Server, name))) {
-        if !names.iter().any(|(known, one)| *known == kind && one == name) {
-            names.push((kind, name.clone()));
-        }
-    }
-    names.into()
+    let all = all.chain(servers.map(|name| (Kind::Server, name)));
+    all.map(|(kind, name)| (kind, name.clone())).collect()
 }
 
 #[cfg(test)]
@@ -282,6 +300,20 @@ mod tests {
             assert_eq!(told[0].rate.last(), Some(&31.0), "{name}");
             assert_eq!(told[1].rate, [0.0; 30]);
         }
+    }
+
+    #[test]
+    fn a_way_keeps_its_names_while_it_is_in_use_and_is_counted_once() {
+        let (traffic, mut spare) = (Traffic::default(), Vec::new());
+        Sample::default().summary(|summary| traffic.finished(summary));
+        for now in 0..4 {
+            traffic.look(now, &mut spare);
+        }
+        assert_eq!(traffic.cores.local().ways.len(), 1);
+        assert_eq!(traffic.whole(2).rate.last(), Some(&0.25));
+        traffic.look(KEPT_SECONDS, &mut spare);
+        traffic.look(KEPT_SECONDS + 1, &mut spare);
+        assert!(traffic.cores.local().ways.is_empty());
     }
 
     #[test]
