@@ -274,6 +274,11 @@ impl Cluster {
         result.unwrap_or(Err(ChangeError::Unknown))
     }
 
+    /// Asks the others how they are without waiting for the next second, so that who watches the status sees a loss sooner.
+    pub fn probe(&self) {
+        self.0.core.reports.probe();
+    }
+
     /// Whether this peer is in a cluster.
     pub fn standing(&self) -> watch::Receiver<Standing> {
         self.0.core.arrival.standing()

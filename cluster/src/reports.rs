@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::base::Base;
@@ -28,6 +28,8 @@ use crate::{level, lock};
 /// A peer heard of this lately is reachable.
 const REACHABLE: Duration = Duration::from_secs(3);
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+/// Shortest time between two exchanges that [`Reports::probe`] asks for.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Shortest time between two exchanges, however often what this peer reports changes.
 const EXCHANGE_PAUSE: Duration = Duration::from_millis(10);
@@ -53,6 +55,7 @@ pub(crate) struct Reports {
     count: AtomicU64,
     /// Changes with each report of another peer.
     heard: watch::Sender<()>,
+    probed: Notify,
 }
 
 impl Reports {
@@ -71,6 +74,7 @@ impl Reports {
             seen: Mutex::default(),
             count: AtomicU64::new(0),
             heard: watch::Sender::default(),
+            probed: Notify::new(),
         }
     }
 
@@ -79,10 +83,15 @@ impl Reports {
         self.heard.subscribe()
     }
 
-    /// Peers that have been heard lately.
+    /// Brings the next exchange forward.
+    pub(crate) fn probe(&self) {
+        self.probed.notify_one();
+    }
+
+    /// Peers that have been heard lately, and answered when they were last asked.
     pub(crate) fn reachable(&self) -> Vec<u64> {
         let seen = lock(&self.seen);
-        seen.iter().filter(|(_, seen)| seen.reachable).map(|(id, _)| *id).collect()
+        seen.iter().filter(|(_, seen)| seen.reachable && !seen.silent).map(|(id, _)| *id).collect()
     }
 
     pub(crate) fn own_report(&self) -> proto::Report {
@@ -120,12 +129,16 @@ impl Reports {
         let mut seen = lock(&self.seen);
         let before = seen.remove(&peer);
         let back = before.as_ref().is_some_and(|before| !before.reachable);
+        // A peer that calls may still be deaf: only its answer, or its restart, ends its silence.
+        let silent = before
+            .as_ref()
+            .is_some_and(|before| before.silent && before.report.boot == report.boot);
         if let Some(Seen { report: before, .. }) = before
             && (before.boot, before.number) > (report.boot, report.number)
         {
             report = before;
         }
-        seen.insert(peer, Seen { report, at, reachable: true, silent: false });
+        seen.insert(peer, Seen { report, at, reachable: true, silent });
         drop(seen);
         self.heard.send_replace(());
         if back {
@@ -137,7 +150,11 @@ impl Reports {
     async fn exchange(&self, id: u64, link: Link) -> u64 {
         let report = Some(self.own_report());
         let request = proto::ExchangeRequest { report, ..Default::default() };
-        match link.exchange(request, EXCHANGE_TIMEOUT).await {
+        let answer = link.exchange(request, EXCHANGE_TIMEOUT).await;
+        if let Some(seen) = lock(&self.seen).get_mut(&id) {
+            seen.silent = answer.is_err();
+        }
+        match answer {
             Ok(response) => {
                 if let Some(report) = response.report {
                     let differs =
@@ -148,9 +165,6 @@ impl Reports {
             }
             Err(error) => {
                 tracing::debug!(peer = %self.contacts.name(id), %error, "peer does not answer");
-                if let Some(seen) = lock(&self.seen).get_mut(&id) {
-                    seen.silent = true;
-                }
             }
         }
         id
@@ -181,7 +195,12 @@ impl Reports {
             // Either there is news, also of who is in the cluster, or a second has gone by.
             let next = async {
                 tokio::time::sleep(EXCHANGE_PAUSE).await;
+                let probed = async {
+                    tokio::time::sleep_until(round + PROBE_INTERVAL).await;
+                    self.probed.notified().await;
+                };
                 tokio::select! {
+                    () = probed => {}
                     _ = report.changed() => {}
                     _ = cluster.changed() => {}
                     () = tokio::time::sleep_until(round + EXCHANGE_INTERVAL) => {}

@@ -105,6 +105,14 @@ pub struct Status {
     pub peers: Vec<PeerStatus>,
 }
 
+impl Status {
+    /// Whether more than half of the voters can be reached from here. A leader may still be named when they cannot.
+    pub fn reaches_majority(&self) -> bool {
+        let voters = || self.peers.iter().filter(|peer| peer.role == Role::Voter);
+        2 * voters().filter(|peer| peer.reachable).count() > voters().count()
+    }
+}
+
 /// A peer as another one sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]

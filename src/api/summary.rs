@@ -1,14 +1,16 @@
-//! `GET /api/summary`: how the whole is, in a few numbers. It is made once a second for all who ask.
+//! `GET /api/summary`: how the whole is, in a few numbers. What takes work is made about once a second for all who ask;
+//! how the peers are is always of this moment.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use http::StatusCode;
-use pontoon_cluster::{Cluster, Status};
+use pontoon_cluster::{Revision, Standing, Status};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Duration, Instant};
 
+use super::diagnosis::FRESH;
 use super::parts::Inner;
 use super::problem::Problem;
 use super::{answer, traffic};
@@ -16,45 +18,83 @@ use crate::compile::Report;
 use crate::http::Response;
 use crate::observe::traffic::Series;
 
-/// How long an answer is given again.
-const KEPT: Duration = Duration::from_millis(900);
+/// Most revisions whose age is kept.
+const REVISIONS_MAX: usize = 256;
 
-/// The last answer, and what it needs to know of those before.
+/// What answers need to know of those before.
 #[derive(Default)]
 pub(super) struct Last {
-    made: Option<(Instant, Arc<Value>)>,
-    /// Since when a peer has had an older revision than others.
-    behind: BTreeMap<String, Instant>,
+    made: Option<Instant>,
+    by_peer: Vec<(String, Series)>,
+    counts: Value,
+    /// The number of the plan that `counts` are of.
+    counted: Option<u64>,
+    lag: Lag,
 }
 
 /// Shared by all who ask.
 pub(super) type Shared = Mutex<Last>;
 
+/// When revisions were first seen in force at any peer, oldest first.
+#[derive(Default)]
+struct Lag(VecDeque<(Revision, Instant)>);
+
+impl Lag {
+    /// Notes between which revisions the peers are.
+    fn note(&mut self, oldest: Revision, newest: Revision, now: Instant) {
+        self.0.retain(|(revision, _)| oldest < *revision && *revision <= newest);
+        if self.0.back().is_none_or(|(last, _)| *last < newest) {
+            self.0.push_back((newest, now));
+        }
+        if self.0.len() > REVISIONS_MAX {
+            // The first one tells for how long the slowest peer has stood still.
+            self.0.remove(1);
+        }
+    }
+
+    /// The age of the first revision that a peer lacks. Under steady writes it always lacks one, but none for long.
+    fn of(&self, reached: Revision, now: Instant) -> Duration {
+        let lacking = self.0.iter().find(|(revision, _)| *revision > reached);
+        lacking.map_or(Duration::ZERO, |(_, seen)| now - *seen)
+    }
+}
+
 impl Inner {
     pub(super) async fn summary(self: &Arc<Self>) -> Result<Response, Problem> {
+        let cluster = self.parts.store.cluster();
+        if let Some(cluster) = cluster {
+            cluster.probe();
+        }
         // Whoever comes while it is made waits for it.
         let mut last = self.summary.lock().await;
-        let fresh = last.made.as_ref().filter(|(made, _)| made.elapsed() < KEPT);
-        if let Some((_, known)) = fresh {
-            return Ok(answer(StatusCode::OK, &**known));
-        }
-        let [bad, warn] = self.diagnose().await?.counts();
-        let by_peer = self.parts.traffic.by_peer(2).await;
-        let now = self.parts.readiness.view.load();
-        let report = &now.compiled.report;
-        let mut summary = match self.parts.store.cluster().map(Cluster::status) {
-            Some(status) => of_cluster(&status, &by_peer, &mut last.behind),
-            None => alone(&self.parts.name, now.revision.0, &by_peer),
+        let (found, ()) = tokio::join!(self.diagnose(), self.refresh_figures(&mut last));
+        let [bad, warn] = found?.counts();
+        let Last { by_peer, counts, lag, .. } = &mut *last;
+        let mut summary = match cluster {
+            Some(cluster) => of_cluster(&cluster.status(), by_peer, lag),
+            None => alone(&self.parts.name, self.parts.readiness.view.load().revision.0, by_peer),
         };
+        let member = cluster.is_none_or(|cluster| *cluster.standing().borrow() == Standing::Member);
         if let Some(fields) = summary.as_object_mut() {
-            fields.insert("traffic".to_owned(), traffic::moment(&traffic::sum(&by_peer)));
+            fields.insert("member".to_owned(), member.into());
+            fields.insert("traffic".to_owned(), traffic::moment(&traffic::sum(by_peer)));
             fields.insert("problems".to_owned(), json!({ "bad": bad, "warn": warn }));
-            let certificates = now.compiled.listed_certificates.len();
-            fields.insert("counts".to_owned(), counts(report, certificates));
+            fields.insert("counts".to_owned(), counts.clone());
         }
-        let summary = Arc::new(summary);
-        last.made = Some((Instant::now(), summary.clone()));
-        Ok(answer(StatusCode::OK, &*summary))
+        Ok(answer(StatusCode::OK, &summary))
+    }
+
+    async fn refresh_figures(&self, last: &mut Last) {
+        if last.made.is_some_and(|made| made.elapsed() < FRESH) {
+            return;
+        }
+        last.by_peer = self.parts.traffic.by_peer(2).await;
+        let now = self.parts.readiness.view.load();
+        if last.counted != Some(now.plans) {
+            last.counts = counts(&now.compiled.report, now.compiled.listed_certificates.len());
+            last.counted = Some(now.plans);
+        }
+        last.made = Some(Instant::now());
     }
 }
 
@@ -84,19 +124,12 @@ fn alone(name: &str, revision: u64, by_peer: &[(String, Series)]) -> Value {
     })
 }
 
-fn of_cluster(
-    status: &Status,
-    by_peer: &[(String, Series)],
-    behind: &mut BTreeMap<String, Instant>,
-) -> Value {
+fn of_cluster(status: &Status, by_peer: &[(String, Series)], lag: &mut Lag) -> Value {
     let newest = status.peers.iter().map(|peer| peer.revision).max().unwrap_or(status.revision);
-    behind.retain(|name, _| {
-        status.peers.iter().any(|peer| peer.name == *name && peer.revision < newest)
-    });
+    let now = Instant::now();
+    lag.note(status.peers.iter().map(|peer| peer.revision).min().unwrap_or(newest), newest, now);
     let mut peers = Vec::new();
     for peer in &status.peers {
-        let since = (peer.revision < newest)
-            .then(|| *behind.entry(peer.name.clone()).or_insert_with(Instant::now));
         let known = if peer.name == status.name { "" } else { &peer.name };
         peers.push(json!({
             "name": peer.name,
@@ -105,7 +138,7 @@ fn of_cluster(
             "reachable": peer.reachable,
             "ready": peer.reachable && peer.ready,
             "revision": peer.revision,
-            "behindMs": since.map_or(0, |since| since.elapsed().as_millis()),
+            "behindMs": lag.of(peer.revision, now).as_millis(),
             "lastContactMs": peer.last_contact_ms,
             "release": peer.release,
             "trouble": peer.trouble,
@@ -115,7 +148,7 @@ fn of_cluster(
     json!({
         "name": status.name,
         "leader": status.leader,
-        "quorum": status.leader.is_some(),
+        "quorum": status.leader.is_some() && status.reaches_majority(),
         "revision": newest,
         "peers": peers,
     })
@@ -137,4 +170,22 @@ fn counts(report: &Report, certificates: usize) -> Value {
         "middlewares": count(report.middlewares.keys()) + count(tcp.middlewares.keys()),
         "certificates": certificates,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_that_follows_steady_writes_does_not_lag() {
+        let (mut lag, mut now) = (Lag::default(), Instant::now());
+        for newest in 2..=1001 {
+            lag.note(Revision(1), Revision(newest), now);
+            assert_eq!(lag.of(Revision(newest - 1), now), Duration::ZERO);
+            now += Duration::from_secs(1);
+        }
+        assert_eq!(lag.of(Revision(1), now).as_secs(), 1000);
+        assert_eq!(lag.of(Revision(996), now).as_secs(), 5);
+        assert_eq!(lag.0.len(), REVISIONS_MAX);
+    }
 }

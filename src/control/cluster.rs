@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use pontoon_cluster::{ChangeError, Cluster, MemberChange, Options};
 use tokio::time::Instant;
 use tracing::{error, info, warn};
@@ -17,8 +18,10 @@ use crate::config::value::read_text;
 use crate::provider::Provider;
 use crate::task::Group;
 
-/// How often readiness and the digests of files are looked at without a change of plan.
+/// How often readiness and the digests of files are looked at without news of them.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// Between a change of files and their digest: putting them in force comes first.
+const DIGEST_PAUSE: Duration = Duration::from_millis(200);
 /// How long a peer that leaves the cluster goes on asking to.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 const LEAVE_PAUSE: Duration = Duration::from_millis(500);
@@ -252,41 +255,50 @@ pub(crate) async fn report(
     providers: Vec<Arc<dyn Provider>>,
     tasks: Group,
 ) {
-    let stop = tasks.stop_token();
-    let (mut changed, mut condition) = (view.changed(), cluster.condition());
-    let mut files = std::collections::BTreeMap::new();
-    let mut files_due = true;
+    for provider in &providers {
+        report_files(&cluster, &**provider).await;
+    }
+    let files = join_all(providers.iter().map(|provider| follow_files(&cluster, &**provider)));
+    let both = join(files, report_readiness(&cluster, view, ready));
+    tasks.stop_token().run_until_cancelled(both).await;
+}
+
+async fn follow_files(cluster: &Cluster, provider: &dyn Provider) {
     loop {
-        if files_due {
-            for provider in &providers {
-                if let Some(digest) = provider.digest().await {
-                    files.insert(provider.name().to_owned(), digest);
-                }
-                if let Some(document) = cluster.replica().documents().documents.get(provider.name())
-                {
-                    provider.share(document).await;
-                }
-            }
+        if tokio::time::timeout(REPORT_EVERY, provider.changed()).await.is_ok() {
+            tokio::time::sleep(DIGEST_PAUSE).await;
         }
+        report_files(cluster, provider).await;
+    }
+}
+
+async fn report_files(cluster: &Cluster, provider: &dyn Provider) {
+    if let Some(digest) = provider.digest().await {
+        cluster.report(|report| {
+            report.files.insert(provider.name().to_owned(), digest);
+        });
+    }
+    if let Some(document) = cluster.replica().documents().documents.get(provider.name()) {
+        provider.share(document).await;
+    }
+}
+
+async fn report_readiness(cluster: &Cluster, view: View, ready: impl Fn() -> bool) {
+    let (mut changed, mut condition) = (view.changed(), cluster.condition());
+    loop {
         changed.borrow_and_update();
         condition.borrow_and_update();
         // Nothing of the cluster may be asked while the report is changed.
         let is_ready = ready();
-        cluster.report(|report| {
-            report.ready = is_ready;
-            report.files.clone_from(&files);
-        });
+        cluster.report(|report| report.ready = is_ready);
         let news = async {
             tokio::select! {
                 changed = changed.changed() => changed,
                 changed = condition.changed() => changed,
             }
         };
-        let waited = tokio::time::timeout(REPORT_EVERY, news);
-        match stop.run_until_cancelled(waited).await {
-            None | Some(Ok(Err(_))) => return,
-            Some(Ok(Ok(()))) => files_due = false,
-            Some(Err(_elapsed)) => files_due = true,
+        if matches!(tokio::time::timeout(REPORT_EVERY, news).await, Ok(Err(_))) {
+            return;
         }
     }
 }

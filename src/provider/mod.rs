@@ -107,6 +107,11 @@ pub(crate) trait Provider: Send + Sync {
     /// A digest of what this peer sees of the source now; `None` where it sees nothing.
     async fn digest(&self) -> Option<String>;
 
+    /// Returns when the digest may be another one, also on a peer where the provider does not run.
+    async fn changed(&self) {
+        std::future::pending::<()>().await;
+    }
+
     /// Keeps what the document of this provider holds, too, as that, and not a second time.
     async fn share(&self, _document: &Arc<Document>) {}
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,8 +10,8 @@ use crate::clock;
 
 /// Most texts that are kept of a provider.
 const TEXTS_MAX: usize = 20;
-/// For so many seconds nobody wonders that a provider has said nothing yet.
-const PATIENCE: u64 = 10;
+/// For so long nobody wonders that a provider has said nothing yet.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 static ALL: Mutex<BTreeMap<String, Trouble>> = Mutex::new(BTreeMap::new());
 
@@ -21,6 +22,9 @@ pub(crate) struct Trouble {
     pub(crate) texts: Vec<String>,
     /// In seconds since 1970.
     pub(crate) since: u64,
+    /// From when on it is told of, since 1970.
+    #[serde(skip)]
+    due: Duration,
 }
 
 fn all() -> MutexGuard<'static, BTreeMap<String, Trouble>> {
@@ -29,7 +33,8 @@ fn all() -> MutexGuard<'static, BTreeMap<String, Trouble>> {
 
 /// Notes that a provider starts.
 pub(crate) fn start(provider: &str) {
-    let trouble = Trouble { texts: Vec::new(), since: clock::now().as_secs() };
+    let now = clock::now();
+    let trouble = Trouble { texts: Vec::new(), since: now.as_secs(), due: now + PATIENCE };
     all().insert(provider.to_owned(), trouble);
 }
 
@@ -54,7 +59,7 @@ pub(crate) fn note(provider: &str, texts: &[String]) {
         all.remove(provider);
     } else {
         let texts = texts.iter().take(TEXTS_MAX).cloned().collect();
-        all.insert(provider.to_owned(), Trouble { texts, since });
+        all.insert(provider.to_owned(), Trouble { texts, since, due: Duration::ZERO });
     }
 }
 
@@ -65,9 +70,9 @@ pub(crate) fn end(provider: &str) {
 
 /// By provider.
 pub(crate) fn now() -> BTreeMap<String, Trouble> {
-    let now = clock::now().as_secs();
+    let now = clock::now();
     let all = all().clone().into_iter();
-    all.filter(|(_, one)| !one.texts.is_empty() || one.since + PATIENCE <= now).collect()
+    all.filter(|(_, one)| one.due <= now).collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! `GET /problems`: what is wrong now, worst first, and what to do about it.
 //!
-//! It is looked at most once a second, for all who ask, and now and then when nobody does: so it is known since when something
+//! It is looked about once a second, for all who ask, and now and then when nobody does: so it is known since when something
 //! is wrong.
 
 mod certificates;
@@ -31,7 +31,7 @@ use finding::{Finding, Findings};
 /// Most that are told of.
 const SHOWN_MAX: usize = 200;
 /// An answer is as old at most.
-const FRESH: Duration = Duration::from_secs(1);
+pub(super) const FRESH: Duration = Duration::from_millis(700);
 /// Between two looks while nobody asks.
 const LOOK: Duration = Duration::from_secs(10);
 /// What a peer asks its leader about providers, which run there.
@@ -53,6 +53,8 @@ struct Last {
     found: Arc<Findings>,
     /// Since when each of them is known.
     seen: HashMap<String, i64>,
+    /// Peers that could be reached: with another number, what was found is old at once.
+    reachable: usize,
     /// What peers proxied by.
     newest: Revision,
     /// What is wrong with objects depends on the plan alone.
@@ -95,9 +97,13 @@ impl Inner {
     /// All that is wrong; at most a second old.
     pub(super) async fn diagnose(self: &Arc<Self>) -> Result<Arc<Findings>, Problem> {
         let _one_at_a_time = self.diagnosis.looking.lock().await;
+        let status = self.parts.store.cluster().map(Cluster::status);
+        let reachable =
+            status.map_or(0, |status| status.peers.iter().filter(|peer| peer.reachable).count());
         {
-            let last = self.diagnosis.last();
-            if last.at.is_some_and(|at| at.elapsed() < FRESH) {
+            let mut last = self.diagnosis.last();
+            let same = std::mem::replace(&mut last.reachable, reachable) == reachable;
+            if same && last.at.is_some_and(|at| at.elapsed() < FRESH) {
                 return Ok(last.found.clone());
             }
         }

@@ -5,8 +5,10 @@ use pontoon_cluster::{PeerStatus, Revision, Role, Status};
 use super::finding::{Finding, Severity};
 use crate::api::certificates::now;
 
-/// Files come to one peer after the other, and each looks at its own every few seconds.
-const FILES: i64 = 6;
+/// Seconds for which a peer may start or drain before that is a problem.
+const START: i64 = 6;
+/// Seconds that an ordinary election stays below.
+const ELECTION: i64 = 3;
 
 /// The newest revision that a peer proxies by.
 pub(super) fn newest(status: &Status) -> Revision {
@@ -33,7 +35,7 @@ pub(super) fn look(status: &Status, before: Revision) -> Vec<Finding> {
             let detail = "It starts, drains, or has nothing to serve.".to_owned();
             let hint = format!("`/ready` of {} says why.", peer.name);
             let finding = of(peer, Severity::Warn, "ready").saying(title, detail, hint);
-            found.push(Finding { settles: FILES, ..finding });
+            found.push(Finding { settles: START, ..finding });
         }
         if peer.revision < before {
             let title = format!("{} is behind", peer.name);
@@ -57,7 +59,7 @@ fn of(peer: &PeerStatus, severity: Severity, what: &'static str) -> Finding {
 }
 
 fn quorum(status: &Status) -> Option<Finding> {
-    if status.leader.is_some() || status.peers.is_empty() {
+    if (status.leader.is_some() && status.reaches_majority()) || status.peers.is_empty() {
         return None;
     }
     let voters = || status.peers.iter().filter(|peer| peer.role == Role::Voter);
@@ -78,8 +80,7 @@ fn quorum(status: &Status) -> Option<Finding> {
             "Wait a moment; if it lasts, look at the clocks, disks and network of the peers.";
         ("The cluster has no leader", detail.to_owned(), hint.to_owned())
     };
-    // An election takes a moment.
-    let settles = i64::from(there >= needed);
+    let settles = if there < needed { 0 } else { ELECTION };
     Some(Finding { settles, ..finding.saying(title.to_owned(), detail, hint) })
 }
 
@@ -110,9 +111,8 @@ fn files(peer: &PeerStatus, leader: &PeerStatus) -> Option<Finding> {
         "What the provider {provider} reads there differs. In force is what {} has.",
         leader.name
     );
-    let hint = "Make the files of all peers equal.".to_owned();
-    let finding = of(peer, Severity::Warn, "files").saying(title, detail, hint);
-    Some(Finding { settles: FILES, ..finding })
+    let hint = "Make the files of all peers equal. While they are being rolled out, this passes by itself.".to_owned();
+    Some(of(peer, Severity::Warn, "files").saying(title, detail, hint))
 }
 
 #[cfg(test)]
@@ -170,6 +170,10 @@ mod tests {
             status.peers.iter_mut().skip(1).for_each(|peer| peer.reachable = false);
         });
         assert_eq!(lost, [of("quorum", "a"), of("away", "b"), of("away", "c")]);
+        let still_named = told(|status| {
+            status.peers.iter_mut().skip(1).for_each(|peer| peer.reachable = false);
+        });
+        assert_eq!(still_named, lost);
         let behind = told(|status| {
             status.peers[1].revision = Revision(6);
             status.peers[2].files.insert("file".to_owned(), "2".to_owned());

@@ -13,7 +13,9 @@ pub(super) fn look(troubles: &BTreeMap<String, Trouble>) -> Vec<Finding> {
             let title = format!("The provider {provider} has said nothing yet");
             let detail =
                 "There is nothing of it to serve, or what was there before stays.".to_owned();
-            let hint = "Look whether its source answers, and whether it holds anything.".to_owned();
+            let hint =
+                "If that lasts, look whether its source answers, and whether it holds anything."
+                    .to_owned();
             return vec![Finding { since, ..new("silent").saying(title, detail, hint) }];
         }
         let each = trouble.texts.iter().map(|text| {

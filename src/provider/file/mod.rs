@@ -43,6 +43,8 @@ pub(crate) struct FileProvider {
     known: Arc<Mutex<Known>>,
     /// What is known is the same, in other memory.
     moved: Notify,
+    /// The watch of [`Provider::changed`], from its first call on.
+    changes: tokio::sync::Mutex<Option<watch::Watch>>,
 }
 
 /// What is read.
@@ -65,13 +67,26 @@ impl FileProvider {
             (_, folder) => Source::Folder(folder.into()),
         };
         let known = Arc::new(Mutex::new(Known::new(options.debug_log_generated_template)));
-        Ok(Self { source, watch: options.watch, known, moved: Notify::new() })
+        Ok(Self {
+            source,
+            watch: options.watch,
+            known,
+            moved: Notify::new(),
+            changes: tokio::sync::Mutex::default(),
+        })
     }
 
     /// The files that are read, in the order in which they count, and why folders below are not. Blocks.
     pub(crate) fn files(&self) -> Result<(Vec<PathBuf>, Vec<String>), ProviderError> {
         let files = read::files(&self.source).map_err(ProviderError::Source)?;
         Ok((files.paths, files.unread.into_iter().map(|(_, problem)| problem).collect()))
+    }
+
+    fn start_watch(&self) -> watch::Watch {
+        watch::Watch::new(&[match &self.source {
+            Source::File(file) => (watch::folder_of(file), RecursiveMode::NonRecursive),
+            Source::Folder(folder) => (folder.clone(), RecursiveMode::Recursive),
+        }])
     }
 
     async fn look(&self) -> Result<Found, String> {
@@ -93,14 +108,7 @@ impl Provider for FileProvider {
     }
 
     async fn run(&self, updates: Updates, stop: CancellationToken) -> Result<(), ProviderError> {
-        let mut watch = self.watch.then(|| match &self.source {
-            Source::File(file) => {
-                watch::Watch::new(&[(watch::folder_of(file), RecursiveMode::NonRecursive)])
-            }
-            Source::Folder(folder) => {
-                watch::Watch::new(&[(folder.clone(), RecursiveMode::Recursive)])
-            }
-        });
+        let mut watch = self.watch.then(|| self.start_watch());
         let mut told = Vec::new();
         let mut sent: Option<Entries> = None;
         let mut reload = hangup();
@@ -157,6 +165,18 @@ impl Provider for FileProvider {
         self.look().await.ok()?;
         let known = self.known.clone();
         tokio::task::spawn_blocking(move || lock(&known).digest()).await.ok()
+    }
+
+    async fn changed(&self) {
+        if !self.watch {
+            return std::future::pending().await;
+        }
+        let mut changes = self.changes.lock().await;
+        match &mut *changes {
+            Some(watch) => watch.due().await,
+            // Files may have changed before the watch began.
+            None => *changes = Some(self.start_watch()),
+        }
     }
 
     async fn share(&self, document: &Arc<Document>) {
