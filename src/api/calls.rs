@@ -68,6 +68,7 @@ impl Calls {
             diagnosis: Diagnosis::default(),
         });
         diagnosis::start(&inner);
+        super::failing::start(&inner.parts);
         Ok(Self(inner))
     }
 

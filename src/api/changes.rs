@@ -2,29 +2,13 @@
 
 use bytes::Bytes;
 use pontoon_cluster::{Change, ChangeKind};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::document::{Difference, Stored, path_of};
-use super::support::HIDDEN;
+use super::mask::{hidden_changes, masked};
 
 /// Most bytes of objects that are told; of others only what happened to them.
 const BYTES_MAX: usize = 1 << 20;
-/// Members that hold a secret, or the content of a file.
-const SECRETS: [&str; 10] = [
-    "ca",
-    "cert",
-    "certfile",
-    "clientcertificate",
-    "key",
-    "keyfile",
-    "rootcas",
-    "tokenfile",
-    "users",
-    "usersfile",
-];
-/// What stands in the name of a member, or of a header, that holds a secret.
-const TELLTALES: [&str; 8] =
-    ["apikey", "api-key", "authorization", "credential", "passw", "secret", "token", "x-key"];
 
 /// Changes as they are told, within their limit.
 #[derive(Default)]
@@ -70,10 +54,20 @@ impl Changes {
         if let Some(fields) = told.as_object_mut() {
             if fits {
                 self.bytes += size;
+                let [before, after] =
+                    [before, after].map(|bytes| serde_json::from_slice::<Value>(&bytes?).ok());
+                if let (Some(before), Some(after)) = (&before, &after) {
+                    let hidden = hidden_changes(before, after);
+                    if !hidden.is_empty() {
+                        fields.insert("hiddenChanges".to_owned(), hidden.into());
+                    }
+                }
                 let objects = [("before", before), ("after", after)];
-                fields.extend(objects.into_iter().filter_map(|(name, object)| {
-                    Some((name.to_owned(), masked(&serde_json::from_slice(&object?).ok()?)))
-                }));
+                fields.extend(
+                    objects
+                        .into_iter()
+                        .filter_map(|(name, object)| Some((name.to_owned(), masked(&object?)))),
+                );
             } else {
                 fields.insert("omitted".to_owned(), true.into());
             }
@@ -82,68 +76,9 @@ impl Changes {
     }
 }
 
-/// An object without its secrets.
-fn masked(object: &Value) -> Value {
-    match object {
-        Value::Object(members) => {
-            let members = members.iter().map(|(name, value)| {
-                let value = if is_secret(name) { hidden(value) } else { masked(value) };
-                (name.clone(), value)
-            });
-            Value::Object(members.collect::<Map<_, _>>())
-        }
-        Value::Array(items) => items.iter().map(masked).collect(),
-        Value::String(text) => without_login(text).into(),
-        Value::Null | Value::Bool(_) | Value::Number(_) => object.clone(),
-    }
-}
-
-fn is_secret(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    SECRETS.contains(&name.as_str()) || TELLTALES.iter().any(|part| name.contains(part))
-}
-
-/// The texts of a secret, hidden. What is no text says how it is used.
-fn hidden(value: &Value) -> Value {
-    match value {
-        Value::String(text) if text.is_empty() => value.clone(),
-        Value::String(_) => HIDDEN.into(),
-        Value::Array(items) => items.iter().map(hidden).collect(),
-        Value::Object(_) => masked(value),
-        Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
-    }
-}
-
-/// A URL without the name and the password in it.
-fn without_login(text: &str) -> String {
-    let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
-    let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-    match rest.get(..end).and_then(|authority| authority.rfind('@')) {
-        Some(at) => format!("{scheme}://{HIDDEN}{}", rest.get(at..).unwrap_or_default()),
-        None => text.to_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn secrets_are_not_told() {
-        let object = json!({
-            "basicAuth": {"users": ["ann:$apr1$x"], "realm": "shop", "removeHeader": true},
-            "headers": {"customRequestHeaders": {"Authorization": "Bearer x", "X-Shop": "1"}},
-            "forwardAuth": {"address": "http://ann:pw@auth/x?a@b", "tls": {"key": "MIGH", "ca": ""}},
-            "certFile": "-----BEGIN", "password": "pw", "stores": ["a"],
-        });
-        let expected = json!({
-            "basicAuth": {"users": ["xxxx"], "realm": "shop", "removeHeader": true},
-            "headers": {"customRequestHeaders": {"Authorization": "xxxx", "X-Shop": "1"}},
-            "forwardAuth": {"address": "http://xxxx@auth/x?a@b", "tls": {"key": "xxxx", "ca": ""}},
-            "certFile": "xxxx", "password": "xxxx", "stores": ["a"],
-        });
-        assert_eq!(masked(&object), expected);
-    }
 
     #[test]
     fn what_is_too_much_is_left_out() {

@@ -175,8 +175,12 @@ impl<'a> Filters<'a> {
                 used == service.split('@').next().unwrap_or_default()
             }
         };
+        let is_of = |provider: &str| match provider.strip_prefix('!') {
+            Some(other) => one.provider() != other,
+            None => one.provider() == provider,
+        };
         self.status.is_none_or(|status| one.status().as_str().eq_ignore_ascii_case(status))
-            && self.provider.is_none_or(|provider| one.provider() == provider)
+            && self.provider.is_none_or(is_of)
             && self.service.is_none_or(uses)
             && self.middleware.is_none_or(|middleware| one.shows_middleware(middleware))
             && self.entry_point.is_none_or(|entry_point| one.listens_on(entry_point))

@@ -11,11 +11,13 @@ mod diagnosis;
 mod document;
 mod elements;
 pub(crate) mod explain;
+mod failing;
 pub(crate) mod flow;
 mod idempotency;
 mod index;
 mod items;
 mod list;
+mod mask;
 mod members;
 mod overview;
 pub(crate) mod parts;
@@ -28,6 +30,7 @@ mod route;
 mod servers;
 mod summary;
 pub(crate) mod support;
+mod tls_options;
 pub(crate) mod tokens;
 mod traffic;
 mod watch;
@@ -265,6 +268,9 @@ impl Reads {
                     Some((name, options)) => answer(StatusCode::OK, &named(options, name)),
                     None => missing("entry point", &id),
                 })
+            }
+            ["api", "tls", "options"] => {
+                Ok(list::page(tls_options::all(now, &self.providers), query))
             }
             ["api", "certificates"] => Ok(list::certificates(self.certificates(now), query)),
             ["api", "certificates", id] => {

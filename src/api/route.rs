@@ -168,7 +168,7 @@ static ROWS: [Row; 32] = [
     }),
     // As in `GET /api/http/services`.
     row("GET", "/api/servers", ANY, |inner, asked| {
-        Box::pin(async move { Ok(inner.servers(&asked.head)) })
+        Box::pin(async move { Ok(inner.servers(&asked.head).await) })
     }),
     row("GET", "/api/servers/{service}/{server}/state", ANY, |inner, asked| {
         Box::pin(async move { inner.read_server(&server(&asked.values)?) })

@@ -9,6 +9,7 @@ use pontoon_cluster::{Document, Expected, PatchDocument, Reply, Revision};
 use serde_json::{Value, json};
 
 use super::condition::{Condition, check, etag};
+use super::failing::{self, Failing};
 use super::parts::{Head, Inner};
 use super::problem::Problem;
 use super::{answer, certificates, decoded, list};
@@ -221,13 +222,25 @@ impl Inner {
         self.parts.store.document(DOCUMENT).unwrap_or_default()
     }
 
-    /// `GET /servers`; `service` and `state` choose some.
-    pub(super) fn servers(&self, head: &Head) -> Response {
+    /// `GET /servers`; `service` and `state` choose some. About one service the other peers are asked, too.
+    pub(super) async fn servers(&self, head: &Head) -> Response {
+        let failing = match head.query.get("service") {
+            Some(service) => failing::everywhere(&self.parts, service).await,
+            None => Failing::new(),
+        };
         let now = self.parts.readiness.view.load();
         let all = servers(&now.compiled.report, &self.decided(), head.query.get("service"));
         let state = head.query.get("state").map(State::named);
         let all = all.values().filter(|one| state.is_none_or(|state| state == Some(one.state())));
-        list::page(all.map(Shown::to_json).collect(), &head.query)
+        let show = |one: &Shown| {
+            let mut shown = one.to_json();
+            if let (Some(fields), Some(peers)) = (shown.as_object_mut(), failing.get(&*one.server))
+            {
+                fields.insert("failingAt".to_owned(), json!(peers));
+            }
+            shown
+        };
+        list::page(all.map(show).collect(), &head.query)
     }
 
     /// `GET /servers/SERVICE/SERVER/state`

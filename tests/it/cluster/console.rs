@@ -36,6 +36,7 @@ async fn changes_are_told_before_and_after(peers: &Peers) {
     let change = |name: &str| value!({"basicAuth": {"users": ["xxxx"], "realm": name}});
     let expected = value!([{
         "path": "http.middlewares.guard", "change": "changed", "before": change("ann"), "after": change("bob"),
+        "hiddenChanges": ["basicAuth.users"],
     }]);
     let tried = peers.put(2, "http/middlewares/guard?dryRun=true", &guard("bob")).await;
     assert_eq!(json(&tried)["changes"], expected);
