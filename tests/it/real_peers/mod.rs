@@ -45,7 +45,7 @@ const PYTHON: &str = "/usr/bin/python3";
 const PACKAGES: [&str; 5] = ["consul", "nomad", "traefik", "kubernetes-helm", "kubernetes-server"];
 
 /// What `tests/run` keeps beside the build cache, because no Debian package has it.
-fn kept() -> PathBuf {
+pub(crate) fn kept() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_pontoon")).ancestors().nth(3).unwrap().join("peers")
 }
 

@@ -1,6 +1,7 @@
 //! A page in Chromium, driven by the protocol of its own tools: what a user sees, presses and types.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Stdio;
 
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -95,9 +96,25 @@ impl Page {
         self.call("Emulation.setDeviceMetricsOverride", size).await;
     }
 
+    /// Has the system prefer `light` or `dark`.
+    pub(crate) async fn prefer(&mut self, scheme: &str) {
+        let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
+        self.call("Emulation.setEmulatedMedia", features).await;
+    }
+
+    /// Chooses a file in the field for one, once that is there.
+    pub(crate) async fn choose(&mut self, file: &Path) {
+        let field = "document.querySelector('input[type=file]')";
+        self.until(&format!("{field} !== null")).await;
+        let found = self.call("Runtime.evaluate", json!({ "expression": field })).await;
+        let chosen = json!({ "objectId": found["result"]["objectId"], "files": [file] });
+        self.call("DOM.setFileInputFiles", chosen).await;
+    }
+
     /// What an expression is worth there.
     pub(crate) async fn look(&mut self, expression: &str) -> Value {
-        let parameters = json!({ "expression": expression, "returnByValue": true });
+        let parameters =
+            json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
         let answer = self.call("Runtime.evaluate", parameters).await;
         assert_eq!(answer["exceptionDetails"], Value::Null, "{expression}: {answer}");
         answer["result"]["value"].clone()
@@ -132,11 +149,13 @@ impl Page {
         self.look(&format!("location.hash = {}", quoted(&format!("#/{place}")))).await;
     }
 
-    /// Presses the first thing of this kind with exactly this text, once it is there and can be pressed.
+    /// Presses the first thing of this kind with exactly this text or label, once it is there and can be pressed.
     pub(crate) async fn press(&mut self, selector: &str, text: &str) {
         let (selector, text) = (quoted(selector), quoted(text));
         let all = format!("[...document.querySelectorAll({selector})]");
-        let fits = format!("one => one.textContent.trim() === {text} && !one.disabled");
+        let fits = format!(
+            "one => [one.textContent.trim(), one.ariaLabel].includes({text}) && !one.disabled"
+        );
         self.until(&format!("{all}.filter({fits}).slice(0, 1).map(one => one.click()).length > 0"))
             .await;
     }

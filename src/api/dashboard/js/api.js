@@ -4,7 +4,7 @@
  * @typedef {{step: number, rate: number[], errors: number[], p50: number, p90: number, p99: number}} Series
  * @typedef {{name: string, role: string, leader: boolean, reachable: boolean, revision: number, behindMs: number,
  *   lastContactMs: number, release: string, rate: number}} Peer
- * @typedef {{name: string, leader: string|null, quorum: boolean, revision: number, peers: Peer[],
+ * @typedef {{name: string, leader: string|null, quorum: boolean, member: boolean, revision: number, peers: Peer[],
  *   traffic: {rate: number, errors: number, p50: number, p90: number, p99: number},
  *   problems: {bad: number, warn: number}, counts: Record<string, number>}} Summary
  */
@@ -75,6 +75,9 @@ export const download = async path => (await ask(path, {}, {method: 'GET', heade
 /** What a call may not tell, or an older peer does not know: `other` then. */
 export const orElse = (promise, other) => promise.catch(error => { if (error instanceof Refusal) return other; throw error; });
 
+/** For calls that the next refresh makes again; the health line says when a peer does not answer. */
+export const passing = error => { if (!(error instanceof Refusal || error instanceof Unreachable)) throw error; };
+
 /** Each write has a key: where nobody knows what became of it, it can be sent again and is done once. */
 const key = () => [...crypto.getRandomValues(new Uint8Array(16))].map(byte => byte.toString(16).padStart(2, '0')).join('');
 const TRIES = 3;
@@ -92,6 +95,7 @@ const write = async (method, path, body, type, query, tag) => {
 /** @param {string} [tag] Only if the object still has it; `*` for one that is not there yet. */
 export const send = (method, path, body, query, tag) => write(method, path, body === undefined ? undefined : JSON.stringify(body), 'application/json', query, tag);
 export const sendText = (method, path, text, query, tag) => write(method, path, text, 'application/yaml', query, tag);
+export const upload = (path, file, query) => write('POST', path, file, 'application/octet-stream', query);
 
 /** Parts of a path, encoded. */
 export const path = (...parts) => parts.map(encodeURIComponent).join('/');

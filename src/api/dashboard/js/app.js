@@ -1,5 +1,5 @@
 // Chooses the page by what follows `#`, shows it, and keeps it true.
-import {get, orElse, page, Refusal, Unreachable} from './api.js';
+import {get, orElse, Refusal, Unreachable} from './api.js';
 import {h} from './element.js';
 import {keys} from './keys.js';
 import {badge} from './icons.js';
@@ -43,7 +43,9 @@ const lost = {title: () => 'No such page', load: async () => null, view: () => [
 const KNOWN = {'': [overview], problems: [problems], routers: [routers, router], services: [services, service], middlewares: [middlewares, middleware],
   certificates: [certificates, certificate], entrypoints: [entryPoints], tls: [tls], peers: [peers], history: [history], explain: [explain], edit: [edit, edit], write: [lost, write]};
 /** How long a peer may be silent before the page says so, in ms. */
-const SILENCE = 1900;
+const SILENCE = 1500;
+/** Between two summaries, in ms. A peer that hangs is noticed a second after it was asked, and is to be shown within two. */
+const POLL = 400;
 /** An older peer does not tell how the cluster is; everything else goes on. */
 const unknown = refused => ({refused, name: '', leader: null, quorum: true, revision: 0, peers: [], problems: {bad: 0, warn: 0}, counts: {}});
 
@@ -52,11 +54,13 @@ const main = document.getElementById('main');
 let summary = null;
 let version = {};
 let answeredAt = 0;
+let ledAt = Date.now();
 let failed = false;
 let polling = false;
 let shown = null;
 let title = '';
 let turn = 0;
+let hasMoved = false;
 let waiting = false;
 
 /** `#/routers/NAME`, `#/tcp/routers/NAME`. */
@@ -88,6 +92,8 @@ const frame = () => {
 /** `moved`: the address has changed, and lists begin anew. */
 const show = async moved => {
   if (!summary) return;
+  // A refresh may overtake the turn that the move began.
+  hasMoved ||= moved;
   const mine = ++turn;
   const at = place();
   waiting = true;
@@ -100,7 +106,8 @@ const show = async moved => {
   if (data?.error instanceof Unreachable && shown !== null) return;
   title = page.title(at);
   const wanted = data?.error ? refused(data.error) : page.view(data, at);
-  if (shown === at.path && !(moved && page.open)) return void children(main, wanted);
+  if (shown === at.path && !(hasMoved && page.open)) return void children(main, wanted);
+  hasMoved = false;
   main.replaceChildren(...wanted);
   main.className = page.open && !data?.error ? 'list-page' : '';
   if (!data?.error) page.open?.(main, at);
@@ -110,26 +117,28 @@ const show = async moved => {
   frame();
 };
 
+/** When this changes, the page does not wait for its turn. */
+const news = summary => JSON.stringify([verdict(summary).remedy, summary.problems]);
+
 const poll = async () => {
-  if (summary) frame();
+  if (summary && polling) frame();
   if (polling) return;
   polling = true;
   const before = summary;
   try {
-    const told = get('summary').catch(error => { if (error instanceof Refusal) return unknown(error.message); throw error; });
-    // The worst comes first: it says how bad they are.
-    const [all, {body: [worst], total}] = await Promise.all([told, orElse(page('problems', {per_page: 1}), {body: [], total: 0})]);
-    summary = {...all, problems: {bad: 0, warn: 0, ...worst && {[worst.severity]: total}}};
+    const told = await get('summary').catch(error => { if (error instanceof Refusal) return unknown(error.message); throw error; });
+    if (told.quorum) ledAt = Date.now();
+    summary = {...told, leaderlessMs: Date.now() - ledAt};
     answeredAt = Date.now();
     failed = false;
   } catch {
     failed = true;
-    if (!summary) main.replaceChildren(h('p', {class: 'empty large'}, 'No answer from this peer. Trying again every second.'));
+    if (!summary) main.replaceChildren(h('p', {class: 'empty large'}, 'No answer from this peer. Trying again.'));
   }
   polling = false;
   if (summary) frame();
   // What to do about it stands on the page itself.
-  if (summary && (!before || verdict(before).text !== verdict(summary).text)) show();
+  if (summary && (!before || news(before) !== news(summary))) show();
 };
 
 applyTheme();
@@ -140,11 +149,11 @@ addEventListener('refresh', () => { poll(); show(); });
 document.addEventListener('visibilitychange', () => {
   if (document.hidden) return;
   // Nothing was asked meanwhile: that is no silence.
-  answeredAt = Date.now();
+  ledAt = answeredAt = Date.now();
   poll();
   show();
 });
-setInterval(() => { if (!document.hidden) poll(); }, 1000);
+setInterval(() => { if (!document.hidden) poll(); }, POLL);
 setInterval(() => { if (!document.hidden && !waiting) show(); }, 2000);
 poll();
 orElse(get('version'), {}).then(told => { version = told ?? {}; }).catch(() => {});

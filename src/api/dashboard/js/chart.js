@@ -30,8 +30,17 @@ const leave = ({currentTarget: figure}) => {
   figure.querySelector('output').value = '';
 };
 
-/** The last hour of anything that has traffic. @param {import('./api.js').Series} series */
-export const chart = (series, label) => {
+/** Traffic that has only just begun would be a needle at the edge of an hour: the shortest span that holds all of it, in minutes. */
+const span = ({rate, step}) => {
+  const first = rate.findIndex(value => value > 0);
+  return first >= 0 && [4, 20].find(minutes => 60 * minutes >= (rate.length - first) * step) || 60;
+};
+
+/** The last hour of anything that has traffic. @param {import('./api.js').Series} hour */
+export const chart = (hour, label) => {
+  const minutes = span(hour);
+  const from = -1 - Math.round(60 * minutes / hour.step);
+  const series = {step: hour.step, rate: hour.rate.slice(from), errors: hour.errors.slice(from)};
   const last = series.rate.length - 1;
   const top = round(highest(series.rate));
   /** The lane is full at 2 %, or at the worst moment: a few errors stay a thin line. */
@@ -46,6 +55,6 @@ export const chart = (series, label) => {
     h('span', {class: 'lane-name'}, 'errors/s'),
     s('svg', {class: 'lane', viewBox: `0 0 ${last} 20`, ...DRAWN},
       s('path', {d: `M0 20L${points(series.errors, worst, 20)}L${last} 20z`})),
-    h('div', {class: 'hours', 'aria-hidden': 'true'}, ['60 min ago', '45', '30', '15', 'now'].map(text => h('span', {}, text))),
+    h('div', {class: 'hours', 'aria-hidden': 'true'}, [`${minutes} min ago`, minutes * 3 / 4, minutes / 2, minutes / 4, 'now'].map(text => h('span', {}, text))),
     h('output', {'data-keep': ''}));
 };

@@ -1,5 +1,6 @@
 // States: each has a shape of its own, and a colour only where something is to be done.
 import {h, s} from './element.js';
+import {lags} from './health.js';
 
 const SHAPES = {
   ok: () => s('circle', {cx: 6, cy: 6, r: 3}),
@@ -19,12 +20,12 @@ export const badge = (state, text) => h('span', {class: `badge ${state}`}, icon(
 
 /** Of a router, a service or a middleware. */
 export const objectState = object => ({enabled: 'ok', warning: 'warn', disabled: 'bad'}[object.status] ?? 'ok');
-export const serverState = server => server.state === 'ready' ? server.healthy ? 'ok' : 'bad' : server.state;
+export const serverState = server => server.state === 'ready' ? !server.healthy ? 'bad' : server.failingAt ? 'warn' : 'ok' : server.state;
 
 /** The cluster as the bridge that it is: one float for each peer. Lost ones are hollow, the leader has a mast. */
 export const logo = ({peers, quorum}) => {
   const width = 12 * peers.length + 2;
-  const float = (peer, at) => s('path', {class: !peer.reachable ? 'lost' : peer.behindMs > 1000 ? 'late' : '',
+  const float = (peer, at) => s('path', {class: !peer.reachable ? 'lost' : lags(peer) ? 'late' : '',
     d: `M${at * 12 + 2} 12h10v4a3 3 0 0 1-3 3h-4a3 3 0 0 1-3-3z`});
   if (!peers.length) return null;
   const mast = peers.findIndex(peer => peer.leader);

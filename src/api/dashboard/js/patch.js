@@ -1,8 +1,8 @@
 // Makes what is shown like what should be shown, and touches only what differs: selection, focus and scrolling stay.
 
 const HANDLERS = ['onclick', 'oninput', 'onchange', 'onsubmit', 'onkeydown', 'onpointermove', 'onpointerleave'];
-/** Attributes that belong to the reader, and places that lists have set. */
-const OWN = ['open', 'style'];
+/** Attributes that belong to the reader, and those that lists have set. */
+const OWN = ['open', 'style', 'hidden', 'aria-rowcount'];
 
 const attributes = (old, fresh) => {
   for (const name of HANDLERS) if (old[name] !== fresh[name]) old[name] = fresh[name];

@@ -44,6 +44,9 @@ export const shortName = (text, provider) => name(text.endsWith(`@${provider}`) 
 /** A rule, with what it asks for before what it is made of. */
 export const rule = text => h('code', {class: 'rule'}, text.split(/`([^`]*)`/).map((part, at) => at % 2 ? h('b', {}, isolate(part)) : part));
 
+/** A sentence of the API, which puts names and commands in backticks. */
+export const sentence = text => text.split(/`([^`]*)`/).map((part, at) => at % 2 ? h('code', {}, isolate(part)) : isolate(part));
+
 /** Texts that YAML would take for something else without quotes. */
 const ODD = /^$|^[-?:,[\]{}#&*!|>'"%@`\s]|^(true|false|null|yes|no|on|off|y|n|~)$|^[\d.+-]+$|: |:$| #|[\s\u0000-\u001f]$|[\u0000-\u0009\n\r]/i;
 const scalar = value => typeof value === 'string' && ODD.test(value) ? JSON.stringify(value) : String(value);

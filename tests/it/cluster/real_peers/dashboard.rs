@@ -1,11 +1,18 @@
 //! The dashboard of three peers in a browser.
 
+mod accessibility;
+
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::json;
 use tokio::time::Instant;
 
-use crate::cluster::peers::{ALL, Peers};
+use crate::cluster::peers::{ALL, Call, Peers};
 use crate::support::browser::Page;
+use crate::support::running::{Running, eventually};
+
+const FILES: &str = "providers: {file: {directory: '{home}/dynamic'}}\n";
 
 /// A peer that is gone appears within this time: two seconds where the machine has nothing else to do.
 const NOTICED: Duration = Duration::from_secs(5);
@@ -118,7 +125,7 @@ async fn a_url_is_explained_markup_stays_text_and_no_page_is_wider_than_a_phone(
         ("tcp/routers", "TCP"),
         ("services", "app"),
         ("services/app%40cluster", "Used by"),
-        ("middlewares", "dashboard_redirect"),
+        ("middlewares?provider=internal", "dashboard_redirect"),
         ("certificates", "Certificates"),
         ("entrypoints", "traefik"),
         ("peers", "One more peer"),
@@ -133,4 +140,158 @@ async fn a_url_is_explained_markup_stays_text_and_no_page_is_wider_than_a_phone(
         assert_eq!(wide, false, "{place} scrolls sideways");
         assert_eq!(page.look("document.querySelectorAll('main img, main b > b').length").await, 0);
     }
+}
+
+#[tokio::test]
+async fn members_are_changed_by_buttons() {
+    let peers = Peers::serving("").await;
+    let mut page = open(&peers, 0).await;
+    page.go("peers").await;
+    page.fill("#name", "edge-4").await;
+    page.shows("main pre", "name: edge-4").await;
+    page.shows("main pre", &peers.all[2].address).await;
+    page.press("#rail button", "Sign in to change").await;
+    sign_in(&mut page, &peers.admin).await;
+    page.shows("#toast", "Signed in as ann").await;
+    let next = if peers.wait_leader(&ALL).await == 1 { "edge-3" } else { "edge-2" };
+    for (name, button, confirmation, told) in [
+        (next, "Hand over the lead", "Hand over", "leads"),
+        ("edge-1", "Take its vote", "Take its vote", "follows without a vote"),
+        ("edge-1", "Let it vote", "Let it vote", "votes"),
+        ("edge-1", "Take out", "Take it out", "is out"),
+    ] {
+        page.press("main button", &format!("{button}: {name}")).await;
+        page.press("dialog button", confirmation).await;
+        page.shows("#toast", &format!("{name} {told}")).await;
+        if name == next {
+            page.shows(".verdict", &format!("{next} leads")).await;
+        }
+    }
+    peers.wait_voters(1, &["edge-2", "edge-3"]).await;
+    page.shows(".verdict", "edge-1 is not in the cluster").await;
+    page.press("main button", "Join").await;
+    peers.wait_voters(1, &["edge-1", "edge-2", "edge-3"]).await;
+    page.shows(".verdict", "3 peers in step").await;
+}
+
+#[tokio::test]
+async fn a_backup_is_restored_and_certificates_are_imported() {
+    let peers = Peers::serving("").await;
+    let (path, token) = ("/api/cluster/backup", Some(peers.admin.as_str()));
+    let backup = peers.send(0, &Call { method: "GET", path, token, ..Call::default() }).await;
+    let file = peers.folder.path().join("backup");
+    std::fs::write(&file, backup.body).unwrap();
+    peers.keep(0, "later").await;
+    let mut page = open(&peers, 0).await;
+    page.go("peers").await;
+    page.press("main button", "Restore a backup").await;
+    sign_in(&mut page, &peers.admin).await;
+    page.choose(&file).await;
+    page.press("dialog button", "Restore").await;
+    page.shows("dialog", "Replace all").await;
+    assert_eq!(peers.proxied(0, "/later").await, 200, "nothing is replaced unasked");
+    page.press("dialog button", "Replace all").await;
+    eventually("the backup", || async { (peers.proxied(2, "/later").await == 404).then_some(()) })
+        .await;
+    assert_eq!(peers.proxied(2, "/all").await, 200);
+
+    let made = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
+    let stored = json!({"old": {"Certificates": [{
+        "domain": {"main": "shop.example"},
+        "certificate": BASE64_STANDARD.encode(made.cert.pem()),
+        "key": BASE64_STANDARD.encode(made.signing_key.serialize_pem()),
+        "Store": "default",
+    }]}});
+    let file = peers.folder.path().join("acme.json");
+    std::fs::write(&file, stored.to_string()).unwrap();
+    page.go("certificates").await;
+    page.press("main button", "Import").await;
+    page.choose(&file).await;
+    page.press("dialog button", "Import").await;
+    page.shows("dialog", "1 certificate imported").await;
+    page.shows(".rows", "shop.example").await;
+}
+
+#[tokio::test]
+async fn the_second_of_two_tabs_sees_both_changes_and_can_take_the_first() {
+    let peers = Peers::serving("").await;
+    let (mut first, mut second) = (open(&peers, 0).await, open(&peers, 1).await);
+    for (page, path) in [(&mut first, "/first"), (&mut second, "/second")] {
+        page.go("write/http/routers/all").await;
+        page.press("main button", "Sign in").await;
+        sign_in(page, &peers.write).await;
+        page.fill("#text", &format!("rule: Path(`{path}`)\nservice: app\n")).await;
+        page.shows("main ins", path).await;
+    }
+    first.press("main button", "Put in force").await;
+    peers.wait_proxied(2, "/first").await;
+    second.press("main button", "Put in force").await;
+    second.shows("dialog ins", "/first").await;
+    second.shows("dialog ins", "/second").await;
+    second.press("dialog button", "Begin again with theirs").await;
+    second.until("document.querySelector('#text').value.includes('/first')").await;
+    assert_eq!(peers.proxied(1, "/second").await, 404);
+}
+
+#[tokio::test]
+async fn what_other_peers_see_is_shown() {
+    let peers = Peers::serving(FILES).await;
+    let mut page = open(&peers, 0).await;
+    let write = |peer| {
+        let options = "tls:\n  options:\n    strict: {minVersion: VersionTLS13}\n";
+        std::fs::write(peers.home(peer).join("dynamic/tls.yml"), options).unwrap();
+    };
+    write(1);
+    page.shows(".problems", "has other files than the leader").await;
+    write(0);
+    write(2);
+    page.shows("main", "Nothing is wrong").await;
+    page.go("tls").await;
+    for text in ["strict@file", "minVersion: VersionTLS13", "tls.yml:3"] {
+        page.shows("main", text).await;
+    }
+    peers.backend.set_health(500);
+    let check = json!({"path": "/__health", "interval": "200ms"});
+    let service =
+        json!({"loadBalancer": {"servers": [{"url": peers.origin}], "healthCheck": check}});
+    assert_eq!(peers.put(0, "http/services/app", &service.to_string()).await.status, 200);
+    page.go("services/app%40cluster").await;
+    page.shows(".server-table", "fails at edge-1, edge-2, edge-3").await;
+    peers.signal("STOP", &[2]);
+    page.shows(".verdict", "edge-3 is out of reach").await;
+    page.shows(".server-table", "fails at edge-1, edge-2:").await;
+}
+
+#[tokio::test]
+async fn thirty_thousand_routers_are_searched_and_scrolled_with_few_rows_in_the_page() {
+    let startup = "
+entryPoints: {traefik: {address: '127.0.0.1:0'}}
+api: {insecure: true}
+providers: {providersThrottleDuration: 10ms, file: {directory: dynamic}}
+";
+    let running = Running::start_in(Running::prepare(startup, &[])).await;
+    let url = format!("http://{}/dashboard/#/routers", running.address("traefik"));
+    let mut page = Page::open(&url).await;
+    // In parts, each of which a busy machine compiles in time. The open list follows.
+    for part in 0..6 {
+        let router =
+            |n| format!("    r{n:05}: {{rule: Host(`h{n:05}.example`), service: noop@internal}}\n");
+        let routers: String = (part * 5000..(part + 1) * 5000).map(router).collect();
+        let file = running.path(&format!("dynamic/{part}.yml"));
+        std::fs::write(file, format!("http:\n  routers:\n{routers}")).unwrap();
+        page.shows("#total", &format!("{},000", (part + 1) * 5)).await;
+    }
+    for (share, name) in [(0.0, "r00000"), (0.5, "r15005"), (1.0, "r29999")] {
+        let scroll = format!("grid => grid.scrollTop = grid.scrollHeight * {share}");
+        page.look(&format!("({scroll})(document.querySelector('.grid'))")).await;
+        page.shows(".rows", name).await;
+        let rows = page.look("document.querySelectorAll('.rows .row').length").await;
+        assert!(rows.as_u64().unwrap() < 60, "{rows} rows");
+    }
+    // The rows that are seen go away.
+    std::fs::remove_file(running.path("dynamic/5.yml")).unwrap();
+    page.shows(".rows", "r24999").await;
+    page.fill("main input", "h1234").await;
+    page.shows(".rows", "r12349").await;
+    assert_eq!(page.look("document.querySelectorAll('.rows .row').length").await, 10);
 }

@@ -1,4 +1,5 @@
 // All certificates, the most urgent first: days left are judged against the lifetime.
+import {importCertificates} from '../backup.js';
 import {h} from '../element.js';
 import {listPage} from '../list-page.js';
 import {icon} from '../icons.js';
@@ -10,7 +11,9 @@ const names = one => h('span', {title: one.sans.join(' ')}, link('certificates',
   one.sans.length > 1 && h('span', {class: 'provider'}, ` and ${one.sans.length - 1} more`));
 
 export const {title, load, view, open} = listPage({
-  title: 'Certificates', path: () => 'certificates', kind: 'certificates', hint: 'Name or issuer', order: 'urgency', filters: [],
+  title: 'Certificates', path: () => 'certificates', kind: 'certificates', hint: 'Name or issuer', order: 'urgency',
+  filters: ['status'], choices: {status: ['enabled', 'warning', 'expired']},
+  action: () => h('button', {onclick: importCertificates}, 'Import'),
   columns: () => [
     {title: 'Names', sort: 'name', kind: 'first', cell: one => [icon(state(one), WORDS[state(one)]), names(one)]},
     {title: 'Lifetime', kind: 'line', cell: one => one.notAfter && life(one)},

@@ -17,7 +17,7 @@ const row = one => h('tr', {},
 
 const features = ({features = {}, providers = []}) => [
   ['Metrics', features.metrics || 'off'], ['Tracing', features.tracing || 'off'], ['Access log', features.accessLog ? 'on' : 'off'],
-  ['Providers', providers.join(', ') || 'none']].map(([title, value]) => h('li', {}, `${title}: `, h('b', {}, isolate(value))));
+  ['Providers', ['Cluster', ...providers].join(', ')]].map(([title, value]) => h('li', {}, `${title}: `, h('b', {}, isolate(value))));
 
 const KINDS = ['routers', 'services', 'middlewares'];
 /** How many objects there are of each kind, at each layer. */

@@ -16,7 +16,7 @@ export const title = () => 'Overview';
 export const load = async ({summary}) => {
   if (summary.counts.routers === 0) return {empty: true};
   const [all, wrong, busiest] = await Promise.all([traffic('all', ['all'], 240), orElse(page('problems', {per_page: 5}), null),
-    page('http/routers', {sortBy: 'rate', direction: 'desc', per_page: 8})]);
+    page('http/routers', {provider: '!internal', sortBy: 'rate', direction: 'desc', per_page: 8})]);
   return {all: all.all, wrong, busiest: busiest.body, rates: await traffic('router', busiest.body.map(one => one.name))};
 };
 

@@ -1,9 +1,11 @@
 // The peers of the cluster: how each is, and who belongs to it.
-import {download, get, Refusal, send} from '../api.js';
+import {get, Refusal, send} from '../api.js';
+import {restoreBackup, saveBackup} from '../backup.js';
 import {tableHead} from '../columns.js';
 import {h} from '../element.js';
 import {verdict} from '../health.js';
 import {badge, icon} from '../icons.js';
+import {joinForm, oneMore} from '../join.js';
 import {peerList} from '../peers.js';
 import {duration, isolate, number} from '../text.js';
 import {dialog, withToken} from '../token.js';
@@ -17,7 +19,7 @@ const ACTS = {
   transfer: ({name}) => [`Hand the lead over to ${name}?`, 'Writes wait for about a second; traffic does not.', 'Hand over', `${name} leads.`],
   promote: ({name}) => [`Let ${name} vote?`, 'It then counts for the quorum: one more peer has to be there for changes.', 'Let it vote', `${name} votes.`],
   demote: ({name}) => [`Take the vote of ${name}?`, 'It goes on serving and following, and no longer counts for the quorum.', 'Take its vote', `${name} follows without a vote.`],
-  remove: ({name}) => [`Take ${name} out of the cluster?`, 'Do this with a peer that will not come back. To take it in again, start it with an empty data directory.', 'Take it out', `${name} is out of the cluster.`],
+  remove: ({name}) => [`Take ${name} out of the cluster?`, 'Do this with a peer that will not come back. If it does, it can join again from its own page.', 'Take it out', `${name} is out of the cluster.`],
 };
 /** What the cluster would refuse is said before anybody is asked. */
 const act = (wish, peer) => withToken(async () => {
@@ -31,7 +33,7 @@ const act = (wish, peer) => withToken(async () => {
 });
 const button = (wish, text, peer) => h('button', {onclick: () => act(wish, peer), 'aria-label': `${text}: ${peer.name}`}, text);
 
-const state = peer => !peer.reachable ? badge('bad', `not seen for ${duration(peer.lastContactMs / 1000)}`)
+const state = peer => !peer.reachable ? badge('bad', 'out of reach')
   : peer.trouble ? badge('bad', isolate(peer.trouble)) : peer.ready === false ? badge('warn', 'not ready yet') : badge('ok', 'ready');
 const row = (peer, {revision}) => h('tr', {},
   h('th', {scope: 'row'}, h('b', {}, isolate(peer.name)), peer.leader && h('span', {class: 'tag'}, 'leads')),
@@ -49,24 +51,21 @@ const differing = ({peers}) => {
   return leader ? peers.filter(one => one.reachable && Object.entries(one.files ?? {}).some(([provider, digest]) => (leader.files?.[provider] ?? digest) !== digest)) : [];
 };
 
-const save = () => withToken(async () => {
-  const url = URL.createObjectURL(await download('cluster/backup'));
-  h('a', {href: url, download: `pontoon-${new Date().toISOString().slice(0, 10)}.backup`}).click();
-  setTimeout(() => URL.revokeObjectURL(url), 60000);
-});
-
-const alone = () => [h('p', {class: 'part'}, 'This peer is alone: there is no cluster. Others can join it once its configuration has a ', h('code', {}, 'cluster'), '.'),
+const alone = () => [h('p', {class: 'part'}, 'This peer is alone. Others can join it once it is restarted with this in its configuration:'),
   h('pre', {class: 'whole'}, 'cluster:\n  dataDir: /var/lib/pontoon\n  advertise: HOST:7300')];
 
+/** A peer that only keeps its data on disk has no port for others. */
+const more = (cluster, {member}) => member === false ? joinForm() : !cluster || cluster.peers.some(one => one.address.endsWith(':0')) ? alone() : oneMore(cluster);
+
+/** Two parts, so that a notice that comes or goes does not move the form in which somebody types. */
 export const view = (cluster, {summary}) => {
   const {level, remedy} = verdict(summary);
-  return [h('div', {class: 'tools'}, h('h1', {}, 'Peers'), cluster && h('button', {onclick: save}, 'Download a backup')),
+  return [h('div', {}, h('div', {class: 'tools'}, h('h1', {}, 'Peers'), cluster && [h('button', {onclick: saveBackup}, 'Download a backup'), h('button', {onclick: restoreBackup}, 'Restore a backup')]),
     remedy && h('p', {class: `notice ${level}`}, icon(level, ''), h('span', {}, remedy)),
     ...peerList(summary),
     ...cluster ? [h('table', {class: 'server-table peer-table'}, tableHead({Peer: '', State: '', Address: '', Vote: 'number', Revision: 'number', Release: 'number'}, h('td')),
       h('tbody', {}, cluster.peers.map(one => row(one, cluster)))),
     ...differing(cluster).map(one => h('p', {class: 'notice warn'}, icon('warn', ''), h('span', {}, 'The files of ', isolate(one.name), ' differ from the leader’s, which are in force. Make them equal.'))),
-    !summary.quorum && h('p', {class: 'hint'}, 'If most peers are lost for good, make one that is left a cluster of its own: ', h('code', {}, 'pontoon cluster recover')),
-    h('h2', {}, 'One more peer'), h('p', {class: 'hint'}, 'Start it with the same secret, a name of its own, and this in its configuration:'),
-    h('pre', {class: 'whole'}, `cluster:\n  join: ['${(cluster.peers.find(one => one.name === cluster.name) ?? cluster.peers[0])?.address}']`)] : alone()].flat().filter(Boolean);
+    level === 'bad' && summary.member && h('p', {class: 'hint'}, 'If most peers are lost for good, make one that is left a cluster of its own: ', h('code', {}, 'pontoon cluster recover'))] : []),
+  h('div', {}, more(cluster, summary))];
 };

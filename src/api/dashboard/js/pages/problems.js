@@ -2,7 +2,7 @@
 import {get} from '../api.js';
 import {h} from '../element.js';
 import {icon} from '../icons.js';
-import {ago, isolate} from '../text.js';
+import {ago, isolate, sentence} from '../text.js';
 
 export const title = () => 'Problems';
 export const load = () => get('problems', {per_page: 200});
@@ -15,7 +15,7 @@ const address = ({kind, name, protocol}) => kind === 'peers' ? '#/peers'
 export const entry = (one, short) => h('li', {},
   icon(one.severity, one.severity === 'bad' ? 'stops requests' : 'needs you soon'),
   h('div', {}, h('a', {href: address(one.object)}, isolate(one.title)), h('p', {}, isolate(one.detail)),
-    !short && one.hint && h('p', {class: 'hint'}, isolate(one.hint)),
+    !short && one.hint && h('p', {class: 'hint'}, sentence(one.hint)),
     !short && one.source?.file && h('code', {class: 'source'}, isolate(one.source.file), one.source.line > 0 && `:${one.source.line}`)),
   ago(one.since));
 

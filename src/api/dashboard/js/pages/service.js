@@ -34,9 +34,9 @@ export const load = async at => {
   return {service, servers, parts, trees, rates, series: all[service.name]};
 };
 
-const WORDS = {ok: 'ready', bad: 'fails', drain: 'drains', down: 'taken down'};
+const WORDS = {ok: 'ready', warn: 'fails', bad: 'fails', drain: 'drains', down: 'taken down'};
 const TOLD = {ready: 'is back in', drain: 'takes no new sessions', down: 'is taken down'};
-const ACTS = {ok: [['drain', 'Drain']], bad: [['down', 'Take down']], drain: [['ready', 'Back in'], ['down', 'Take down']], down: [['ready', 'Back in']]};
+const ACTS = {ok: [['drain', 'Drain']], warn: [['drain', 'Drain'], ['down', 'Take down']], bad: [['down', 'Take down']], drain: [['ready', 'Back in'], ['down', 'Take down']], down: [['ready', 'Back in']]};
 
 /** Asks first where nobody would be left to take requests. */
 const rule = (service, {server}, state) => withToken(async () => {
@@ -54,6 +54,7 @@ const says = server => {
   const state = serverState(server);
   if (server.configured === false) return 'not configured any more';
   if (state === 'drain') return server.sessions > 0 ? `no new sessions, ${number(server.sessions)} to go` : ['no new sessions', server.since && [', ', ago(server.since)]];
+  if (state !== 'down' && server.failingAt) return ['at ', isolate(server.failingAt.join(', ')), server.healthy ? '; it answers this peer' : server.check && [': ', isolate(server.check)]];
   return state === 'down' ? ['by ', isolate(server.by ?? 'somebody'), ', ', ago(server.since)] : isolate(server.check ?? '');
 };
 

@@ -1,26 +1,18 @@
-// TLS options that the cluster keeps. Those of files and other providers are not told by the API.
-import {get, holdsToken, Refusal} from '../api.js';
-import {tableHead} from '../columns.js';
+// TLS options of all providers. Those of the cluster can be changed here.
+import {page} from '../api.js';
 import {h} from '../element.js';
+import {faults, source, writable} from '../objects.js';
 import {remove} from '../remove.js';
-import {isolate, yaml} from '../text.js';
+import {name, number, written} from '../text.js';
 
 export const title = () => 'TLS options';
+export const load = () => page('tls/options', {per_page: 200});
 
-/** Only the whole document tells them: it is asked for once a revision. */
-let known = {revision: -1, options: {}};
-export const load = async ({summary}) => {
-  if (!holdsToken()) throw new Refusal({status: 401});
-  if (known.revision !== summary.revision) known = {revision: summary.revision, options: (await get('config', {consistency: 'local'})).tls?.options ?? {}};
-  return known.options;
-};
+const card = one => h('section', {class: 'tls-options'}, h('div', {class: 'tools'}, h('h2', {}, name(one.name)), writable(one, {protocol: 'tls'}, 'options', remove)),
+  faults(one), h('pre', {}, Object.keys(one.options).length ? written(one.options) : 'All as by default.'), source(one));
 
-const row = ([name, options]) => h('tr', {}, h('th', {scope: 'row'}, h('a', {href: `#/write/tls/options/${encodeURIComponent(name)}`}, isolate(name))),
-  h('td', {}, h('code', {class: 'rule'}, isolate(yaml(options).map(line => line.trim()).join(' ')))),
-  h('td', {class: 'acts'}, h('button', {onclick: () => remove(`tls/options/${encodeURIComponent(name)}`), 'aria-label': `Remove ${name}`}, 'Remove')));
-
-export const view = options => [
+export const view = ({body, total}) => [
   h('div', {class: 'tools'}, h('h1', {}, 'TLS options'), h('a', {class: 'button', href: '#/write/tls/options'}, 'New TLS options')),
-  Object.keys(options).length ? h('table', {}, tableHead({Name: '', Options: ''}, h('td')), h('tbody', {}, Object.entries(options).map(row)))
-    : h('p', {class: 'empty'}, 'The cluster keeps none. Those of files work all the same; they are not shown here.'),
-];
+  total ? h('div', {class: 'halves'}, body.map(card)) : h('p', {class: 'empty'}, 'There are none: all routers take TLS 1.2 and newer, and ask for no client certificate.'),
+  total > body.length && h('p', {class: 'hint'}, `and ${number(total - body.length)} more`),
+].filter(Boolean);

@@ -68,7 +68,7 @@ const put = event => {
     if (done === 'theirs') return void refresh();
     toast(`Revision ${done.revision} is in force${everywhere(done)}.`);
     const [section, kind] = draft.kind.split('/');
-    location.hash = section === 'tls' ? '#/history' : `#/${section === 'http' ? '' : `${section}/`}${kind}/${encodeURIComponent(`${draft.name}@cluster`)}`;
+    location.hash = section === 'tls' ? '#/tls' : `#/${section === 'http' ? '' : `${section}/`}${kind}/${encodeURIComponent(`${draft.name}@cluster`)}`;
   });
 };
 
