@@ -1,6 +1,7 @@
 //! Where `pontoon healthcheck` asks whether this process is well, whatever its configuration says: a socket in the abstract
 //! space of names, which needs no folder that can be written to and goes with the process.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
@@ -15,6 +16,8 @@ use tracing::debug;
 use crate::systemd::all_answer;
 use crate::task::Group;
 
+/// The purpose of the socket that health checks ask.
+pub(crate) const HEALTH: &str = "alive";
 /// What a process that is well answers.
 pub(crate) const WELL: &str = "OK";
 /// A core that has run nothing for so long hangs.
@@ -22,10 +25,22 @@ const HANGS_AFTER: Duration = Duration::from_secs(1);
 /// Longest wait until the answer is taken.
 const WRITE_MAX: Duration = Duration::from_secs(1);
 
-/// What the names of such sockets begin with, among processes that see each other: containers may share a network.
-pub(crate) fn prefix() -> io::Result<String> {
+/// What the names of sockets for `purpose` begin with, among processes that see each other: containers may share a network.
+pub(crate) fn prefix(purpose: &str) -> io::Result<String> {
     let space = std::fs::read_link("/proc/self/ns/pid")?;
-    Ok(format!("pontoon/alive/{}/", space.display()))
+    Ok(format!("pontoon/{purpose}/{}/", space.display()))
+}
+
+/// What the kernel says of sockets; where it says nothing, none is found.
+pub(crate) fn sockets(purpose: &str) -> BTreeSet<String> {
+    let listed = std::fs::read_to_string("/proc/self/net/unix").unwrap_or_default();
+    prefix(purpose).map(|prefix| named(&listed, &prefix)).unwrap_or_default()
+}
+
+/// The sockets in `listed` whose names begin with `prefix`. Each connection has a line with the same name.
+pub(crate) fn named(listed: &str, prefix: &str) -> BTreeSet<String> {
+    let names = listed.lines().filter_map(|line| line.split_once(" @").map(|(_, name)| name));
+    names.filter(|name| name.starts_with(prefix)).map(ToOwned::to_owned).collect()
 }
 
 /// The socket `name`, which stands behind `@` in `/proc/net/unix`.
@@ -39,7 +54,7 @@ pub(crate) async fn answer(
     draining: impl Fn() -> bool + Send + Sync,
     stop: CancellationToken,
 ) {
-    let listener = match listen() {
+    let listener = match listen(HEALTH, &std::process::id().to_string()) {
         Ok(listener) => listener,
         Err(error) => {
             debug!(%error, "`pontoon healthcheck` needs the flags of this process: there is no socket for it");
@@ -64,8 +79,9 @@ pub(crate) async fn answer(
     }
 }
 
-fn listen() -> io::Result<tokio::net::UnixListener> {
-    let name = format!("{}{}", prefix()?, std::process::id());
+/// Makes the socket `name` for `purpose`.
+pub(crate) fn listen(purpose: &str, name: &str) -> io::Result<tokio::net::UnixListener> {
+    let name = format!("{}{name}", prefix(purpose)?);
     let listener = UnixListener::bind_addr(&address(&name)?)?;
     listener.set_nonblocking(true)?;
     tokio::net::UnixListener::from_std(listener)

@@ -4,6 +4,7 @@ mod ending;
 mod ports;
 mod services;
 mod settings;
+pub(crate) mod socket;
 mod sources;
 
 use std::collections::{BTreeSet, HashMap};
@@ -48,7 +49,7 @@ use crate::upstream::{self, Transport};
 use ending::{Told, leave, serve_until, watch_signals};
 use ports::Ports;
 pub(crate) use services::names_of_internal_services;
-use services::{calls, internal_services, rest};
+use services::{api_of_commands, calls, internal_services, rest};
 pub(crate) use settings::{settings, unread_authorities};
 pub(crate) use sources::providers;
 
@@ -142,6 +143,7 @@ async fn serve(
     let plane = ControlPlane { store: store.clone(), providers, readiness, traffic };
     let more = calls(&startup, &plane, settled.clone(), leaving.clone())?;
     let mut services = internal_services(&startup, &plane, more);
+    let commands = api_of_commands(&startup, &plane, &services, settled.clone());
     services.extend(observers.exposition().map(|it| ("prometheus@internal".to_owned(), it)));
     services.extend(rest(&startup, &store, &view).map(|it| ("rest@internal".to_owned(), it)));
     let challenges = challenges(&startup, &mut services);
@@ -173,13 +175,11 @@ async fn serve(
     if startup.cluster.as_ref().is_none_or(startup::Cluster::is_alone) {
         wait_for_providers(&store, &view, &providers).await;
     }
-    let mut serving = Vec::new();
-    for bound in bound {
-        serving.push(bound.serve(cores)?);
-    }
+    let serving = bound.into_iter().map(|it| it.serve(cores)).collect::<Result<Vec<_>, _>>()?;
     for (name, address) in &addresses {
         info!(entry_point = name, address, "listening");
     }
+    socket::serve(commands, api_base_path(&startup), &tasks);
     tell_ready(&addresses)?;
     started(&Started { startup: &startup, addresses: &addresses, compiled: &view.load().compiled });
     let manager = announce(cores, &tasks, &draining);

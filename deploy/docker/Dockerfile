@@ -15,6 +15,7 @@ FROM ${BASE}
 RUN mkdir -p /data && chown 65532:65532 /data
 COPY --from=build /source/target/dist/pontoon /usr/local/bin/pontoon
 USER 65532:65532
+EXPOSE 80
 VOLUME /data
 # Relative paths begin here: `acme.json`, where certificates are kept by default, must be writable.
 WORKDIR /data

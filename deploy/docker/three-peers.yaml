@@ -2,12 +2,13 @@
 # machines each has an engine of its own; then `providers.docker.runsOn` says who looks at which. First build the image: see
 # Dockerfile.
 #
-#   target/release/pontoon cluster secret > deploy/docker/cluster.secret
+#   docker run --rm pontoon cluster secret > deploy/docker/cluster.secret
 #   chmod 644 deploy/docker/cluster.secret     # the peers are not root
 #   export DOCKER_GID=$(stat -c %g /var/run/docker.sock)
 #   docker compose -f deploy/docker/three-peers.yaml up -d
 #   curl http://localhost:8001/ ; curl http://localhost:8002/ ; curl http://localhost:8003/
 #   docker compose -f deploy/docker/three-peers.yaml kill edge1    # the others go on
+#   docker compose -f deploy/docker/three-peers.yaml exec edge2 pontoon cluster status    # or http://localhost:8082/dashboard/
 x-peer: &peer
   image: ${PONTOON_IMAGE:-pontoon}
   restart: unless-stopped
@@ -20,6 +21,7 @@ x-peer: &peer
 
 x-options: &options
   TRAEFIK_ENTRYPOINTS_WEB_ADDRESS: ":8000"
+  TRAEFIK_API_INSECURE: "true"  # the dashboard, without a password: for this machine, and for containers of this network
   TRAEFIK_PING: "true"
   TRAEFIK_PROVIDERS_DOCKER_EXPOSEDBYDEFAULT: "false"
   TRAEFIK_CLUSTER_DATADIR: /data
@@ -31,17 +33,17 @@ x-options: &options
 services:
   edge1:
     <<: *peer
-    ports: ["8001:8000"]
+    ports: ["8001:8000", "127.0.0.1:8081:8080"]
     volumes: ["edge1:/data", "${DOCKER_SOCKET:-/var/run/docker.sock}:/var/run/docker.sock:ro"]
     environment: {<<: *options, TRAEFIK_CLUSTER_NAME: edge1, TRAEFIK_CLUSTER_ADVERTISE: "edge1:7300"}
   edge2:
     <<: *peer
-    ports: ["8002:8000"]
+    ports: ["8002:8000", "127.0.0.1:8082:8080"]
     volumes: ["edge2:/data", "${DOCKER_SOCKET:-/var/run/docker.sock}:/var/run/docker.sock:ro"]
     environment: {<<: *options, TRAEFIK_CLUSTER_NAME: edge2, TRAEFIK_CLUSTER_ADVERTISE: "edge2:7300"}
   edge3:
     <<: *peer
-    ports: ["8003:8000"]
+    ports: ["8003:8000", "127.0.0.1:8083:8080"]
     volumes: ["edge3:/data", "${DOCKER_SOCKET:-/var/run/docker.sock}:/var/run/docker.sock:ro"]
     environment: {<<: *options, TRAEFIK_CLUSTER_NAME: edge3, TRAEFIK_CLUSTER_ADVERTISE: "edge3:7300"}
 

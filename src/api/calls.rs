@@ -34,6 +34,10 @@ const WATCHES_MAX: usize = 64;
 #[derive(Clone)]
 pub(crate) struct Calls(Arc<Inner>);
 
+/// Marks a request of the user that this process runs as, or of root: it may read without a token.
+#[derive(Clone, Copy)]
+pub(crate) struct Owner;
+
 /// Why the calls cannot be offered.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -85,7 +89,11 @@ impl Calls {
         }
         let (inner, headers) = (self.0.clone(), parts.headers.clone());
         let control = &self.0.parts.control;
-        let author = control.spawn_blocking(move || inner.authorise(call.callers, &headers));
+        let only_reads = !call.callers.write() && call.callers.role() == Some(tokens::Role::Read);
+        let is_free = only_reads && parts.extensions.get::<Owner>().is_some();
+        let author = control.spawn_blocking(move || {
+            if is_free { Ok(String::new()) } else { inner.authorise(call.callers, &headers) }
+        });
         let author = author.await.map_err(|_error| broken())??;
         let announced = body.size_hint().exact().and_then(|size| usize::try_from(size).ok());
         let permit = permit(&self.0, call, announced)?;

@@ -79,6 +79,7 @@ pub(crate) struct Facts {
 }
 
 /// The running parts of this peer that the API tells of.
+#[derive(Clone)]
 pub(crate) struct ControlPlane {
     pub(crate) store: Store,
     pub(crate) providers: Providers,

@@ -11,6 +11,7 @@ use time::format_description::well_known::Rfc3339;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::socket::MakeApi;
 use super::{CONTROL_GRACE, api_base_path, base_path, http_challenges};
 use crate::api::calls::Calls;
 use crate::api::dashboard::Dashboard;
@@ -91,6 +92,25 @@ pub(super) fn internal_services(
         }
     }
     services
+}
+
+/// What answers commands on this machine: `api@internal`. Without `api` it is one that takes no writes and that no router
+/// can name, and it costs nothing until a command asks.
+pub(super) fn api_of_commands(
+    startup: &Startup,
+    plane: &ControlPlane,
+    services: &HashMap<String, SharedHandler>,
+    settings: SettledLater,
+) -> MakeApi {
+    if let Some(api) = services.get("api@internal").cloned() {
+        return Box::new(|| Some(api));
+    }
+    let startup = Startup { api: Some(Default::default()), ..startup.clone() };
+    let plane = plane.clone();
+    Box::new(move || {
+        let more = calls(&startup, &plane, settings, CancellationToken::new()).ok()?;
+        internal_services(&startup, &plane, more).remove("api@internal")
+    })
 }
 
 /// `noop@internal`

@@ -1,5 +1,8 @@
 //! `pontoon check`: decodes and compiles configuration files without starting anything.
 
+mod findings;
+mod input;
+mod installation;
 mod places;
 mod startup;
 
@@ -15,119 +18,83 @@ use crate::app;
 use crate::compile::source::split;
 use crate::compile::verdict::judge;
 use crate::compile::{Compiled, HINTS_MAX, Settings, Source, Sources, Status, compile};
+use crate::config::decode::Error;
 use crate::config::dynamic::Configuration;
+use crate::config::node::Document;
 use crate::config::reason::{About, Kind, Reason};
-use crate::config::startup::{Inputs, LoadError, Loaded, Startup, load, not_built};
-use crate::config::value::read_text;
+use crate::config::startup::{Inputs, Loaded, Startup, load, not_built};
 use crate::plan::near_name;
 
-pub(super) use places::Files;
+use findings::{Findings, add};
+pub(super) use installation::Installation;
+use places::{Files, at_option};
 
 /// Objects with the same mistake that are named.
 const NAMED_MAX: usize = 3;
 
 #[derive(Args)]
 pub(super) struct Arguments {
-    /// Files with startup or dynamic configuration, in any order. Default: those that a start would read
+    /// Files or folders with startup or dynamic configuration, in any order; `-` is standard input. Default: those that a start would read
     files: Vec<PathBuf>,
     /// Exit code 2 if there are warnings
     #[arg(long)]
     strict: bool,
+    /// Prints JSON: severity, file, line, column, message and hint of each finding
+    #[arg(long)]
+    json: bool,
 }
 
-/// What was found.
-#[derive(Default)]
-pub(super) struct Findings {
-    pub(super) errors: Vec<String>,
-    pub(super) warnings: Vec<String>,
-}
-
-pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let mut findings = Findings::default();
-    let mut loaded = None;
-    let mut files = Files::default();
-    let mut read = Vec::new();
-    if arguments.files.is_empty() {
-        match super::load(&[]) {
-            Ok(found) => loaded = Some(found),
-            Err(error) => findings.errors.push(error.to_string()),
-        }
-    }
-    for path in &arguments.files {
-        read.push(path.clone());
-        startup_part(path, &mut loaded, &mut findings);
-        files.read(path, &mut findings);
-    }
+pub(super) fn run(arguments: &Arguments) -> ExitCode {
+    let Installation { loaded, document, files, mut findings, paths } =
+        Installation::read(&arguments.files);
     if let Some(loaded) = &loaded {
-        startup_findings(loaded, &mut findings);
-        if let Some(file) = &loaded.startup.providers.file {
-            let (paths, problems) = app::files_of(file);
-            findings.errors.extend(problems);
-            for path in paths {
-                if !read.contains(&path) {
-                    files.read(&path, &mut findings);
-                    read.push(path);
-                }
-            }
-        }
+        startup_findings(loaded, document.as_ref(), &mut findings);
     }
     let is_alone = loaded.is_none();
     let startup = loaded.map_or_else(|| standing_in(&files.configuration), |loaded| loaded.startup);
-    compiled(&startup, &files, is_alone, &mut findings)?;
-    for error in &findings.errors {
-        output::line(&format!("error: {error}"));
+    if let Err(error) = compiled(&startup, &files, is_alone, &mut findings) {
+        findings.errors.push(at_option(document.as_ref(), output::with_causes(&error)));
     }
-    for warning in &findings.warnings {
-        output::line(&format!("warning: {warning}"));
+    if arguments.json {
+        output::line(&format!("{:#}", findings.to_json(paths.len())));
+    } else {
+        findings.print();
+        if is_alone && findings.errors.is_empty() {
+            output::line(
+                "no startup configuration among the files: routers were not tried against entry points \
+                 and certificate resolvers",
+            );
+        }
+        let (errors, warnings) = (findings.errors.len(), findings.warnings.len());
+        output::line(&format!("{} files, {errors} errors, {warnings} warnings", paths.len()));
     }
-    if is_alone && findings.errors.is_empty() {
-        output::line(
-            "no startup configuration among the files: routers were not tried against entry points \
-             and certificate resolvers",
-        );
-    }
-    output::line(&format!(
-        "{} files, {} errors, {} warnings",
-        read.len(),
-        findings.errors.len(),
-        findings.warnings.len()
-    ));
-    Ok(match (findings.errors.is_empty(), findings.warnings.is_empty()) {
+    match (findings.errors.is_empty(), findings.warnings.is_empty()) {
         (false, _) => ExitCode::FAILURE,
         (true, false) if arguments.strict => ExitCode::from(2),
         _ => ExitCode::SUCCESS,
-    })
-}
-
-/// The startup configuration of a file, if it holds one.
-pub(super) fn startup_part(path: &Path, loaded: &mut Option<Loaded>, findings: &mut Findings) {
-    let flag = format!("--configFile={}", path.display());
-    match super::load(&[flag]) {
-        Ok(found) if app::says_something(&found.startup) => *loaded = Some(found),
-        Ok(_) => {}
-        Err(error) if matches!(error.downcast_ref(), Some(LoadError::Nothing(_))) => {}
-        // A file with templates is dynamic configuration: what is wrong with it is said there.
-        Err(error) => {
-            let templated = read_text(path).is_ok_and(|text| text.contains("{{"));
-            if !templated {
-                findings.errors.push(error.to_string());
-            }
-        }
     }
 }
 
 /// What a start would refuse, or do without.
-fn startup_findings(loaded: &Loaded, findings: &mut Findings) {
+fn startup_findings(loaded: &Loaded, document: Option<&Document>, findings: &mut Findings) {
     let startup = &loaded.startup;
+    let placed = |sentence| at_option(document, sentence);
     add(&mut findings.errors, loaded.unserved.iter().cloned());
-    add(&mut findings.warnings, loaded.deprecated.iter().chain(&loaded.warnings).cloned());
-    findings.warnings.extend(app::unread_authorities(startup));
-    findings.warnings.extend(not_built(startup).iter().map(|it| format!("not built yet: {it}")));
     let (_, problems) = app::providers(startup);
-    findings.errors.extend(problems.iter().map(ToString::to_string));
-    findings.errors.extend(app::refusals(startup));
-    findings.errors.extend(startup::ports(startup));
-    findings.errors.extend(startup::resolvers(startup));
+    let mut errors: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    errors.extend(app::refusals(startup));
+    errors.extend(startup::ports(startup));
+    errors.extend(startup::resolvers(startup));
+    add(&mut findings.errors, errors.into_iter().map(placed));
+    let vain = loaded.warnings.iter().cloned();
+    add(
+        &mut findings.warnings,
+        vain.map(|it| if it.file.is_empty() { placed(it.message) } else { it }),
+    );
+    let mut warnings = loaded.deprecated.clone();
+    warnings.extend(app::unread_authorities(startup));
+    warnings.extend(not_built(startup).iter().map(|it| format!("not built yet: {it}")));
+    add(&mut findings.warnings, warnings.into_iter().map(placed));
 }
 
 /// For files without startup configuration: the defaults, all internal services, and what routers name.
@@ -159,15 +126,6 @@ pub(super) fn standing_in(dynamic: &Configuration) -> Startup {
     startup
 }
 
-/// Adds lines, each once: a file is read as startup and as dynamic configuration.
-fn add(lines: &mut Vec<String>, new: impl Iterator<Item = String>) {
-    for line in new {
-        if !lines.contains(&line) {
-            lines.push(line);
-        }
-    }
-}
-
 /// Objects by what is wrong with them: kind, reason, and whether it is an error.
 type Faults = BTreeMap<(&'static str, Reason, bool), Vec<String>>;
 
@@ -185,7 +143,7 @@ fn compiled(
     let mut sources = Sources::new();
     sources.insert("file".into(), Arc::new(source));
     let result = compile(&sources, &settings, &Compiled::default());
-    findings.errors.extend(result.report.problems.iter().cloned());
+    findings.errors.extend(result.report.problems.iter().map(|text| problem(files, &result, text)));
     let mut faults = Faults::new();
     let mut add = |kind, reason: &Reason, is_error: bool, name: &str| {
         let name = name.strip_suffix("@file").unwrap_or(name).to_owned();
@@ -238,6 +196,14 @@ fn compiled(
     Ok(())
 }
 
+/// A problem of the report, with its place where it is one of a TLS object.
+fn problem(files: &Files, result: &Compiled, text: &str) -> Error {
+    match result.tls_problems().iter().find(|problem| problem.text == text) {
+        Some(problem) => files.tell(problem.kind, split(&problem.name).0, None, text),
+        None => Error::unplaced(text.to_owned()),
+    }
+}
+
 /// True if what is missing may be there: objects of other providers are not here.
 fn misses_another_provider(reason: &Reason) -> bool {
     match reason.missing_name() {
@@ -253,7 +219,7 @@ fn told(
     kind: &str,
     reason: &Reason,
     names: &[String],
-) -> String {
+) -> Error {
     let (section, what) = kind.split_once('/').unwrap_or_default();
     let what = match section {
         "http" => what.to_owned(),
@@ -264,17 +230,15 @@ fn told(
     let more = names.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let what = if names.len() == 1 { what.trim_end_matches('s') } else { &what };
-    let mut line = format!("{what} {shown}{more}: {reason}");
-    if let Some(known) = result.and_then(|result| result.hint(reason)) {
-        line = format!("{line}; did you mean `{known}`?");
-    }
+    let line = format!("{what} {shown}{more}: {reason}");
+    let hint = result.and_then(|result| result.hint(reason)).map(Into::into);
     // The mistake of a middleware stands there.
     let middleware = reason.middlewares().last().and_then(|(name, _)| name.strip_suffix("@file"));
     let (kind, name) = match middleware {
         Some(name) => ("http/middlewares", name),
         None => (kind, names.first().map(String::as_str).unwrap_or_default()),
     };
-    files.tell(kind, name, reason.word(), &line)
+    Error { hint, ..files.tell(kind, name, reason.word(), &line) }
 }
 
 /// Mistakes that no router tells of, most of them in objects that none uses.

@@ -10,8 +10,11 @@ use serde_json::Value;
 
 use super::http::{Answer, Call, Client};
 use super::output;
+use crate::app::socket::Socket;
 use crate::config::value::read_text;
 
+/// Where `api.insecure` opens the API.
+const USUAL_ADDRESS: &str = "http://127.0.0.1:8080";
 /// Longest wait for the next byte; a watch sends a comment more often than this.
 const READ_TIMEOUT: Duration = Duration::from_mins(1);
 /// Mistakes that are told one by one.
@@ -20,7 +23,7 @@ const MISTAKES_MAX: usize = 50;
 /// What a peer needs that is to be asked.
 const API_WANTED: &str = "  \
   `api: {insecure: true}` in its configuration opens the API on port 8080; a router to `api@internal` does it elsewhere.
-  Another address: --api URL";
+  Another address: --api URL. On its own machine a peer needs no port to answer root, or the user that it runs as.";
 /// What a call needs that may be made by some only.
 const TOKEN_WANTED: &str = "  \
   Give a token by --token, --token-file or the variable PONTOON_TOKEN; `pontoon token NAME` makes one for `api.tokenFile`.";
@@ -28,9 +31,12 @@ const TOKEN_WANTED: &str = "  \
 /// Which peer is asked, and as whom.
 #[derive(Args, Clone)]
 pub(super) struct Api {
-    /// Address of the API of any peer, with `api.basePath` if there is one
-    #[arg(long = "api", value_name = "URL", default_value = "http://127.0.0.1:8080")]
-    address: String,
+    /// Address of the API of any peer, with `api.basePath` if there is one; default: the peer on this machine
+    #[arg(long = "api", value_name = "URL")]
+    address: Option<String>,
+    /// Asks this process, where several peers run on this machine
+    #[arg(long, conflicts_with = "address")]
+    pid: Option<u32>,
     /// Token; default: the environment variable `PONTOON_TOKEN`
     #[arg(long, conflicts_with = "token_file")]
     token: Option<String>,
@@ -45,7 +51,11 @@ pub(super) struct Api {
 impl Api {
     /// Makes the call; an answer that is an error becomes one.
     pub(super) fn call(&self, call: &Call<'_>) -> anyhow::Result<Answer> {
-        let answer = self.client()?.send(call).map_err(|error| self.unreached(&error))?;
+        let client = self.client()?;
+        let answer = client.send(call).map_err(|error| match &client.socket {
+            Some(socket) => error.context(format!("asking process {}", socket.pid)),
+            None => self.unreached(&error),
+        })?;
         if (200..300).contains(&answer.status) {
             return Ok(answer);
         }
@@ -54,7 +64,7 @@ impl Api {
         let told = match serde_json::from_slice::<Value>(&body) {
             Ok(problem) => described(status, &problem),
             Err(_) if status == 404 => {
-                bail!("{} answers, but has no API there\n{API_WANTED}", self.address)
+                bail!("{} answers, but has no API there\n{API_WANTED}", self.address())
             }
             Err(_) => format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
         };
@@ -66,7 +76,7 @@ impl Api {
 
     /// What to do where there is no answer.
     fn unreached(&self, error: &anyhow::Error) -> anyhow::Error {
-        let told = format!("asking {}: {}", self.address, output::with_causes(error));
+        let told = format!("asking {}: {}", self.address(), output::with_causes(error));
         let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
         match kind {
             Some(ErrorKind::ConnectionRefused) => {
@@ -84,13 +94,44 @@ impl Api {
         parsed(self.call(call)?)
     }
 
+    fn address(&self) -> &str {
+        self.address.as_deref().unwrap_or(USUAL_ADDRESS)
+    }
+
     fn client(&self) -> anyhow::Result<Client> {
-        Ok(Client {
-            base: self.address.parse().context("--api is no URL")?,
+        let client = Client {
+            base: self.address().parse().context("--api is no URL")?,
+            socket: None,
             token: self.token()?,
             authorities: self.cacert.clone(),
             read_timeout: READ_TIMEOUT,
-        })
+        };
+        Ok(Client { socket: self.socket(&client)?, ..client })
+    }
+
+    /// The socket that is asked in the place of the port of `client`.
+    fn socket(&self, client: &Client) -> anyhow::Result<Option<Socket>> {
+        if self.address.is_some() {
+            return Ok(None);
+        }
+        let sockets = Socket::all();
+        if let Some(pid) = self.pid {
+            return sockets.into_iter().find(|socket| socket.pid == pid).map(Some).with_context(|| {
+                format!("process {pid} is no peer that you may ask: run this as root, or give --api URL")
+            });
+        }
+        match sockets.as_slice() {
+            [] => Ok(None),
+            [one] if client.token.is_none() => Ok(Some(one.clone())),
+            // Any user can start a proxy: that must not draw tokens and changes away from the one that has the port.
+            _ if has_api(client) => Ok(None),
+            [one] => Ok(Some(one.clone())),
+            several => {
+                let flags: Vec<String> =
+                    several.iter().map(|it| format!("--pid {}", it.pid)).collect();
+                bail!("several peers run here: choose one with {}, or --api URL", flags.join(", "))
+            }
+        }
     }
 
     fn token(&self) -> anyhow::Result<Option<String>> {
@@ -103,6 +144,12 @@ impl Api {
         }
         Ok(std::env::var("PONTOON_TOKEN").ok().filter(|token| !token.is_empty()))
     }
+}
+
+/// True if something knows the API's paths at the address of `client`. It is not sent the token.
+fn has_api(client: &Client) -> bool {
+    let anonymous = Client { token: None, ..client.clone() };
+    anonymous.send(&Call::new("GET", "/api/version")).is_ok_and(|answer| answer.status != 404)
 }
 
 /// The body of an answer in JSON.

@@ -9,8 +9,17 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::client::{Api, escape, parsed, print};
-use super::http::Call;
+use super::http::{Answer, Call};
 use super::output;
+use crate::config::decode::nearest;
+use crate::config::dynamic::for_all_kinds;
+
+macro_rules! kinds {
+    ($($place:literal $section:ident.$field:ident $source:ident: $type:ty;)*) => {
+        const KINDS: &[&str] = &[$($place,)* "tls/certificates"];
+    };
+}
+for_all_kinds!(kinds);
 
 const EXAMPLES: &str = "Examples:
   pontoon config get                              the whole document
@@ -50,6 +59,8 @@ struct Write {
 enum Command {
     /// Prints the document, or the object at PATH (`http/routers/NAME`)
     Get {
+        /// One object, such as `http/routers/NAME`
+        #[arg(value_parser = object)]
         path: Option<String>,
         /// What this peer knows, although it may be old; works without a quorum
         #[arg(long)]
@@ -60,6 +71,8 @@ enum Command {
     /// Replaces the document, or writes the object at PATH; FILE is YAML, JSON or TOML, `-` is YAML from the input
     Put {
         file: PathBuf,
+        /// One object, such as `http/routers/NAME`
+        #[arg(value_parser = object)]
         path: Option<String>,
         #[command(flatten)]
         write: Write,
@@ -72,13 +85,18 @@ enum Command {
     },
     /// Deletes the object at PATH
     Delete {
+        /// Such as `http/routers/NAME`
+        #[arg(value_parser = object)]
         path: String,
         #[command(flatten)]
         write: Write,
     },
-    /// Says what `put FILE` would change; exit code 1 if anything, 2 if it cannot be said
+    /// Says what `put` would change; exit code 1 if anything, 2 if it cannot be said
     Diff {
         file: PathBuf,
+        /// One object, such as `http/routers/NAME`
+        #[arg(value_parser = object)]
+        path: Option<String>,
         #[command(flatten)]
         api: Api,
     },
@@ -127,11 +145,20 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             call.headers.push(("Content-Type", "application/merge-patch+json".to_owned()));
             write.send(call)
         }
-        Command::Delete { path, write } => write.send(Call::new("DELETE", place(Some(path)))),
-        Command::Diff { file, api } => Ok(diff(file, api).unwrap_or_else(|error| {
-            output::error(&output::with_causes(&error));
-            ExitCode::from(2)
-        })),
+        Command::Delete { path, write } => {
+            let answer = write.call(Call::new("DELETE", place(Some(path))))?;
+            if answer.status == 204 {
+                output::line(&format!("- {}", segments(path).join(".")));
+                return Ok(ExitCode::SUCCESS);
+            }
+            show_written(answer)
+        }
+        Command::Diff { file, path, api } => {
+            Ok(diff(file, path.as_deref(), api).unwrap_or_else(|error| {
+                output::error(&output::with_causes(&error));
+                ExitCode::from(2)
+            }))
+        }
         Command::History { limit, json, api } => {
             let changes =
                 api.json(&Call::new("GET", format!("/api/config/history?limit={limit}")))?;
@@ -154,7 +181,11 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 }
 
 impl Write {
-    fn send(&self, mut call: Call<'_>) -> anyhow::Result<ExitCode> {
+    fn send(&self, call: Call<'_>) -> anyhow::Result<ExitCode> {
+        show_written(self.call(call)?)
+    }
+
+    fn call(&self, mut call: Call<'_>) -> anyhow::Result<Answer> {
         let mut parameters = Vec::new();
         if self.dry_run {
             parameters.push("dryRun=true");
@@ -170,24 +201,27 @@ impl Write {
         if let Some(revision) = self.if_match {
             call.headers.push(("If-Match", format!("\"{revision}\"")));
         }
-        let answer = self.api.call(&call)?;
-        let tagged = answer.revision;
-        let answer = &parsed(answer)?;
-        show_changes(answer);
-        // Where nothing was changed the log has moved on, and the revision that `--if-match` takes has not.
-        if let Some(revision) = tagged.or(answer["revision"].as_u64()) {
-            output::line(&format!("revision {revision}, term {}", answer["term"]));
-        }
-        for peer in answer["peers"].as_array().into_iter().flatten() {
-            let state = if peer["applied"] == true { "applied" } else { "not applied yet" };
-            output::line(&format!("{}: {state}", peer["name"].as_str().unwrap_or_default()));
-        }
-        Ok(ExitCode::SUCCESS)
+        self.api.call(&call)
     }
 }
 
-fn diff(file: &Path, api: &Api) -> anyhow::Result<ExitCode> {
-    let mut call = Call::new("PUT", "/api/config?dryRun=true");
+fn show_written(answer: Answer) -> anyhow::Result<ExitCode> {
+    let tagged = answer.revision;
+    let answer = &parsed(answer)?;
+    show_changes(answer);
+    // Where nothing was changed the log has moved on, and the revision that `--if-match` takes has not.
+    if let Some(revision) = tagged.or(answer["revision"].as_u64()) {
+        output::line(&format!("revision {revision}, term {}", answer["term"]));
+    }
+    for peer in answer["peers"].as_array().into_iter().flatten() {
+        let state = if peer["applied"] == true { "applied" } else { "not applied yet" };
+        output::line(&format!("{}: {state}", peer["name"].as_str().unwrap_or_default()));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn diff(file: &Path, path: Option<&str>, api: &Api) -> anyhow::Result<ExitCode> {
+    let mut call = Call::new("PUT", format!("{}?dryRun=true", place(path)));
     call.body = read(file)?;
     call.headers.push(("Content-Type", media_type(file).to_owned()));
     let answer = &api.json(&call)?;
@@ -240,9 +274,23 @@ fn told(change: &Value) -> String {
 /// The call's path: `http/routers/NAME`, or with dots between; what follows the kind is the name.
 fn place(path: Option<&str>) -> String {
     let Some(path) = path else { return "/api/config".to_owned() };
-    let parts: Vec<&str> = path.trim_matches('/').splitn(3, ['/', '.']).collect();
-    let parts: Vec<String> = parts.into_iter().map(escape).collect();
+    let parts: Vec<String> = segments(path).into_iter().map(escape).collect();
     format!("/api/config/{}", parts.join("/"))
+}
+
+fn segments(path: &str) -> Vec<&str> {
+    path.trim_matches('/').splitn(3, ['/', '.']).collect()
+}
+
+/// Refuses a path whose kind does not exist: a peer would only say that there is no such call.
+fn object(path: &str) -> Result<String, String> {
+    let kind = segments(path).into_iter().take(2).collect::<Vec<_>>().join("/");
+    match nearest(&kind, KINDS) {
+        Some(known) if known == kind && segments(path).len() == 3 => Ok(path.to_owned()),
+        Some(known) if known == kind => Err(format!("a name is missing: write `{kind}/NAME`")),
+        Some(known) => Err(format!("there is no `{kind}`; did you mean `{known}`?")),
+        None => Err(format!("write KIND/NAME; kinds are {}", KINDS.join(", "))),
+    }
 }
 
 fn media_type(file: &Path) -> &'static str {

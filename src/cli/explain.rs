@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::Args;
 use serde_json::Value;
 
-use super::check::{self, Files, Findings};
+use super::check::{self, Installation};
 use super::client::{Api, escape, print};
 use super::http::Call;
 use super::output;
@@ -66,7 +66,9 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         let with = if secure { "with" } else { "without" };
         output::line(&format!("no entry point has a router {with} `tls`: 404"));
     } else {
-        own.iter().flat_map(|one| told(one)).for_each(|line| output::line(&line));
+        own.iter()
+            .flat_map(|one| told(one, arguments.entry_point.is_some()))
+            .for_each(|line| output::line(&line));
     }
     let found = own.iter().any(|one| one["router"].is_object());
     Ok(if found { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -91,21 +93,11 @@ fn from_peer(arguments: &Arguments) -> anyhow::Result<Value> {
 }
 
 fn from_file(arguments: &Arguments, path: &Path) -> anyhow::Result<Value> {
-    let mut findings = Findings::default();
-    let (mut loaded, mut files) = (None, Files::default());
-    check::startup_part(path, &mut loaded, &mut findings);
-    files.read(path, &mut findings);
+    let Installation { loaded, files, findings, .. } = Installation::read(&[path.to_owned()]);
     let startup =
         loaded.map_or_else(|| check::standing_in(&files.configuration), |loaded| loaded.startup);
-    if let Some(file) = &startup.providers.file {
-        let (others, problems) = app::files_of(file);
-        findings.errors.extend(problems);
-        for other in others.iter().filter(|other| *other != path) {
-            files.read(other, &mut findings);
-        }
-    }
     // What is wrong is `check`'s business; here it is said, so that the answer is not misread.
-    findings.errors.iter().for_each(|error| output::error(error));
+    findings.errors.iter().for_each(|error| output::error(&error.to_string()));
     let settings = app::settings(&startup, app::names_of_internal_services(&startup))?;
     let entries = files.configuration.entries();
     let changes = entries.iter().map(|(key, value)| (key.as_str(), Some(value.as_slice())));
@@ -119,7 +111,7 @@ fn from_file(arguments: &Arguments, path: &Path) -> anyhow::Result<Value> {
 }
 
 /// What one entry point does, in lines.
-fn told(one: &Value) -> Vec<String> {
+fn told(one: &Value, with_internal: bool) -> Vec<String> {
     let text = |value: &Value, name: &str| value[name].as_str().unwrap_or_default().to_owned();
     let mut lines = vec![format!("entry point {}", text(one, "entryPoint"))];
     if one["router"].is_object() {
@@ -139,7 +131,9 @@ fn told(one: &Value) -> Vec<String> {
     if one["service"].is_object() {
         add_service(&one["service"], 1, &mut lines);
     }
-    for other in one["others"].as_array().into_iter().flatten() {
+    let others = one["others"].as_array().into_iter().flatten();
+    for other in others.filter(|other| with_internal || !text(other, "name").ends_with("@internal"))
+    {
         lines.push(format!(
             "  not {}, priority {}: {}",
             text(other, "name"),

@@ -32,7 +32,7 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if arguments.flags.is_empty()
-        && let Some(name) = only_one(&sockets())
+        && let Some(name) = only_one(&alive::sockets(alive::HEALTH))
     {
         return Ok(match ask(&name) {
             Ok(state) if state == alive::WELL => told(true, "OK: the running proxy is well"),
@@ -46,18 +46,6 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 fn told(well: bool, line: &str) -> ExitCode {
     output::line(line);
     if well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-/// What the kernel says of sockets; where it says nothing, none is found.
-fn sockets() -> BTreeSet<String> {
-    let listed = std::fs::read_to_string("/proc/self/net/unix").unwrap_or_default();
-    alive::prefix().map(|prefix| named(&listed, &prefix)).unwrap_or_default()
-}
-
-/// The sockets in `listed` whose names begin with `prefix`. Each connection has a line with the same name.
-fn named(listed: &str, prefix: &str) -> BTreeSet<String> {
-    let names = listed.lines().filter_map(|line| line.split_once(" @").map(|(_, name)| name));
-    names.filter(|name| name.starts_with(prefix)).map(ToOwned::to_owned).collect()
 }
 
 /// Of several proxies on a machine nobody can say which is meant: their flags tell.
@@ -103,6 +91,7 @@ fn head(address: &str) -> anyhow::Result<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::alive::named;
 
     #[test]
     fn one_running_proxy_is_found_and_of_several_none() {

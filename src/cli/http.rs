@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,8 @@ use http::Uri;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName};
 
+use crate::alive;
+use crate::app::socket::{KEY_FIELD, Socket};
 use crate::upstream::verifier_of_commands;
 
 /// Longest wait for a connection.
@@ -28,6 +31,8 @@ const LINES_MAX: usize = 200;
 pub(super) struct Client {
     /// What paths of calls are below.
     pub(super) base: Uri,
+    /// Connected to in the place of the host of `base`.
+    pub(super) socket: Option<Socket>,
     pub(super) token: Option<String>,
     /// File with certificates (PEM) that are trusted for https beside the public ones.
     pub(super) authorities: Option<PathBuf>,
@@ -66,7 +71,7 @@ impl Client {
     pub(super) fn plain(address: &str, read_timeout: Duration) -> anyhow::Result<Self> {
         let base = Uri::builder().scheme("http").authority(address).path_and_query("/").build();
         let base = base.with_context(|| format!("`{address}` is no address"))?;
-        Ok(Self { base, token: None, authorities: None, read_timeout })
+        Ok(Self { base, socket: None, token: None, authorities: None, read_timeout })
     }
 
     /// Makes the call; any answer will do.
@@ -82,6 +87,9 @@ impl Client {
                 "the token has odd characters"
             );
             write!(head, "Authorization: Bearer {token}\r\n")?;
+        }
+        if let Some(socket) = &self.socket {
+            write!(head, "{KEY_FIELD}: {}\r\n", socket.key)?;
         }
         for (name, value) in &call.headers {
             ensure!(!value.contains(['\r', '\n']), "the value of {name} has several lines");
@@ -109,6 +117,12 @@ impl Client {
     }
 
     fn connect(&self) -> anyhow::Result<Box<dyn Stream>> {
+        if let Some(socket) = &self.socket {
+            let stream = UnixStream::connect_addr(&alive::address(&socket.name)?)?;
+            stream.set_read_timeout(Some(self.read_timeout))?;
+            stream.set_write_timeout(Some(self.read_timeout))?;
+            return Ok(Box::new(stream));
+        }
         let secure = match self.base.scheme_str() {
             Some("http") => false,
             Some("https") => true,

@@ -4,11 +4,13 @@ mod certificate;
 mod check;
 mod client;
 mod cluster;
+mod completion;
 mod config;
 mod demo;
 mod explain;
 mod healthcheck;
 mod http;
+mod man;
 mod members;
 mod output;
 mod proxy;
@@ -22,11 +24,24 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::config::startup::{self, Inputs, Loaded};
+use crate::config::startup::{self, Inputs, LoadError, Loaded};
 use crate::config::value::read_text;
 
 /// Largest configuration file that is read.
 const FILE_BYTES_MAX: u64 = 64 << 20;
+
+const WITHOUT_COMMAND: &str = "\
+Without a command the proxy runs. It takes Traefik's files, flags and environment variables \
+(`TRAEFIK_ENTRYPOINTS_WEB_ADDRESS=:80`): the first of the three that is there is used alone.
+
+Common flags (`man pontoon` or `pontoon man | man -l -` has all):
+  --configFile=FILE                  the startup configuration
+  --entryPoints.web.address=:80      where to listen
+  --providers.file.directory=FOLDER  routes from files
+  --providers.docker                 routes from the labels of containers
+  --api.insecure                     API and dashboard on port 8080
+  --accessLog                        a line for each request
+  --log.level=INFO                   what the program says about itself";
 
 #[derive(Parser)]
 #[command(
@@ -34,9 +49,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
     version,
     about = "An edge proxy that stays up: Traefik's configuration on equal peers",
     override_usage = "pontoon [--configFile=FILE | FLAGS]\n       pontoon COMMAND",
-    after_help = "Without a command the proxy runs. It takes Traefik's files, flags (`--entryPoints.web.address=:80`) and \
-                  environment variables (`TRAEFIK_ENTRYPOINTS_WEB_ADDRESS=:80`): the first of the three that is there \
-                  is used alone."
+    after_help = WITHOUT_COMMAND
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -67,6 +80,8 @@ enum Command {
     Healthcheck(healthcheck::Arguments),
     /// Prints the version
     Version,
+    /// Prints the manual page, with all commands and flags
+    Man,
     /// Prints a completion script
     Completion {
         /// bash, elvish, fish, powershell or zsh
@@ -118,7 +133,7 @@ fn command(command: Command) -> anyhow::Result<ExitCode> {
         Command::Proxy(arguments) => proxy::run(&arguments),
         Command::Demo(arguments) => demo::run(&arguments),
         Command::Certificate(arguments) => certificate::run(&arguments),
-        Command::Check(arguments) => check::run(&arguments),
+        Command::Check(arguments) => Ok(check::run(&arguments)),
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Config(arguments) => config::run(&arguments),
         Command::Explain(arguments) => explain::run(&arguments),
@@ -129,10 +144,12 @@ fn command(command: Command) -> anyhow::Result<ExitCode> {
             output::line(&version());
             Ok(ExitCode::SUCCESS)
         }
+        Command::Man => {
+            output::line(&man::page(Arguments::command()));
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Completion { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Arguments::command(), "pontoon", &mut script);
-            output::line(&String::from_utf8_lossy(&script));
+            output::line(&completion::script(Arguments::command(), shell));
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -155,14 +172,32 @@ fn environment() -> Vec<(String, String)> {
 }
 
 /// The startup configuration of `arguments`, files and environment.
-fn load(arguments: &[String]) -> anyhow::Result<Loaded> {
-    let environment = environment();
-    let read = |path: &std::path::Path| {
-        let size = std::fs::metadata(path)?.len();
-        if size > FILE_BYTES_MAX {
-            return Err(std::io::Error::other(format!("{size} bytes, {FILE_BYTES_MAX} at most")));
+fn load(arguments: &[String]) -> Result<Loaded, LoadError> {
+    startup::load(&Inputs { arguments, environment: &environment(), read: &read_bounded })
+}
+
+/// The text of a configuration file.
+fn read_bounded(path: &std::path::Path) -> std::io::Result<String> {
+    let size = std::fs::metadata(path)?.len();
+    if size > FILE_BYTES_MAX {
+        return Err(std::io::Error::other(format!("{size} bytes, {FILE_BYTES_MAX} at most")));
+    }
+    read_text(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Prose is wrapped; an example that is wrapped goes on in the first column, and cannot be copied.
+    #[test]
+    fn examples_fit_a_terminal_of_80_columns() {
+        let root = Arguments::command();
+        for command in root.get_subcommands().chain([&root]) {
+            let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            for line in text.lines().filter(|line| line.starts_with(' ')) {
+                assert!(line.len() <= 80, "{line}");
+            }
         }
-        read_text(path)
-    };
-    Ok(startup::load(&Inputs { arguments, environment: &environment, read: &read })?)
+    }
 }

@@ -1,6 +1,13 @@
 //! What commands print. A terminal that is gone is nobody's fault.
 
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
+
+/// True at a terminal that shows colours, unless `NO_COLOR` says that none are wanted.
+pub(super) fn has_colours() -> bool {
+    std::io::stdout().is_terminal()
+        && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+        && std::env::var_os("TERM").is_none_or(|kind| kind != "dumb")
+}
 
 /// A line for the one who asked.
 pub(crate) fn line(text: &str) {

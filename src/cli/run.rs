@@ -1,7 +1,8 @@
 //! Without a command: runs the proxy.
 //!
 //! Differs: who starts it at a terminal is told what it serves. Without any configuration it says there what it has looked
-//! for, and ends; Traefik, and it as well where it is a service, then listens on port 80 of all addresses.
+//! for, and ends; Traefik, and it as well where it is a service, then listens on port 80 of all addresses. With nothing but
+//! misspelt variables a service ends, too.
 
 use std::io::{self, IsTerminal as _, stdin, stdout};
 use std::path::Path;
@@ -21,8 +22,10 @@ pub(super) fn run(arguments: &[String]) -> anyhow::Result<ExitCode> {
     let by_hand = stdout().is_terminal();
     // A container's only process may have a terminal and is a service all the same.
     let is_service = !by_hand || !stdin().is_terminal() || std::process::id() == 1;
-    if !is_service && says_nothing(&loaded) {
-        loaded.warnings.iter().for_each(|warning| output::error(warning));
+    // Whoever has misspelt all of their variables did not mean port 80 of all addresses.
+    let is_misspelt = loaded.warnings.iter().any(|warning| warning.hint.is_some());
+    if (!is_service || is_misspelt) && says_nothing(&loaded) {
+        loaded.warning_lines().iter().for_each(|warning| output::error(warning));
         output::line(&nothing_found(&super::environment()));
         return Ok(ExitCode::FAILURE);
     }
@@ -52,7 +55,7 @@ fn nothing_found(environment: &[(String, String)]) -> String {
     let folders: Vec<String> = folders.iter().map(|one| one.display().to_string()).collect();
     let folders = folders.join("\n  ");
     format!(
-        "No configuration: no flags, no TRAEFIK_ variables, and in none of these folders a file pontoon or traefik with
+        "No configuration: no flags, no known TRAEFIK_ variables, and in none of these folders a file pontoon or traefik with
 .toml, .yaml or .yml:
   {folders}
 

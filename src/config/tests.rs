@@ -1,6 +1,7 @@
 //! The whole of the configuration: fixtures, schemas, entries.
 
 mod compatibility;
+mod schema;
 
 use std::path::{Path, PathBuf};
 
@@ -80,44 +81,6 @@ fn all_fixtures_decode() {
         }
     }
     assert!(count > 20, "{count} files");
-}
-
-#[test]
-fn schemas_are_those_of_the_types() {
-    for (name, schema) in [
-        ("startup", schemars::schema_for!(Startup)),
-        ("dynamic", schemars::schema_for!(Configuration)),
-    ] {
-        let mut schema = schema.to_value();
-        close(&mut schema, true);
-        let text = format!("{}\n", serde_json::to_string_pretty(&schema).unwrap());
-        let path = root().join(format!("docs/schema/{name}.json"));
-        if std::env::var_os("UPDATE").is_some() {
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(&path, &text).unwrap();
-        }
-        let stored = std::fs::read_to_string(&path).unwrap_or_default();
-        assert!(stored == text, "{} is old: run this test with UPDATE=1", path.display());
-    }
-}
-
-/// Closes objects with known keys to others. The root stays open: a file may hold both configurations.
-fn close(schema: &mut serde_json::Value, is_root: bool) {
-    match schema {
-        serde_json::Value::Object(map) => {
-            for value in map.values_mut() {
-                close(value, false);
-            }
-            let is_object = map
-                .get("type")
-                .is_some_and(|t| t == "object" || t == &serde_json::json!(["object", "null"]));
-            if is_object && !is_root && map.get("properties").is_some() {
-                map.insert("additionalProperties".to_owned(), false.into());
-            }
-        }
-        serde_json::Value::Array(items) => items.iter_mut().for_each(|item| close(item, false)),
-        _ => {}
-    }
 }
 
 const DYNAMIC: &str = r#"

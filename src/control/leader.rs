@@ -131,7 +131,9 @@ impl Work {
             start(store, provider.clone(), publisher, tasks, stop);
         }
         for duty in &self.duties {
-            info!(duty = duty.name(), term, "starting the leader's work");
+            if store.cluster().is_some() {
+                info!(duty = duty.name(), term, "starting the leader's work");
+            }
             let (duty, stop) = (duty.clone(), stop.clone());
             tasks.spawn(async move { duty.run(term, stop).await });
         }

@@ -46,6 +46,8 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {
 
 impl<IO: Socket> Socket for tokio_rustls::server::TlsStream<IO> {}
 
+impl Socket for tokio::net::UnixStream {}
+
 #[cfg(test)]
 impl Socket for tokio::io::DuplexStream {}
 

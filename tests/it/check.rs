@@ -4,6 +4,8 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
+use serde_json::{Value, json};
+
 use crate::support::running::{CERTIFICATE, Running, STARTUP, everything_to};
 
 /// Exit code and output for the files `dynamic`, with `arguments`.
@@ -384,4 +386,59 @@ fn explain_tells_of_no_internal_router_unless_asked() {
     assert!(code == Some(1) && !text.contains("@internal"), "{text}");
     let (code, text) = explain(&["http://nobody.test/", "--entry-point", "traefik"]);
     assert!(code == Some(0) && text.contains("@internal"), "{text}");
+}
+
+/// Exit code and report for `text` on standard input.
+fn check_piped(text: &str) -> (Option<i32>, Value) {
+    let line = r#"printf %s "$1" | "$0" check --json -"#;
+    let output = Command::new("sh")
+        .args(["-c", line, env!("CARGO_BIN_EXE_pontoon"), text])
+        .output()
+        .unwrap();
+    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap())
+}
+
+#[test]
+fn standard_input_is_read_in_any_format_and_told_as_json() {
+    for text in [
+        "# a = b\nlog:\n  levl: INFO",
+        "# a: b\n[log]\n  levl = 'INFO'",
+        "{\n\"log\": {\n  \"levl\": \"INFO\"}}",
+    ] {
+        let (code, report) = check_piped(text);
+        let finding = json!({
+            "severity": "error", "file": "<stdin>", "line": 3, "column": report["findings"][0]["column"].as_u64().unwrap(),
+            "message": "log: field not found, node: levl", "hint": "did you mean `level`?",
+        });
+        assert_eq!(report, json!({"files": 1, "errors": 1, "warnings": 0, "findings": [finding]}));
+        assert_eq!(code, Some(1));
+        assert_eq!(check_piped(&text.replace("levl", "level")).0, Some(0), "{text}");
+    }
+}
+
+#[test]
+fn mistakes_in_meaning_have_a_line_and_name_a_rule_once() {
+    for (text, severity) in [
+        ("ping: {}\nlog:\n  level: VERBOSE", "warning"),
+        ("entryPoints:\n  a:\n    address: ':80800'", "error"),
+        ("entryPoints:\n  a: {address: ':81'}\n  b: {address: ':81'}", "error"),
+        ("tls:\n  options:\n    a: {clientAuth: {clientAuthType: x}}", "error"),
+        ("http:\n  routers:\n    a: {rule: 'Hots(`a`)', service: noop@internal}", "error"),
+    ] {
+        let found = &check_piped(text).1["findings"][0];
+        assert!(found["line"] == 3 && found["severity"] == severity, "{text}: {found}");
+        assert_eq!(
+            found.to_string().matches("(`a`)").count(),
+            text.matches("(`a`)").count(),
+            "{found}"
+        );
+    }
+}
+
+#[test]
+fn folders_are_read_and_each_file_is_told_once() {
+    let (code, text) = check(&[("app.yml", &everything_to("http://127.0.0.1:9"))], &["./dynamic"]);
+    assert!(code == Some(0) && text.contains("2 files, 0 errors, 0 warnings"), "{text}");
+    let (code, text) = check_alone(&[], &["missing.yml"]);
+    assert!(code == Some(1) && text.matches("missing.yml").count() == 1, "{text}");
 }

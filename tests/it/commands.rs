@@ -6,7 +6,7 @@ use std::process::Output;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::support::running::{PATIENCE, Running, STARTUP, free_address};
+use crate::support::running::{PATIENCE, Running, STARTUP, everything_to, free_address};
 
 /// Runs the program in `folder` to its end.
 async fn run(folder: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Output {
@@ -130,4 +130,82 @@ async fn a_peer_that_cannot_be_asked_is_told_with_the_remedy() {
     let address = format!("http://{}", running.address("web"));
     let said = text(&run(folder.path(), &["config", "get", "--api", &address], &[]).await);
     assert!(said.contains("has no API there") && said.contains("insecure"), "{said}");
+}
+
+#[tokio::test]
+async fn check_has_colours_at_a_terminal_unless_none_are_wanted() {
+    let folder = tempfile::tempdir().unwrap();
+    let line = format!(
+        "check a.yml; NO_COLOR=1 {0} check b.yml; {0} check c.yml | cat",
+        env!("CARGO_BIN_EXE_pontoon")
+    );
+    let said = text(&run_at_terminal(folder.path(), &line).await);
+    let findings = said.lines().filter(|line| line.contains(".yml"));
+    assert_eq!(
+        findings.map(|line| line.contains('\x1b')).collect::<Vec<_>>(),
+        [true, false, false],
+        "{said}"
+    );
+}
+
+#[tokio::test]
+async fn nothing_but_a_misspelt_variable_opens_no_port() {
+    let folder = tempfile::tempdir().unwrap();
+    let output = run(folder.path(), &[], &[("TRAEFIK_ENTRYPOINT_WEB_ADDRESS", ":0")]).await;
+    let said = text(&output);
+    assert!(
+        output.status.code() == Some(1) && said.contains("did you mean `entryPoints`"),
+        "{said}"
+    );
+    assert!(said.contains("No configuration"), "{said}");
+}
+
+/// What a command says that asks `running` through its socket.
+async fn ask(running: &Running, line: &str) -> String {
+    let line = format!("{line} --pid {}", running.pid());
+    text(&run(running.folder.path(), &line.split(' ').collect::<Vec<_>>(), &[]).await)
+}
+
+#[tokio::test]
+async fn a_peer_without_api_answers_commands_on_its_machine_and_takes_no_change() {
+    let startup = format!("{STARTUP}cluster: {{name: edge-7, dataDir: data}}");
+    let routes = everything_to("http://127.0.0.1:9");
+    let running = Running::start_in(Running::prepare(&startup, &[("app.yml", &routes)])).await;
+    running.until("/", |answer| answer.status != 404).await;
+    for (line, part) in [
+        ("cluster status", "edge-7"),
+        ("config get", "{}"),
+        ("server list", "http://127.0.0.1:9"),
+        ("explain http://a.test/", "plain@file"),
+        ("config delete http/routers/a", "`api.writable` is false"),
+        ("cluster backup edge.backup", "403"),
+    ] {
+        let said = ask(&running, line).await;
+        assert!(said.contains(part), "{line}: {said}");
+    }
+}
+
+#[tokio::test]
+async fn changes_through_the_socket_need_a_token_and_say_what_they_did() {
+    let startup = format!("{STARTUP}api: {{basePath: /edge, writable: true, tokenFile: tokens}}");
+    let folder = Running::prepare(&startup, &[]);
+    let made = text(&run(folder.path(), &["token", "me", "--role", "write"], &[]).await);
+    for (file, line) in ["token", "tokens"].iter().zip(made.lines()) {
+        std::fs::write(folder.path().join(file), line.split_once(": ").unwrap().1).unwrap();
+    }
+    std::fs::write(folder.path().join("a.yml"), "{rule: 'Path(`/`)', service: noop@internal}")
+        .unwrap();
+    let running = Running::start_in(folder).await;
+    for (line, part) in [
+        ("config put a.yml http/routers/a", "401"),
+        ("config put a.yml http/router/a", "did you mean `http/routers`?"),
+        ("config diff a.yml http/routers/a --token-file token", "+ http.routers.a"),
+        ("config get http/routers/a", "404"),
+        ("config put a.yml http/routers/a --token-file token", "+ http.routers.a"),
+        ("config get http/routers/a", "noop@internal"),
+        ("config delete http/routers/a --token-file token", "- http.routers.a"),
+    ] {
+        let said = ask(&running, line).await;
+        assert!(said.contains(part), "{line}: {said}");
+    }
 }

@@ -1,12 +1,10 @@
 //! Files of dynamic configuration together, and where in them something stands.
 
-use std::path::Path;
-
-use super::{Findings, add};
+use super::findings::{Findings, add};
 use crate::config::decode::Error;
 use crate::config::dynamic::Configuration;
 use crate::config::node::{Document, Entry, Node, Position, Value};
-use crate::provider::file::read_file;
+use crate::provider::file::{Looked, Problem};
 
 /// What files say together; of two objects with the same name, the first counts.
 #[derive(Default)]
@@ -16,16 +14,26 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    /// Reads one more file.
-    pub(crate) fn read(&mut self, path: &Path, findings: &mut Findings) {
-        let looked = match read_file(path) {
-            Ok(looked) => looked,
-            Err(problems) => {
-                return add(&mut findings.errors, problems.iter().map(ToString::to_string));
+    /// Adds what was read of `file`.
+    pub(super) fn add(
+        &mut self,
+        file: &str,
+        looked: Result<Looked, Vec<Problem>>,
+        findings: &mut Findings,
+    ) {
+        let placed = |problem| match problem {
+            Problem::Decode(error) => error,
+            Problem::Other(text) => {
+                let text = text.strip_prefix(&format!("{file}: ")).unwrap_or(&text);
+                Error { file: file.into(), ..Error::unplaced(text.to_owned()) }
             }
         };
-        add(&mut findings.errors, looked.mistakes.iter().map(ToString::to_string));
-        add(&mut findings.warnings, looked.warnings.iter().map(ToString::to_string));
+        let looked = match looked {
+            Ok(looked) => looked,
+            Err(problems) => return add(&mut findings.errors, problems.into_iter().map(placed)),
+        };
+        add(&mut findings.errors, looked.mistakes.into_iter().map(placed));
+        add(&mut findings.warnings, looked.warnings.into_iter().map(placed));
         for key in self.configuration.merge(looked.configuration) {
             let mut parts = key.splitn(3, '.');
             let kind = [parts.next(), parts.next()].map(Option::unwrap_or_default).join("/");
@@ -44,8 +52,10 @@ impl Files {
     }
 
     /// `message` about an object, with file and line: those of `word` in it, if it names one.
-    pub(crate) fn tell(&self, kind: &str, name: &str, word: Option<&str>, message: &str) -> String {
-        let Some((document, entry)) = self.entry(kind, name) else { return message.to_owned() };
+    pub(crate) fn tell(&self, kind: &str, name: &str, word: Option<&str>, message: &str) -> Error {
+        let Some((document, entry)) = self.entry(kind, name) else {
+            return Error::unplaced(message.to_owned());
+        };
         let word = word.map(|word| word.strip_suffix("@file").unwrap_or(word));
         let within = word.and_then(|word| find(&entry.node, word).map(|place| (document, place)));
         // What it refers to may refer to what is missing.
@@ -54,12 +64,37 @@ impl Files {
             all.find_map(|document| Some((document, find(document.root.get("http")?, word?)?)))
         };
         let (document, position) = within.or_else(elsewhere).unwrap_or((document, entry.position));
-        at(document, position, message)
+        at(document, position, with_rule_once(message, &entry.node))
     }
 }
 
-fn at(document: &Document, position: Position, message: impl Into<String>) -> String {
-    Error::of_source(&document.source, position, message).to_string()
+/// Errors of rules are worded as Traefik's API has them, where each layer repeats the rule.
+fn with_rule_once(message: &str, router: &Node) -> String {
+    let Some(Node { value: Value::Scalar(rule), .. }) = router.get("rule") else {
+        return message.to_owned();
+    };
+    let rule = &rule.text;
+    message
+        .replace(&format!(": parsing rule {rule}:"), ":")
+        .replace(&format!(": adding rule {rule}:"), ":")
+        .replace(&format!("invalid rule {rule}, error: "), "")
+}
+
+/// A sentence about the startup configuration, at the option that it begins with: `entryPoints.web.address: …`.
+pub(super) fn at_option(document: Option<&Document>, sentence: String) -> Error {
+    let Some(document) = document else { return Error::unplaced(sentence) };
+    let path = sentence.trim_start_matches('`').split([':', '`', ' ']).next().unwrap_or_default();
+    let way = path.split('.').scan(&document.root, |node, key| {
+        let entry = node.entries()?.iter().find(|entry| entry.key.eq_ignore_ascii_case(key))?;
+        *node = &entry.node;
+        Some(entry.position)
+    });
+    let position = way.last().unwrap_or_default();
+    at(document, position, sentence)
+}
+
+fn at(document: &Document, position: Position, message: impl Into<String>) -> Error {
+    Error::of_source(&document.source, position, message)
 }
 
 /// An object of a document by its kind, such as `http/routers`.

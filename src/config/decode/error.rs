@@ -5,7 +5,7 @@ use std::fmt;
 use crate::config::node::{Position, Source};
 
 /// Why a source cannot be used.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Error {
     /// Keys from the root, with dots between; empty for the whole.
     pub(crate) path: String,
@@ -24,6 +24,11 @@ pub(crate) struct Error {
 }
 
 impl Error {
+    /// An error whose place is not known.
+    pub(crate) fn unplaced(message: String) -> Self {
+        Self { message, ..Self::default() }
+    }
+
     /// An error of a place in a source.
     pub(crate) fn of_source(source: &Source, at: Position, message: impl Into<String>) -> Self {
         Self {

@@ -31,9 +31,16 @@ pub(crate) struct Loaded {
     /// What still works and should go.
     pub(crate) deprecated: Vec<String>,
     /// What has no effect as it is written.
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Error>,
     /// Routes and the like, which nobody reads from here.
-    pub(crate) unserved: Vec<String>,
+    pub(crate) unserved: Vec<Error>,
+}
+
+impl Loaded {
+    /// The warnings as people read them.
+    pub(crate) fn warning_lines(&self) -> Vec<String> {
+        self.warnings.iter().map(ToString::to_string).collect()
+    }
 }
 
 /// What a configuration was read from.
@@ -96,10 +103,10 @@ pub(crate) fn load(inputs: &Inputs<'_>) -> Result<Loaded, LoadError> {
         let document = Document::parse(&path.display().to_string(), &text, format)?.handmade();
         let mut loaded = finish(inputs, &document, Root::Shared, Origin::File(path))?;
         if has_keys(&flags) {
-            loaded.warnings.push(format!(
+            loaded.warnings.push(Error::unplaced(format!(
                 "flags are ignored: the configuration is that of {}",
                 document.source.name
-            ));
+            )));
         }
         loaded
     } else if has_keys(&flags) {
@@ -109,8 +116,13 @@ pub(crate) fn load(inputs: &Inputs<'_>) -> Result<Loaded, LoadError> {
         let origin = if has_keys(&environment) { Origin::Environment } else { Origin::Defaults };
         finish(inputs, &environment, Root::Shared, origin)?
     };
-    loaded.warnings.extend(ignored);
+    loaded.warnings.extend(ignored.map(Error::unplaced));
     Ok(loaded)
+}
+
+/// Loads the startup configuration of a file that is parsed already.
+pub(crate) fn load_document(inputs: &Inputs<'_>, document: &Document) -> Result<Loaded, LoadError> {
+    finish(inputs, document, Root::Shared, Origin::File(document.source.name.clone().into()))
 }
 
 fn finish(
@@ -145,8 +157,7 @@ fn finish(
         Origin::Flags | Origin::Environment | Origin::Defaults => Vec::new(),
     };
     let unheard = unknown.chain(check::without_value(document));
-    warnings.extend(unheard.map(|error| error.to_string()));
-    let unserved = unserved.iter().map(ToString::to_string).collect();
+    let warnings = warnings.into_iter().map(Error::unplaced).chain(unheard).collect();
     Ok(Loaded { startup, origin, deprecated: check::deprecated(document), warnings, unserved })
 }
 

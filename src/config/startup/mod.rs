@@ -6,6 +6,7 @@ mod arguments;
 mod check;
 mod cluster;
 mod elsewhere;
+pub(crate) mod flags;
 mod load;
 pub(crate) mod not_built;
 mod options;
@@ -23,7 +24,7 @@ use crate::observe::options::{AccessLog, Log, Metrics, Tracing};
 
 pub(crate) use check::unknown;
 pub(crate) use cluster::Cluster;
-pub(crate) use load::{Inputs, LoadError, Loaded, Origin, folders, load};
+pub(crate) use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
 pub(crate) use not_built::not_built;
 pub(crate) use options::{
     Api, Core, Experimental, Global, Ocsp, Ping, ServersTransport, Spiffe, TcpServersTransport,

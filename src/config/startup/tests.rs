@@ -44,8 +44,14 @@ fn a_file_wins_over_flags_and_flags_over_the_environment() {
     let level = |loaded: &Loaded| loaded.startup.log.clone().unwrap().level;
 
     let all = loaded(&[file], &["--log.level=DEBUG"], &variables).unwrap();
-    assert_eq!((level(&all).as_str(), all.origin), ("INFO", Origin::File("./traefik.yml".into())));
-    assert_eq!(all.warnings, ["flags are ignored: the configuration is that of ./traefik.yml"]);
+    assert_eq!(
+        (level(&all).as_str(), &all.origin),
+        ("INFO", &Origin::File("./traefik.yml".into()))
+    );
+    assert_eq!(
+        all.warning_lines(),
+        ["flags are ignored: the configuration is that of ./traefik.yml"]
+    );
 
     let without_file = loaded(&[], &["--log.level=DEBUG"], &variables).unwrap();
     assert_eq!((level(&without_file).as_str(), without_file.origin), ("DEBUG", Origin::Flags));
@@ -84,7 +90,7 @@ fn files_are_looked_for_in_traefiks_folders() {
 fn a_named_file_must_be_there_and_does_not_count_as_a_flag() {
     let files = [("x.toml", "[ping]\n")];
     let named = loaded(&files, &["--configFile=x.toml"], &[]).unwrap();
-    assert!(named.startup.ping.is_some() && named.warnings.is_empty());
+    assert!(named.startup.ping.is_some() && named.warning_lines().is_empty());
     let named = loaded(&files, &["-configfile", "x.toml"], &[]).unwrap();
     assert!(named.startup.ping.is_some());
     for text in ["", "# nothing\n", "http: {routers: {a: {rule: x}}}\n", "entryPoints:\n"] {
@@ -122,7 +128,7 @@ fn unknown_roots_are_ignored_in_files_and_variables_but_not_in_flags() {
 fn unknown_roots_are_named_with_what_was_meant() {
     let text = "entryPoint: {}\nhtpp: {}\nhttp: {}\nfrontends: {}\nx-common: {}\nping: {}\n";
     assert_eq!(
-        yaml(text).unwrap().warnings,
+        yaml(text).unwrap().warning_lines(),
         [
             "traefik.yml:1:1: `entryPoint` is no option, and without effect; did you mean `entryPoints`?\n     \
              1 | entryPoint: {}",
@@ -131,7 +137,7 @@ fn unknown_roots_are_named_with_what_was_meant() {
         ]
     );
     let variables = [("TRAEFIK_ENTRYPOINT_WEB_ADDRESS", ":1"), ("TRAEFIK_PORT_80_TCP", "tcp://x")];
-    let warnings = loaded(&[], &[], &variables).unwrap().warnings;
+    let warnings = loaded(&[], &[], &variables).unwrap().warning_lines();
     assert_eq!(warnings.len(), 1);
     assert!(warnings[0].contains("did you mean `entryPoints`?"), "{warnings:?}");
 }
@@ -221,7 +227,7 @@ fn removed_options_are_refused_and_deprecated_ones_warned_of() {
     assert!(loaded(&[], &["--pilot.token=x"], &[]).unwrap_err().to_string().contains("removed"));
     let warned =
         yaml("core: {defaultRuleSyntax: v2}\nexperimental: {kubernetesGateway: true}\n").unwrap();
-    assert_eq!((warned.deprecated.len(), warned.warnings.len()), (2, 0));
+    assert_eq!((warned.deprecated.len(), warned.warning_lines().len()), (2, 0));
 }
 
 /// A file of a newer Traefik did not start.
@@ -229,12 +235,16 @@ fn removed_options_are_refused_and_deprecated_ones_warned_of() {
 fn options_that_only_traefik_has_are_named_and_stop_nothing() {
     let text = "experimental: {defaultRuntimeVersion: v2, plugins: {a: {moduleName: m, settings: {fileMapping: true}}}}";
     let warned = yaml(text).unwrap();
-    assert!(warned.startup.experimental.unwrap().plugins.contains_key("a"));
-    assert_eq!(warned.warnings.len(), 2, "{:?}", warned.warnings);
-    assert!(warned.warnings[0].starts_with("`experimental."), "{:?}", warned.warnings);
+    assert!(warned.startup.experimental.as_ref().unwrap().plugins.contains_key("a"));
+    assert_eq!(warned.warning_lines().len(), 2, "{:?}", warned.warning_lines());
+    assert!(
+        warned.warning_lines()[0].starts_with("`experimental."),
+        "{:?}",
+        warned.warning_lines()
+    );
     assert!(refusal("experimental: {defaultRuntime: v2}").contains("field not found"));
     let flag = loaded(&[], &["--experimental.defaultRuntimeVersion=v2"], &[]).unwrap();
-    assert_eq!(flag.warnings.len(), 1);
+    assert_eq!(flag.warning_lines().len(), 1);
 }
 
 #[test]
@@ -370,7 +380,7 @@ fn what_traefik_starts_with_is_named_and_starts() {
     let told = |text: &str| {
         let loaded = yaml(text).unwrap();
         let address = loaded.startup.entry_points.values().next().unwrap().address.clone();
-        (address, loaded.warnings)
+        (address, loaded.warning_lines())
     };
     for (text, address, warning) in [
         ("entryPoints: {a: {}}", ":0", "entryPoints.a.address: has no port"),
@@ -399,7 +409,7 @@ fn ports_may_be_names() {
     let address = |address: &str| {
         let flag = format!("--entryPoints.a.address={address}");
         let loaded = loaded(&[services], &[&flag], &[]).unwrap();
-        assert_eq!(loaded.warnings, [""; 0]);
+        assert_eq!(loaded.warning_lines(), [""; 0]);
         loaded.startup.entry_points["a"].address.clone()
     };
     assert_eq!(address(":http"), ":80");
@@ -428,7 +438,7 @@ fn objects_without_anything_are_refused_or_named() {
     }
     assert!(loaded(&[], &["--providers.docker", "--api", "--accessLog"], &[]).is_ok());
     let beside = yaml("providers: {docker: , rest: {}}\nentryPoints: {a: {address: ':1'}, b: }");
-    let warnings = beside.unwrap().warnings;
+    let warnings = beside.unwrap().warning_lines();
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert!(warnings[0].contains("`docker` has no value, and no effect: write `docker: {}`"));
     assert!(warnings[1].contains("`b` has no value"));
@@ -444,8 +454,8 @@ fn a_value_may_be_the_next_argument_where_one_is_wanted() {
         &["--log.level=INFO", "--", "--ping"],
     ] {
         let ended = loaded(&[], ended, &[]).unwrap();
-        assert_eq!((level(&ended).as_str(), ended.startup.ping), ("INFO", None));
-        assert!(ended.warnings[0].contains("is no flag: it and all behind it is ignored"));
+        assert_eq!((level(&ended).as_str(), ended.startup.ping.as_ref()), ("INFO", None));
+        assert!(ended.warning_lines()[0].contains("is no flag: it and all behind it is ignored"));
     }
     for (arguments, reason) in [
         (&["--entryPoints.web.address", ":8000"][..], "write `--entryPoints.web.address=VALUE`"),
@@ -463,7 +473,7 @@ fn a_redirection_to_nowhere_is_named() {
     let warnings = |to: &str| {
         let redirections = format!("{{redirections: {{entryPoint: {{to: '{to}'}}}}}}");
         let text = format!("entryPoints: {{web: {{address: ':80', http: {redirections}}}}}");
-        yaml(&text).unwrap().warnings
+        yaml(&text).unwrap().warning_lines()
     };
     assert_eq!((warnings(":443"), warnings("web")), (Vec::new(), Vec::new()));
     for unknown in ["websecure", ":x", "443"] {
@@ -480,7 +490,7 @@ fn a_redirection_to_nowhere_is_named() {
 /// static.md, `log.level`: a level that is none was taken for ERROR without a word.
 #[test]
 fn an_unknown_level_is_named() {
-    let warnings = |level: &str| yaml(&format!("log: {{level: {level}}}")).unwrap().warnings;
+    let warnings = |level: &str| yaml(&format!("log: {{level: {level}}}")).unwrap().warning_lines();
     assert_eq!((warnings("info"), warnings("WARN")), (Vec::new(), Vec::new()));
     assert!(warnings("WARNING")[0].starts_with("log.level: `WARNING` is none of TRACE, DEBUG"));
 }
@@ -490,7 +500,7 @@ fn an_unknown_level_is_named() {
 fn http3_beside_udp_is_named() {
     let warnings = |address: &str| {
         let text = format!("entryPoints: {{a: {{address: '{address}', http3: {{}}}}}}");
-        yaml(&text).unwrap().warnings
+        yaml(&text).unwrap().warning_lines()
     };
     assert_eq!(warnings(":443"), [""; 0]);
     let udp = warnings(":443/udp");
@@ -539,7 +549,7 @@ fn the_flags_of_the_kubernetes_manifest_are_understood() {
         flags.map(|flag| format!("--{}", flag.replace("$(POD_NAME)", "pontoon-1"))).collect();
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let loaded = loaded(&[], &flags, &[]).unwrap();
-    assert!(loaded.warnings.is_empty(), "{:?}", loaded.warnings);
+    assert!(loaded.warning_lines().is_empty(), "{:?}", loaded.warning_lines());
     let cluster = loaded.startup.cluster.unwrap();
     assert_eq!(cluster.initial_peers[&cluster.name], cluster.advertise);
     assert_eq!(cluster.initial_peers.len(), 3);

@@ -126,9 +126,22 @@ pub(crate) struct Looked {
 
 /// Reads a file.
 pub(crate) fn read_file(path: &Path) -> Result<Looked, Vec<Problem>> {
-    let read = read(path, |_| clock::now(), |_, _| {})?;
-    let Read { configuration, warnings, mistakes, document, .. } = read;
-    Ok(Looked { configuration, warnings, mistakes, document })
+    read(path, |_| clock::now(), |_, _| {}).map(Looked::from)
+}
+
+/// Reads `text` as if it stood in the file `name`.
+pub(crate) fn read_as_file(
+    name: &str,
+    text: String,
+    format: Format,
+) -> Result<Looked, Vec<Problem>> {
+    understand(name, text, format, |_| clock::now(), |_, _| {}).map(Looked::from)
+}
+
+impl From<Read> for Looked {
+    fn from(Read { configuration, warnings, mistakes, document, .. }: Read) -> Self {
+        Self { configuration, warnings, mistakes, document }
+    }
 }
 
 /// The entries of a text that stands in no file.
@@ -165,16 +178,28 @@ pub(super) fn read(
         return Err(other(format!("{shown}: {size} bytes, {SIZE_MAX} at most")));
     }
     let text = read_text(path).map_err(|error| other(format!("{shown}: {error}")))?;
+    understand(&shown, text, format, now, rendered)
+}
+
+/// What the text of the file `shown` says.
+fn understand(
+    shown: &str,
+    text: String,
+    format: Format,
+    now: impl FnOnce(&str) -> Duration,
+    rendered: impl FnOnce(&str, &str),
+) -> Result<Read, Vec<Problem>> {
+    let other = |text: String| vec![Problem::Other(text)];
     let templated = text.contains("{{");
     let text = if templated {
-        let result = template::render(&shown, text.clone(), now(&text)).map_err(other)?;
+        let result = template::render(shown, text.clone(), now(&text)).map_err(other)?;
         rendered(&text, &result);
         result
     } else {
         rendered(&text, &text);
         text
     };
-    let document = Document::parse(&shown, &text, format)
+    let document = Document::parse(shown, &text, format)
         .map_err(|error| vec![Problem::Decode(error)])?
         .handmade();
     let decoded = decode::document_and_warnings(&document, Root::Shared);

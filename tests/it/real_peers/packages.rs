@@ -38,6 +38,8 @@ const FROM_TARBALL: &str = r#"
 set -e
 tar -xzf "$1"
 cd pontoon-*
+zcat share/man/man1/pontoon.1.gz | grep -q "^.TH PONTOON"
+test -s share/zsh/site-functions/_pontoon
 printf '%s' "$2" > routes.yml
 mkdir www && echo here > www/index.html
 ip link set lo up
@@ -92,6 +94,8 @@ echo 0 > /proc/sys/net/ipv4/ip_unprivileged_port_start
 exec chroot "$2/root" sh -c '
     set -e
     dpkg -i /pontoon.deb > /installed 2>&1 || { cat /installed; exit 1; }
+    dpkg -L pontoon | grep -q man1/pontoon.1.gz
+    test -s /usr/share/bash-completion/completions/pontoon
     printf "%s" "$0" > /etc/pontoon/dynamic/routes.yml
     mkdir /www && echo here > /www/index.html
     busybox httpd -p 127.0.0.1:8099 -h /www

@@ -1,0 +1,59 @@
+//! What is to be checked: a file, or standard input.
+
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use crate::cli::{FILE_BYTES_MAX, read_bounded};
+use crate::config::decode::Error;
+use crate::config::node::{Document, Format};
+use crate::config::value::text_of;
+
+/// A text with startup or dynamic configuration, or both.
+pub(super) struct Input {
+    pub(super) name: String,
+    pub(super) text: String,
+    pub(super) format: Format,
+}
+
+impl Input {
+    /// Reads the file at `path`; `-` is standard input.
+    pub(super) fn read(path: &Path) -> Result<Self, Error> {
+        let is_piped = path == Path::new("-");
+        let name = if is_piped { "<stdin>".to_owned() } else { path.display().to_string() };
+        let failed = |message| Error { file: name.as_str().into(), ..Error::unplaced(message) };
+        let format = Format::of(path);
+        if format.is_none() && !is_piped && path.exists() {
+            let message =
+                "the name of a configuration file must end in .toml, .yaml, .yml or .json";
+            return Err(failed(message.to_owned()));
+        }
+        let text = if is_piped { piped() } else { read_bounded(path) };
+        let text = text.map_err(|error| failed(format!("cannot read the file: {error}")))?;
+        Ok(Self { name, format: format.unwrap_or_else(|| format_of(&text)), text })
+    }
+
+    /// As a start reads it: without templates.
+    pub(super) fn parse(&self) -> Result<Document, Error> {
+        Document::parse(&self.name, &self.text, self.format).map(Document::handmade)
+    }
+}
+
+fn piped() -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("{FILE_BYTES_MAX} bytes at most")));
+    }
+    text_of(&bytes)
+}
+
+/// Goes by the first line that says something, so that a mistake further down is told in the terms of the right format.
+fn format_of(text: &str) -> Format {
+    let is_said =
+        |line: &&str| !line.is_empty() && !line.starts_with('#') && !line.starts_with("{{");
+    let first = text.lines().map(str::trim).find(is_said).unwrap_or_default();
+    match first.chars().find(|c| "[{=:".contains(*c)) {
+        Some('[' | '=') => Format::Toml,
+        Some('{') if serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok() => Format::Json,
+        _ => Format::Yaml,
+    }
+}

@@ -1,0 +1,32 @@
+//! The manual page in groff, and completion in bash.
+
+use super::{output, program};
+
+/// `$0` is the program.
+async fn bash(script: &str) -> String {
+    output(program("bash", "bash").args(["-c", script, env!("CARGO_BIN_EXE_pontoon")])).await
+}
+
+#[tokio::test]
+async fn the_manual_page_has_commands_and_flags_and_no_bad_markup() {
+    let page = bash(r#""$0" man | groff -man -ww -Tutf8 -P-cbou -rLL=120n"#).await;
+    assert!(!page.contains("troff:"), "{page}");
+    for part in
+        ["pontoon cluster status", "--token-file <FILE>", "--entryPoints.NAME.address=VALUE"]
+    {
+        assert!(page.contains(part), "no `{part}`: {page}");
+    }
+}
+
+#[tokio::test]
+async fn bash_completes_commands_and_traefiks_flags() {
+    let script = r#"
+        source <("$0" completion bash)
+        for word in clu --providers.docker.expo --entryPoints.websecure.addr; do
+            COMP_WORDS=(pontoon $word) COMP_CWORD=1
+            _pontoon_flags pontoon $word pontoon
+            echo "${COMPREPLY[@]}"
+        done"#;
+    let words = "cluster\n--providers.docker.exposedByDefault\n--entryPoints.websecure.address\n";
+    assert_eq!(bash(script).await, words);
+}
