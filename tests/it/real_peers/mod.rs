@@ -24,6 +24,9 @@ mod openssl;
 mod packages;
 pub(crate) mod pebble;
 mod redis;
+mod schemas;
+mod shells;
+mod socket;
 mod stores;
 mod systemd;
 mod traefik;
@@ -45,7 +48,7 @@ const PYTHON: &str = "/usr/bin/python3";
 const PACKAGES: [&str; 5] = ["consul", "nomad", "traefik", "kubernetes-helm", "kubernetes-server"];
 
 /// What `tests/run` keeps beside the build cache, because no Debian package has it.
-fn kept() -> PathBuf {
+pub(crate) fn kept() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_pontoon")).ancestors().nth(3).unwrap().join("peers")
 }
 
