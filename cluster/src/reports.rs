@@ -141,6 +141,9 @@ impl Reports {
         seen.insert(peer, Seen { report, at, reachable: true, silent });
         drop(seen);
         self.heard.send_replace(());
+        if silent {
+            self.probe();
+        }
         if back {
             tracing::info!(peer = %self.contacts.name(peer), "peer is back");
         }
