@@ -1,12 +1,11 @@
 //! Guests in a few lines of text.
 
 #![expect(
-    clippy::disallowed_methods,
     clippy::format_collect,
     clippy::format_push_string,
     clippy::panic,
     clippy::unwrap_used,
-    reason = "tests may fail and spawn"
+    reason = "tests may fail, and need not be quick"
 )]
 
 mod bodies;
