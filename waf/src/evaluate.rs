@@ -229,8 +229,8 @@ impl Evaluation<'_> {
                 });
                 let member =
                     Member { variable: target.variable, name: target.member(), origin: None };
-                inspect(member, &Text::transient(count.to_string().into()));
-            } else {
+                inspect(member, &Text::ungated(count.to_string().into()));
+            } else if !self.input.lacks(target) {
                 self.visit(target, excluded, &mut inspect);
             }
         }
@@ -247,15 +247,16 @@ impl Evaluation<'_> {
         let variable = target.variable;
         if variable.is_state() {
             return self.visit_state(target, excluded, &mut |member, value| {
-                visit(member, &Text::transient(value));
+                visit(member, &Text::ungated(value));
             });
         }
+        let shows_names = variable.names_of().is_some();
         for (index, field) in self.input.fields(variable).enumerate() {
             let name = field.name.bytes();
             if target.key.selects(name) {
                 visit(
                     Member { variable, name, origin: Some(Origin { variable, index }) },
-                    field.text(variable),
+                    if shows_names { &field.name } else { &field.value },
                 );
             }
         }
@@ -268,6 +269,10 @@ impl Evaluation<'_> {
         visit: &mut dyn FnMut(Member<'_>, Vec<u8>),
     ) {
         let variable = target.variable;
+        // A member of `TX` that was made of a field is reported under the name of that field, so that name excludes it.
+        let is_excluded = |origin: Origin| {
+            excluded.iter().any(|target| target.covers(origin.variable, self.input.name(origin)))
+        };
         if variable != Variable::Tx {
             let hits = &self.state.hits;
             let skipped = if variable.is_collection() { 0 } else { hits.len().saturating_sub(1) };
@@ -278,16 +283,12 @@ impl Evaluation<'_> {
                 visit(member, if wants_names { hit.label() } else { hit.value.clone() });
             }
         } else if let Key::Name(name) = &target.key {
-            if let Some(value) = self.state.get(name) {
+            if let Some(value) = self.state.get(name)
+                && !value.origin.is_some_and(is_excluded)
+            {
                 visit(Member { variable, name, origin: value.origin }, value.bytes.clone());
             }
         } else {
-            // Such members stand for one field each and are reported under its name, so that name excludes them.
-            let is_excluded = |origin: Origin| {
-                excluded
-                    .iter()
-                    .any(|target| target.covers(origin.variable, self.input.name(origin)))
-            };
             let mut members: Vec<_> = self
                 .state
                 .variables
@@ -328,7 +329,7 @@ impl Evaluation<'_> {
                     state.processor = Some(*processor);
                 }
                 Effect::Control(Control::ForceBodyVariable(forces)) => {
-                    state.forces_body_variable = *forces
+                    state.forces_body_variable = *forces;
                 }
                 Effect::Control(Control::RequestAccess(access)) => state.request_access = *access,
                 Effect::Control(Control::ResponseAccess(access)) => state.response_access = *access,
@@ -350,6 +351,9 @@ impl Evaluation<'_> {
         });
         if assignment.name.literal().is_none() {
             origin = origin.or_else(|| self.state.hits.last()?.origin);
+        } else if assignment.change != Change::Set {
+            // A sum belongs to no single field.
+            origin = None;
         }
         self.state.written_bytes += name.len() + value.len();
         if assignment.scores {

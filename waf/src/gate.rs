@@ -4,13 +4,17 @@
 
 use std::collections::BTreeMap;
 
-use aho_corasick::AhoCorasick;
+use aho_corasick::{Anchored, automaton::Automaton, dfa::DFA};
 use regex_syntax::hir::{Class, Hir, HirKind};
 
 const CLAUSES: usize = 4;
 const MATCHERS_PER_WORD: usize = 64 / CLAUSES;
 /// Longer literals are hardly rarer, and make the automaton larger.
-const LITERAL_BYTES_MAX: usize = 6;
+const LITERAL_BYTES_MAX: usize = 4;
+/// The automaton takes about 1 kB for each literal.
+const LITERALS_MAX: usize = 50_000;
+/// A further clause that most text meets costs the scan more than it saves.
+const FREQUENCY_MAX: f64 = 0.05;
 const CLAUSE_LITERALS_MAX: usize = 300;
 /// How many strings a concatenation of alternatives is multiplied out to.
 const PRODUCT_MAX: usize = 24;
@@ -32,10 +36,11 @@ pub(crate) struct Gate {
     by_byte: Vec<Bits>,
     by_literal: Vec<Bits>,
     /// Missing where it would be too large; everything is admitted then.
-    automaton: Option<AhoCorasick>,
+    automaton: Option<DFA>,
 }
 
 /// A bit for each clause that a value meets.
+#[derive(Clone)]
 pub(crate) struct Found(Box<[u64]>);
 
 impl Found {
@@ -48,7 +53,7 @@ impl Found {
     }
 
     fn add(&mut self, bits: Option<&Bits>) {
-        for &(at, bits) in bits.into_iter().flatten() {
+        for &(at, bits) in bits.map_or(&[][..], Vec::as_slice) {
             if let Some(word) = self.0.get_mut(at) {
                 *word |= bits;
             }
@@ -83,11 +88,10 @@ impl Gate {
             })
             .collect();
         literals.retain(|literal, _| literal.len() > 1);
-        let automaton = AhoCorasick::builder()
-            .ascii_case_insensitive(true)
-            .prefilter(false)
-            .build(literals.keys())
-            .ok();
+        let build = || {
+            DFA::builder().ascii_case_insensitive(true).prefilter(false).build(literals.keys()).ok()
+        };
+        let automaton = (literals.len() <= LITERALS_MAX).then(build).flatten();
         Self {
             initial: initial.into(),
             by_byte,
@@ -100,14 +104,20 @@ impl Gate {
         let Some(automaton) = &self.automaton else { return Found(Box::default()) };
         let mut found = Found(self.initial.clone());
         let mut seen = [false; 256];
-        for byte in value.iter().copied().map(usize::from) {
-            if let Some(seen @ false) = seen.get_mut(byte) {
+        let mut state =
+            automaton.start_state(Anchored::No).expect("it is built for unanchored searches");
+        for &byte in value {
+            state = automaton.next_state(Anchored::No, state, byte);
+            if let Some(seen @ false) = seen.get_mut(usize::from(byte)) {
                 *seen = true;
-                found.add(self.by_byte.get(byte));
+                found.add(self.by_byte.get(usize::from(byte)));
             }
-        }
-        for literal in automaton.find_overlapping_iter(value) {
-            found.add(self.by_literal.get(literal.pattern().as_usize()));
+            if automaton.is_match(state) {
+                for index in 0..automaton.match_len(state) {
+                    found
+                        .add(self.by_literal.get(automaton.match_pattern(state, index).as_usize()));
+                }
+            }
         }
         found
     }
@@ -241,7 +251,9 @@ fn alternation(branches: &[Hir]) -> Analysis {
 fn rarest(mut clauses: Vec<Clause>) -> Analysis {
     clauses.sort_by(|one, other| one.frequency.total_cmp(&other.frequency));
     clauses.dedup_by(|one, other| one.literals == other.literals);
-    clauses.truncate(CLAUSES);
+    clauses.truncate(
+        clauses.partition_point(|clause| clause.frequency <= FREQUENCY_MAX).clamp(1, CLAUSES),
+    );
     Analysis::Requires(clauses)
 }
 

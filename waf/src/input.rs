@@ -1,17 +1,36 @@
 //! The variables that a request and its response fill.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::LazyLock};
 
 use crate::{
     body::{self, Bounds, Fault, Sink},
-    seclang::variable::Variable,
+    seclang::variable::{Key, Target, Variable},
     text::Text,
     transform,
 };
 
+const NO_LIST: usize = Variable::COUNT;
+
+/// By variable, the one or two lists that hold its fields. A table, because every target of every rule asks.
+static LISTS: LazyLock<[[usize; 2]; Variable::COUNT]> = LazyLock::new(|| {
+    Variable::ALL.map(|variable| {
+        let stored = match variable.names_of().unwrap_or(variable) {
+            Variable::Args => return [Variable::ArgsGet as usize, Variable::ArgsPost as usize],
+            Variable::RequestUriRaw => Variable::RequestUri,
+            Variable::MultipartFilename => Variable::Files,
+            Variable::MultipartUnmatchedBoundary => Variable::MultipartStrictError,
+            Variable::ReqbodyProcessorError => Variable::ReqbodyError,
+            other => other,
+        };
+        [stored as usize, NO_LIST]
+    })
+});
+
 pub(crate) struct Input {
     /// By variable. A single value is a field without a name.
     fields: [Vec<Field>; Variable::COUNT],
+    /// A bit for the length of each request header's name: most headers that rules ask for are not there.
+    header_lengths: u64,
 }
 
 pub(crate) struct Field {
@@ -37,7 +56,7 @@ pub(crate) struct Origin {
 
 impl Input {
     pub(crate) fn empty() -> Self {
-        Self { fields: [const { Vec::new() }; Variable::COUNT] }
+        Self { fields: [const { Vec::new() }; Variable::COUNT], header_lengths: 0 }
     }
 
     pub(crate) fn new(request: &http::request::Parts, client: SocketAddr, id: &str) -> Self {
@@ -51,6 +70,8 @@ impl Input {
         };
         let path = transform::percent_decode(uri.path().as_bytes());
         input.add_headers(Variable::RequestHeaders, &request.headers);
+        input.header_lengths =
+            request.headers.keys().fold(0, |bits, name| bits | (1 << (name.as_str().len() % 64)));
         let host = input.get(Variable::RequestHeaders, b"host");
         let server = http::uri::Authority::try_from(host)
             .map_or_else(|_| host.to_vec(), |host| host.host().into());
@@ -124,11 +145,21 @@ impl Input {
     }
 
     pub(crate) fn add(&mut self, variable: Variable, name: Vec<u8>, value: Vec<u8>) -> &mut Field {
-        self.list(variable).push_mut(Field {
-            name: Text::new(name),
-            value: Text::new(value),
-            is_secret: false,
-        })
+        let name = if variable == Variable::RequestHeaders || !variable.is_collection() {
+            Text::ungated(name)
+        } else {
+            Text::new(name)
+        };
+        let is_read_often = variable.is_collection()
+            || matches!(
+                variable,
+                Variable::RequestFilename
+                    | Variable::RequestUri
+                    | Variable::RequestBody
+                    | Variable::ResponseBody
+            );
+        let value = if is_read_often { Text::new(value) } else { Text::ungated(value) };
+        self.list(variable).push_mut(Field { name, value, is_secret: false })
     }
 
     pub(crate) fn set(&mut self, variable: Variable, value: impl Into<Vec<u8>>) {
@@ -141,20 +172,26 @@ impl Input {
     }
 
     #[inline]
+    fn lists(&self, variable: Variable) -> [&[Field]; 2] {
+        let positions = LISTS.get(variable as usize).copied().unwrap_or([NO_LIST; 2]);
+        positions.map(|at| self.fields.get(at).map_or(&[][..], Vec::as_slice))
+    }
+
+    #[inline]
     pub(crate) fn fields(&self, variable: Variable) -> impl Iterator<Item = &Field> {
-        let list =
-            |variable: Variable| self.fields.get(variable as usize).map_or(&[][..], Vec::as_slice);
-        let stored = match variable.names_of().unwrap_or(variable) {
-            Variable::Args => {
-                return list(Variable::ArgsGet).iter().chain(list(Variable::ArgsPost));
-            }
-            Variable::RequestUriRaw => Variable::RequestUri,
-            Variable::MultipartFilename => Variable::Files,
-            Variable::MultipartUnmatchedBoundary => Variable::MultipartStrictError,
-            Variable::ReqbodyProcessorError => Variable::ReqbodyError,
-            other => other,
-        };
-        list(stored).iter().chain(&[])
+        let [first, second] = self.lists(variable);
+        first.iter().chain(second)
+    }
+
+    /// A quick way to know that a target has no member. It may miss that.
+    #[inline]
+    pub(crate) fn lacks(&self, target: &Target) -> bool {
+        if target.variable == Variable::RequestHeaders
+            && let Key::Name(name) = &target.key
+        {
+            return self.header_lengths & (1 << (name.len() % 64)) == 0;
+        }
+        matches!(self.lists(target.variable), [[], []]) && !target.variable.is_state()
     }
 
     pub(crate) fn field(&self, origin: Origin) -> Option<&Field> {

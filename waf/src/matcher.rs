@@ -152,7 +152,8 @@ impl Matcher {
     }
 
     fn phrases(phrases: &[&[u8]]) -> Result<Self, Problem> {
-        let built = AhoCorasick::builder().ascii_case_insensitive(true).build(phrases);
+        let built =
+            AhoCorasick::builder().ascii_case_insensitive(true).dense_depth(4).build(phrases);
         built.map(Self::Phrases).map_err(|error| Problem::Expression(error.to_string()))
     }
 

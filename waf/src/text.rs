@@ -35,12 +35,12 @@ impl Text {
         Self {
             changed_by: transform::may_change(&bytes).into(),
             is_gated: true,
-            ..Self::transient(bytes)
+            ..Self::ungated(bytes)
         }
     }
 
-    /// A value that only one rule reads.
-    pub(crate) fn transient(bytes: Vec<u8>) -> Self {
+    /// A value that few rules read.
+    pub(crate) fn ungated(bytes: Vec<u8>) -> Self {
         Self {
             bytes,
             changed_by: u64::MAX.into(),
@@ -95,7 +95,11 @@ impl Text {
             return None;
         }
         kept_bytes.set(kept_bytes.get() + bytes.capacity() + size_of::<Derived>());
-        let text = if self.is_gated { Self::new(bytes) } else { Self::transient(bytes) };
+        let mut text = if self.is_gated { Self::new(bytes) } else { Self::ungated(bytes) };
+        // The gate ignores case, so it would find the same again.
+        if text.bytes.eq_ignore_ascii_case(&self.bytes) {
+            text.literals.clone_from(&self.literals);
+        }
         Some(&slot.get_or_init(|| Box::new(Derived { by: step, text, next: OnceLock::new() })).text)
     }
 

@@ -13,6 +13,7 @@ macro_rules! variables {
 
         impl Variable {
             pub(crate) const COUNT: usize = [$($name,)*].len();
+            pub(crate) const ALL: [Self; Self::COUNT] = [$(Self::$variant,)*];
 
             pub(crate) fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
@@ -137,6 +138,16 @@ impl Key {
 
     #[inline]
     pub(crate) fn selects(&self, name: &[u8]) -> bool {
+        match self {
+            Self::All => true,
+            Self::Name(own) if own.len() != name.len() => false,
+            Self::Name(_) | Self::Printed(_) | Self::Pattern(_) => self.compare(name),
+        }
+    }
+
+    /// Kept apart, so that the quick answers are inlined into the loop over all fields.
+    #[inline(never)]
+    fn compare(&self, name: &[u8]) -> bool {
         match self {
             Self::All => true,
             Self::Name(own) => own.eq_ignore_ascii_case(name),
