@@ -70,7 +70,7 @@ impl Options {
             return wrong("outboundThreshold", "1 or more");
         }
         if self.body_limit.is_some_and(|bytes| !(1..=BODY_BYTES_MAX).contains(&bytes)) {
-            return wrong("bodyLimit", "between 1 byte and 1 GiB");
+            return wrong("maxBodyBytes", "between 1 byte and 1 GiB");
         }
         if self.allowed_methods.iter().any(|method| method.parse::<http::Method>().is_err()) {
             return wrong("allowedMethods", "a list with one method in each entry");
