@@ -27,6 +27,7 @@ use crate::control::leader::{self, Duty};
 use crate::control::leftovers::{self, Leftovers};
 use crate::control::numbers::Numbers;
 use crate::control::ocsp::Stapler;
+use crate::control::plugins;
 use crate::control::sync;
 use crate::control::tickets;
 use crate::control::traffic::Everywhere;
@@ -140,19 +141,18 @@ async fn serve(
     let providers = Providers::default();
     let traffic = observers.traffic().unwrap_or_default();
     let traffic = Arc::new(Everywhere::new(traffic, store.cluster().cloned()));
-    let plane = ControlPlane { store: store.clone(), providers, readiness, traffic };
+    let plugins = Box::pin(plugins::Loader::start(&startup, &store, &tasks)).await?;
+    let plane = ControlPlane { store: store.clone(), providers, readiness, traffic, plugins };
     let more = calls(&startup, &plane, settled.clone(), leaving.clone())?;
     let mut services = internal_services(&startup, &plane, more);
     let commands = api_of_commands(&startup, &plane, &services, settled.clone());
     services.extend(observers.exposition().map(|it| ("prometheus@internal".to_owned(), it)));
     services.extend(rest(&startup, &store, &view).map(|it| ("rest@internal".to_owned(), it)));
     let challenges = challenges(&startup, &mut services);
-    let settings = Arc::new(Settings { limits, ..settings(&startup, services)? });
+    let settings = settings::settings_with(&startup, services, plane.plugins.registry.clone())?;
+    let settings = Arc::new(Settings { limits, ..settings });
     connect(&observers, &view, &store, &settings, resolvers.as_ref());
-    observers.start(&log, &tasks);
-    tasks.spawn(observers.clone().run(log, tasks.stop_token()));
-    tasks.spawn(memory::run(tasks.stop_token()));
-    tasks.spawn(tell_plans(observers.clone(), view.clone(), tasks.stop_token()));
+    start_observers(&observers, log, &view, &tasks);
     settled.get_or_init(|| Arc::downgrade(&settings));
     follow_identity(&startup, &settings, &tasks);
     let shared = entrypoint::Shared::new(
@@ -186,6 +186,19 @@ async fn serve(
     let serving = Ports::new(cores, shared, view, tasks.clone(), serving);
     let told = Told { ends, leaving, cluster: startup.cluster.clone() };
     serve_until(told, serving, || leave(&manager, &draining, &store), &tasks, &store).await
+}
+
+/// Starts what looks after logs, metrics and free memory.
+fn start_observers(
+    observers: &Arc<Observers>,
+    log: observe::log::Handle,
+    view: &follow::View,
+    tasks: &Group,
+) {
+    observers.start(&log, tasks);
+    tasks.spawn(observers.clone().run(log, tasks.stop_token()));
+    tasks.spawn(memory::run(tasks.stop_token()));
+    tasks.spawn(tell_plans(observers.clone(), view.clone(), tasks.stop_token()));
 }
 
 /// Where documents are kept: with `routes`, where those came with the command.
@@ -429,6 +442,7 @@ pub(crate) fn refusals(startup: &Startup) -> Vec<String> {
     {
         found.push(error.to_string());
     }
+    found.extend(plugins::problems(startup));
     found
 }
 

@@ -7,13 +7,10 @@
         feature = "catalogs",
         feature = "docker",
         feature = "kubernetes",
-        feature = "stores"
+        feature = "stores",
+        feature = "wasm"
     )),
-    allow(
-        dead_code,
-        unused_imports,
-        reason = "some parts are for providers that this build leaves out"
-    )
+    allow(dead_code, unused_imports, reason = "some parts are for what this build leaves out")
 )]
 
 mod alive;

@@ -40,6 +40,12 @@ impl Group {
         self.tracker.spawn_on(task, &self.runtime);
     }
 
+    /// Starts `task`, which is dropped when the group is told to end.
+    pub(crate) fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let (stop, task) = (self.stop_token(), Box::pin(task));
+        self.spawn(async move { stop.run_until_cancelled(task).await.unwrap_or(()) });
+    }
+
     /// Keeps [`Group::end`] waiting as a task would, for what outlives the task that began it.
     pub(crate) fn hold(&self) -> TaskTrackerToken {
         self.tracker.token()

@@ -114,6 +114,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "tcp",
             "replica",
             "udp",
+            "hex",
         ],
     ),
 ];
@@ -146,8 +147,18 @@ const HOMES: &[(&str, &[&str])] = &[
     ("tower", &["src/provider/kubernetes"]),
     ("opentelemetry_proto", &["src/observe"]),
     ("prost", &["src/observe", "src/upstream/spiffe", "src/provider/kv", "cluster"]),
-    ("flate2", &["src/middleware/compress", "src/api/support.rs", "src/observe", "src/upstream"]),
+    (
+        "flate2",
+        &[
+            "src/control/plugins/archive.rs",
+            "src/middleware/compress",
+            "src/api/support.rs",
+            "src/observe",
+            "src/upstream",
+        ],
+    ),
     ("tikv_jemalloc_sys", &["src/memory.rs"]),
+    ("wasmtime", &["wasm"]),
     ("brotli", &["src/middleware/compress"]),
     ("zstd", &["src/middleware/compress"]),
 ];
@@ -171,7 +182,10 @@ fn rust_files(folder: &str) -> Vec<(String, String)> {
 }
 
 fn sources() -> Vec<(String, String)> {
-    ["src", "cluster/src", "jepsen-like/src"].into_iter().flat_map(rust_files).collect()
+    ["src", "cluster/src", "jepsen-like/src", "waf/src", "wasm/src"]
+        .into_iter()
+        .flat_map(rust_files)
+        .collect()
 }
 
 /// The module of `src/` that a file belongs to.

@@ -22,6 +22,7 @@ mod members;
 mod overview;
 pub(crate) mod parts;
 pub(crate) mod ping;
+mod plugins;
 mod problem;
 mod read;
 mod resolvers;
@@ -56,6 +57,7 @@ use crate::acme::state::State;
 use crate::compile::Report;
 use crate::control::documents::Store;
 use crate::control::follow::{InForce, View};
+use crate::control::plugins::Loader;
 use crate::control::traffic::{Everywhere, Rates};
 use crate::http::{Body, Handler, ProxyError, Request, Response};
 use crate::observe::traffic::Kind as Counted;
@@ -84,6 +86,7 @@ pub(crate) struct Facts {
 /// The running parts of this peer that the API tells of.
 #[derive(Clone)]
 pub(crate) struct ControlPlane {
+    pub(crate) plugins: Arc<Loader>,
     pub(crate) store: Store,
     pub(crate) providers: Providers,
     pub(crate) readiness: Readiness,
@@ -226,6 +229,8 @@ fn is_ours(segments: &[&str]) -> bool {
                 | "explain"
                 | "check"
                 | "ready"
+                | "plugins"
+                | "waf"
                 | "problems"
                 | "summary"
                 | "tokens"

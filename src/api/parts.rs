@@ -24,6 +24,7 @@ use super::tokens::{Role, Tokens};
 use crate::compile::Settings;
 use crate::compile::verdict::Verdict;
 use crate::control::documents::Store;
+use crate::control::plugins::Loader;
 use crate::control::traffic::Everywhere;
 use crate::provider::Providers;
 
@@ -37,6 +38,7 @@ pub(crate) struct Parts {
     pub(crate) store: Store,
     /// What this peer is called.
     pub(crate) name: String,
+    pub(crate) plugins: Arc<Loader>,
     pub(crate) traffic: Arc<Everywhere>,
     /// Those that the plan is made with, so that a compilation without effect finds everything as it was left.
     pub(crate) settings: SettledLater,

@@ -11,6 +11,7 @@ use super::parts::{Asked, Callers, Inner, Values, broken};
 use super::problem::Problem;
 use super::servers::Named;
 use super::tokens::Role;
+use crate::control::plugins::artifacts;
 use crate::http::Response;
 
 /// Largest body of what only reads: anybody may ask for that.
@@ -66,7 +67,7 @@ const WRITE: Callers = Callers::Writers(Role::Write);
 const ADMIN: Callers = Callers::Writers(Role::Admin);
 
 /// All calls. Of two paths that fit, the first one counts.
-static ROWS: [Row; 32] = [
+static ROWS: [Row; 36] = [
     row("GET", "/api/config", SECRETS, |inner, asked| {
         Box::pin(async move { inner.read_document(&asked.head).await })
     }),
@@ -166,6 +167,19 @@ static ROWS: [Row; 32] = [
     row("GET", "/api/traffic", ANY, |inner, asked| {
         Box::pin(async move { inner.traffic(&asked.head).await })
     }),
+    row("GET", "/api/plugins", ANY, |inner, _| Box::pin(async move { Ok(inner.plugins().await) })),
+    row("GET", "/api/waf", READ, |inner, _| Box::pin(async move { Ok(inner.firewalls().await) })),
+    row("GET", "/api/waf/incidents/{id}", READ, |inner, asked| {
+        Box::pin(async move { inner.incident(&asked.values.text(0)).await })
+    }),
+    Row {
+        parameters: &["url", "sha256"],
+        knows_dry_run: false,
+        body_bytes_max: artifacts::BYTES_MAX,
+        ..row("PUT", "/api/waf/rules", ADMIN, |inner, asked| {
+            Box::pin(async move { inner.install_rules(&asked).await })
+        })
+    },
     // As in `GET /api/http/services`.
     row("GET", "/api/servers", ANY, |inner, asked| {
         Box::pin(async move { Ok(inner.servers(&asked.head).await) })

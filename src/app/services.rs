@@ -153,6 +153,7 @@ pub(super) fn calls(
         store: plane.store.clone(),
         name: own_name(&plane.store),
         traffic: plane.traffic.clone(),
+        plugins: plane.plugins.clone(),
         settings,
         readiness: plane.readiness.clone(),
         control: tokio::runtime::Handle::current(),

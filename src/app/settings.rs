@@ -10,7 +10,9 @@ use crate::compile::Settings;
 use crate::config::startup::{self, Startup};
 use crate::config::value::FileOrContent;
 use crate::control::internal::{self, Wanted};
+use crate::control::plugins;
 use crate::http::SharedHandler;
+use crate::middleware::plugin::Registry;
 use crate::replica::limits::Limits;
 use crate::replica::sessions::Sessions;
 use crate::router::Syntax;
@@ -21,6 +23,15 @@ use crate::upstream::{self, Identity, Transport};
 pub(crate) fn settings(
     startup: &Startup,
     internal_services: HashMap<String, SharedHandler>,
+) -> Result<Settings> {
+    settings_with(startup, internal_services, plugins::registry(startup))
+}
+
+/// As [`settings`], with the plugins that a running peer has loaded.
+pub(super) fn settings_with(
+    startup: &Startup,
+    internal_services: HashMap<String, SharedHandler>,
+    plugins: Arc<Registry>,
 ) -> Result<Settings> {
     let prometheus = startup.metrics.as_ref().and_then(|metrics| metrics.prometheus.as_ref());
     let wanted = Wanted {
@@ -79,6 +90,7 @@ pub(crate) fn settings(
         internal_services,
         traced: startup.tracing.is_some(),
         limits: Limits::alone(),
+        plugins,
         resolvers: startup.certificates_resolvers.keys().cloned().collect(),
         sessions: Sessions::default(),
         default_transport: Transport::of_services(

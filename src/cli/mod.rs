@@ -13,12 +13,15 @@ mod http;
 mod man;
 mod members;
 mod output;
+#[cfg(feature = "wasm")]
+mod plugin;
 mod proxy;
 mod recover;
 mod run;
 mod secret;
 mod server;
 mod token;
+mod waf;
 
 use std::process::ExitCode;
 
@@ -72,6 +75,11 @@ enum Command {
     Config(config::Arguments),
     /// Says which router takes a request, and why the others do not
     Explain(explain::Arguments),
+    /// Checks a plugin in WebAssembly
+    #[cfg(feature = "wasm")]
+    Plugin(plugin::Arguments),
+    /// The firewall: installs its rules, explains a refusal, proposes exclusions
+    Waf(waf::Arguments),
     /// Drains servers, takes them down and back, lists them
     Server(server::Arguments),
     /// Prints a new API token and its line for `api.tokenFile`
@@ -137,6 +145,9 @@ fn command(command: Command) -> anyhow::Result<ExitCode> {
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Config(arguments) => config::run(&arguments),
         Command::Explain(arguments) => explain::run(&arguments),
+        #[cfg(feature = "wasm")]
+        Command::Plugin(arguments) => plugin::run(&arguments),
+        Command::Waf(arguments) => waf::run(&arguments),
         Command::Server(arguments) => server::run(&arguments),
         Command::Token(arguments) => token::run(&arguments),
         Command::Healthcheck(arguments) => healthcheck::run(&arguments),

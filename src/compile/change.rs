@@ -89,6 +89,15 @@ impl Changes {
 }
 
 impl Changes {
+    /// All middlewares of the type `plugin`.
+    pub(crate) fn add_plugins(&mut self, sources: &Sources) {
+        for (provider, source) in sources {
+            let plugins = source.middlewares.iter().filter(|(_, options)| options.plugin.is_some());
+            self.objects
+                .extend(plugins.map(|(name, _)| Key::middleware(format!("{name}@{provider}"))));
+        }
+    }
+
     /// Objects that have a mistake now, or had one: whoever names them is told so.
     fn add_mistaken(&mut self, provider: &Arc<str>, old: &Source, new: &Source) {
         let (old, new) = (&old.errors, &new.errors);

@@ -37,6 +37,7 @@ use std::sync::{Arc, LazyLock};
 use crate::config::decode::nearest_of;
 use crate::entrypoint::ports;
 use crate::http::SharedHandler;
+use crate::middleware::plugin::Registry;
 use crate::plan::{self, Plan};
 use crate::replica::limits::Limits;
 use crate::replica::sessions::Sessions;
@@ -79,6 +80,8 @@ pub(crate) struct Settings {
     pub(crate) traced: bool,
     /// What limits count by that hold over all peers.
     pub(crate) limits: Arc<Limits>,
+    /// What `plugin` middlewares can name.
+    pub(crate) plugins: Arc<Registry>,
     /// Names of the certificate resolvers that can order.
     pub(crate) resolvers: BTreeSet<String>,
     /// Learned sessions, which outlive plans.
@@ -166,6 +169,8 @@ pub(crate) struct Compiled {
 struct Memory {
     /// What it was built from, with that of the provider `internal`.
     sources: Sources,
+    /// The generation of the registry of plugins.
+    plugins: u64,
     objects: objects::Built,
     tls: Arc<tls::Tls>,
     routers: routers::All,
@@ -175,6 +180,11 @@ struct Memory {
 }
 
 impl Compiled {
+    /// False where a plugin or a rule set has been loaded since.
+    pub(crate) fn has_plugins_of(&self, settings: &Settings) -> bool {
+        self.memory.plugins == settings.plugins.generation()
+    }
+
     /// What is wrong with certificates and TLS options.
     pub(crate) fn tls_problems(&self) -> &[tls::Problem] {
         &self.memory.tls.problems
@@ -195,7 +205,11 @@ pub(crate) fn compile(sources: &Sources, settings: &Settings, previous: &Compile
     let memory = &previous.memory;
     let mut sources = sources.clone();
     sources.insert(source::INTERNAL.into(), settings.internal.clone());
-    let changes = change::Changes::between(&memory.sources, &sources);
+    let mut changes = change::Changes::between(&memory.sources, &sources);
+    let plugins = settings.plugins.generation();
+    if plugins != memory.plugins {
+        changes.add_plugins(&sources);
+    }
     let tls = if changes.tls || memory.sources.is_empty() {
         Arc::new(tls::Tls::compile(&sources, &memory.tls))
     } else {
@@ -238,6 +252,7 @@ pub(crate) fn compile(sources: &Sources, settings: &Settings, previous: &Compile
         listed_certificates,
         memory: Arc::new(Memory {
             sources,
+            plugins,
             objects: built,
             tls,
             routers: routers.all,

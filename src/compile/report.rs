@@ -329,13 +329,21 @@ fn set_middleware(report: &mut Report, sum: &mut Sum, input: &Input<'_>, name: &
     report.count(old.map(|old| old.status), status);
 }
 
-/// Options as Traefik shows them: a chain that is in use names its parts with their providers.
+/// Options as Traefik shows them: a chain that is in use names its parts with their providers. Secrets of plugins stay named.
 fn shown(
     options: &Arc<middleware::Options>,
     provider: &str,
     in_use: bool,
 ) -> Arc<middleware::Options> {
     let mut options = options.clone();
+    if options
+        .plugin
+        .as_ref()
+        .is_some_and(|plugin| plugin.0.contains_key(middleware::plugin::SECRETS))
+        && let Some(plugin) = &mut Arc::make_mut(&mut options).plugin
+    {
+        plugin.0.remove(middleware::plugin::SECRETS);
+    }
     if in_use
         && options.chain.is_some()
         && let Some(chain) = &mut Arc::make_mut(&mut options).chain

@@ -24,6 +24,7 @@ pub(crate) fn settings() -> Settings {
         strict_tls_options: false,
         internal: Arc::default(),
         internal_services: HashMap::new(),
+        plugins: Arc::default(),
         default_transport: Transport::build(&crate::upstream::Options::default()).unwrap(),
         identity: None,
         default_tcp_transport: tcp::Transport::build(

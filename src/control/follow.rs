@@ -127,13 +127,14 @@ impl Follower {
     /// Follows until the group ends.
     pub(crate) async fn run(mut self) {
         let stop = self.tasks.stop_token();
-        let mut watch = self.store.watch();
+        let (mut watch, mut plugins) = (self.store.watch(), self.settings.plugins.watch());
         loop {
             watch.borrow_and_update();
             self.apply().await;
-            match stop.run_until_cancelled(watch.changed()).await {
-                Some(Ok(())) => {}
-                _ => return,
+            tokio::select! {
+                () = stop.cancelled() => return,
+                changed = watch.changed() => if changed.is_err() { return },
+                Ok(()) = plugins.changed() => {}
             }
         }
     }
@@ -143,7 +144,10 @@ impl Follower {
         // Before the revision is told: whoever waits for it wants these to be there.
         self.answers.follow(&documents);
         let before = self.shown.now.load_full();
-        if before.plans > 0 && same(&documents, &self.documents) {
+        if before.plans > 0
+            && same(&documents, &self.documents)
+            && before.compiled.has_plugins_of(&self.settings)
+        {
             if self.obeyed.differs(&documents) {
                 self.obeyed.enforce(&documents, &before.compiled.report);
             }

@@ -9,6 +9,7 @@ pub(crate) mod leader;
 pub(crate) mod leftovers;
 pub(crate) mod numbers;
 pub(crate) mod ocsp;
+pub(crate) mod plugins;
 pub(crate) mod publish;
 pub(crate) mod servers;
 pub(crate) mod sessions;

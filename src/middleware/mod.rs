@@ -20,7 +20,7 @@ mod headers;
 mod in_flight_req;
 mod ip_allow_list;
 mod pass_tls_client_cert;
-mod plugin;
+pub(crate) mod plugin;
 mod rate_limit;
 pub(crate) mod recursion;
 mod redirect;
@@ -106,6 +106,8 @@ pub(crate) struct BuildContext<'a> {
     pub(crate) lookup: &'a dyn Lookup,
     /// Limits that hold over all peers.
     pub(crate) limits: &'a Arc<Limits>,
+    /// What `plugin` can name.
+    pub(crate) plugins: &'a plugin::Registry,
     /// What is wrong with a middleware that can be built all the same; see [`BuildContext::warn`].
     pub(crate) warnings: &'a RefCell<Vec<String>>,
 }
@@ -172,9 +174,6 @@ pub(crate) enum BuildError {
     /// A service or middleware that it refers to cannot be had.
     #[error("{0}")]
     Reference(reason::Reason),
-    /// The options decode, the behaviour does not exist yet: a router that asks for it must not run without it.
-    #[error("middleware type `{0}` is not built yet")]
-    NotBuilt(&'static str),
 }
 
 impl From<BuildError> for reason::Reason {
@@ -183,9 +182,7 @@ impl From<BuildError> for reason::Reason {
         match error {
             BuildError::Reference(reason) => reason,
             BuildError::NoType(middleware) => Self::from(text).naming(&middleware),
-            BuildError::Option { .. } | BuildError::Other(_) | BuildError::NotBuilt(_) => {
-                text.into()
-            }
+            BuildError::Option { .. } | BuildError::Other(_) => text.into(),
         }
     }
 }
@@ -310,7 +307,7 @@ impl Options {
 
     /// The API's name of the type: the key in lower case; of a plugin, the plugin's own name.
     pub(crate) fn type_name(&self) -> String {
-        if let Some(name) = self.plugin.as_ref().and_then(|plugin| plugin.0.keys().next()) {
+        if let Some((name, _)) = self.plugin.as_ref().and_then(|plugin| plugin.named().next()) {
             return name.clone();
         }
         self.kinds().first().map(|kind| kind.to_ascii_lowercase()).unwrap_or_default()

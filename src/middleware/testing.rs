@@ -57,14 +57,28 @@ fn built_of(
     limits: &Arc<Limits>,
 ) -> Result<Shared, BuildError> {
     let (name, user, warnings) = ("test@file", "router@file", &RefCell::default());
-    options.build(&BuildContext { name, user, lookup, limits, warnings })
+    options.build(&BuildContext {
+        name,
+        user,
+        lookup,
+        limits,
+        plugins: &Default::default(),
+        warnings,
+    })
 }
 
 /// What a middleware says that is built in spite of its options.
 pub(crate) fn warnings(options: &impl Build) -> Vec<String> {
     let (name, user, limits) = ("test@file", "router@file", &Limits::alone());
     let warnings = &RefCell::default();
-    let context = BuildContext { name, user, lookup: &Known(None), limits, warnings };
+    let context = BuildContext {
+        name,
+        user,
+        lookup: &Known(None),
+        limits,
+        plugins: &Default::default(),
+        warnings,
+    };
     assert!(options.build(&context).is_ok(), "must be built");
     warnings.take()
 }

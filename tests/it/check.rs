@@ -251,7 +251,7 @@ tls: {options: {mutual: {}}}
         ("app.yml:7:", "did you mean `Host`?"),
         ("app.yml:11:", "did you mean `auth@file`?"),
         ("app.yml:16:", "did you mean `mutual@file`?"),
-        ("app.yml:25:", "middleware plug@file: middleware type `plugin`"),
+        ("app.yml:25:", "middleware plug@file: plugin: unknown plugin type: x"),
     ] {
         let line = text.lines().find(|line| line.contains(place));
         assert!(line.is_some_and(|line| line.contains(hint)), "{place} {hint}: {text}");

@@ -9,14 +9,14 @@ use tokio::time::timeout;
 use crate::support::running::{PATIENCE, Running, STARTUP, everything_to, free_address};
 
 /// Runs the program in `folder` to its end.
-async fn run(folder: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Output {
+pub(crate) async fn run(folder: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
     command.args(arguments).env_clear().env("HOME", folder).current_dir(folder);
     let running = command.envs(environment.iter().copied()).kill_on_drop(true).output();
     timeout(PATIENCE, running).await.expect("it ends").unwrap()
 }
 
-fn text(output: &Output) -> String {
+pub(crate) fn text(output: &Output) -> String {
     let all = [&output.stdout[..], &output.stderr].concat();
     String::from_utf8(all).unwrap()
 }

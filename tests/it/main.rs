@@ -28,6 +28,7 @@ mod demo;
 mod early_answers;
 mod entry_points;
 mod even_cores;
+mod firewall;
 mod fixtures;
 mod flat;
 mod forwarded;
@@ -45,6 +46,8 @@ mod mistakes;
 mod moving;
 mod observing;
 mod past_rules;
+#[cfg(feature = "wasm")]
+mod plugins;
 mod probes;
 mod problems;
 mod proxy;

@@ -156,7 +156,14 @@ impl<'a> Objects<'a> {
         let (_, provider) = split(name);
         let lookup = Recorder { objects: self, provider, seen: RefCell::default() };
         let (limits, warnings) = (&self.settings.limits, &RefCell::default());
-        let context = BuildContext { name, user, lookup: &lookup, limits, warnings };
+        let context = BuildContext {
+            name,
+            user,
+            lookup: &lookup,
+            limits,
+            plugins: &self.settings.plugins,
+            warnings,
+        };
         let result = options.build(&context);
         let warnings = warnings.take();
         if !warnings.is_empty() {

@@ -27,7 +27,8 @@ pub(crate) use cluster::Cluster;
 pub(crate) use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
 pub(crate) use not_built::not_built;
 pub(crate) use options::{
-    Api, Core, Experimental, Global, Ocsp, Ping, ServersTransport, Spiffe, TcpServersTransport,
+    Api, Core, Experimental, Global, Ocsp, Ping, Plugin, ServersTransport, Spiffe,
+    TcpServersTransport, Waf,
 };
 pub(crate) use providers::{PRECEDENCE, Providers};
 
@@ -80,6 +81,8 @@ pub(crate) struct Startup {
     pub(crate) ping: Option<Ping>,
     /// What Traefik calls experimental.
     pub(crate) experimental: Option<Experimental>,
+    /// Our own. The rule set of the firewall. Default: none.
+    pub(crate) waf: Option<Waf>,
     /// The other peers. Default: one peer alone.
     pub(crate) cluster: Option<Cluster>,
 }

@@ -22,8 +22,6 @@ const NOT_BUILT: &[Entry] = &[
     #[cfg(not(feature = "kubernetes"))]
     ("providers.knative", |s| s.providers.knative.is_some()),
     ("providers.plugin", |s| !s.providers.plugin.is_empty()),
-    ("experimental.plugins", |s| experimental(s, |e| !e.plugins.is_empty())),
-    ("experimental.localPlugins", |s| experimental(s, |e| !e.local_plugins.is_empty())),
 ];
 
 /// Keys that are not meant to be built: their texts say why.

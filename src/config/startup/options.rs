@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::config::value::{Duration, FileOrContent};
+use crate::middleware::plugin::guests::PluginSettings;
 use crate::tls::options::Spiffe as SpiffeServers;
 
 /// `global`.
@@ -188,7 +189,7 @@ pub(crate) struct Ping {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Experimental {
-    /// Plugins from the registry, by name.
+    /// Plugins from Traefik's catalogue or a `source`, by name.
     pub(crate) plugins: BTreeMap<String, Plugin>,
     /// Plugins from `./plugins-local/src`, by name.
     pub(crate) local_plugins: BTreeMap<String, Plugin>,
@@ -214,28 +215,28 @@ pub(crate) struct Experimental {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Plugin {
-    /// Name of the module. Required.
+    /// Name of the module. Required without `source`.
     pub(crate) module_name: String,
-    /// Release. Required for those from the registry.
+    /// Release. Required for those from the catalogue.
     pub(crate) version: String,
-    /// Digest of the archive. Default: not checked.
+    /// Our own. Path or URL of a `.wasm` or an archive; one peer gets it for all. Default: by `moduleName`.
+    pub(crate) source: String,
+    /// SHA-256 of the archive or the `.wasm`.
+    ///
+    /// Differs: it is required, but for plugins in `./plugins-local`.
     pub(crate) hash: String,
     /// What the plugin may use.
     #[shown]
     pub(crate) settings: PluginSettings,
 }
 
-/// `settings` of a plugin.
+/// `waf`: what all firewalls (`plugin.coraza`) share.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct PluginSettings {
-    /// Environment variables that it sees. Default: none.
-    pub(crate) envs: Vec<String>,
-    /// Folders that it sees. Default: none.
-    pub(crate) mounts: Vec<String>,
-    /// Allows unsafe code. Default: false.
-    pub(crate) use_unsafe: bool,
+pub(crate) struct Waf {
+    /// Our own. Folder of the Core Rule Set on this machine, read at the start. Default: what `pontoon waf install` has brought.
+    pub(crate) rules: String,
 }
 
 /// `experimental.fastProxy`.

@@ -10,15 +10,6 @@ use super::{Configuration, Startup, read, root};
 use crate::config::decode::empty;
 use crate::config::startup::not_built;
 
-/// What is not built of the dynamic configuration: key, and the words by which the code refuses it. A part that is
-/// built has no such words any more.
-const REFUSED: &[(&str, &str, &str)] = &[
-    ("tcp", "src/compile/report.rs", "TCP routers are not built yet"),
-    ("udp", "src/compile/report.rs", "UDP routers are not built yet"),
-];
-/// Where `BuildError::NotBuilt("KEY")` stands, and what the key is below.
-const BUILDERS: &[(&str, &str)] = &[("src/middleware", "http.middlewares.NAME.")];
-
 /// An option, and what is said of it.
 struct Row {
     key: String,
@@ -38,21 +29,7 @@ fn sources(folder: &str) -> Vec<(String, String)> {
 }
 
 fn keys_not_built() -> BTreeSet<String> {
-    let mut keys: BTreeSet<String> = not_built::all().into_iter().collect();
-    for (key, file, words) in REFUSED {
-        if read(&root().join(file)).contains(words) {
-            keys.insert((*key).to_owned());
-        }
-    }
-    for (folder, prefix) in BUILDERS {
-        for (_, text) in sources(folder) {
-            let code = text.split("#[cfg(test)]").next().unwrap_or_default();
-            for found in code.split("NotBuilt(\"").skip(1) {
-                keys.insert(format!("{prefix}{}", found.split('"').next().unwrap()));
-            }
-        }
-    }
-    keys
+    not_built::all().into_iter().collect()
 }
 
 /// Walks a schema along its keys.

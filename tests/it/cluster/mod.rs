@@ -10,6 +10,8 @@ mod limits;
 mod members;
 pub(crate) mod news;
 pub(crate) mod peers;
+#[cfg(feature = "wasm")]
+mod plugins;
 mod readme;
 mod real_peers;
 mod recovery;

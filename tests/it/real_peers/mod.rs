@@ -53,7 +53,7 @@ pub(crate) fn kept() -> PathBuf {
 }
 
 /// A command of the Debian package `package`.
-fn program(name: &str, package: &str) -> Command {
+pub(crate) fn program(name: &str, package: &str) -> Command {
     let found = name.starts_with('/').then(|| PathBuf::from(name)).or_else(|| {
         let path = std::env::var_os("PATH").unwrap_or_default();
         std::env::split_paths(&path)

@@ -56,6 +56,12 @@ impl Recorder {
         recorder
     }
 
+    /// A server that gives this file to everybody.
+    pub(crate) async fn serving(file: &[u8]) -> Self {
+        let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", file.len());
+        Self::start([head.as_bytes(), file].concat()).await
+    }
+
     /// Answers with this from now on.
     pub(crate) fn answer_with(&self, answer: impl Into<Vec<u8>>) {
         *self.answer.lock().unwrap() = answer.into().into();

@@ -190,6 +190,8 @@
 {{- include "pontoon.flags" (dict "path" "core" "value" .Values.core) -}}
 {{- with .Values.global }}{{ if .notAppendXForwardedFor }}{{ include "pontoon.flags" (dict "path" "global.notAppendXForwardedFor" "value" true) }}{{ end }}{{ end -}}
 {{- with .Values.experimental -}}
+{{- include "pontoon.flags" (dict "path" "experimental.plugins" "value" .plugins) -}}
+{{- if .abortOnPluginFailure }}{{ include "pontoon.flags" (dict "path" "experimental.abortOnPluginFailure" "value" true) }}{{ end -}}
 {{- if .otlpLogs }}{{ include "pontoon.flags" (dict "path" "experimental.otlpLogs" "value" true) }}{{ end -}}
 {{- if or .knative $.Values.providers.knative.enabled }}{{ include "pontoon.flags" (dict "path" "experimental.knative" "value" true) }}{{ end -}}
 {{- end -}}

@@ -7,8 +7,11 @@
 {{- else if regexMatch "^v?[23]\\." (toString .image.tag) -}}
 {{- $wrong = append $wrong (printf "image.tag: `%s` is a release of Traefik: leave it out" (toString .image.tag)) -}}
 {{- end -}}
-{{- if or .experimental.plugins .experimental.localPlugins -}}
-{{- $wrong = append $wrong "experimental.plugins: plugins are not supported: leave them out, and the middlewares that use them" -}}
+{{- range $name, $plugin := .experimental.plugins -}}
+{{- if not $plugin.hash }}{{ $wrong = append $wrong (printf "experimental.plugins: plugins are not loaded without their `hash`, which %s lacks; and only those in WebAssembly run" $name) }}{{ end -}}
+{{- end -}}
+{{- if .experimental.localPlugins -}}
+{{- $wrong = append $wrong "experimental.localPlugins: mount the .wasm by `volumes`, and name it as `source` of an entry of experimental.plugins" -}}
 {{- end -}}
 {{- if .hub.token }}{{ $wrong = append $wrong "hub.token: Traefik Hub is not supported" }}{{ end -}}
 {{- if .rbac.secretResourceNames -}}

@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use super::Context;
 use super::resources::{Backend, Middleware, MiddlewareTcp, Reference};
 use super::services::Target;
+use crate::middleware::plugin;
 use crate::provider::kubernetes::core::ConfigMap;
 use crate::provider::kubernetes::draft::{Draft, MIDDLEWARES, SERVICES, TCP_MIDDLEWARES};
 use crate::provider::kubernetes::names::Bearer;
@@ -88,7 +89,13 @@ impl Context<'_> {
                     }
                 }
             }
-            "plugin" => self.resolve(namespace, &mut options)?,
+            "plugin" => {
+                let mut named = Vec::new();
+                members.values_mut().try_for_each(|it| self.resolve(namespace, it, &mut named))?;
+                if !named.is_empty() {
+                    members.insert(plugin::SECRETS.to_owned(), named.into());
+                }
+            }
             _ => {}
         }
         Ok(options)
@@ -151,18 +158,25 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Puts what config maps hold in the place of texts that name them, at any depth. Secrets must be there, and stay named: as
-    /// long as no plugin runs here, nobody but readers of the API would get to know them.
-    fn resolve(&self, namespace: &str, value: &mut Value) -> Result<(), String> {
+    /// Puts what config maps hold in the place of texts that name them, at any depth. Secrets stay named, for readers of the
+    /// API; what they hold is added to `named`, for the plugin.
+    fn resolve(
+        &self,
+        namespace: &str,
+        value: &mut Value,
+        named: &mut Vec<Value>,
+    ) -> Result<(), String> {
         match value {
             Value::String(text) => {
                 let urn = [SECRET_URN, MAP_URN].into_iter().find(|urn| text.starts_with(urn));
                 let Some(urn) = urn else { return Ok(()) };
-                let named = text.strip_prefix(urn).and_then(|named| named.split_once(':'));
+                let place = text.strip_prefix(urn).and_then(|place| place.split_once(':'));
                 let (name, entry) =
-                    named.ok_or_else(|| format!("`{text}`: write `{urn}NAME:ENTRY`"))?;
+                    place.ok_or_else(|| format!("`{text}`: write `{urn}NAME:ENTRY`"))?;
                 if urn == SECRET_URN {
-                    return secrets::entry(self.objects, namespace, name, entry).map(drop);
+                    let secret = secrets::entry(self.objects, namespace, name, entry)?;
+                    named.push(json!({"name": text, "value": secret}));
+                    return Ok(());
                 }
                 let map = self.objects.get::<ConfigMap>(namespace, name);
                 let found = map.and_then(|map| map.data.get(entry));
@@ -171,9 +185,11 @@ impl Context<'_> {
                 })?;
                 Ok(())
             }
-            Value::Array(items) => items.iter_mut().try_for_each(|it| self.resolve(namespace, it)),
+            Value::Array(items) => {
+                items.iter_mut().try_for_each(|it| self.resolve(namespace, it, named))
+            }
             Value::Object(members) => {
-                members.values_mut().try_for_each(|item| self.resolve(namespace, item))
+                members.values_mut().try_for_each(|item| self.resolve(namespace, item, named))
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => Ok(()),
         }

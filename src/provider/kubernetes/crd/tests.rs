@@ -753,6 +753,7 @@ spec: {{plugin: {{demo: {{deep: [{{text: '{value}'}}]}}}}}}
         let http = made(value).configuration.http.unwrap();
         let options = serde_json::to_value(&http.middlewares["default-p"]).unwrap();
         assert_eq!(options["plugin"]["demo"]["deep"][0]["text"], expected);
+        assert_eq!(options["plugin"]["@secrets"][0]["value"] == "A", value == secret);
     }
     for value in ["urn:k8s:configmap:texts:none", "urn:k8s:configmap:texts", "urn:k8s:secret:no:k"]
     {

@@ -1,0 +1,45 @@
+//! `pontoon plugin`: says what a plugin imports and needs, before it is configured.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use clap::{Args, Subcommand};
+use pontoon_wasm::Module;
+
+use super::output;
+use crate::control::plugins::artifacts::{self, Digest};
+use crate::control::plugins::package;
+
+#[derive(Args)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Compiles a plugin without running it: what it imports and needs, and the lines that load it
+    Check {
+        /// A `.wasm`, an archive of Traefik's catalogue, or a folder with `.traefik.yml`
+        file: PathBuf,
+    },
+}
+
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let Command::Check { file } = &arguments.command;
+    let content =
+        if file.is_dir() { package::wasm_of_folder(file)? } else { artifacts::read(file)? };
+    let module = Module::compile(&package::wasm_of_file(&content)?);
+    let module = module.with_context(|| format!("{} cannot run here", file.display()))?;
+    output::line(&output::plain(module.needs().to_string().trim_end()));
+    if !file.is_dir() {
+        let source = serde_json::Value::from(file.display().to_string());
+        output::line("\nIt loads. In the startup configuration, under a name of your choice:");
+        output::line(&format!(
+            "experimental:\n  plugins:\n    NAME:\n      source: {source}\n      hash: \"{}\"",
+            Digest::of(&content)
+        ));
+    }
+    Ok(ExitCode::SUCCESS)
+}

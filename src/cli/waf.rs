@@ -1,0 +1,205 @@
+//! `pontoon waf`: installs the firewall's rule set, and tells what the firewall has found.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use clap::{Args, Subcommand};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::client::{Api, escape, print};
+use super::http::Call;
+use super::output;
+use crate::control::plugins::artifacts::{self, Digest};
+use crate::middleware::plugin::firewall::incidents::{Incident, Proposal};
+
+const EXAMPLES: &str = "\
+From nothing to a firewall that blocks:
+  pontoon waf install coreruleset-4.28.0-minimal.tar.gz
+  give routers a middleware with `plugin: {coraza: {mode: detect}}`, and let traffic pass
+  pontoon waf proposals      what would have been refused, and how to let it pass
+  set `mode: block`
+  pontoon waf explain ID     why a request was refused; its answer has the id";
+
+#[derive(Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Puts a release of the Core Rule Set in force on all peers; needs a token of role admin
+    Install {
+        /// URL or file of a `.tar.gz` or `.zip`
+        archive: String,
+        /// What `sha256sum` prints for it; required for a URL
+        #[arg(long, value_name = "DIGITS")]
+        sha256: Option<String>,
+        #[command(flatten)]
+        api: Api,
+    },
+    /// Shows the rule set, how many rules each firewall runs, and the latest incidents
+    Status(Read),
+    /// Says why a request was refused, and which lines would let it pass
+    Explain {
+        /// From the refusal's body or its header `Pontoon-Id`, or from the log
+        id: String,
+        #[command(flatten)]
+        read: Read,
+    },
+    /// Lists exclusions for what `mode: detect` would have refused
+    Proposals(Read),
+}
+
+#[derive(Args)]
+struct Read {
+    /// Prints the API's answer
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    api: Api,
+}
+
+impl Read {
+    fn show(
+        &self,
+        path: &str,
+        lines: fn(&Value) -> anyhow::Result<Vec<String>>,
+    ) -> anyhow::Result<()> {
+        let answer = self.api.json(&Call::new("GET", path))?;
+        if self.json {
+            print(&answer);
+            return Ok(());
+        }
+        // Much of it is what clients have sent.
+        for line in lines(&answer)? {
+            output::line(&output::plain(&line.replace('\n', "\\n")));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    match &arguments.command {
+        Command::Install { archive, sha256, api } => install(archive, sha256.as_deref(), api),
+        Command::Status(read) => read.show("/api/waf", status),
+        Command::Explain { id, read } => {
+            read.show(&format!("/api/waf/incidents/{}", escape(id)), explanation)
+        }
+        Command::Proposals(read) => read.show("/api/waf", proposals),
+    }?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn install(archive: &str, sha256: Option<&str>, api: &Api) -> anyhow::Result<()> {
+    let call = if archive.contains("://") {
+        let sha256 =
+            sha256.context("a URL needs --sha256: what `sha256sum` prints for the archive")?;
+        Call::new(
+            "PUT",
+            format!("/api/waf/rules?sha256={}&url={}", escape(sha256), escape(archive)),
+        )
+    } else {
+        let body = artifacts::read(Path::new(archive))?.to_vec();
+        let sha256 = sha256.map_or_else(|| Digest::of(&body).to_string(), escape);
+        Call { body, ..Call::new("PUT", format!("/api/waf/rules?sha256={sha256}")) }
+    };
+    output::line("checking the archive and compiling its rules");
+    let answer = &api.json(&call)?;
+    output::line(&output::plain(&rule_set(&answer["ruleSet"])));
+    output::line(if answer["applied"] == true {
+        "in force"
+    } else {
+        "stored; the peers still load it"
+    });
+    Ok(())
+}
+
+fn rule_set(set: &Value) -> String {
+    if let Some(reason) = set["missing"].as_str() {
+        return format!("no rule set: {reason}");
+    }
+    let text = |name: &str| set[name].as_str().unwrap_or("of an unknown release");
+    format!(
+        "rule set {} from {}: {} rules at level 1",
+        text("version"),
+        text("origin"),
+        set["rules"]
+    )
+}
+
+fn outcome(incident: &Incident) -> String {
+    match incident.status {
+        Some(status) if incident.refused => format!("refused with {status}"),
+        Some(status) => format!("would be refused with {status}"),
+        None => "passed".to_owned(),
+    }
+}
+
+fn status(all: &Value) -> anyhow::Result<Vec<String>> {
+    let mut lines = vec![rule_set(&all["ruleSet"])];
+    for (name, one) in all["middlewares"].as_object().into_iter().flatten() {
+        lines.push(format!(
+            "{name}: {}, {} rules",
+            one["mode"].as_str().unwrap_or_default(),
+            one["rules"]
+        ));
+    }
+    let mut rows = vec![["ID", "OUTCOME", "CLIENT", "REQUEST", "FOUND"].map(str::to_owned)];
+    for one in Vec::<Incident>::deserialize(&all["incidents"])? {
+        let found = one.findings.first().map(|first| first.message.clone()).unwrap_or_default();
+        let request = format!("{} {}{}", one.method, one.host, one.path);
+        rows.push([one.id.clone(), outcome(&one), one.client.to_string(), request, found]);
+    }
+    if rows.len() > 1 {
+        lines.push(String::new());
+        lines.extend(output::table(&rows));
+    }
+    Ok(lines)
+}
+
+fn explanation(incident: &Value) -> anyhow::Result<Vec<String>> {
+    let incident = Incident::deserialize(incident)?;
+    let Incident { method, host, path, client, score, router, middleware, findings, .. } =
+        &incident;
+    let time = jiff::Timestamp::from_second(i64::try_from(incident.time_ms / 1000)?)?;
+    let by = incident.rule.map(|rule| format!(" by rule {rule}")).unwrap_or_default();
+    let mut lines = vec![
+        format!("{method} {host}{path} from {client} at {time}, router {router}"),
+        format!("{}{by}, score {score}", outcome(&incident)),
+        String::new(),
+    ];
+    for found in findings {
+        lines.push(format!("rule {} (+{}): {}", found.rule, found.score, found.message));
+        lines.push(format!("  in {}: {}", found.variable, found.text));
+    }
+    if !findings.is_empty() {
+        lines.push(String::new());
+        lines
+            .push(format!("If it is harmless, add to `plugin.coraza.exclusions` of {middleware}:"));
+        lines.extend(findings.iter().map(|found| format!("- {}", found.exclusion)));
+    }
+    Ok(lines)
+}
+
+fn proposals(all: &Value) -> anyhow::Result<Vec<String>> {
+    let proposals = Vec::<Proposal>::deserialize(&all["proposals"])?;
+    if proposals.is_empty() {
+        return Ok(vec![
+            "# No firewall in `mode: detect` would have refused a request.".to_owned(),
+        ]);
+    }
+    let mut lines =
+        vec!["# Attacks are among these: take only what you know to be harmless.".to_owned()];
+    for Proposal { middleware, message, requests, clients, example, exclusion, .. } in proposals {
+        lines.push(format!(
+            "# {middleware}: {requests} request(s) of {} client(s), such as {example}",
+            clients.len()
+        ));
+        lines.push(format!("- {exclusion}  # {}", message.replace(['{', '}'], "")));
+    }
+    Ok(lines)
+}

@@ -1,0 +1,164 @@
+//! The plugins that the startup configuration declares, and the instances that middlewares have of them.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use pontoon_options::options;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Absent, firewall};
+use crate::config::decode::nearest_of;
+use crate::config::value::Duration;
+use crate::middleware::{BuildContext, BuildError, Middleware, Shared};
+
+/// `settings` of a plugin. Limits hold for each middleware that uses it, on each peer.
+#[options]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct PluginSettings {
+    /// Environment variables that it sees. Default: none.
+    pub(crate) envs: Vec<String>,
+    /// Folders that it sees, each as `FOLDER[:AS][:ro]`. Default: none.
+    pub(crate) mounts: Vec<String>,
+    /// Allows unsafe code. Default: false.
+    ///
+    /// Differs: it is for plugins in Go source, which do not run.
+    pub(crate) use_unsafe: bool,
+    /// Our own. How long one call of the plugin may run; waiting for a body does not count. Default: 1 s.
+    #[default(Duration::from_secs(1))]
+    pub(crate) timeout: Duration,
+    /// Our own. Memory of one instance. Default: 128 MiB.
+    #[default(128 << 20)]
+    pub(crate) max_memory_bytes: usize,
+    /// Our own. Instances; each serves one request, until the head of its response. Default: 256.
+    #[default(256)]
+    pub(crate) max_instances: usize,
+    /// Our own. Requests that wait for an instance, for at most `timeout`; further ones get 503. Default: 256.
+    #[default(256)]
+    pub(crate) max_queue: usize,
+    /// Our own. Largest body that is kept for the plugin, or that it writes. Default: 16 MiB.
+    #[default(16 << 20)]
+    pub(crate) max_body_bytes: usize,
+    /// Our own. Where the plugin traps, is busy or cannot be loaded, `closed` refuses the request, and `open` lets it pass as it
+    /// came. Default: closed.
+    pub(crate) on_failure: OnFailure,
+}
+
+/// What becomes of a request whose plugin fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum OnFailure {
+    /// It is refused.
+    #[default]
+    Closed,
+    /// It passes.
+    Open,
+}
+
+/// A plugin, compiled.
+pub(crate) trait Guest: Send + Sync {
+    fn instantiate(&self, middleware: &str, config: &[u8]) -> Arc<dyn Instances>;
+}
+
+/// The instances of one middleware.
+pub(crate) trait Instances: Middleware {
+    fn usage(&self) -> Usage;
+
+    /// Drops those that were not used since the last time.
+    fn trim(&self);
+}
+
+/// What a middleware's instances have done, and what they hold.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Usage {
+    pub(crate) middleware: String,
+    pub(crate) calls: u64,
+    pub(crate) traps: u64,
+    /// Requests that got no instance.
+    pub(crate) refused: u64,
+    pub(crate) seconds: f64,
+    pub(crate) instances: usize,
+    pub(crate) memory_bytes: usize,
+}
+
+/// How far a plugin has come.
+#[derive(Clone)]
+pub(crate) enum Stage {
+    /// Nobody has tried to load it, as in `pontoon check`.
+    Declared,
+    /// With the reason.
+    Missing(String),
+    Loaded(Arc<dyn Guest>),
+}
+
+/// What instances are kept by.
+#[derive(PartialEq, Eq, Hash)]
+struct Key {
+    plugin: String,
+    middleware: String,
+    config: Vec<u8>,
+}
+
+#[derive(Default)]
+pub(crate) struct Guests(Mutex<Tables>);
+
+#[derive(Default)]
+struct Tables {
+    plugins: HashMap<String, (Stage, OnFailure)>,
+    /// Plans hold them.
+    running: HashMap<Key, Weak<dyn Instances>>,
+}
+
+impl Guests {
+    fn lock(&self) -> MutexGuard<'_, Tables> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set(&self, name: &str, stage: Stage, on_failure: OnFailure) {
+        self.lock().plugins.insert(name.to_owned(), (stage, on_failure));
+    }
+
+    /// The instances of all middlewares.
+    pub(crate) fn running(&self) -> Vec<Arc<dyn Instances>> {
+        self.lock().running.values().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(super) fn build(
+        &self,
+        name: &str,
+        config: Vec<u8>,
+        context: &BuildContext<'_>,
+    ) -> Result<Shared, BuildError> {
+        let mut tables = self.lock();
+        let Some((stage, on_failure)) = tables.plugins.get(name).cloned() else {
+            let known = tables.plugins.keys().map(String::as_str).chain([firewall::NAME]);
+            let hint = nearest_of(name, known).map(|known| format!("; did you mean `{known}`?"));
+            let hint = hint.unwrap_or_default();
+            return Err(BuildError::Other(format!("plugin: unknown plugin type: {name}{hint}")));
+        };
+        let guest = match stage {
+            Stage::Loaded(guest) => guest,
+            Stage::Declared => return Ok(Absent::shared(on_failure)),
+            Stage::Missing(reason) => {
+                let outcome =
+                    if on_failure == OnFailure::Open { "pass without it" } else { "get 503" };
+                context.warn(format!(
+                    "plugin `{name}` is not loaded, and requests {outcome}: {reason}"
+                ));
+                return Ok(Absent::shared(on_failure));
+            }
+        };
+        let key = Key { plugin: name.to_owned(), middleware: context.name.to_owned(), config };
+        if let Some(kept) = tables.running.get(&key).and_then(Weak::upgrade) {
+            return Ok(kept);
+        }
+        if tables.running.len() == tables.running.capacity() {
+            tables.running.retain(|_, instances| instances.strong_count() > 0);
+        }
+        let instances = guest.instantiate(context.name, &key.config);
+        tables.running.insert(key, Arc::downgrade(&instances));
+        Ok(instances)
+    }
+}

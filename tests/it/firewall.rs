@@ -1,0 +1,169 @@
+//! The firewall before a server: modes, ids, exclusions, bodies. The package `pontoon-waf` has the tests of the rules themselves.
+
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+
+use crate::commands::{run, text};
+use crate::support::backend::Backend;
+use crate::support::h1::Reader;
+use crate::support::running::{Answer, Running, echo, get, send};
+
+const STARTUP: &str = "
+entryPoints:
+  web: {address: '127.0.0.1:0'}
+  traefik: {address: '127.0.0.1:0'}
+api: {insecure: true}
+providers:
+  providersThrottleDuration: 1ms
+  file: {directory: dynamic}
+";
+
+pub(crate) const RULE: &str = r#"SecRule ARGS "@contains forbidden" "id:7,phase:2,deny,status:403,log,msg:'A forbidden word'""#;
+
+struct Guarded {
+    proxy: Running,
+    backend: Backend,
+    address: String,
+}
+
+impl Guarded {
+    async fn start(more: &str, coraza: Value) -> Self {
+        let (backend, address) = echo("app", "http").await;
+        let proxy = Running::start_in(Running::prepare(&format!("{STARTUP}{more}"), &[])).await;
+        let guarded = Self { proxy, backend, address };
+        guarded.configure(coraza);
+        guarded.proxy.until("/", |answer| answer.status != 404).await;
+        guarded
+    }
+
+    fn configure(&self, coraza: Value) {
+        let routes = json!({"http": {
+            "routers": {"shop": {"rule": "PathPrefix(`/`)", "service": "app", "middlewares": ["waf"], "entryPoints": ["web"]}},
+            "middlewares": {"waf": {"plugin": {"coraza": coraza}}},
+            "services": {"app": {"loadBalancer": {"servers": [{"url": format!("http://{}", self.address)}]}}},
+        }});
+        std::fs::write(self.proxy.path("next"), format!("{routes:#}")).unwrap();
+        std::fs::rename(self.proxy.path("next"), self.proxy.path("dynamic/app.yml")).unwrap();
+    }
+
+    async fn get(&self, path: &str) -> Answer {
+        get(self.proxy.address("web"), path).await.unwrap()
+    }
+
+    /// Posts a form in chunks.
+    async fn post(&self, form: &str) -> u16 {
+        let head = "POST /form HTTP/1.1\r\nHost: a.test\r\nContent-Type: application/x-www-form-urlencoded\r\nTransfer-Encoding: chunked";
+        let request = format!("{head}\r\n\r\n{:x}\r\n{form}\r\n0\r\n\r\n", form.len());
+        let mut client = Reader::new(TcpStream::connect(self.proxy.address("web")).await.unwrap());
+        send(&mut client, request.as_bytes()).await.unwrap().status
+    }
+
+    /// What `pontoon waf …` prints.
+    async fn command(&self, arguments: &[&str]) -> String {
+        let api = format!("--api=http://{}", self.proxy.address("traefik"));
+        text(&run(self.proxy.folder.path(), &[&["waf"], arguments, &[&api]].concat(), &[]).await)
+    }
+}
+
+/// The lines of a command's output that an operator pastes.
+fn exclusions(told: &str) -> Value {
+    let lines: Vec<&str> = told.lines().filter(|line| line.starts_with("- ")).collect();
+    serde_saphyr::from_str(&lines.join("\n")).unwrap()
+}
+
+#[tokio::test]
+async fn what_detect_proposes_passes_in_block_and_nothing_else() {
+    let guarded = Guarded::start("", json!({"mode": "detect", "directives": [RULE]})).await;
+    for path in ["/wiki/a?text=forbidden", "/wiki/b?text=forbidden"] {
+        assert_eq!(guarded.get(path).await.status, 200);
+    }
+    let told = guarded.command(&["proposals"]).await;
+    assert_eq!(
+        exclusions(&told),
+        json!([{"rule": 7, "path": "/wiki", "parameter": "ARGS:text"}]),
+        "{told}"
+    );
+    guarded
+        .configure(json!({"mode": "block", "directives": [RULE], "exclusions": exclusions(&told)}));
+    guarded.proxy.until("/shop?text=forbidden", |answer| answer.status == 403).await;
+    assert_eq!(guarded.get("/wiki/c?text=forbidden").await.status, 200);
+    assert_eq!(guarded.get("/wiki/c?title=forbidden").await.status, 403);
+    assert!(guarded.command(&["status"]).await.contains("waf@file: block, 1 rules"));
+    guarded.configure(json!({"mode": "off", "directives": [RULE]}));
+    guarded.proxy.until("/shop?text=forbidden", |answer| answer.status == 200).await;
+}
+
+#[tokio::test]
+async fn bodies_are_looked_at_up_to_the_limit_and_arrive_whole() {
+    let directives = ["SecRuleEngine On", "SecRequestBodyAccess On", RULE];
+    let options = |over: &str, mark: &str| {
+        let mark =
+            format!(r#"SecRule REQUEST_URI "@streq /{mark}" "id:8,phase:1,deny,status:410""#);
+        json!({"directives": ([&directives[..], &[mark.as_str()]].concat()), "maxBodyBytes": 100_000, "overLimit": over})
+    };
+    let guarded = Guarded::start("", options("refuse", "first")).await;
+    let (within, beyond) =
+        (format!("a={}", "x".repeat(90_000)), format!("a={}", "x".repeat(200_000)));
+    assert_eq!(guarded.post(&format!("{within}&b=forbidden")).await, 403);
+    assert_eq!(guarded.post(&beyond).await, 413);
+    assert_eq!(guarded.post(&within).await, 200);
+    guarded.configure(options("pass", "second"));
+    guarded.proxy.until("/second", |answer| answer.status == 410).await;
+    assert_eq!(guarded.post(&format!("b=forbidden&{beyond}")).await, 403);
+    assert_eq!(guarded.post(&beyond).await, 200);
+    let posts = guarded.backend.hits(0).into_iter().filter(|hit| hit.method == "POST");
+    assert!(posts.map(|hit| hit.body).eq([within.into_bytes(), beyond.into_bytes()]));
+}
+
+#[tokio::test]
+async fn responses_are_looked_at_on_request() {
+    let rule = r#"SecRule RESPONSE_STATUS "@eq 200" "id:9,phase:4,deny,status:502""#;
+    let guarded = Guarded::start("", json!({"mode": "block", "directives": [rule]})).await;
+    assert_eq!(guarded.get("/").await.status, 200);
+    guarded.configure(json!({"mode": "block", "directives": [rule], "responseCheck": true}));
+    guarded.proxy.until("/", |answer| answer.status == 502).await;
+}
+
+#[tokio::test]
+async fn without_its_rules_a_firewall_that_blocks_lets_nothing_pass() {
+    let guarded = Guarded::start("waf: {rules: nowhere}", json!({"mode": "block"})).await;
+    assert_eq!(guarded.get("/").await.status, 503);
+    assert!(guarded.proxy.logged("the firewall has no rule set").await.contains("nowhere"));
+    guarded.configure(json!({"mode": "detect"}));
+    guarded.proxy.until("/", |answer| answer.status == 200).await;
+}
+
+#[tokio::test]
+async fn a_refusal_by_the_core_rule_set_is_explained_and_its_line_lets_it_pass() {
+    let beside = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../shared/crs");
+    let rules = std::env::var_os("PONTOON_TEST_CRS").map_or(beside, PathBuf::from);
+    if !rules.is_dir() {
+        writeln!(
+            std::io::stderr(),
+            "LEFT OUT: the firewall with the Core Rule Set; PONTOON_TEST_CRS names its folder"
+        )
+        .unwrap();
+        return;
+    }
+    let guarded =
+        Guarded::start(&format!("waf: {{rules: '{}'}}", rules.display()), json!({"mode": "block"}))
+            .await;
+    assert_eq!(guarded.get("/search?q=red+shoes").await.status, 200);
+    let attack = "/search?q=1%27%20OR%20%271%27=%271";
+    let refusal = guarded.get(attack).await;
+    let id = refusal.header("pontoon-id").unwrap();
+    assert_eq!((refusal.status, refusal.text()), (403, format!("Forbidden\nid: {id}\n")));
+    let told = guarded.command(&["explain", &id]).await;
+    assert!(
+        ["rule 942100 (+5)", "in ARGS:q", "router shop@file"]
+            .iter()
+            .all(|part| told.contains(part)),
+        "{told}"
+    );
+    guarded.configure(json!({"mode": "block", "exclusions": exclusions(&told)}));
+    guarded.proxy.until(attack, |answer| answer.status == 200).await;
+    assert_eq!(guarded.get(&attack.replace("search", "login")).await.status, 403);
+}
