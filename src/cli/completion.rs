@@ -17,15 +17,23 @@ pub(super) fn script(command: Command, shell: Shell) -> String {
     let flags = flags::all();
     // Brackets mean something else to each shell.
     let flags = flags.iter().filter(|flag| !flag.path.contains('['));
+    let flags = flags.flat_map(arguments);
+    let (mut command, more) = match shell {
+        Shell::Fish => (command, flags.map(|flag| for_fish(&flag)).collect()),
+        Shell::Bash => (command.args(flags), WITHOUT_SPACE.to_owned()),
+        _ => (command.args(flags), String::new()),
+    };
     let mut script = Vec::new();
-    clap_complete::generate(
-        shell,
-        &mut command.args(flags.flat_map(arguments)),
-        "pontoon",
-        &mut script,
-    );
-    let more = if shell == Shell::Bash { WITHOUT_SPACE } else { "" };
+    clap_complete::generate(shell, &mut command, "pontoon", &mut script);
     format!("{}{more}", String::from_utf8_lossy(&script))
+}
+
+/// clap would hand the flag to fish's `argparse`, which refuses dots: then nothing at all is completed.
+fn for_fish(flag: &Arg) -> String {
+    let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
+    let help = super::output::quoted(&help);
+    let without_command = r#"'string match -q -- "-*" (commandline -op)[2]'"#;
+    format!("complete -c pontoon -n {without_command} -l {} -d {help}\n", flag.get_id())
 }
 
 /// The flag under each of the names that most people choose.

@@ -1,4 +1,4 @@
-//! The manual page in groff, and completion in bash.
+//! The manual page in groff, and completion in bash and fish.
 
 use super::{output, program};
 
@@ -29,4 +29,17 @@ async fn bash_completes_commands_and_traefiks_flags() {
         done"#;
     let words = "cluster\n--providers.docker.exposedByDefault\n--entryPoints.websecure.address\n";
     assert_eq!(bash(script).await, words);
+}
+
+#[tokio::test]
+async fn fish_completes_commands_and_traefiks_flags() {
+    let script = r#"
+        function pontoon; end
+        $PROGRAM completion fish | source
+        for line in clu "--api.insecure --log.leve" "check --log.leve"
+            complete -C "pontoon $line" | cut -f1
+        end"#;
+    let mut fish = program("fish", "fish");
+    fish.args(["--no-config", "-c", script]).env("PROGRAM", env!("CARGO_BIN_EXE_pontoon"));
+    assert_eq!(output(&mut fish).await, "cluster\n--log.level\n");
 }
