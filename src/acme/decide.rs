@@ -268,7 +268,7 @@ fn abandoned(
     let records = facts.state.records.iter().filter(|(place, record)| {
         let over = !asked.any(&place.0, &record.names)
             || record.names.iter().any(|name| is_covered(there, name));
-        over && !facts.held.contains_key(place) && !facts.running.contains_key(place)
+        over && !facts.held.contains_key(*place) && !facts.running.contains_key(*place)
     });
     decision.records.extend(records.map(|(place, _)| (place.clone(), None)));
 }

@@ -33,30 +33,6 @@ pub(super) fn settings_with(
     internal_services: HashMap<String, SharedHandler>,
     plugins: Arc<Registry>,
 ) -> Result<Settings> {
-    let prometheus = startup.metrics.as_ref().and_then(|metrics| metrics.prometheus.as_ref());
-    let wanted = Wanted {
-        insecure_api: startup
-            .api
-            .as_ref()
-            .filter(|api| api.insecure)
-            .map(|api| base_path(&api.base_path)),
-        dashboard: startup.api.as_ref().is_some_and(|api| api.dashboard),
-        ping: startup
-            .ping
-            .as_ref()
-            .filter(|ping| !ping.manual_routing)
-            .map(|ping| ping.entry_point.clone()),
-        acme: http_challenges(startup),
-        prometheus: prometheus
-            .filter(|prometheus| !prometheus.manual_routing)
-            .map(|prometheus| prometheus.entry_point.clone()),
-        insecure_rest: startup
-            .providers
-            .rest
-            .as_ref()
-            .filter(|rest| rest.insecure)
-            .map(|_| api_base_path(startup)),
-    };
     let default_transport = default_transport(&startup.servers_transport);
     let identity = startup.spiffe.as_ref().map(|_| Identity::default());
     // Without the Workload API there is a TCP transport, too: it refuses servers with TLS.
@@ -85,7 +61,7 @@ pub(super) fn settings_with(
         internal: {
             let services =
                 internal_services.keys().filter_map(|name| name.strip_suffix("@internal"));
-            Arc::new(internal::source(&wanted, services, &startup.entry_points))
+            Arc::new(internal::source(&internal_routers(startup), services, &startup.entry_points))
         },
         internal_services,
         traced: startup.tracing.is_some(),
@@ -106,6 +82,33 @@ pub(super) fn settings_with(
         .context("tcpServersTransport of the startup configuration")?,
         identity,
     })
+}
+
+fn internal_routers(startup: &Startup) -> Wanted {
+    let prometheus = startup.metrics.as_ref().and_then(|metrics| metrics.prometheus.as_ref());
+    Wanted {
+        insecure_api: startup
+            .api
+            .as_ref()
+            .filter(|api| api.insecure)
+            .map(|api| base_path(&api.base_path)),
+        dashboard: startup.api.as_ref().is_some_and(|api| api.dashboard),
+        ping: startup
+            .ping
+            .as_ref()
+            .filter(|ping| !ping.manual_routing)
+            .map(|ping| ping.entry_point.clone()),
+        acme: http_challenges(startup),
+        prometheus: prometheus
+            .filter(|prometheus| !prometheus.manual_routing)
+            .map(|prometheus| prometheus.entry_point.clone()),
+        insecure_rest: startup
+            .providers
+            .rest
+            .as_ref()
+            .filter(|rest| rest.insecure)
+            .map(|_| api_base_path(startup)),
+    }
 }
 
 /// `default@internal` from the startup configuration's `serversTransport`.

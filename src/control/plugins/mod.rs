@@ -105,7 +105,7 @@ impl Loader {
                     });
                 }
                 Err(error) if error.may_pass() => {
-                    tasks.spawn_until_stopped(loader.clone().retry(plugin.clone()))
+                    tasks.spawn_until_stopped(loader.clone().retry(plugin.clone()));
                 }
                 Ok(()) | Err(_) => {}
             }

@@ -38,11 +38,11 @@ fn answer(registry: &Registry, question: &Question) -> Answer {
     let (known, mut answer) = (&registry.firewalls.incidents, Answer::default());
     match question {
         Question::Usage => {
-            answer.usage.extend(registry.guests.running().iter().map(|one| one.usage()))
+            answer.usage.extend(registry.guests.running().iter().map(|one| one.usage()));
         }
         Question::Latest => {
             (answer.incidents, answer.proposals) =
-                (known.latest(INCIDENTS_MAX), known.proposals(PROPOSALS_MAX))
+                (known.latest(INCIDENTS_MAX), known.proposals(PROPOSALS_MAX));
         }
         Question::Incident(id) => answer.incidents.extend(known.find(id)),
     }

@@ -88,7 +88,8 @@ impl Inspection<'_> {
         self.run(head_bytes, Transaction::request_head).await?;
         // A stream of gRPC ends only after its answers, and detecting must break nothing.
         let streams = !self.blocks() && Protocol::of(request.headers()) == Protocol::Grpc;
-        let sample = match self.guard.rules.request_body().filter(|_| !streams) {
+        let limit = self.transaction.as_ref().ok_or_else(lost)?.request_body_limit();
+        let sample = match limit.filter(|_| !streams) {
             Some(limit) => sample::take(request.parts_mut().1, limit.bytes).await,
             None => Ok(Sample::default()),
         };

@@ -12,7 +12,7 @@ const ALL_RULES: &str = "['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa'
 const COLOUR_RULES: &str = "['cat.color']";
 
 /// Each page, and a text that it has once it is whole and the one before it has not.
-const PAGES: [(&str, &str); 20] = [
+const PAGES: [(&str, &str); 21] = [
     ("problems", "Stops requests"),
     ("routers", "shop.example"),
     ("routers/shop%40cluster", "Where it is written"),
@@ -26,6 +26,7 @@ const PAGES: [(&str, &str); 20] = [
     ("certificates/shop.example", "*.shop.example"),
     ("entrypoints", "What stands behind them"),
     ("tls", "VersionTLS13"),
+    ("firewall", "No firewall runs"),
     ("peers", "One more peer"),
     ("history", "created"),
     ("explain?url=http://shop.example/", "takes it"),
