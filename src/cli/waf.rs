@@ -17,8 +17,8 @@ use crate::middleware::plugin::firewall::incidents::{Incident, Proposal};
 const EXAMPLES: &str = "\
 From nothing to a firewall that blocks:
   pontoon waf install coreruleset-4.28.0-minimal.tar.gz
-  give routers a middleware with `plugin: {coraza: {mode: detect}}`, and let traffic pass
-  pontoon waf proposals      what would have been refused, and how to let it pass
+  give routers a middleware with `plugin: {coraza: {mode: detect}}`
+  pontoon waf proposals      exclusions for what it would have refused
   set `mode: block`
   pontoon waf explain ID     why a request was refused; its answer has the id";
 

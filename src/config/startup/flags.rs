@@ -83,7 +83,7 @@ mod tests {
         assert!(all.len() > 400, "{}", all.len());
         for Flag { path, is_switch, .. } in all.iter().skip(1) {
             let values: &[&str] =
-                if *is_switch { &[""] } else { &["=1", "=keep", "=minimal", "=leader"] };
+                if *is_switch { &[""] } else { &["=1", "=keep", "=minimal", "=leader", "=open"] };
             let is_taken = |value: &&str| {
                 let given = flags(&[format!("--{path}{value}")]).unwrap().handmade();
                 document::<Startup>(&given, Root::Strict).is_ok()
