@@ -60,7 +60,9 @@ async fn fixed(response: &'static [u8]) -> String {
 fn temporary_files(running: &Running) -> usize {
     let files = std::fs::read_dir(format!("/proc/{}/fd", running.pid())).unwrap();
     let targets = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
-    targets.filter(|target| target.to_string_lossy().ends_with("(deleted)")).count()
+    // The key of the local socket is a memfd, which counts as deleted, too.
+    let is_temporary = |name: &str| name.ends_with("(deleted)") && !name.starts_with("/memfd:");
+    targets.filter(|target| is_temporary(&target.to_string_lossy())).count()
 }
 
 #[tokio::test]

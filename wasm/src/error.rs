@@ -16,6 +16,8 @@ pub enum LoadError {
     NotWasm,
     #[error("compiling guest module: {0}")]
     Compile(String),
+    #[error("{0}; under systemd, plugins need MemoryDenyWriteExecute=no")]
+    NoJit(String),
     #[error("wasm: guest doesn't export memory[memory]")]
     NoMemory,
     #[error("wasm: guest doesn't export func[{0}]")]

@@ -37,7 +37,11 @@ impl Module {
         if !wasm.starts_with(b"\0asm") {
             return Err(LoadError::NotWasm);
         }
-        let invalid = |error| LoadError::Compile(printable(format!("{error:#}").as_bytes()));
+        let invalid = |error| match printable(format!("{error:#}").as_bytes()) {
+            // wasmtime has no type for this error.
+            text if text.starts_with("unable to make memory executable") => LoadError::NoJit(text),
+            text => LoadError::Compile(text),
+        };
         let Runtime { linker, ticker } = Runtime::get()?;
         let module = wasmtime::Module::from_binary(linker.engine(), wasm).map_err(invalid)?;
         check_exports(&module)?;

@@ -9,7 +9,7 @@ use crate::support::browser::Page;
 
 const ALL_RULES: &str = "['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice']";
 /// Dark differs from light by its colours only.
-const COLOUR_RULES: &str = "['cat.color']";
+const COLOUR_RULES: &str = "['color-contrast', 'link-in-text-block']";
 
 /// Each page, and a text that it has once it is whole and the one before it has not.
 const PAGES: [(&str, &str); 21] = [
