@@ -11,12 +11,11 @@ pub(super) fn of(
     server: SocketAddr,
     processes: &[Option<u32>],
 ) -> Option<usize> {
-    (0..LOOKS).find_map(|_| look(client, server, processes))
-}
-
-fn look(client: SocketAddr, server: SocketAddr, processes: &[Option<u32>]) -> Option<usize> {
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    let socket = format!("socket:[{}]", inode(&table, client, server)?);
+    // One that is listed and has no owner was given up. Reading the table again for each of those lets the relay fall behind.
+    let socket = (0..LOOKS).find_map(|_| {
+        let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
+        Some(format!("socket:[{}]", inode(&table, client, server)?))
+    })?;
     processes.iter().position(|process| {
         let Some(process) = process else { return false };
         let Ok(files) = std::fs::read_dir(format!("/proc/{process}/fd")) else { return false };

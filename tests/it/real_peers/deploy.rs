@@ -184,7 +184,7 @@ async fn three_peers_in_containers_serve_a_sample_and_lose_one() {
         command.args(["-p", "shop", "-f"]).arg(folder.join("three-peers.yaml")).args(arguments);
         command.env("DOCKER_HOST", format!("unix://{}", engine.socket().display()));
         command.env("DOCKER_SOCKET", engine.socket()).env("DOCKER_GID", group.to_string());
-        output(command.env("SAMPLE_IMAGE", "web")).await
+        output_within(Duration::from_mins(3), command.env("SAMPLE_IMAGE", "web")).await
     };
     compose(&["up", "-d"]).await;
     let network = format!("--net=/run/netns/pontoon-{}", engine.number);
