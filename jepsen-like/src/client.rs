@@ -151,6 +151,20 @@ impl Client {
         serde_json::from_str(&text).with_context(|| format!("GET {target}: {text}"))
     }
 
+    /// Routes the host `NAME.test` through a middleware to a service; all three are called `name`.
+    pub(crate) async fn route(
+        &self,
+        name: &str,
+        middleware: &Value,
+        service: &Value,
+    ) -> anyhow::Result<()> {
+        self.put(0, &format!("http/services/{name}"), service).await?;
+        self.put(1, &format!("http/middlewares/{name}"), middleware).await?;
+        let rule = format!("Host(`{name}.test`)");
+        let router = json!({ "rule": rule, "middlewares": [name], "service": name });
+        self.put(2, &format!("http/routers/{name}"), &router).await
+    }
+
     /// The whole document as the peer knows it.
     pub(crate) async fn document(&self, peer: usize) -> anyhow::Result<Value> {
         self.json(peer, "/api/config?consistency=local").await

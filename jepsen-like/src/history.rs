@@ -12,6 +12,10 @@ use tokio::time::Instant;
 pub(crate) struct Moment(pub(crate) u64);
 
 impl Moment {
+    pub(crate) fn before(self, time: Duration) -> Self {
+        Self(self.0.saturating_sub(u64::try_from(time.as_micros()).unwrap_or(u64::MAX)))
+    }
+
     /// The time from `earlier` to this moment.
     pub(crate) fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))

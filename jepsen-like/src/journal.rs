@@ -1,5 +1,7 @@
 //! What a run has seen, as records: gathered while it runs, kept as JSON lines, read again to be judged again.
 
+use std::collections::BTreeMap;
+use std::fmt;
 use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,6 +14,7 @@ use crate::checker::changes::Merged;
 use crate::history::{Loss, Moment, Operation, Outage, Outcome};
 use crate::peers::PEERS;
 use crate::schedule::Plan;
+use crate::workload::guards::Guard;
 
 /// A fault, from when it began until it was mended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,10 +106,63 @@ pub(crate) struct Certificates {
 pub(crate) struct Stay {
     pub(crate) start: Moment,
     pub(crate) end: Moment,
+    /// From when it had its vote until it began to go.
+    pub(crate) settled: Option<(Moment, Moment)>,
     /// In which way it went.
     pub(crate) how: String,
     /// What did not come to its end.
     pub(crate) problem: Option<String>,
+}
+
+/// A request to the model, on the quota of a team.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Completion {
+    pub(crate) team: usize,
+    pub(crate) peer: usize,
+    pub(crate) stream: bool,
+    pub(crate) start: Moment,
+    pub(crate) end: Moment,
+    pub(crate) delivery: Delivery,
+}
+
+impl Completion {
+    pub(crate) fn tokens(&self) -> usize {
+        if let Delivery::Tokens(tokens) = self.delivery { tokens } else { 0 }
+    }
+}
+
+impl fmt::Display for Completion {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { team, peer, start, end, .. } = self;
+        write!(formatter, "[{start} to {end}, peer {}] team {team}", peer + 1)
+    }
+}
+
+/// What came of a request to the model.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Delivery {
+    /// Of question and answer together.
+    Tokens(usize),
+    /// Refused for good.
+    Spent,
+    /// Refused while other requests hold the rest of the quota.
+    Reserved,
+    NoQuorum,
+    /// No whole answer.
+    Lost,
+    /// An answer that nobody should get here.
+    Wrong(String),
+}
+
+/// What came of the requests through the plugin, or through the firewall.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Guarded {
+    /// Harmless requests that were served, and forbidden ones that were refused, by peer.
+    pub(crate) served: [u64; PEERS],
+    pub(crate) refused: [u64; PEERS],
+    pub(crate) losses: Vec<Loss>,
+    /// What reached the server and should not have.
+    pub(crate) breaches: Vec<(Moment, String)>,
 }
 
 /// One line of the file.
@@ -128,6 +184,8 @@ enum Record {
     Seen(Seen),
     Certificates(Certificates),
     Stay(Stay),
+    Completion(Completion),
+    Guarded(Guard, Guarded),
     End(End),
 }
 
@@ -150,6 +208,9 @@ pub(crate) struct History {
     pub(crate) seen: Vec<Seen>,
     pub(crate) certificates: Certificates,
     pub(crate) stays: Vec<Stay>,
+    /// In the order of their ends.
+    pub(crate) completions: Vec<Completion>,
+    pub(crate) guarded: BTreeMap<Guard, Guarded>,
     pub(crate) ends: Vec<End>,
 }
 
@@ -179,6 +240,8 @@ impl History {
             Record::Seen(one) => self.seen.push(one),
             Record::Certificates(all) => self.certificates = all,
             Record::Stay(one) => self.stays.push(one),
+            Record::Completion(one) => self.completions.push(one),
+            Record::Guarded(guard, seen) => drop(self.guarded.insert(guard, seen)),
             Record::End(one) => self.ends.push(one),
         }
     }
@@ -199,6 +262,8 @@ impl History {
             .chain(self.seen.into_iter().map(Record::Seen))
             .chain([Record::Certificates(self.certificates)])
             .chain(self.stays.into_iter().map(Record::Stay))
+            .chain(self.completions.into_iter().map(Record::Completion))
+            .chain(self.guarded.into_iter().map(|(guard, seen)| Record::Guarded(guard, seen)))
             .chain(self.ends.into_iter().map(Record::End))
     }
 
@@ -257,6 +322,7 @@ impl Journal {
             (history.seen.len(), "versions of the provider"),
             (history.certificates.names.len(), "names with certificates"),
             (history.stays.len(), "guests"),
+            (history.completions.len(), "requests to the model"),
         ];
         let done = counts.into_iter().filter(|(count, _)| *count > 0);
         done.map(|(count, what)| format!("{count} {what}")).collect::<Vec<_>>().join(", ")

@@ -7,6 +7,7 @@ mod history;
 mod http;
 mod interrupt;
 mod journal;
+mod model;
 mod nemesis;
 mod network;
 mod output;

@@ -104,6 +104,10 @@ fn works(history: &History) -> Vec<Work<'static>> {
     let losses = history.losses.iter().map(|one| (one.end, "fail"));
     let passed = history.passed.iter().map(|one| (one.end, "ok"));
     let visits = history.visits.iter().map(|one| (one.end, "ok"));
+    let completions = history
+        .completions
+        .iter()
+        .map(|one| (one.end, if one.tokens() > 0 { "ok" } else { "fail" }));
     let mut works: Vec<Work<'static>> = vec![
         ("registers", operations.collect()),
         ("sets", adds.collect()),
@@ -111,6 +115,7 @@ fn works(history: &History) -> Vec<Work<'static>> {
         ("requests lost", losses.collect()),
         ("within the limit", passed.collect()),
         ("sessions", visits.collect()),
+        ("completions", completions.collect()),
     ];
     works.retain(|(_, done)| !done.is_empty());
     works

@@ -25,9 +25,10 @@ use crate::random::Random;
 use crate::report;
 use crate::schedule::{Length, Plan, Step};
 use crate::server;
+use crate::workload::guards::{self, Guard};
 use crate::workload::{
-    Setting, Workload, certificates, changes, documents, limits as limited, members, provider,
-    sessions, sets, traffic, watch,
+    Setting, Workload, budgets, certificates, changes, documents, limits as limited, members,
+    provider, sessions, sets, traffic, watch,
 };
 
 /// Longest wait until all peers agree, once nothing changes any more.
@@ -89,6 +90,9 @@ impl Load {
                     tasks.spawn(sessions::run(setting.clone()));
                     tasks.spawn(sessions::change(servers.to_vec(), setting.clone()));
                 }
+                Workload::Budgets => budgets::start(&mut tasks, setting),
+                Workload::Plugin => guards::start(Guard::Plugin, &mut tasks, setting),
+                Workload::Firewall => guards::start(Guard::Firewall, &mut tasks, setting),
                 // Those that need more than a setting are started by `work`.
                 Workload::Certificates | Workload::Members => {}
                 Workload::Provider => {
@@ -161,6 +165,9 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         let source = provider::Source::new(clock, stop.clone(), outside.half.clone());
         let address = server::start(&mut servers, move |_| source.answer()).await?;
         more += &provider::startup(&address);
+    }
+    if plan.has(Workload::Plugin) {
+        more += &guards::startup(folder)?;
     }
     let surroundings = Surroundings {
         seed: plan.seed,
@@ -272,6 +279,10 @@ async fn work(
     peers.wait_up().await?;
     peers.pause(CALM).await?;
     load.end().await?;
+    if plan.has(Workload::Budgets) {
+        budgets::spend(setting).await?;
+        peers.pause(budgets::CHECKPOINT_MAX).await?;
+    }
 
     output::progress(clock.now(), "the load has ended; all peers are killed and started again");
     peers.kill(&(0..PEERS).collect::<Vec<_>>()).await?;
@@ -283,6 +294,9 @@ async fn work(
     journal.open().ends = ends;
     load.end_watching().await?;
     last_reads(plan, setting).await?;
+    if plan.has(Workload::Budgets) {
+        budgets::spend(setting).await?;
+    }
     if let Some(authority) = &others.authority {
         certificates::last_look(authority, setting).await?;
     }
@@ -315,6 +329,12 @@ async fn set_up(
     }
     if plan.has(Workload::Sessions) {
         sessions::set_up(homes, setting).await?;
+    }
+    if plan.has(Workload::Budgets) {
+        budgets::set_up(servers, setting).await?;
+    }
+    for guard in plan.workloads.iter().filter_map(|workload| workload.guard()) {
+        guards::set_up(guard, servers, setting).await?;
     }
     // Every peer answers requests to all of them before any are made.
     client.put(2, "http/routers/traffic", &client::router(traffic::HOST, 2)).await
@@ -471,6 +491,11 @@ fn figures(history: &History) -> Vec<String> {
     if let Some(fullest) = limits::fullest(&history.passed, &history.outages, checker::LIMIT) {
         let above = fullest.above;
         figures.push(format!("rate limit: at most {above:.1} more than the average in any window"));
+    }
+    figures.extend(checker::budgets::figure(history));
+    for (guard, seen) in &history.guarded {
+        let [served, refused] = [seen.served, seen.refused].map(|all| all.iter().sum::<u64>());
+        figures.push(format!("{}: {served} requests served, {refused} refused", guard.name()));
     }
     figures.extend(failover(history));
     figures

@@ -2,34 +2,59 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 /// Connections of a server at once.
 const CONNECTIONS_MAX: usize = 4096;
 /// Longest head and longest body that a server reads.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const BODY_BYTES_MAX: usize = 4 << 20;
+/// Events that are sent at once, and the pause after them.
+const EVENTS_AT_ONCE: usize = 16;
+const EVENTS_PAUSE: Duration = Duration::from_millis(10);
 
 /// A request.
 pub(crate) struct Asked {
     pub(crate) target: String,
+    /// Names are in lower case.
+    pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
 }
 
-/// What the answer's body is.
-type Answer = Arc<dyn Fn(&Asked) -> Vec<u8> + Send + Sync>;
+impl Asked {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+}
+
+/// The body of an answer.
+pub(crate) enum Reply {
+    Whole(Vec<u8>),
+    /// Server-sent events, which take their time.
+    Events(Vec<String>),
+}
+
+impl From<Vec<u8>> for Reply {
+    fn from(body: Vec<u8>) -> Self {
+        Self::Whole(body)
+    }
+}
+
+type Answer = Arc<dyn Fn(&Asked) -> Reply + Send + Sync>;
 
 /// Starts a server on a port of its own; gives its address. It ends with `tasks`.
-pub(crate) async fn start(
+pub(crate) async fn start<R: Into<Reply>>(
     tasks: &mut JoinSet<()>,
-    answer: impl Fn(&Asked) -> Vec<u8> + Send + Sync + 'static,
+    answer: impl Fn(&Asked) -> R + Send + Sync + 'static,
 ) -> io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?.to_string();
-    let answer: Answer = Arc::new(answer);
+    let answer: Answer = Arc::new(move |asked| answer(asked).into());
     tasks.spawn(async move {
         let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
@@ -49,13 +74,29 @@ async fn serve(stream: TcpStream, answer: Answer) {
     }
     let mut stream = BufReader::new(stream);
     while let Ok(Some(asked)) = asked(&mut stream).await {
-        let body = answer(&asked);
-        let head = format!(
-            "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
-            body.len()
-        );
-        if stream.write_all(&[head.as_bytes(), &body].concat()).await.is_err() {
+        if send(stream.get_mut(), answer(&asked)).await.is_err() {
             return;
+        }
+    }
+}
+
+async fn send(stream: &mut TcpStream, reply: Reply) -> io::Result<()> {
+    match reply {
+        Reply::Whole(body) => {
+            let head = format!(
+                "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+                body.len()
+            );
+            stream.write_all(&[head.as_bytes(), &body].concat()).await
+        }
+        Reply::Events(events) => {
+            let head = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n";
+            stream.write_all(head.as_bytes()).await?;
+            for chunk in events.chunks(EVENTS_AT_ONCE).map(<[String]>::concat) {
+                stream.write_all(format!("{:x}\r\n{chunk}\r\n", chunk.len()).as_bytes()).await?;
+                sleep(EVENTS_PAUSE).await;
+            }
+            stream.write_all(b"0\r\n\r\n").await
         }
     }
 }
@@ -63,6 +104,7 @@ async fn serve(stream: TcpStream, answer: Answer) {
 /// The next request; `None` at the end, or where it is none.
 async fn asked(stream: &mut BufReader<TcpStream>) -> io::Result<Option<Asked>> {
     let (mut target, mut bytes, mut length, mut chunked) = (None, 0, 0, false);
+    let mut headers = Vec::new();
     loop {
         let line = line(stream).await?;
         bytes += line.len();
@@ -80,6 +122,7 @@ async fn asked(stream: &mut BufReader<TcpStream>) -> io::Result<Option<Asked>> {
                 length = value.trim().parse().unwrap_or(0);
             }
             chunked |= name.eq_ignore_ascii_case("transfer-encoding");
+            headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
         }
     }
     let mut body = Vec::new();
@@ -97,7 +140,7 @@ async fn asked(stream: &mut BufReader<TcpStream>) -> io::Result<Option<Asked>> {
     } else {
         take(stream, length, &mut body).await?;
     }
-    Ok(target.map(|target| Asked { target, body }))
+    Ok(target.map(|target| Asked { target, headers, body }))
 }
 
 async fn line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
@@ -124,8 +167,6 @@ async fn take(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::http::{Request, once};
 

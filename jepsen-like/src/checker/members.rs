@@ -9,7 +9,7 @@ pub(crate) fn check(stays: &[Stay]) -> Vec<String> {
     if stays.is_empty() {
         wrong.push("no peer has joined: the run shows nothing".to_owned());
     }
-    for Stay { start, end, how, problem } in stays {
+    for Stay { start, end, how, problem, .. } in stays {
         if let Some(problem) = problem {
             wrong.push(format!("[{start} to {end}, a guest that {how}] {problem}"));
         }
@@ -26,7 +26,7 @@ mod tests {
     fn a_guest_that_is_stuck_is_told_of() {
         let stay = |problem: Option<&str>| {
             let (how, problem) = ("Leaves".to_owned(), problem.map(ToOwned::to_owned));
-            Stay { start: Moment(1), end: Moment(2), how, problem }
+            Stay { start: Moment(1), end: Moment(2), settled: None, how, problem }
         };
         assert_eq!(check(&[stay(None)]), Vec::<String>::new());
         assert!(check(&[stay(None), stay(Some("has no vote"))])[0].contains("has no vote"));

@@ -4,8 +4,10 @@
 //! too, since it shows nothing.
 
 pub(crate) mod agreement;
+pub(crate) mod budgets;
 pub(crate) mod certificates;
 pub(crate) mod changes;
+pub(crate) mod guards;
 pub(crate) mod limits;
 pub(crate) mod linearizable;
 pub(crate) mod members;
@@ -33,6 +35,9 @@ pub(crate) const CHECKERS: &[(&str, &str)] = &[
     ("provider", "nothing that an old leader polled comes after its successor's"),
     ("certificates", "each name has one certificate, issued once, which every peer serves"),
     ("members", "who joins gets a vote, who is to go is gone"),
+    ("budgets", "no team gets more than its quota and 2 %, or far less; no text is doubled"),
+    ("plugin", "each request is served, and none without the plugin's mark"),
+    ("firewall", "no forbidden request reaches the server, each harmless one does"),
     ("agreement", "all peers end with equal documents and equal plans"),
 ];
 
@@ -82,6 +87,13 @@ pub(crate) fn judge(history: &History) -> Vec<String> {
     }
     if has(Workload::Members) {
         say("members", members::check(&history.stays));
+    }
+    if has(Workload::Budgets) {
+        say("budgets", budgets::check(history));
+    }
+    for guard in history.plan.workloads.iter().filter_map(|workload| workload.guard()) {
+        let seen = history.guarded.get(&guard).cloned().unwrap_or_default();
+        say(guard.name(), guards::check(guard, &seen, outages));
     }
     say("agreement", agreement::check(&history.ends));
     wrong

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Setting, documents, sets};
 use crate::client::{Call, Client};
+use crate::history::Moment;
 use crate::journal::Stay;
 use crate::output;
 use crate::peers::{Guest, PEERS};
@@ -36,7 +37,7 @@ pub(crate) async fn run(guest: Guest, setting: Setting) {
     let mut random = Random::of(setting.seed, 6000);
     let client = Client::of_guest(guest.address.clone(), &setting.client);
     let own = Setting { client, ..setting.clone() };
-    let mut host = Host { guest, setting, own, child: None };
+    let mut host = Host { guest, setting, own, child: None, settled: None };
     while !host.setting.stop.is_cancelled() {
         let way = match random.below(3) {
             0 => Way::Leaves,
@@ -51,8 +52,8 @@ pub(crate) async fn run(guest: Guest, setting: Setting) {
             output::progress(host.setting.clock.now(), &format!("a guest is stuck: {problem}"));
         }
         let (end, broken) = (host.setting.clock.now(), problem.is_some());
-        let how = format!("{way:?}");
-        host.setting.journal.open().stays.push(Stay { start, end, how, problem });
+        let (how, settled) = (format!("{way:?}"), host.settled.take());
+        host.setting.journal.open().stays.push(Stay { start, end, settled, how, problem });
         if broken {
             // Its logs are worth more than another try.
             break;
@@ -68,12 +69,16 @@ struct Host {
     /// A setting whose only peer is the guest.
     own: Setting,
     child: Option<Child>,
+    /// As [`Stay::settled`], of the stay that goes on.
+    settled: Option<(Moment, Moment)>,
 }
 
 impl Host {
     async fn stay(&mut self, way: Way, rest: Duration) -> anyhow::Result<()> {
         self.arrive().await?;
+        let arrived = self.setting.clock.now();
         let _stopped = self.setting.stop.run_until_cancelled(sleep(rest)).await;
+        self.settled = Some((arrived, self.setting.clock.now()));
         match way {
             Way::Leaves => self.leave().await?,
             Way::Dies => self.die().await?,

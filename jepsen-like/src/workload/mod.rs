@@ -1,8 +1,10 @@
 //! What users do during a run. One file each.
 
+pub(crate) mod budgets;
 pub(crate) mod certificates;
 pub(crate) mod changes;
 pub(crate) mod documents;
+pub(crate) mod guards;
 pub(crate) mod limits;
 pub(crate) mod members;
 pub(crate) mod provider;
@@ -20,6 +22,7 @@ use crate::authority;
 use crate::client::Client;
 use crate::history::Clock;
 use crate::journal::Journal;
+use guards::Guard;
 
 /// What users do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +38,9 @@ pub(crate) enum Workload {
     Provider,
     Certificates,
     Members,
+    Budgets,
+    Plugin,
+    Firewall,
 }
 
 /// Name and what it does.
@@ -69,11 +75,24 @@ pub(crate) const WORKLOADS: &[(Workload, &str, &str)] = &[
         "names that want a certificate from an authority of the run's own",
     ),
     (Workload::Members, "members", "a fourth peer that joins, votes, leaves, dies, loses its disk"),
+    (Workload::Budgets, "budgets", "whole and streamed AI completions, until a quota is spent"),
+    (
+        Workload::Plugin,
+        "plugin",
+        "requests that a WebAssembly plugin marks, while its options change",
+    ),
+    (Workload::Firewall, "firewall", "harmless and forbidden requests, while the rules change"),
 ];
 
 impl Workload {
     pub(crate) fn name(self) -> &'static str {
         WORKLOADS.iter().find(|(one, ..)| *one == self).map_or("", |(_, name, _)| name)
+    }
+
+    /// The middleware that it tries, for the workloads of `guards`.
+    pub(crate) fn guard(self) -> Option<Guard> {
+        let guards = [(Self::Plugin, Guard::Plugin), (Self::Firewall, Guard::Firewall)];
+        guards.into_iter().find(|(one, _)| *one == self).map(|(_, guard)| guard)
     }
 
     /// What this machine lacks for it.

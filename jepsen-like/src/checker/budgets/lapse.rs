@@ -1,0 +1,110 @@
+//! When a cluster may forget spent tokens: a peer loses its memory while another one is missing or out of reach.
+
+use std::time::Duration;
+
+use crate::history::Moment;
+use crate::journal::{Completion, History};
+use crate::nemesis::Kind;
+use crate::peers::PEERS;
+use crate::workload::budgets::CHECKPOINT_MAX;
+
+/// Faults by which peers that run do not reach each other.
+const SEPARATING: [Kind; 4] = [Kind::Partition, Kind::Link, Kind::Packets, Kind::Pause];
+/// Once all peers deliver again, each has so long to learn what the others know.
+const CATCH_UP: Duration = Duration::from_millis(500);
+const NEVER: Moment = Moment(u64::MAX);
+
+/// A loss of memory that the other peers need not make good.
+pub(super) struct Lapse {
+    pub(super) from: Moment,
+    to: Moment,
+    /// What was spent before this is in the log for certain.
+    checkpoint: Moment,
+    /// What was spent before this may have been aged by a wall clock that was days off.
+    leap: Option<Moment>,
+}
+
+impl Lapse {
+    pub(super) fn all(history: &History) -> Vec<Self> {
+        let faults = Fault::all(history);
+        let mut lapses = Vec::new();
+        let (mut checkpoint, mut calm_from) = (Moment(0), Moment(0));
+        for fault in &faults {
+            if fault.from.since(calm_from) >= CHECKPOINT_MAX {
+                checkpoint = fault.from.before(CHECKPOINT_MAX);
+            }
+            calm_from = calm_from.max(fault.to);
+            let worsens = |other: &Fault| {
+                ![fault.effect, Effect::Other].contains(&other.effect) && other.meets(fault)
+            };
+            if matches!(fault.effect, Effect::Wipes(_)) && faults.iter().any(worsens) {
+                let leaps = history.troubles.iter().filter(|trouble| trouble.ends_sessions);
+                let leap = leaps.filter(|leap| leap.from <= fault.over).map(|leap| leap.to).max();
+                lapses.push(Self { from: fault.from, to: fault.to, checkpoint, leap });
+            }
+        }
+        lapses
+    }
+
+    pub(super) fn forgets(&self, one: &Completion) -> bool {
+        let aged = self.leap.is_some_and(|leap| one.start <= leap);
+        one.tokens() > 0 && one.start <= self.to && (self.checkpoint < one.end || aged)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    /// This peer is away, and knows nothing when it comes.
+    Wipes(usize),
+    Separates,
+    /// It may hold up a checkpoint, no more.
+    Other,
+}
+
+struct Fault {
+    effect: Effect,
+    from: Moment,
+    to: Moment,
+    /// When each peer had delivered again after it.
+    over: Moment,
+}
+
+impl Fault {
+    /// In the order in which they began.
+    fn all(history: &History) -> Vec<Self> {
+        let mut faults = Vec::new();
+        let mut add = |effect, from, to| {
+            faults.push(Self { effect, from, to, over: recovery(&history.completions, to) });
+        };
+        for outage in &history.outages {
+            add(Effect::Wipes(outage.peer), outage.from, outage.to.unwrap_or(NEVER));
+        }
+        for stay in &history.stays {
+            let (arrived, going) = stay.settled.unwrap_or((stay.end, stay.end));
+            add(Effect::Wipes(PEERS), stay.start, arrived);
+            add(Effect::Wipes(PEERS), going, stay.end);
+        }
+        for trouble in &history.troubles {
+            let separates = SEPARATING.iter().any(|kind| kind.name() == trouble.fault);
+            let effect = if separates { Effect::Separates } else { Effect::Other };
+            add(effect, trouble.from, trouble.to);
+        }
+        faults.sort_by_key(|fault| fault.from);
+        faults
+    }
+
+    fn meets(&self, other: &Self) -> bool {
+        self.from.since(other.over) <= CATCH_UP && other.from.since(self.over) <= CATCH_UP
+    }
+}
+
+/// When each peer had delivered a completion that was asked for after `mended`.
+fn recovery(completions: &[Completion], mended: Moment) -> Moment {
+    let (_, later) = completions.split_at(completions.partition_point(|one| one.end < mended));
+    let first = |peer| {
+        let found =
+            later.iter().find(|one| one.peer == peer && one.start >= mended && one.tokens() > 0);
+        found.map_or(NEVER, |one| one.end)
+    };
+    (0..PEERS).map(first).max().unwrap_or(NEVER)
+}

@@ -1,0 +1,113 @@
+//! Histories that keep the promise of quotas, and one for each way to break it.
+
+use super::*;
+use crate::history::{Moment, Outage};
+use crate::journal::{Stay, Trouble};
+
+fn at(second: u64) -> Moment {
+    Moment(second * 1_000_000)
+}
+
+fn completion(second: u64, delivery: Delivery) -> Completion {
+    Completion { team: 1, peer: 0, stream: false, start: at(second), end: at(second), delivery }
+}
+
+/// A team that gets its whole quota in second 20, and `more` tokens in second 50.
+fn history(more: usize) -> History {
+    let small = |turn: usize| Completion {
+        peer: turn % PEERS,
+        stream: turn < PEERS,
+        ..completion(20, Delivery::Tokens(1))
+    };
+    let mut completions: Vec<Completion> = (0..6).map(small).collect();
+    completions.push(completion(20, Delivery::Tokens(LIMIT - 6)));
+    completions.push(completion(21, Delivery::Spent));
+    completions.push(completion(50, Delivery::Tokens(more)));
+    History { completions, ..History::default() }
+}
+
+fn killed(peers: usize, second: u64, history: History) -> History {
+    let outage =
+        |peer| Outage { peer, from: at(second), to: Some(at(second + 1)), graceful: false };
+    History { outages: (0..peers).map(outage).collect(), ..history }
+}
+
+fn trouble(fault: &str, from: u64, to: u64) -> Trouble {
+    Trouble { from: at(from), to: at(to), fault: fault.to_owned(), ..Trouble::default() }
+}
+
+#[track_caller]
+fn holds(history: &History) {
+    assert_eq!(check(history), Vec::<String>::new());
+}
+
+#[track_caller]
+fn finds(history: &History, text: &str) {
+    let wrong = check(history);
+    assert!(wrong.iter().any(|line| line.contains(text)), "{wrong:?}");
+}
+
+#[test]
+fn two_percent_more_are_allowed() {
+    holds(&history(100));
+    finds(&history(101), "5101 tokens");
+}
+
+#[test]
+fn the_death_of_one_peer_is_an_excuse_only_while_another_is_out_of_reach() {
+    let alone = killed(1, 22, history(500));
+    let with = |trouble| History { troubles: vec![trouble], ..alone.clone() };
+    finds(&alone, "5500 tokens");
+    finds(&with(trouble("clock", 22, 23)), "5500 tokens");
+    finds(&with(trouble("partition", 18, 19)), "5500 tokens");
+    holds(&with(trouble("partition", 22, 23)));
+    finds(&History { outages: Vec::new(), ..with(trouble("partition", 22, 23)) }, "5500 tokens");
+}
+
+#[test]
+fn a_guest_is_an_excuse_only_while_it_comes_or_goes() {
+    let going = |second| {
+        let settled = Some((at(2), at(second)));
+        let stay = Stay { start: at(1), end: at(70), settled, how: String::new(), problem: None };
+        let mut history = History { stays: vec![stay], ..killed(1, 22, history(500)) };
+        let again = |peer| Completion { team: 2, peer, ..completion(51, Delivery::Tokens(1)) };
+        history.completions.extend((0..PEERS).map(again));
+        history
+    };
+    holds(&going(22));
+    finds(&going(60), "5500 tokens");
+}
+
+#[test]
+fn the_death_of_all_forgets_only_what_came_since_the_checkpoint() {
+    holds(&killed(3, 22, history(LIMIT)));
+    finds(&killed(3, 22, history(5500)), "5500 tokens");
+    finds(&killed(3, 51, history(500)), "5500 tokens");
+    let late = killed(3, 40, history(500));
+    finds(&late, "5500 tokens");
+    holds(&History { troubles: vec![trouble("full", 21, 35)], ..late.clone() });
+    let leap = Trouble { ends_sessions: true, ..trouble("clock", 38, 39) };
+    holds(&History { troubles: vec![leap], ..late });
+}
+
+#[test]
+fn quotas_that_cannot_be_used_are_found() {
+    let mut early = history(0);
+    early.completions.push(Completion { team: 2, ..completion(60, Delivery::Spent) });
+    finds(&early, "team 2 was refused after 0");
+    holds(&History { troubles: vec![trouble("kill", 59, 61)], ..early });
+    finds(&History::default(), "no quota was used up");
+    finds(&History::default(), "peer 3 has delivered no streamed");
+}
+
+#[test]
+fn an_outage_excuses_a_lost_answer_and_no_wrong_one() {
+    let with = |delivery| {
+        let mut history = history(0);
+        history.completions.push(completion(60, delivery));
+        history
+    };
+    finds(&with(Delivery::Lost), "no whole answer");
+    holds(&killed(1, 60, with(Delivery::Lost)));
+    finds(&killed(1, 60, with(Delivery::Wrong("doubled".to_owned()))), "doubled");
+}

@@ -1,0 +1,112 @@
+//! `budgets`: whole and streamed completions through every peer, on the quota of one team until it is spent, then on the next one's.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use anyhow::ensure;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::Setting;
+use crate::http::{Request, Response, once};
+use crate::journal::{Completion, Delivery};
+use crate::model::{self, Question};
+use crate::peers::PEERS;
+use crate::random::Random;
+use crate::server;
+
+/// Tokens of each team: enough for some seconds, so that most quotas live through a fault.
+pub(crate) const LIMIT: usize = 5000;
+/// Within so long a time without faults, what was spent before it is in the log: two of the leader's intervals.
+pub(crate) const CHECKPOINT_MAX: Duration = Duration::from_secs(10);
+/// The team that spends its quota after the last fault. Those of the load follow it.
+const CALM_TEAM: usize = 0;
+const ANSWER_MAX: Duration = Duration::from_secs(20);
+/// Longest pause between two requests of a user.
+const PAUSE_MAX: Duration = Duration::from_millis(300);
+/// Longest time that it takes to spend a quota while nothing is broken, and the pause between requests then.
+const SPEND_MAX: Duration = Duration::from_mins(1);
+const SPEND_PAUSE: Duration = Duration::from_millis(20);
+
+/// Starts the model, and puts the quota before it.
+pub(crate) async fn set_up(servers: &mut JoinSet<()>, setting: &Setting) -> anyhow::Result<()> {
+    let url = format!("http://{}/v1", server::start(servers, model::answer).await?);
+    let service = json!({ "ai": { "targets": [{ "provider": "compatible", "baseUrl": url }] } });
+    let quota = json!({ "plugin": { "ai-quota": {
+        "totalTokenLimit": { "limit": LIMIT, "period": "24h" },
+        "sourceCriterion": { "requestHeaderName": "X-Team" },
+        "onNoQuorum": "deny",
+    } } });
+    setting.client.route("budgets", &quota, &service).await
+}
+
+/// Starts a user of each peer.
+pub(crate) fn start(tasks: &mut JoinSet<()>, setting: &Setting) {
+    let newest = Arc::new(AtomicUsize::new(CALM_TEAM + 1));
+    for peer in 0..PEERS {
+        tasks.spawn(run(peer, newest.clone(), setting.clone()));
+    }
+}
+
+async fn run(peer: usize, newest: Arc<AtomicUsize>, setting: Setting) {
+    let mut random = Random::of(setting.seed, 9000 + u64::try_from(peer).unwrap_or(0));
+    while setting.stop.run_until_cancelled(sleep(random.up_to(PAUSE_MAX))).await.is_some() {
+        // The team before tries again now and then: what is spent has to stay so.
+        let back = usize::from(random.percent(10));
+        let team = (newest.load(Ordering::Relaxed) - back).max(CALM_TEAM + 1);
+        let longest = if random.percent(10) { 400 } else { 60 };
+        let (tokens, stream) = (1 + random.below(longest), random.percent(50));
+        let max_tokens = (!stream || random.percent(50)).then(|| tokens + random.below(50));
+        let question = Question { tokens, max_tokens, stream };
+        if ask(peer, team, question, &setting).await == Delivery::Spent {
+            newest.fetch_max(team + 1, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Takes all that one team gets while nothing is broken: its whole quota the first time, and nothing when called again.
+pub(crate) async fn spend(setting: &Setting) -> anyhow::Result<()> {
+    let deadline = Instant::now() + SPEND_MAX;
+    let (mut turn, mut refusals) = (0, 0);
+    while refusals < PEERS {
+        let question = Question { tokens: 200, max_tokens: Some(200), stream: turn % 2 == 0 };
+        let last = ask(turn % PEERS, CALM_TEAM, question, setting).await;
+        refusals = if last == Delivery::Spent { refusals + 1 } else { 0 };
+        ensure!(Instant::now() < deadline, "a quota is not spent after {SPEND_MAX:?}: {last:?}");
+        turn += 1;
+        sleep(SPEND_PAUSE).await;
+    }
+    Ok(())
+}
+
+async fn ask(peer: usize, team: usize, question: Question, setting: &Setting) -> Delivery {
+    let address = setting.client.peers.get(peer).map_or("", |address| address.web.as_str());
+    let request = Request {
+        method: "POST",
+        target: "/v1/chat/completions",
+        host: "budgets.test",
+        headers: &[("X-Team", format!("team-{team}"))],
+        body: &question.body(),
+    };
+    let start = setting.clock.now();
+    let response = once(address, &request, ANSWER_MAX).await;
+    let delivery = response.map_or(Delivery::Lost, |response| read(question, &response));
+    let (end, stream) = (setting.clock.now(), question.stream);
+    let completion = Completion { team, peer, stream, start, end, delivery: delivery.clone() };
+    setting.journal.open().completions.push(completion);
+    delivery
+}
+
+fn read(question: Question, response: &Response) -> Delivery {
+    match response.status {
+        200 => question
+            .delivered(&response.text())
+            .map_or_else(|error| Delivery::Wrong(format!("{error:#}")), Delivery::Tokens),
+        429 if response.header("x-should-retry") == Some("false") => Delivery::Spent,
+        429 => Delivery::Reserved,
+        503 => Delivery::NoQuorum,
+        status => Delivery::Wrong(format!("answered {status} `{}`", response.text().trim_end())),
+    }
+}
