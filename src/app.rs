@@ -492,6 +492,7 @@ fn connect(
         view: view.clone(),
         store: store.clone(),
         limits: settings.limits.clone(),
+        gateway: settings.plugins.gateway.clone(),
         sessions: settings.sessions.clone(),
         orders: resolvers.map(|resolvers| resolvers.counts.clone()),
         dropped_lines: observers.dropped_lines(),

@@ -27,6 +27,11 @@ thread_local! {
 
 static COUNT: OnceLock<usize> = OnceLock::new();
 
+/// Locks what no panic leaves half done.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Number of data-plane cores: `PONTOON_CORES` or the machine's parallelism.
 pub(crate) fn count() -> usize {
     *COUNT.get_or_init(|| {

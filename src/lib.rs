@@ -23,6 +23,7 @@ mod systemd;
 mod task;
 mod timer;
 
+mod ai;
 mod entrypoint;
 mod http;
 mod middleware;

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Guard};
 use async_trait::async_trait;
 
+use crate::ai::body;
 use crate::config::value::IngressMetadata;
 use crate::http::names::Depths;
 use crate::http::{Handler, ProxyError, Request, Response, SharedHandler};
 use crate::observe::trace::Traces;
-use crate::router::{self, Table, Target};
+use crate::router::{self, Late, Table, Target};
 use crate::{tcp, tls, udp};
 
 /// The compiled result of all documents.
@@ -179,6 +180,22 @@ impl Below {
         &self.entries
     }
 
+    /// `None` where it depends on the `model`, and that is not given.
+    fn find(
+        &self,
+        request: &Request,
+        model: Option<&str>,
+    ) -> Result<Option<Arc<Routed>>, ProxyError> {
+        let (client, late) =
+            (request.exchange().connection.remote.ip(), Late { model, ..Late::default() });
+        let target = Target::new(request.method(), request.uri(), request.headers(), client)
+            .map_err(|_invalid| ProxyError::BadRequest("percent-encoding of the path"))?
+            .noting(&late)
+            .with_flat_host(request.exchange().flat_host());
+        let router = self.table.find(&target).cloned().ok_or(ProxyError::NotFound);
+        (!late.wants_model.get()).then_some(router).transpose()
+    }
+
     /// True if it is made of these very entries.
     pub(crate) fn is_of(&self, entries: &[Arc<Routed>]) -> bool {
         self.entries.len() == entries.len()
@@ -188,13 +205,13 @@ impl Below {
 
 #[async_trait]
 impl Handler for Below {
-    async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
-        let router = {
-            let client = request.exchange().connection.remote.ip();
-            let target = Target::new(request.method(), request.uri(), request.headers(), client)
-                .map_err(|_invalid| ProxyError::BadRequest("percent-encoding of the path"))?
-                .with_flat_host(request.exchange().flat_host());
-            self.table.find(&target).ok_or(ProxyError::NotFound)?.clone()
+    async fn handle(&self, mut request: Request) -> Result<Response, ProxyError> {
+        let mut model: Option<String> = None;
+        let router = loop {
+            if let Some(router) = self.find(&request, model.as_deref())? {
+                break router;
+            }
+            model = Some(Box::pin(body::model(&mut request)).await?);
         };
         let route = &router.value;
         request.exchange().record().descend(

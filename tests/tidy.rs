@@ -29,18 +29,19 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("tls", &["config", "clock", "http", "hex"]),
     ("replica", &["config", "clock", "cores", "hashed", "hex", "http", "tls"]),
     ("upstream", &["config", "clock", "hex", "cores", "task", "timer", "http", "tls", "observe"]),
+    ("ai", &["config", "clock", "cores", "hex", "http", "observe", "replica", "timer", "upstream"]),
     ("router", &["config", "hashed", "http"]),
     (
         "middleware",
         &[
-            "config", "clock", "hex", "cores", "task", "timer", "http", "tls", "observe",
+            "ai", "config", "clock", "hex", "cores", "task", "timer", "http", "tls", "observe",
             "upstream", "replica",
         ],
     ),
     (
         "service",
         &[
-            "config", "clock", "hex", "cores", "task", "timer", "http", "tls", "observe",
+            "ai", "config", "clock", "hex", "cores", "task", "timer", "http", "tls", "observe",
             "upstream", "replica",
         ],
     ),
@@ -49,6 +50,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "plan",
         &[
+            "ai",
             "config",
             "http",
             "router",
@@ -64,6 +66,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "compile",
         &[
+            "ai",
             "config",
             "http",
             "router",
@@ -85,11 +88,14 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "entrypoint",
         &[
-            "config", "plan", "http", "tls", "tcp", "udp", "router", "observe", "cores", "task",
-            "timer", "clock",
+            "ai", "config", "plan", "http", "tls", "tcp", "udp", "router", "observe", "cores",
+            "task", "timer", "clock",
         ],
     ),
-    ("provider", &["config", "upstream", "task", "clock", "hex", "tls", "http", "middleware"]),
+    (
+        "provider",
+        &["ai", "config", "upstream", "task", "clock", "hex", "tls", "http", "middleware"],
+    ),
     (
         "acme",
         &["config", "plan", "upstream", "replica", "router", "tls", "http", "task", "clock", "hex"],
@@ -97,6 +103,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "control",
         &[
+            "ai",
+            "cores",
             "config",
             "provider",
             "acme",
@@ -182,7 +190,7 @@ fn rust_files(folder: &str) -> Vec<(String, String)> {
 }
 
 fn sources() -> Vec<(String, String)> {
-    ["src", "cluster/src", "jepsen-like/src", "waf/src", "wasm/src"]
+    ["src", "ai/src", "cluster/src", "jepsen-like/src", "waf/src", "wasm/src"]
         .into_iter()
         .flat_map(rust_files)
         .collect()

@@ -100,20 +100,35 @@ impl Questions {
         question: &Bytes,
         limit: Duration,
     ) -> Vec<(String, Vec<u8>)> {
-        let reachable = self.reports.reachable().into_iter();
-        let asked = reachable.filter_map(|id| Some((id, self.contacts.link(id)?)));
-        let asked = asked.map(|(id, link)| async move {
-            let question = question.clone();
-            let request = proto::AskRequest {
-                caller: None,
-                topic: topic.to_owned(),
-                question,
-                of_each: true,
-            };
-            let response = link.ask(request, limit).await.ok()?;
-            response.of_each.then(|| (self.contacts.name(id), response.answer.into()))
+        let asked = self.reports.reachable().into_iter().map(|id| async move {
+            Some((self.contacts.name(id), self.ask_one(id, topic, question.clone(), limit).await?))
         });
         let answers: Vec<_> = asked.collect::<FuturesUnordered<_>>().collect().await;
         answers.into_iter().flatten().collect()
+    }
+
+    pub(crate) async fn ask_peer(
+        &self,
+        name: &str,
+        topic: &str,
+        question: Bytes,
+        limit: Duration,
+    ) -> Option<Vec<u8>> {
+        let (id, _) =
+            self.contacts.members().into_iter().find(|(_, (peer, _))| peer.name == name)?;
+        self.ask_one(id, topic, question, limit).await
+    }
+
+    async fn ask_one(
+        &self,
+        id: u64,
+        topic: &str,
+        question: Bytes,
+        limit: Duration,
+    ) -> Option<Vec<u8>> {
+        let request =
+            proto::AskRequest { caller: None, topic: topic.to_owned(), question, of_each: true };
+        let response = self.contacts.link(id)?.ask(request, limit).await.ok()?;
+        response.of_each.then(|| response.answer.into())
     }
 }

@@ -220,6 +220,21 @@ impl Cluster {
         self.run(asked).await.unwrap_or_default()
     }
 
+    /// Asks one other peer. The question is on its way at once, and goes on if the answer is not waited for.
+    pub fn ask_peer(
+        &self,
+        name: String,
+        topic: &'static str,
+        question: Vec<u8>,
+        timeout: Duration,
+    ) -> impl Future<Output = Option<Vec<u8>>> + Send + use<> {
+        let core = Arc::clone(&self.0.core);
+        let asked = self.0.handle.spawn(async move {
+            core.questions.ask_peer(&name, topic, question.into(), timeout).await
+        });
+        async move { asked.await.ok()? }
+    }
+
     /// Answers other peers' questions on `topic`, whoever leads. The last one for a topic counts.
     pub fn answer_others(&self, topic: &'static str, answerer: Answerer) {
         self.0.core.questions.set(Whom::Each, topic, answerer);

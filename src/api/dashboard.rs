@@ -57,6 +57,7 @@ files! {
     "js/pages/entry-points.js"
     "js/pages/explain.js"
     "js/pages/firewall.js"
+    "js/pages/ai.js"
     "js/pages/first.js"
     "js/pages/history.js"
     "js/pages/incident.js"

@@ -146,6 +146,9 @@ fn hide_files(fields: &mut Fields) {
 fn raw_object<O: Serialize>(report: &ObjectReport<O>) -> Fields {
     let mut fields = fields(&*report.options);
     hide_files(&mut fields);
+    for (kind, options) in &mut fields {
+        crate::ai::credentials::each(kind, options, &mut |credential| *credential = HIDDEN.into());
+    }
     fields.insert("status".to_owned(), json!(report.status));
     if !report.used_by.is_empty() {
         fields.insert("usedBy".to_owned(), json!(report.used_by.keys().collect::<Vec<_>>()));

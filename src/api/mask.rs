@@ -23,14 +23,14 @@ const OPTIONS: &str = "\
     realm recoveryDuration referrerPolicy regex remove replacement requestHeaderName requestHeaders resolver \
     responseHeaderTimeout retryExpression rule ruleSyntax sameSite sans scheme scope serverName serversTransport service \
     sourceRange sslHost status stores strategy terminationDelay timeout traceVerbosity trustDomain ttl type \
-    unhealthyInterval url writeTimeout";
+    unhealthyInterval url writeTimeout cooldown fallbackOn idleTimeout model nativeFormats provider providerModel";
 /// Headers whose values are shown.
 const HEADERS: &str = "\
     Accept Accept-Encoding Access-Control-Allow-Origin Cache-Control Content-Security-Policy Content-Type Host Referrer- \
     Policy Server Strict-Transport-Security User-Agent Vary X-Content-Type-Options X-Forwarded-Host X-Forwarded-Port \
     X-Forwarded-Prefix X-Forwarded-Proto X-Frame-Options X-Robots-Tag";
 /// Options in whose query a key may stand.
-const URLS: [&str; 5] = ["address", "authSigninURL", "path", "query", "url"];
+const URLS: [&str; 6] = ["address", "authSigninURL", "baseUrl", "path", "query", "url"];
 
 static SHOWN: LazyLock<HashSet<&str>> = LazyLock::new(|| OPTIONS.split(' ').collect());
 
@@ -62,8 +62,10 @@ fn compare<'a>(path: &mut Vec<&'a str>, versions: [&'a Value; 4], found: &mut Ve
 /// The value of the option `name`, which stands in `parent`.
 fn option(parent: &str, name: &str, value: &Value) -> Value {
     // Below these the names are the user's, and say nothing even where they are those of options.
-    let holds_headers =
-        matches!((parent, name), ("healthCheck", "headers") | ("headers", _) | (_, "set" | "add"));
+    let holds_headers = matches!(
+        (parent, name),
+        ("healthCheck" | "targets", "headers") | ("headers", _) | (_, "set" | "add")
+    );
     match value {
         _ if name == "plugin" => hidden(value),
         Value::Object(members) if holds_headers => {

@@ -2,10 +2,12 @@
 //!
 //! Every path is served by the one handler behind `api@internal`; encoded path segments are kept while matching.
 
+mod ai;
 pub(crate) mod calls;
 mod certificates;
 mod changes;
 mod condition;
+mod credentials;
 pub(crate) mod dashboard;
 mod diagnosis;
 mod document;
@@ -231,6 +233,7 @@ fn is_ours(segments: &[&str]) -> bool {
                 | "ready"
                 | "plugins"
                 | "waf"
+                | "ai"
                 | "problems"
                 | "summary"
                 | "tokens"

@@ -1,6 +1,7 @@
 //! The calls that change nothing: the document and its history, the cluster's state, checks and explanations.
 //!
-//! Documents are answered whole, with private keys and password hashes, to those who hold a token.
+//! Documents are answered whole, with private keys and password hashes, to those who hold a token; only the credentials of
+//! the AI gateway are left out.
 
 use std::sync::Arc;
 
@@ -9,7 +10,6 @@ use http::{StatusCode, header};
 use pontoon_cluster::{Cluster, Compacted, Documents, Revision};
 use serde_json::{Value, json};
 
-use super::answer;
 use super::changes::Changes;
 use super::condition::etag;
 use super::document::{self, Object, Stored};
@@ -18,6 +18,7 @@ use super::parts::{Asked, Callers, Head, Inner, broken, mistakes, number};
 use super::problem::{Problem, with_causes};
 use super::tokens::Role;
 use super::watch::{self, PROVIDER};
+use super::{answer, credentials};
 use crate::http::{Body, Response};
 
 /// Changes that history tells of, unless asked for more.
@@ -47,7 +48,7 @@ impl Inner {
         Ok(answer(StatusCode::OK, &own))
     }
 
-    async fn read(&self, head: &Head) -> Result<Arc<Documents>, Problem> {
+    pub(super) async fn read(&self, head: &Head) -> Result<Arc<Documents>, Problem> {
         let replica = self.replica();
         match head.query.get("consistency") {
             None | Some("linearizable") => {
@@ -66,7 +67,9 @@ impl Inner {
         let documents = self.read(head).await?;
         let own = documents.documents.get(PROVIDER);
         let revision = own.map_or(Revision(0), |document| document.revision);
-        let value = own.map_or_else(|| json!({}), |document| document::to_json(&document.entries));
+        let mut value =
+            own.map_or_else(|| json!({}), |document| document::to_json(&document.entries));
+        credentials::hide_in_document(&mut value);
         Ok(tagged(head, revision, &value))
     }
 
@@ -80,7 +83,8 @@ impl Inner {
         let entry = own.and_then(|document| document.entries.get(object.key.as_str()));
         let path = document::path_of(&object.key);
         let entry = entry.ok_or_else(|| Problem::not_found(format!("there is no {path}")))?;
-        let value: Value = serde_json::from_slice(&entry.bytes).unwrap_or_default();
+        let mut value: Value = serde_json::from_slice(&entry.bytes).unwrap_or_default();
+        credentials::hide_in_object(&mut value);
         Ok(tagged(head, entry.revision, &value))
     }
 

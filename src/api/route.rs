@@ -67,7 +67,7 @@ const WRITE: Callers = Callers::Writers(Role::Write);
 const ADMIN: Callers = Callers::Writers(Role::Admin);
 
 /// All calls. Of two paths that fit, the first one counts.
-static ROWS: [Row; 36] = [
+static ROWS: [Row; 42] = [
     row("GET", "/api/config", SECRETS, |inner, asked| {
         Box::pin(async move { inner.read_document(&asked.head).await })
     }),
@@ -178,6 +178,32 @@ static ROWS: [Row; 36] = [
         body_bytes_max: artifacts::BYTES_MAX,
         ..row("PUT", "/api/waf/rules", ADMIN, |inner, asked| {
             Box::pin(async move { inner.install_rules(&asked).await })
+        })
+    },
+    row("GET", "/api/ai", READ, |inner, _| Box::pin(async move { Ok(inner.ai().await) })),
+    row("GET", "/api/ai/keys", READ, |inner, asked| {
+        Box::pin(async move { inner.ai_keys(&asked.head).await })
+    }),
+    Row {
+        knows_dry_run: false,
+        ..row("POST", "/api/ai/keys", WRITE, |inner, asked| {
+            Box::pin(async move { inner.create_key(&asked).await })
+        })
+    },
+    Row {
+        knows_dry_run: false,
+        ..row("DELETE", "/api/ai/keys/{name}", WRITE, |inner, asked| {
+            Box::pin(async move { inner.revoke_key(&asked.head, &asked.values.text(0)).await })
+        })
+    },
+    row("GET", "/api/ai/cache", READ, |inner, asked| {
+        Box::pin(async move { Ok(inner.cached(&asked.head).await) })
+    }),
+    Row {
+        parameters: &["id", "middleware", "key", "model"],
+        knows_dry_run: false,
+        ..row("DELETE", "/api/ai/cache", WRITE, |inner, asked| {
+            Box::pin(async move { Ok(inner.drop_cached(&asked.head).await) })
         })
     },
     // As in `GET /api/http/services`.

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::answer;
 use super::changes::Changes;
 use super::condition::{Condition, check, etag};
+use super::credentials;
 use super::document::{self, Difference, Object, Stored, Wanted, Write};
 use super::idempotency;
 use super::parts::{self, Head, Inner, mistakes, number};
@@ -138,7 +139,8 @@ impl Inner {
         let Asked { head, body, now, .. } = asked;
         let wanted = document::decode(body, document::format(&head.headers)?)?;
         let expected = asked.condition.expected(now.revision)?;
-        let wanted = document::keep_names(wanted, &now.entries);
+        let wanted =
+            credentials::restore(document::keep_names(wanted, &now.entries), &now.entries)?;
         let checked =
             self.checked(Difference::new(&now.entries, &wanted), &Strict::Whole(&wanted)).await?;
         self.put(asked, wanted, expected, checked).await
@@ -189,7 +191,8 @@ impl Inner {
         for _ in 0..TRIES_MAX {
             check(asked.condition.expected(now.revision)?, now.revision)?;
             let wanted = document::patched(&now.entries, &patch)?;
-            let wanted = document::keep_names(wanted, &now.entries);
+            let wanted =
+                credentials::restore(document::keep_names(wanted, &now.entries), &now.entries)?;
             let checked =
                 self.checked(Difference::new(&now.entries, &wanted), &Strict::Changed).await?;
             if dry_run(asked.head) {
@@ -218,6 +221,7 @@ impl Inner {
 
     async fn put_object(&self, asked: &Asked<'_>, object: &Object) -> Result<Ended, Problem> {
         let set = object.decode(asked.body, document::format(&asked.head.headers)?)?;
+        let set = credentials::restore(set, &asked.now.entries)?;
         let current = revision_of(&asked.now, object);
         let expected = asked.condition.expected(current)?;
         let difference = Difference::of_objects(&asked.now.entries, &set, &[]);

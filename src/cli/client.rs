@@ -199,6 +199,35 @@ pub(super) fn escape(text: &str) -> String {
     percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
+// A command that shows what one call answers.
+#[derive(Args)]
+pub(super) struct Read {
+    /// Prints the API's answer
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    api: Api,
+}
+
+impl Read {
+    pub(super) fn show(
+        &self,
+        path: &str,
+        lines: fn(&Value) -> anyhow::Result<Vec<String>>,
+    ) -> anyhow::Result<()> {
+        let answer = self.api.json(&Call::new("GET", path))?;
+        if self.json {
+            print(&answer);
+            return Ok(());
+        }
+        // Much of it is what clients have sent.
+        for line in lines(&answer)? {
+            output::line(&output::plain(&line.replace('\n', "\\n")));
+        }
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

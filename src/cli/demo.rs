@@ -2,6 +2,7 @@
 //!
 //! The peers are real processes with real stores in a temporary folder; the sample servers live in this process.
 
+mod ai;
 mod front;
 mod live;
 mod peers;
@@ -35,6 +36,9 @@ const BACK_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub(super) struct Arguments {
+    /// Shows the AI gateway with a sample provider: fallback, a limit, a cache hit
+    #[arg(long, conflicts_with = "once")]
+    ai: bool,
     /// Ends by itself once everything runs and answers, for tests
     #[arg(long, hide = true)]
     once: bool,
@@ -58,22 +62,27 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         return peers::serve(config);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(demo(arguments.once))
+    runtime.block_on(demo(arguments))
 }
 
-async fn demo(once: bool) -> anyhow::Result<ExitCode> {
+async fn demo(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let mut ends = [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
     output::line("starting two sample servers and three peers …");
     let mut demo = {
         let [interrupt, terminate] = &mut ends;
         tokio::select! {
-            started = Demo::start() => started?,
+            started = Demo::start(arguments.ai) => started?,
             _ = interrupt.recv() => bail!("interrupted"),
             _ = terminate.recv() => bail!("interrupted"),
         }
     };
-    output::line(&demo.links());
-    if once {
+    output::line(&demo.links(arguments.ai));
+    if arguments.ai {
+        output::line(&ai::to_try(
+            &demo.peers.all().iter().map(|peer| peer.web.as_str()).collect::<Vec<_>>(),
+        ));
+        demo.watch(&mut ends).await?;
+    } else if arguments.once {
         demo.tried().await?;
     } else if stdin().is_terminal() && stdout().is_terminal() {
         live::run(&mut demo, &mut ends).await?;
@@ -99,7 +108,7 @@ fn service(samples: &[Sample]) -> Value {
 
 impl Demo {
     /// Starts everything, and waits until it serves.
-    async fn start() -> anyhow::Result<Self> {
+    async fn start(is_ai: bool) -> anyhow::Result<Self> {
         let tasks = Group::new(tokio::runtime::Handle::current());
         let mut samples = Vec::new();
         for name in ["blue", "green"] {
@@ -112,12 +121,12 @@ impl Demo {
         let apis = all.iter().map(|peer| peer.api.address.clone()).collect();
         let api = front::start(apis, &tasks).await?;
         let demo = Self { peers, samples, tasks, site, api };
-        demo.configure().await?;
+        demo.configure(is_ai).await?;
         Ok(demo)
     }
 
     /// Puts a router and its service in force, through the first peer.
-    async fn configure(&self) -> anyhow::Result<()> {
+    async fn configure(&self, is_ai: bool) -> anyhow::Result<()> {
         let document = json!({"http": {
             "routers": {"demo": {
                 "entryPoints": ["web"],
@@ -127,7 +136,8 @@ impl Demo {
             "services": {"colours": service(&self.samples)},
         }});
         let first = self.peers.all().first().context("there is a first peer")?;
-        let document = document.to_string();
+        let urls: Vec<_> = self.samples.iter().map(Sample::url).collect();
+        let document = if is_ai { ai::document(&urls) } else { document }.to_string();
         let answer = first.api.call("PUT", "/api/config?wait=all", Some(&document)).await?;
         if !(200..300).contains(&answer.0) {
             bail!("putting the configuration in force: {} {}", answer.0, answer.1);
@@ -179,11 +189,13 @@ impl Demo {
     }
 
     /// What to open in a browser.
-    fn links(&self) -> String {
+    fn links(&self, is_ai: bool) -> String {
+        let (page, what, host, path) =
+            if is_ai { ("#/ai", "For SDKs", "127.0.0.1", "v1") } else { ("", "Site", HOST, "") };
         format!(
             "
-Dashboard  http://{}/dashboard/
-Site       http://{HOST}:{}/
+Dashboard  http://{}/dashboard/{page}
+{what:10} http://{host}:{}/{path}
 
 Both lead to any of the three peers that runs. To change things: the token {}",
             self.api,

@@ -1,5 +1,6 @@
 //! The command line: one file a command. Without a command the proxy runs, with Traefik's flags.
 
+mod ai;
 mod certificate;
 mod check;
 mod client;
@@ -80,6 +81,8 @@ enum Command {
     Plugin(plugin::Arguments),
     /// The firewall: installs its rules, explains a refusal, proposes exclusions
     Waf(waf::Arguments),
+    /// The AI gateway: makes and revokes keys, shows usage and budgets
+    Ai(ai::Arguments),
     /// Drains servers, takes them down and back, lists them
     Server(server::Arguments),
     /// Prints a new API token and its line for `api.tokenFile`
@@ -147,6 +150,7 @@ fn command(command: Command) -> anyhow::Result<ExitCode> {
         Command::Explain(arguments) => explain::run(&arguments),
         #[cfg(feature = "wasm")]
         Command::Plugin(arguments) => plugin::run(&arguments),
+        Command::Ai(arguments) => ai::run(arguments),
         Command::Waf(arguments) => waf::run(&arguments),
         Command::Server(arguments) => server::run(&arguments),
         Command::Token(arguments) => token::run(&arguments),

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::client::{Api, escape, print};
+use super::client::{Api, Read, escape};
 use super::http::Call;
 use super::output;
 use crate::control::plugins::artifacts::{self, Digest};
@@ -52,34 +52,6 @@ enum Command {
     },
     /// Lists exclusions for what `mode: detect` would have refused
     Proposals(Read),
-}
-
-#[derive(Args)]
-struct Read {
-    /// Prints the API's answer
-    #[arg(long)]
-    json: bool,
-    #[command(flatten)]
-    api: Api,
-}
-
-impl Read {
-    fn show(
-        &self,
-        path: &str,
-        lines: fn(&Value) -> anyhow::Result<Vec<String>>,
-    ) -> anyhow::Result<()> {
-        let answer = self.api.json(&Call::new("GET", path))?;
-        if self.json {
-            print(&answer);
-            return Ok(());
-        }
-        // Much of it is what clients have sent.
-        for line in lines(&answer)? {
-            output::line(&output::plain(&line.replace('\n', "\\n")));
-        }
-        Ok(())
-    }
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {

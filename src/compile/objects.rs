@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::Settings;
 use super::change::{Key, Kind};
 use super::source::{Source, Sources, qualify, split};
+use crate::ai::gateway::Gateway;
 use crate::config::reason::{self, Reason};
 use crate::http::SharedHandler;
 use crate::middleware::{self, Chain, Link, Lookup as MiddlewareLookup, Shared};
@@ -256,12 +257,25 @@ impl ServiceLookup for Recorder<'_, '_> {
         self.objects.transport(&name).map_err(service::BuildError::Other)
     }
 
+    fn gateway(&self) -> Arc<Gateway> {
+        self.objects.settings.plugins.gateway.clone()
+    }
+
     fn sessions(&self) -> Sessions {
         self.objects.settings.sessions.clone()
     }
 }
 
 impl MiddlewareLookup for Recorder<'_, '_> {
+    fn middleware_options(
+        &self,
+        name: &str,
+    ) -> Result<Arc<middleware::Options>, middleware::BuildError> {
+        let name = qualify(name, self.provider);
+        self.note(Kind::Middleware, &name);
+        self.objects.middleware_options(&name).cloned().map_err(middleware::BuildError::Reference)
+    }
+
     fn middleware(&self, name: &str) -> Result<Shared, middleware::BuildError> {
         let name = qualify(name, self.provider);
         self.note(Kind::Middleware, &name);

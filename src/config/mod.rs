@@ -3,8 +3,10 @@
 pub(crate) mod decode;
 pub(crate) mod dynamic;
 pub(crate) mod node;
+pub(crate) mod quote;
 pub(crate) mod reason;
 pub(crate) mod startup;
+pub(crate) mod template;
 pub(crate) mod text;
 pub(crate) mod value;
 

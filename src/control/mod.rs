@@ -1,6 +1,7 @@
 //! The control loops: providers to the log, the log to the plan.
 
 pub(crate) mod acme;
+pub(crate) mod ai;
 pub(crate) mod cluster;
 pub(crate) mod documents;
 pub(crate) mod follow;

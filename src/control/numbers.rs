@@ -8,6 +8,8 @@ use pontoon_cluster::{Cluster, Histogram};
 use super::documents::Store;
 use super::follow::View;
 use crate::acme::worker::Counts;
+use crate::ai::gateway::Gateway;
+use crate::observe::family::Family;
 use crate::observe::{Certificate, Kind, Number, ServerUp, Source, errors};
 use crate::replica::limits::Limits;
 use crate::replica::sessions::Sessions;
@@ -19,6 +21,7 @@ pub(crate) struct Numbers {
     pub(crate) view: View,
     pub(crate) store: Store,
     pub(crate) limits: Arc<Limits>,
+    pub(crate) gateway: Arc<Gateway>,
     /// Certificate orders, where there are resolvers.
     pub(crate) orders: Option<Arc<Counts>>,
     pub(crate) sessions: Sessions,
@@ -57,6 +60,10 @@ impl Source for Numbers {
             }));
         }
         servers
+    }
+
+    fn families(&self) -> Vec<Family> {
+        self.gateway.statistics.families()
     }
 
     fn has_router(&self, name: &str) -> bool {

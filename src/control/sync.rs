@@ -3,7 +3,7 @@
 //! No request waits for it. What is lost on the way costs a part of a limit for a moment, and never lets more pass.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use pontoon_cluster::{Cluster, Question, SecretError};
@@ -14,6 +14,7 @@ use tracing::debug;
 
 use super::shares::Shares;
 use crate::config::startup;
+use crate::cores::lock;
 use crate::replica::limits::message::{self, Grants};
 use crate::replica::limits::{Limits, Timing};
 use crate::task::Group;
@@ -178,9 +179,4 @@ async fn look(desk: Arc<Desk>, limits: Arc<Limits>, stop: CancellationToken) {
         }
     };
     stop.run_until_cancelled(looking).await;
-}
-
-/// A panic while a lock was held leaves nothing half done here: go on.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

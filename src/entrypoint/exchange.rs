@@ -1,7 +1,6 @@
 //! The path of one request: clean-up, router, middlewares and service, and the response back (ARCHITECTURE.md,
 //! "A request", steps 5 to 9).
 
-use std::cell::Cell;
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::panic::AssertUnwindSafe;
@@ -20,13 +19,14 @@ use tracing::debug;
 use super::Entry;
 use super::host_resolver::Flat;
 use super::observation::Observation;
+use crate::ai::body;
 use crate::http::{
     Body, Connection, Exchange, Informational, Noted, ProxyError, Request, Response, TlsSession,
     h1, plain_text,
 };
 use crate::observe::trace::{Incoming, Recorded};
 use crate::plan::{EntryPoint, Route, Routed};
-use crate::router::{Target, canonical_host};
+use crate::router::{Late, Target, canonical_host};
 use crate::tls;
 
 /// The two ends of a client's connection: its socket's, or what a PROXY header said.
@@ -45,7 +45,7 @@ type Traced = (Found, Option<Box<Recorded>>);
 /// When the route of a request is known.
 enum Routing {
     Now(Traced),
-    /// Its host is being looked up: only with `hostResolver`, and not for hosts that are known.
+    /// Its host is being looked up for `hostResolver`, or its body read for the matcher `Model`.
     Later(Pin<Box<dyn Future<Output = Traced> + Send>>),
     /// No router is asked.
     Never(StatusCode),
@@ -162,11 +162,14 @@ impl Requests {
         }
     }
 
-    fn routing(&self, request: Request) -> Routing {
-        match self.look_up(&request) {
-            Some(answer) => Routing::Later(Box::pin(self.clone().find_with(answer, request))),
-            None => Routing::Now(self.find(request)),
+    fn routing(&self, mut request: Request) -> Routing {
+        let flat_host = self.look_up(&request);
+        if flat_host.is_none()
+            && let Some(route) = self.find(&mut request, None)
+        {
+            return Routing::Now(self.enter(route, request));
         }
+        Routing::Later(Box::pin(self.clone().find_later(flat_host, request)))
     }
 
     /// With `hostResolver`, notes the name behind the request's host; the answer to wait for where it is not known.
@@ -182,21 +185,42 @@ impl Requests {
         }
     }
 
-    async fn find_with(self, answer: oneshot::Receiver<Arc<str>>, request: Request) -> Traced {
+    async fn find_later(
+        self,
+        flat_host: Option<oneshot::Receiver<Arc<str>>>,
+        mut request: Request,
+    ) -> Traced {
         // Without an answer, because we end, the host is matched as it is.
-        if let Ok(flat) = answer.await {
+        if let Some(answer) = flat_host
+            && let Ok(flat) = answer.await
+        {
             request.exchange().set_flat_host(flat);
         }
-        self.find(request)
+        let route = match self.find(&mut request, None) {
+            Some(route) => route,
+            None => body::model(&mut request).await.and_then(|model| {
+                self.find(&mut request, Some(&model)).ok_or(ProxyError::NotFound)?
+            }),
+        };
+        self.enter(route, request)
     }
 
-    fn find(&self, mut request: Request) -> Traced {
-        let rule_reads_forwarded = Cell::new(false);
-        let mut route = self.route(&request, &rule_reads_forwarded);
-        if request.defers_forwarded && rule_reads_forwarded.get() {
+    /// `None` where it depends on the `model`, and that is not given.
+    fn find(
+        &self,
+        request: &mut Request,
+        model: Option<&str>,
+    ) -> Option<Result<Arc<Routed>, ProxyError>> {
+        let late = Late { model, ..Late::default() };
+        let mut route = self.route(request, &late);
+        if request.defers_forwarded && late.wants_forwarded.get() {
             request.insert_forwarded();
-            route = self.route(&request, &rule_reads_forwarded);
+            route = self.route(request, &late);
         }
+        (!late.wants_model.get()).then_some(route)
+    }
+
+    fn enter(&self, route: Result<Arc<Routed>, ProxyError>, mut request: Request) -> Traced {
         let value = route.as_deref().ok().map(|router| &router.value);
         if value.is_some_and(|route| route.handler.reads_forwarded()) {
             request.insert_forwarded();
@@ -224,11 +248,7 @@ impl Requests {
     }
 
     /// The route in the plan that is in force now; the request keeps it to its end.
-    fn route(
-        &self,
-        request: &Request,
-        reads_forwarded: &Cell<bool>,
-    ) -> Result<Arc<Routed>, ProxyError> {
+    fn route(&self, request: &Request, late: &Late<'_>) -> Result<Arc<Routed>, ProxyError> {
         let exchange = request.exchange();
         let plan = self.entry.plan.load();
         let found = plan.entry_points.get(&self.entry.name);
@@ -239,7 +259,7 @@ impl Requests {
         let client = self.connection.remote.ip();
         let target = Target::new(request.method(), request.uri(), request.headers(), client)
             .map_err(|_invalid| ProxyError::BadRequest("percent-encoding of the path"))?
-            .noting(reads_forwarded)
+            .noting(late)
             .with_flat_host(exchange.flat_host());
         let is_secure = self.connection.tls.is_some();
         if let Some(tls) = &self.connection.tls

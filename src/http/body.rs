@@ -182,19 +182,17 @@ struct Treated<T> {
     treat: T,
 }
 
-impl<T> HttpBody for Treated<T>
+impl<T> Source for Treated<T>
 where
-    T: Fn(&mut HeaderMap) -> Result<(), BodyError> + Unpin,
+    T: Fn(&mut HeaderMap) -> Result<(), BodyError> + Send + Unpin,
 {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
+    fn poll_piece(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let frame = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-            Some(Ok(frame)) if frame.is_trailers() => frame,
+        splices: bool,
+    ) -> Poll<Option<Result<Piece, BodyError>>> {
+        let frame = match ready!(self.body.poll_next(cx, splices)) {
+            Some(Ok(Piece::Frame(frame))) if frame.is_trailers() => frame,
             other => return Poll::Ready(other),
         };
         let mut trailers = frame.into_trailers().unwrap_or_default();
@@ -202,14 +200,14 @@ where
             return Poll::Ready(Some(Err(refused)));
         }
         // Nothing follows trailers: without any, this is the end.
-        Poll::Ready((!trailers.is_empty()).then(|| Ok(Frame::trailers(trailers))))
+        Poll::Ready((!trailers.is_empty()).then(|| Ok(Piece::Frame(Frame::trailers(trailers)))))
     }
 
-    fn is_end_stream(&self) -> bool {
+    fn has_ended(&self) -> bool {
         self.body.is_end_stream()
     }
 
-    fn size_hint(&self) -> SizeHint {
+    fn left(&self) -> SizeHint {
         self.body.size_hint()
     }
 }

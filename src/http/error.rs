@@ -35,6 +35,9 @@ pub(crate) enum ProxyError {
     /// The client's body did not come within `readTimeout`. 504, as Traefik answers.
     #[error("reading the client's body: {Late}")]
     ClientTimeout,
+    /// A rule asks for what is in the body, and that is too large or cannot be read.
+    #[error("{reason}")]
+    Unread { status: StatusCode, reason: String },
     /// The balancer has no usable server. 503 `no available server`.
     #[error("no available server")]
     NoServer,
@@ -78,6 +81,7 @@ impl ProxyError {
     pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::NotFound => StatusCode::NOT_FOUND,
+            Self::Unread { status, .. } => *status,
             Self::BadRequest(_) | Self::EncodedCharacter | Self::ClientBody(_) => {
                 StatusCode::BAD_REQUEST
             }
@@ -100,6 +104,7 @@ impl ProxyError {
             | Self::BadRequest(_)
             | Self::EncodedCharacter
             | Self::Misdirected
+            | Self::Unread { .. }
             | Self::ClientBody(_)
             | Self::ClientTimeout => Side::Client,
             Self::NoServer
@@ -149,6 +154,7 @@ impl ProxyError {
             Self::NotFound => plain_text(StatusCode::NOT_FOUND, "404 page not found\n"),
             Self::NoServer => plain_text(StatusCode::SERVICE_UNAVAILABLE, "no available server\n"),
             Self::BadRequest(_) => plain_text(StatusCode::BAD_REQUEST, "Bad Request\n"),
+            Self::Unread { status, reason } => plain_text(status, reason + "\n"),
             Self::EncodedCharacter => bare(StatusCode::BAD_REQUEST, ""),
             Self::Misdirected => {
                 plain_text(StatusCode::MISDIRECTED_REQUEST, "Misdirected Request\n")

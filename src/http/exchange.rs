@@ -60,6 +60,8 @@ pub(crate) struct Record {
     pub(crate) origin_headers: Option<Box<HeaderMap>>,
     /// Present where the service has seen another protocol than the client speaks.
     pub(crate) translated: Option<Translated>,
+    /// What middlewares tell those behind them, such as who calls. Unlike those of a request they outlive a retry.
+    pub(crate) notes: ::http::Extensions,
 }
 
 /// What a service has answered to a call of gRPC-Web, which it saw as gRPC.

@@ -41,7 +41,7 @@ pub(crate) use date::{retry_after, text as date_text};
 pub(crate) use drain::{Closing, Drain};
 pub(crate) use edited::Edited;
 pub(crate) use error::{NothingSent, ProxyError, Side, plain_text, reason};
-pub(crate) use exchange::{Exchange, Translated};
+pub(crate) use exchange::{Exchange, Record, Translated};
 pub(crate) use informational::{Deadline, Deadlines, Informational};
 pub(crate) use limited::Limited;
 pub(crate) use place::{boxed, pinned};
@@ -56,6 +56,17 @@ pub(crate) struct KeepForwardedFor;
 /// Among a request's extensions: the client gets no interim responses of the server.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SilentInterim;
+
+/// Among a request's extensions: the server that has its session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Pinned(pub(crate) u64);
+
+impl Pinned {
+    /// Equal on all peers and in all releases.
+    pub(crate) fn to(url: &str) -> Self {
+        Self(siphasher::sip::SipHasher24::new().hash(url.as_bytes()))
+    }
+}
 
 /// Among a request's extensions: a header's name as HTTP/1 servers get it, where it is not to be written as Go does.
 #[derive(Debug, Clone)]

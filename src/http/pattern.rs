@@ -41,6 +41,10 @@ impl Pattern {
         Ok(Self(Box::new(regex)))
     }
 
+    pub(crate) fn into_regex(self) -> Regex {
+        *self.0
+    }
+
     /// The expression, as it was translated.
     pub(crate) fn as_str(&self) -> &str {
         self.0.as_str()

@@ -8,7 +8,7 @@ use ::http::uri::PathAndQuery;
 use ::http::{Extensions, HeaderMap, HeaderValue, Method, Uri, Version};
 
 use super::path::Emptied;
-use super::{Body, Exchange, KeepForwardedFor, Semicolons, Spelled, forwarded};
+use super::{Body, Exchange, KeepForwardedFor, Pinned, Semicolons, Spelled, forwarded};
 use crate::observe::trace::{Context, Span};
 
 /// A request on its way to a server. Middlewares change it in place. Its head is boxed where it is made: a request
@@ -138,6 +138,9 @@ impl Request {
         }
         if let Some(keep) = self.parts.extensions.get::<KeepForwardedFor>() {
             parts.extensions.insert(*keep);
+        }
+        if let Some(pinned) = self.parts.extensions.get::<Pinned>() {
+            parts.extensions.insert(*pinned);
         }
         if let Some(emptied) = self.parts.extensions.get::<Emptied>() {
             parts.extensions.insert(*emptied);

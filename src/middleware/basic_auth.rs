@@ -6,7 +6,7 @@
 //! without any user, everybody is refused, where Traefik serves nothing of the whole document; a guard that lets nobody in
 //! has a warning in the API.
 
-mod hash;
+pub(super) mod hash;
 mod known;
 
 use std::collections::{BTreeMap, HashMap};
@@ -88,10 +88,10 @@ impl Build for BasicAuth {
 }
 
 /// Slow comparisons at once; more wait for their turn, so that guessing does not take all cores.
-const COMPARISONS_MAX: usize = 4;
+pub(super) const COMPARISONS_MAX: usize = 4;
 
 /// Longer passwords are refused: comparing costs in proportion, and a head may hold megabytes.
-const PASSWORD_BYTES_MAX: usize = 4096;
+pub(super) const PASSWORD_BYTES_MAX: usize = 4096;
 
 struct User {
     /// What `headerField` gets.

@@ -85,6 +85,11 @@ enum Last<'a> {
 }
 
 impl Next<'_> {
+    /// That of the first middleware which has one.
+    pub(super) fn protected_resource(&self) -> Option<&super::Resource> {
+        self.rest.iter().find_map(|middleware| middleware.protected_resource())
+    }
+
     pub(crate) async fn run(self, mut request: Request) -> Result<Response, ProxyError> {
         let edits = self.rest.iter().map_while(|middleware| middleware.edits());
         let edited = edits.map(|edits| edits.request(&mut request)).count();

@@ -1,4 +1,4 @@
-//! Conditions, as `circuitBreaker` and `buffering` have them: terms joined by `&&` and `||` (`&&` binds closer) and
+//! Conditions, as `circuitBreaker`, `buffering` and policies have them: terms joined by `&&` and `||` (`&&` binds closer) and
 //! parentheses. What a term is, the middleware says.
 
 /// Deeper nesting of parentheses is refused.
@@ -91,7 +91,8 @@ impl<'a> Parser<'a> {
         Ok(single(conditions, Condition::All))
     }
 
-    fn one<T>(&mut self, term: Term<'_, 'a, T>) -> Result<Condition<T>, String> {
+    /// A term, or a condition in parentheses.
+    pub(super) fn one<T>(&mut self, term: Term<'_, 'a, T>) -> Result<Condition<T>, String> {
         if !self.eat("(") {
             return term(self).map(Condition::Term);
         }
@@ -141,7 +142,7 @@ impl<'a> Parser<'a> {
                 let (text, rest) = self
                     .rest
                     .split_once(quote)
-                    .filter(|(text, _)| !text.contains('\\'))
+                    .filter(|(text, _)| quote == "`" || !text.contains('\\'))
                     .ok_or_else(|| "a text has no end, or escapes in it".to_owned())?;
                 self.rest = rest;
                 return Ok(Literal::Text(text));
@@ -164,7 +165,7 @@ impl<'a> Parser<'a> {
         word
     }
 
-    fn eat(&mut self, token: &str) -> bool {
+    pub(super) fn eat(&mut self, token: &str) -> bool {
         match self.rest.trim_start().strip_prefix(token) {
             Some(rest) => {
                 self.rest = rest;

@@ -61,6 +61,7 @@ use crate::http::{
 use crate::replica::limits::{Flights, Identity, Limits, Rate, Rates};
 
 pub(crate) use chain::{Chain, Next};
+use plugin::hub::resource::Resource;
 use rate_limit::Scope;
 pub(crate) use traced::Link;
 
@@ -71,6 +72,11 @@ pub(crate) trait Middleware: Send + Sync {
 
     /// What [`Self::handle`] does, where that is no more than editing heads: a chain then needs no future for it.
     fn edits(&self) -> Option<&dyn Edits> {
+        None
+    }
+
+    /// What a middleware in front of this one tells a client that has no token.
+    fn protected_resource(&self) -> Option<&Resource> {
         None
     }
 }
@@ -152,6 +158,8 @@ impl BuildContext<'_> {
 /// Finds other objects by the names that options hold; an unqualified name is looked up in the provider of the
 /// object that refers to it.
 pub(crate) trait Lookup {
+    /// The options of a middleware, which is not built for that.
+    fn middleware_options(&self, name: &str) -> Result<Arc<Options>, BuildError>;
     /// A middleware, built.
     fn middleware(&self, name: &str) -> Result<Shared, BuildError>;
     /// A service, built. It refuses circles.

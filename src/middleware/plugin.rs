@@ -1,4 +1,4 @@
-//! `plugin`: a middleware by its name in the registry. Those that are built in come first, then loaded ones.
+//! `plugin`: a middleware by its name in the registry. The firewall comes first, then loaded ones, then those of the AI gateway.
 //!
 //! Traefik v3: plugins. Differs: plugins in Go source (Yaegi) do not run. A plugin that cannot be loaded costs only the routers
 //! that use it, and they answer 503: a disabled router would leave its requests to one without that guard.
@@ -6,6 +6,7 @@
 mod config;
 pub(crate) mod firewall;
 pub(crate) mod guests;
+pub(super) mod hub;
 #[cfg(feature = "wasm")]
 pub(crate) mod wasm;
 
@@ -23,6 +24,8 @@ use self::guests::{Guests, OnFailure};
 use super::{
     Build, BuildContext, BuildError, Middleware, Next, Shared, status_response, status_text,
 };
+use crate::ai::credentials;
+use crate::ai::gateway::Gateway;
 use crate::http::{ProxyError, Request, Response, plain_text};
 
 pub(crate) use config::SECRETS;
@@ -36,6 +39,7 @@ pub(crate) struct Plugin(pub(crate) BTreeMap<String, Value>);
 #[derive(Default)]
 pub(crate) struct Registry {
     pub(crate) firewalls: Firewalls,
+    pub(crate) gateway: Arc<Gateway>,
     pub(crate) guests: Guests,
     generation: watch::Sender<u64>,
 }
@@ -56,6 +60,21 @@ impl Registry {
 }
 
 impl Plugin {
+    /// Its one plugin, and the options of that with their secrets.
+    fn only(&self) -> Result<(&String, Value), BuildError> {
+        let mut named = self.named();
+        let (Some((name, options)), None) = (named.next(), named.next()) else {
+            let text =
+                "plugin: invalid configuration: no configuration or too many plugin definition";
+            return Err(BuildError::Other(text.to_owned()));
+        };
+        let mut options = options.clone();
+        if let Some(secrets) = self.0.get(SECRETS) {
+            config::reveal(&mut options, secrets);
+        }
+        Ok((name, options))
+    }
+
     /// The plugins that it names, with their options.
     pub(crate) fn named(&self) -> impl Iterator<Item = (&String, &Value)> {
         self.0.iter().filter(|(name, _)| *name != SECRETS)
@@ -66,15 +85,10 @@ impl Build for Plugin {
     const SPAN: Option<&'static str> = Some("Plugin");
 
     fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
-        let mut named = self.named();
-        let (Some((name, options)), None) = (named.next(), named.next()) else {
-            let text =
-                "plugin: invalid configuration: no configuration or too many plugin definition";
-            return Err(BuildError::Other(text.to_owned()));
-        };
-        let mut options = options.clone();
-        if let Some(secrets) = self.0.get(SECRETS) {
-            config::reveal(&mut options, secrets);
+        let (name, options) = self.only()?;
+        if let Some(name) = credentials::plugin(name).filter(|_| !context.plugins.guests.has(name))
+        {
+            return hub::build(name, &options, context);
         }
         match name.as_str() {
             firewall::NAME => context.plugins.firewalls.build(&options, context),

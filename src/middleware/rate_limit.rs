@@ -22,6 +22,7 @@ use super::source::{Source, SourceCriterion};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, status_response};
 use crate::config::value::{ClientTls, Duration};
 use crate::http::{ProxyError, Request, Response, plain_text};
+use crate::replica::limits::budgets::OnNoQuorum;
 use crate::replica::limits::{Limits, Rate, Rates, Tally};
 
 /// Options of `rateLimit`.
@@ -61,21 +62,6 @@ pub(crate) enum Scope {
     Peer,
     /// All peers together.
     Cluster,
-}
-
-/// What becomes of requests without a quorum.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema,
-)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum OnNoQuorum {
-    /// The peer's even share passes.
-    #[default]
-    Share,
-    /// All pass.
-    Allow,
-    /// None pass.
-    Deny,
 }
 
 /// Options of `rateLimit.redis`. Redis 5 or newer, or what speaks like it.

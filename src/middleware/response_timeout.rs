@@ -9,15 +9,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
-use http_body::{Frame, SizeHint};
+use http_body::{Body as _, SizeHint};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 use crate::config::value;
-use crate::http::{Body, BodyError, OnUpgrade, ProxyError, Request, Response};
+use crate::http::{Body, BodyError, OnUpgrade, Piece, ProxyError, Request, Response, Source};
 
 /// Options of `responseTimeout`.
 #[options]
@@ -68,33 +67,33 @@ struct Timed {
 #[error("the server has not sent all of its answer in time")]
 struct Unfinished;
 
-impl http_body::Body for Timed {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
+impl Source for Timed {
+    fn poll_piece(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let frame = Pin::new(&mut self.body).poll_frame(context);
+        splices: bool,
+    ) -> Poll<Option<Result<Piece, BodyError>>> {
+        let frame = self.body.poll_next(context, splices);
         if frame.is_pending() && self.end.as_mut().poll(context).is_ready() {
             return Poll::Ready(Some(Err(Unfinished.into())));
         }
         frame
     }
 
-    fn is_end_stream(&self) -> bool {
+    fn has_ended(&self) -> bool {
         self.body.is_end_stream()
     }
 
-    fn size_hint(&self) -> SizeHint {
+    fn left(&self) -> SizeHint {
         self.body.size_hint()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use futures_util::stream::pending;
+    use http_body::Frame;
     use http_body_util::{BodyExt as _, StreamBody};
 
     use super::*;

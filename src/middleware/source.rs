@@ -97,7 +97,7 @@ impl Source {
 }
 
 /// In lower case, without port and trailing dot: what leads to one router cannot be many sources.
-fn plain_host(host: &str) -> String {
+pub(super) fn plain_host(host: &str) -> String {
     let name = match host.rsplit_once(':') {
         // A colon inside brackets belongs to an address.
         Some((name, port)) if !port.ends_with(']') => name,

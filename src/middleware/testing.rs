@@ -23,6 +23,10 @@ use crate::replica::limits::Limits;
 struct Known(Option<SharedHandler>);
 
 impl Lookup for Known {
+    fn middleware_options(&self, name: &str) -> Result<Arc<super::Options>, BuildError> {
+        self.middleware(name).map(|_| Arc::default())
+    }
+
     fn middleware(&self, name: &str) -> Result<Shared, BuildError> {
         Err(BuildError::Other(format!("middleware \"{name}\" does not exist")))
     }

@@ -36,6 +36,10 @@ struct Traced {
 
 #[async_trait]
 impl Middleware for Traced {
+    fn protected_resource(&self) -> Option<&super::Resource> {
+        self.inner.protected_resource()
+    }
+
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let span = request.span().and_then(|span| span.inner(self.kind));
         let Some(mut span) = span else { return self.inner.handle(request, next).await };

@@ -28,7 +28,7 @@ use crate::config::value::IngressMetadata;
 use crate::http::Translated;
 
 pub(crate) use access_log::subject_and_issuer;
-pub(crate) use metrics::{Certificate, Kind, Number, ServerUp, Source};
+pub(crate) use metrics::{Certificate, Kind, Number, ServerUp, Source, family};
 pub(crate) use observers::{Error, Observers};
 pub(crate) use outlet::{Outlet, Reply};
 pub(crate) use protocol::{Protocol, grpc_status};

@@ -20,8 +20,6 @@ pub(crate) mod labels;
 #[cfg(feature = "catalogs")]
 mod listing;
 mod mistakes;
-#[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
-mod quote;
 mod retry;
 pub(crate) mod troubles;
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hasher as _;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use arc_swap::ArcSwap;
 use pontoon_cluster::known_fault::{self, KnownFault};
@@ -14,6 +14,7 @@ use pontoon_cluster::{LearnScope, NewSession, SESSIONS_MAX, Scope as Replicated,
 use siphasher::sip128::{Hasher128 as _, SipHasher24};
 use tokio::sync::Notify;
 
+use crate::cores::lock;
 use crate::{clock, hashed};
 
 /// Parts of what is noted, each behind a lock of its own.
@@ -85,10 +86,6 @@ struct Applied {
 struct Note {
     server: u64,
     instead_of: u64,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Sessions {

@@ -11,7 +11,7 @@ mod timeouts;
 pub(crate) use options::Options;
 pub(crate) use rule::{Rule, Syntax};
 pub(crate) use table::{Entry, Table};
-pub(crate) use target::{Target, canonical_host};
+pub(crate) use target::{Late, Target, canonical_host};
 pub(crate) use timeouts::RespondingTimeouts;
 
 /// The names of matchers in the syntax of v3, of requests or of connections.

@@ -17,7 +17,17 @@ pub(crate) struct Target<'a> {
     method: &'a Method,
     headers: &'a HeaderMap,
     client: IpAddr,
-    reads_forwarded: Option<&'a Cell<bool>>,
+    late: Option<&'a Late<'a>>,
+}
+
+/// What is prepared only once a rule has asked for it; the request is then routed again.
+#[derive(Default)]
+pub(crate) struct Late<'a> {
+    /// What may be one of the forwarded headers that an entry point defers.
+    pub(crate) wants_forwarded: Cell<bool>,
+    pub(crate) wants_model: Cell<bool>,
+    /// Once the body is read.
+    pub(crate) model: Option<&'a str>,
 }
 
 /// A path with an escape that is none. To be answered with 400 and an empty body.
@@ -43,7 +53,7 @@ impl<'a> Target<'a> {
             method,
             headers,
             client: client.to_canonical(),
-            reads_forwarded: None,
+            late: None,
         })
     }
 
@@ -76,16 +86,22 @@ impl<'a> Target<'a> {
         self.method
     }
 
-    /// Sets `reads_forwarded` when a rule asks for what may be one of the forwarded headers that an entry point defers.
-    pub(crate) fn noting(self, reads_forwarded: &'a Cell<bool>) -> Self {
-        Self { reads_forwarded: Some(reads_forwarded), ..self }
+    pub(crate) fn noting(self, late: &'a Late<'a>) -> Self {
+        Self { late: Some(late), ..self }
+    }
+
+    /// The model that the body names; empty where it names none, or is not read yet.
+    pub(crate) fn model(&self) -> &str {
+        let Some(late) = self.late else { return "" };
+        late.wants_model.set(late.model.is_none());
+        late.model.unwrap_or_default()
     }
 
     pub(crate) fn header(&self, name: &HeaderName) -> GetAll<'_, HeaderValue> {
-        if let Some(noted) = self.reads_forwarded
+        if let Some(late) = self.late
             && (name.as_str().starts_with("x-forwarded-") || name.as_str() == "x-real-ip")
         {
-            noted.set(true);
+            late.wants_forwarded.set(true);
         }
         self.headers.get_all(name)
     }

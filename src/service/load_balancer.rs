@@ -20,7 +20,7 @@ use super::state::{Ruling, ServerStatus, State};
 use super::sticky::Sticky;
 use super::{BuildError, Service, options};
 use crate::http::{
-    Answering, Handler, ProxyError, Request, Response, Side, Template, guarded, pinned,
+    Answering, Handler, Pinned, ProxyError, Request, Response, Side, Template, guarded, pinned,
 };
 use crate::observe::trace::Span;
 use crate::replica::sessions::Sessions;
@@ -156,6 +156,15 @@ impl LoadBalancer {
     }
 
     fn choose_among(&self, request: &Request, may: &dyn Fn(&Server) -> bool) -> Option<Choice<'_>> {
+        if let Some(pinned) = request.extensions().get::<Pinned>()
+            && let Some(index) = self
+                .servers
+                .iter()
+                .position(|server| Pinned::to(server.upstream.url()) == *pinned && may(server))
+            && self.keeps(index)
+        {
+            return Some((self.servers.get(index)?, None));
+        }
         if let Some(learned) = &self.learned
             && let Some(value) = learned.value(request)
         {

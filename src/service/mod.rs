@@ -3,6 +3,7 @@
 //! Traefik v3: HTTP services. A service is built once per plan; what it knows of its servers (health, requests in
 //! flight, turns) is handed over from the service of the same name in the plan before.
 
+mod ai;
 pub(crate) mod balancer;
 mod buffer;
 mod failover;
@@ -24,6 +25,7 @@ mod wrapped;
 use std::any::Any;
 use std::sync::Arc;
 
+use crate::ai::gateway::Gateway;
 use crate::config::reason::{About, Reason};
 use crate::http::Handler;
 use crate::replica::sessions::Sessions;
@@ -83,6 +85,8 @@ pub(crate) trait Lookup {
     fn transport(&self, name: &str) -> Result<Arc<upstream::Transport>, BuildError>;
     /// What is known of sessions.
     fn sessions(&self) -> Sessions;
+    /// What services of AI targets share.
+    fn gateway(&self) -> Arc<Gateway>;
 }
 
 /// Why a service cannot be built. The routers that use it are disabled. Texts are Traefik's where it has one.
@@ -182,6 +186,9 @@ pub(crate) fn build(
     }
     if let Some(options) = &options.failover {
         return Ok(Arc::new(failover::Failover::new(options, name, lookup)?));
+    }
+    if let Some(options) = &options.ai {
+        return Ok(Arc::new(ai::Ai::new(options, name, lookup)?));
     }
     Err(BuildError::NoType(name.to_owned()))
 }

@@ -8,9 +8,10 @@ use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ai::options::Ai;
 use crate::config::value::Duration;
 
-/// An entry of `http.services`: exactly one of the five types is set.
+/// An entry of `http.services`: exactly one of the six types is set.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -26,6 +27,8 @@ pub(crate) struct Options {
     pub(crate) mirroring: Option<Mirroring>,
     /// Uses a second service while the first one fails.
     pub(crate) failover: Option<Failover>,
+    /// Our own. Models of several AI providers behind one address.
+    pub(crate) ai: Option<Box<Ai>>,
     /// Middlewares in front of the service, whichever router uses it. Default: none.
     pub(crate) middlewares: Vec<String>,
 }
@@ -45,6 +48,7 @@ impl Options {
             (self.weighted.is_some(), "weighted"),
             (self.mirroring.is_some(), "mirroring"),
             (self.failover.is_some(), "failover"),
+            (self.ai.is_some(), "ai"),
         ]
         .into_iter()
         .filter_map(|(set, kind)| set.then_some(kind))

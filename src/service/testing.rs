@@ -106,6 +106,10 @@ impl Lookup for Services {
         }
     }
 
+    fn gateway(&self) -> Arc<crate::ai::gateway::Gateway> {
+        Arc::default()
+    }
+
     fn sessions(&self) -> Sessions {
         Sessions::default()
     }

@@ -24,8 +24,8 @@ use super::pool::{Lease, Pool, Want};
 use super::race::Dial;
 use super::{BuildError, Transport, gzip, h1, h2, headers, tunnel};
 use crate::http::{
-    Body, Connection as Client, Informational, KeepForwardedFor, OnUpgrade, ProxyError, Response,
-    SilentInterim, UntilEnd, Upgraded,
+    Body, Connection as Client, Informational, KeepForwardedFor, OnUpgrade, ProxyError, Record,
+    Response, SilentInterim, UntilEnd, Upgraded,
 };
 use crate::observe::trace::{Context, Kind, RequestHead, Span};
 
@@ -179,9 +179,7 @@ impl Server {
         {
             let exchange = outgoing.request.exchange();
             let mut record = exchange.record();
-            record.server_url = Some(self.url.clone());
-            record.server_address = Some(self.address.clone());
-            record.asked = Some(outgoing.started);
+            self.note_asked(&mut record, outgoing.started);
             // With what middlewares have made of them.
             if exchange.connection.noted.headers && !outgoing.is_prepared {
                 record.note_request(outgoing.request.headers());
@@ -190,6 +188,12 @@ impl Server {
         let mut result = self.forward(outgoing, over).await;
         outgoing.note(&mut result);
         result
+    }
+
+    pub(super) fn note_asked(&self, record: &mut Record, at: Instant) {
+        record.server_url = Some(self.url.clone());
+        record.server_address = Some(self.address.clone());
+        record.asked = Some(at);
     }
 
     /// A connection for a request that has none at hand.

@@ -16,7 +16,7 @@ use http_body_util::BodyExt as _;
 
 use super::exchange::Way;
 use super::{Server, gzip, headers};
-use crate::http::{Body, Connection as Client, ProxyError};
+use crate::http::{Body, Connection as Client, Exchange, ProxyError};
 
 /// As many as Go's client follows.
 const REDIRECTS_MAX: usize = 10;
@@ -96,6 +96,24 @@ impl Server {
             tokio::time::timeout(timeout, self.round_trip(&mut parts, &mut body, way, None));
         let answer = answer.await.map_err(|_elapsed| FetchError::Timeout(timeout))?;
         Ok(answer.map_err(from_proxy_error)?.response)
+    }
+
+    /// Sends a request of our own in the place of a client's, whose `exchange` tells of it. The body comes as it is read, unpacked.
+    pub(crate) async fn call(
+        &self,
+        request: ::http::Request<Bytes>,
+        exchange: &Exchange,
+    ) -> Result<::http::Response<Body>, ProxyError> {
+        let ((mut parts, body), way) = (request.into_parts(), Way::of(None));
+        self.note_asked(&mut exchange.record(), way.started);
+        let answer = self.round_trip(&mut parts, &mut Body::from(body), way, None).await;
+        let mut record = exchange.record();
+        record.origin_status = answer
+            .as_ref()
+            .map_or_else(ProxyError::status, |answer| answer.response.status())
+            .as_u16();
+        record.origin_duration = way.started.elapsed();
+        Ok(gzip::unpacked(answer?.response))
     }
 
     /// The response, its body not read, and the server that gave it.

@@ -6,6 +6,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
+use super::ai;
+use crate::ai::body::REQUEST_BYTES;
 use crate::task::Group;
 
 /// Largest head that is read.
@@ -78,13 +80,31 @@ async fn serve(mut stream: TcpStream, name: &str) -> std::io::Result<()> {
         }
         let end = buffer.windows(4).position(|end| end == b"\r\n\r\n").unwrap_or(0) + 4;
         let head: Vec<u8> = buffer.drain(..end).collect();
-        stream.write_all(answer(name, &String::from_utf8_lossy(&head)).as_bytes()).await?;
+        let head = String::from_utf8_lossy(&head);
+        let length = head
+            .lines()
+            .find_map(|line| {
+                line.to_ascii_lowercase().strip_prefix("content-length:")?.trim().parse().ok()
+            })
+            .unwrap_or(0);
+        while buffer.len() < length {
+            if length > REQUEST_BYTES || stream.read_buf(&mut buffer).await? == 0 {
+                return Ok(());
+            }
+        }
+        let target = head.split(' ').nth(1).unwrap_or("/");
+        let (status, kind, body) = ai::answer(target, buffer.drain(..length).collect())
+            .unwrap_or_else(|| answer(name, target, &head));
+        let head = format!(
+            "HTTP/1.1 {status} \r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
+        stream.write_all(&[head.into_bytes(), body].concat()).await?;
     }
 }
 
 /// A line for programs, a page in the server's colour for browsers.
-fn answer(name: &str, head: &str) -> String {
-    let target = head.split(' ').nth(1).unwrap_or("/");
+fn answer(name: &str, target: &str, head: &str) -> (u16, &'static str, Vec<u8>) {
     let by_browser = head.lines().any(|line| {
         let line = line.to_ascii_lowercase();
         line.starts_with("accept:") && line.contains("text/html")
@@ -99,8 +119,5 @@ fn answer(name: &str, head: &str) -> String {
     } else {
         ("text/plain", format!("{name} answers {target}\n"))
     };
-    format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    )
+    (200, kind, body.into_bytes())
 }

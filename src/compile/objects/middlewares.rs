@@ -26,7 +26,10 @@ struct Parts {
 }
 
 impl<'a> Objects<'a> {
-    fn middleware_options(&self, name: &str) -> Result<&'a Arc<middleware::Options>, Reason> {
+    pub(super) fn middleware_options(
+        &self,
+        name: &str,
+    ) -> Result<&'a Arc<middleware::Options>, Reason> {
         let (short, provider) = split(name);
         let found = self.source(provider).and_then(|source| source.middlewares.get(short));
         found.ok_or_else(|| self.missing(Kind::Middleware, name))

@@ -44,6 +44,8 @@ const MAY_BE_EMPTY: &[&str] = &[
     "http.services.mirroring.healthCheck",
     "http.services.weighted.healthCheck",
     "http.services.weighted.sticky.cookie",
+    "hub.aigateway",
+    "hub.mcpgateway",
     "log",
     "log.otlp",
     "log.otlp.grpc",

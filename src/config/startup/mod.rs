@@ -27,7 +27,7 @@ pub(crate) use cluster::Cluster;
 pub(crate) use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
 pub(crate) use not_built::not_built;
 pub(crate) use options::{
-    Api, Core, Experimental, Global, Ocsp, Ping, Plugin, ServersTransport, Spiffe,
+    Api, Core, Experimental, Global, Hub, Ocsp, Ping, Plugin, ServersTransport, Spiffe,
     TcpServersTransport, Waf,
 };
 pub(crate) use providers::{PRECEDENCE, Providers};
@@ -83,6 +83,8 @@ pub(crate) struct Startup {
     pub(crate) experimental: Option<Experimental>,
     /// Our own. The rule set of the firewall. Default: none.
     pub(crate) waf: Option<Waf>,
+    /// Our own. Limits of the AI gateway, where Traefik Hub has them. The gateway needs no switch.
+    pub(crate) hub: Option<Hub>,
     /// The other peers. Default: one peer alone.
     pub(crate) cluster: Option<Cluster>,
 }

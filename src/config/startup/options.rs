@@ -239,6 +239,26 @@ pub(crate) struct Waf {
     pub(crate) rules: String,
 }
 
+/// `hub`.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(crate) struct Hub {
+    /// Our own. For calls to models, and for the matcher `Model`.
+    pub(crate) aigateway: Option<HubGateway>,
+    /// Our own. For the middleware `mcp`.
+    pub(crate) mcpgateway: Option<HubGateway>,
+}
+
+/// `hub.aigateway` and `hub.mcpgateway`.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct HubGateway {
+    /// Our own. Bytes of a request's body; more get 413. Default: 32 MiB.
+    pub(crate) max_request_body_size: usize,
+}
+
 /// `experimental.fastProxy`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]

@@ -93,6 +93,7 @@ impl Loader {
             installing: tokio::sync::Mutex::default(),
         });
         loader.answer_surveys();
+        super::ai::start(&loader.registry.gateway, startup, store, tasks);
         let first = join_all(loader.plugins.iter().map(|plugin| loader.load(plugin)));
         let (results, ()) = tokio::join!(first, loader.start_rule_set(tasks));
         let aborts = startup.experimental.as_ref().is_some_and(|all| all.abort_on_plugin_failure);

@@ -2,7 +2,10 @@
 //!
 //! Traefik reads files, labels and keys into texts, and guests are written for that; from Kubernetes and `rest` types stay.
 
+use serde::de::DeserializeOwned;
 use serde_json::Value;
+
+use crate::config::decode;
 
 /// Beside a plugin's name: what the secrets hold that its options name, as a list of `{name, value}`. The API never shows it.
 pub(crate) const SECRETS: &str = "@secrets";
@@ -19,6 +22,16 @@ pub(super) fn reveal(options: &mut Value, secrets: &Value) {
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+/// The options of a plugin that is built in.
+pub(super) fn typed<T: DeserializeOwned + Default>(options: &Value) -> Result<T, String> {
+    match options {
+        // A label that says no more than `true`.
+        Value::Null | Value::Bool(true) => Ok(T::default()),
+        Value::String(text) if text == "true" => Ok(T::default()),
+        _ => decode::json(options.to_string().as_bytes()),
     }
 }
 

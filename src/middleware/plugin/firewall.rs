@@ -18,8 +18,8 @@ use self::guard::Guard;
 use self::incidents::Incidents;
 use self::options::Coraza;
 use super::Absent;
+use super::config::typed;
 use super::guests::OnFailure;
-use crate::config::decode;
 use crate::middleware::{BuildContext, BuildError, Shared};
 
 /// As in Traefik Hub.
@@ -73,12 +73,7 @@ impl Firewalls {
         context: &BuildContext<'_>,
     ) -> Result<Shared, BuildError> {
         let mistake = |problem: String| BuildError::option("plugin.coraza", problem);
-        let options = match options {
-            // A label that says no more than `true`.
-            Value::Null | Value::Bool(true) => Coraza::default(),
-            Value::String(text) if text == "true" => Coraza::default(),
-            _ => decode::json(options.to_string().as_bytes()).map_err(mistake)?,
-        };
+        let options: Coraza = typed(options).map_err(mistake)?;
         let options = pontoon_waf::Options::from(options);
         if options.mode == Some(Mode::Off) {
             return Ok(Absent::shared(OnFailure::Open));

@@ -125,6 +125,10 @@ impl Guests {
         self.lock().running.values().filter_map(Weak::upgrade).collect()
     }
 
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.lock().plugins.contains_key(name)
+    }
+
     pub(super) fn build(
         &self,
         name: &str,
@@ -133,7 +137,12 @@ impl Guests {
     ) -> Result<Shared, BuildError> {
         let mut tables = self.lock();
         let Some((stage, on_failure)) = tables.plugins.get(name).cloned() else {
-            let known = tables.plugins.keys().map(String::as_str).chain([firewall::NAME]);
+            let known = tables
+                .plugins
+                .keys()
+                .map(String::as_str)
+                .chain([firewall::NAME])
+                .chain(crate::ai::credentials::PLUGINS);
             let hint = nearest_of(name, known).map(|known| format!("; did you mean `{known}`?"));
             let hint = hint.unwrap_or_default();
             return Err(BuildError::Other(format!("plugin: unknown plugin type: {name}{hint}")));

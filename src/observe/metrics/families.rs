@@ -30,6 +30,10 @@ impl Families {
         }
     }
 
+    pub(super) fn extend(&mut self, more: Vec<Family>) {
+        self.0.extend(more);
+    }
+
     /// A counter without labels.
     pub(super) fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
         self.add(name, help, std::iter::once(counter(Vec::new(), value as f64)));

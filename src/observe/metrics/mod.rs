@@ -11,7 +11,7 @@ mod cells;
 mod conventions;
 mod exponential;
 mod families;
-mod family;
+pub(crate) mod family;
 mod influx;
 mod lines;
 mod otlp;
@@ -87,6 +87,10 @@ pub(crate) trait Source: Send + Sync {
     fn certificates(&self) -> Vec<Certificate>;
     fn servers(&self) -> Vec<ServerUp>;
     fn numbers(&self) -> Vec<Number>;
+    /// What is gathered in families already.
+    fn families(&self) -> Vec<Family> {
+        Vec::new()
+    }
     /// Whether the plan in force has a router of this qualified name.
     fn has_router(&self, name: &str) -> bool;
     fn has_service(&self, name: &str) -> bool;
@@ -270,6 +274,7 @@ impl Metrics {
                 families.servers(&source.servers());
             }
             families.numbers(source.numbers());
+            families.extend(source.families());
         }
         families.into_inner()
     }

@@ -93,7 +93,7 @@ fn metric(family: &Family, is_exponential: bool, since: u64, now: u64) -> Metric
             is_monotonic: true,
         }),
         Some(Value::Gauge(_)) | None => Data::Gauge(Gauge { data_points: numbers() }),
-        Some(Value::Durations(_)) if is_exponential => {
+        Some(Value::Durations(_)) if is_exponential && family.conventional_unit().is_none() => {
             let point = |one: &Point| match &one.value {
                 Value::Durations(value) => {
                     Some(exponential::point(value, attributes(one), since, now))
@@ -119,7 +119,7 @@ fn metric(family: &Family, is_exponential: bool, since: u64, now: u64) -> Metric
     Metric {
         name: family.name.clone().into_owned(),
         description: family.help.to_owned(),
-        unit: if seconds { "s" } else { "1" }.to_owned(),
+        unit: family.conventional_unit().unwrap_or(if seconds { "s" } else { "1" }).to_owned(),
         data: Some(data),
     }
 }

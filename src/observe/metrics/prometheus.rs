@@ -95,7 +95,9 @@ pub(super) fn family(from: Family) -> MetricFamily {
         Some(Value::Gauge(_)) | None => MetricType::GAUGE,
         Some(Value::Durations(_)) => MetricType::HISTOGRAM,
     });
-    family.set_name(from.name.into_owned());
+    // As OpenTelemetry's names are written for Prometheus.
+    let unit = if from.conventional_unit() == Some("s") { "_seconds" } else { "" };
+    family.set_name(from.name.replace('.', "_") + unit);
     family.set_help(from.help.to_owned());
     family.set_metric(from.points.into_iter().map(metric).collect());
     family
@@ -121,7 +123,7 @@ fn metric(point: Point) -> Metric {
 
 fn label(from: Label) -> LabelPair {
     let mut pair = LabelPair::default();
-    pair.set_name(from.name.into_owned());
+    pair.set_name(from.name.replace('.', "_"));
     pair.set_value(from.value);
     pair
 }

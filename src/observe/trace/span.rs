@@ -86,6 +86,10 @@ impl Span {
         self.set(text(key, value));
     }
 
+    pub(crate) fn number(&mut self, key: &'static str, value: u64) {
+        self.set(int(key, i64::try_from(value).unwrap_or(i64::MAX)));
+    }
+
     fn set(&mut self, attribute: KeyValue) {
         if let Some(data) = &mut self.data {
             data.attributes.push(attribute);

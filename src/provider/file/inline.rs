@@ -31,7 +31,7 @@ pub(in crate::provider) fn contents(configuration: &mut Configuration) -> Inline
     inlined
 }
 
-fn content(value: &mut FileOrContent) -> Result<(), String> {
+pub(super) fn content(value: &mut FileOrContent) -> Result<(), String> {
     if !value.is_path() {
         return Ok(());
     }

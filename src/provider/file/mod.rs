@@ -11,13 +11,13 @@
 //! become empty counts as empty after a second: whoever writes a file in its place empties it first, and may be read
 //! just then. A peer that begins to lead a cluster leaves in force what may stand in files that it cannot read.
 
+mod credentials;
 pub(super) mod inline;
 mod known;
 pub(crate) mod options;
 mod places;
 mod read;
 mod stand_in;
-pub(super) mod template;
 mod watch;
 
 use std::path::PathBuf;

@@ -6,12 +6,13 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{Source, inline, template};
+use super::{Source, credentials, inline};
 use crate::clock;
 use crate::config::decode::{self, Root};
 use crate::config::dynamic::Configuration;
 use crate::config::node::{Document, Format, SIZE_MAX};
 use crate::config::startup;
+use crate::config::template;
 use crate::config::value::read_text;
 use crate::provider::Entries;
 
@@ -210,7 +211,8 @@ fn understand(
             ((configuration, Vec::new()), mistakes)
         }
     };
-    let inlined = inline::contents(&mut configuration);
+    let mut inlined = inline::contents(&mut configuration);
+    credentials::resolve(&mut configuration, &mut inlined);
     let left_out =
         inlined.problems.into_iter().map(|text| Problem::Other(format!("{shown}: {text}")));
     let unknown = startup::unknown(&document).into_iter().chain(passed_over).map(Problem::Decode);

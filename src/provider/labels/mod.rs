@@ -17,8 +17,9 @@ use std::collections::BTreeMap;
 
 use tracing::{debug, error};
 
-use super::file::template::Template;
 use crate::config::dynamic::Configuration;
+pub(crate) use crate::config::quote::normalized;
+use crate::config::template::Template;
 
 pub(crate) use decode::{described, is_ours};
 
@@ -73,10 +74,4 @@ pub(crate) fn tell(what: &str, name: &str, labels: &BTreeMap<String, String>, pr
             debug!("{what} `{name}`: {problem}");
         }
     }
-}
-
-/// A name that can stand in a rule and in a label: letters and digits, with `-` for what is between them.
-pub(crate) fn normalized(name: &str) -> String {
-    let words = name.split(|letter: char| !letter.is_alphanumeric());
-    words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-")
 }

@@ -5,7 +5,9 @@
 //! share ends early, one on less ends late, and nobody gets more before the others are known to have less. So the
 //! shares never add up to more than the whole, whatever is lost on the way (`control::shares` is the leader's side).
 
+pub(crate) mod budgets;
 mod flights;
+pub(crate) mod ledger;
 pub(crate) mod message;
 mod rates;
 mod share;
@@ -17,7 +19,7 @@ mod tests;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -30,6 +32,7 @@ use self::message::{Claim, Grants, LeaseOf, Question};
 pub(crate) use self::rates::{Rate, Rates};
 use self::share::{Rules, Share};
 pub(crate) use self::tally::Tally;
+use crate::cores::lock;
 
 /// The share of a peer that has no requests of a busy source, as a part of the even share: enough for its first ones.
 pub(crate) const SPARE: f64 = 1.0 / 16.0;
@@ -372,9 +375,4 @@ impl Limits {
         }
         shared.heard.store(sent.to_bits(), Ordering::Relaxed);
     }
-}
-
-/// A panic while a lock was held leaves nothing half done here: go on.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,6 +6,7 @@ mod header_regexp;
 mod host;
 mod host_regexp;
 mod method;
+mod model;
 mod path;
 mod path_prefix;
 mod path_regexp;
@@ -72,6 +73,7 @@ matchers! {
     "Query" [1, 2] => Query(query::Query), literal query::build;
     "QueryRegexp" [1, 2] => QueryRegexp(Box<query_regexp::QueryRegexp>), pattern query_regexp::build;
     "ClientIP" [1] => ClientIp(Box<client_ip::ClientIp>), literal client_ip::build;
+    "Model" [1] => Model(model::Model), literal model::build;
 }
 
 /// Why arguments make no matcher.

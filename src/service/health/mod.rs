@@ -6,12 +6,13 @@ mod checker;
 mod probe;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::options::PassiveHealthCheck;
+use crate::cores::lock;
 
 pub(crate) use checker::{Checker, Probe, Rhythm, Target, Times};
 
@@ -124,10 +125,6 @@ impl Health {
     fn set_due(&self, at: Instant) {
         *lock(&self.due) = Some(at);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// `passiveHealthCheck`, ready to use.

@@ -36,7 +36,7 @@ export const partsOf = service => {
   return parts.filter(one => one.name).map(one => ({...one, name: qualified(one.name, service.provider)}));
 };
 
-const HOW = {weighted: 'splits requests', highestrandomweight: 'splits clients', mirroring: 'copies requests', failover: 'has a second one', internal: 'part of this program', missing: 'does not exist'};
+const HOW = {ai: 'asks models', weighted: 'splits requests', highestrandomweight: 'splits clients', mirroring: 'copies requests', failover: 'has a second one', internal: 'part of this program', missing: 'does not exist'};
 export const howOf = type => HOW[type] ?? type;
 
 /** `tcp/services`; HTTP goes without saying. */

@@ -14,6 +14,7 @@ use super::order::Order;
 use super::policies;
 use super::resources::{BackendRef, BackendTlsPolicy, ObjectRef, RouteRule};
 use super::sites::Shown;
+use crate::config::quote::quoted;
 use crate::provider::kubernetes::backends::{Backends, Found, Wish};
 use crate::provider::kubernetes::core::{PortRef, Service, ServicePort};
 use crate::provider::kubernetes::crd::resources::TraefikService;
@@ -25,7 +26,6 @@ use crate::provider::kubernetes::objects::{Objects, Resource, key};
 use crate::provider::kubernetes::references::References;
 use crate::provider::labels::extras::flag;
 use crate::provider::labels::normalized;
-use crate::provider::quote::quoted;
 
 /// What annotations of a service that are for us start with.
 const OPTIONS: &str = "traefik.io/service.";

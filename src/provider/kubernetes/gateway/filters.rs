@@ -5,9 +5,9 @@ use serde_json::{Map, Value, json};
 use super::backends::{Finder, Route};
 use super::conditions::Condition;
 use super::resources::{Cors, Filter, HeaderFilter, Mirror, Pattern, RewriteFilter};
+use crate::config::quote::literal;
 use crate::provider::kubernetes::crd::resources::Middleware;
 use crate::provider::kubernetes::draft::{Draft, MIDDLEWARES, SERVICES, object};
-use crate::provider::quote::literal;
 
 /// Whom filters and backends belong to.
 #[derive(Clone, Copy)]

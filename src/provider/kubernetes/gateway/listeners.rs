@@ -8,11 +8,11 @@ use super::hosts::more_precise;
 use super::resources::{AllowedNamespaces, GROUP, Listener, ListenerSet, ObjectRef};
 use super::sites::Site;
 use super::{EntryPoint, Gateways, validation};
+use crate::config::quote::quoted;
 use crate::provider::kubernetes::core::Namespace;
 use crate::provider::kubernetes::draft::Draft;
 use crate::provider::kubernetes::objects::{Meta, Object, Objects};
 use crate::provider::kubernetes::secrets;
-use crate::provider::quote::quoted;
 
 /// A listener, as routes see it.
 pub(super) struct Open<'a> {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::hosts::Hosts;
 use super::resources::{Match, Pattern};
-use crate::provider::quote::{literal, quoted};
+use crate::config::quote::{literal, quoted};
 
 /// A match, as a router has it.
 pub(super) struct Rule {

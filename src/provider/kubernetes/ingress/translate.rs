@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::KubernetesIngress;
 use super::annotations::{OfRouter, OfService};
 use super::resources::{Backend, HttpPath, Ingress, IngressClass, status};
+use crate::config::quote::quoted;
 use crate::provider::kubernetes::access::Access;
 use crate::provider::kubernetes::backends::{Backends, Rules, Wish};
 use crate::provider::kubernetes::core::{EndpointSlice, Node, Outside, Secret, Service};
@@ -19,7 +20,6 @@ use crate::provider::kubernetes::references::{References, hashed};
 use crate::provider::kubernetes::status::Status;
 use crate::provider::kubernetes::{CLASS, NOT_OF_HELM, published, secrets};
 use crate::provider::labels::normalized;
-use crate::provider::quote::quoted;
 
 /// The controller of the classes that are ours.
 const CONTROLLER: &str = "traefik.io/ingress-controller";

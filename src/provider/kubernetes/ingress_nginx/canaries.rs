@@ -8,10 +8,10 @@ use super::annotations::Annotations;
 use super::middlewares::Place;
 use super::translate::Context;
 use super::transports;
+use crate::config::quote::{literal, quoted};
 use crate::provider::kubernetes::draft::{Draft, SERVICES, object};
 use crate::provider::kubernetes::ingress::resources::{Backend, HttpPath, Ingress, IngressRule};
 use crate::provider::kubernetes::objects::Object;
-use crate::provider::quote::{literal, quoted};
 
 /// By [`spot`].
 pub(super) type Canaries<'a> = BTreeMap<[&'a str; 4], Canary<'a>>;

@@ -9,6 +9,7 @@ use super::annotations::Annotations;
 use super::canaries::{Canaries, Canary, spot};
 use super::middlewares::{self, Named, Place, reference};
 use super::transports;
+use crate::config::quote::quoted;
 use crate::provider::kubernetes::access::Access;
 use crate::provider::kubernetes::backends::{Backends, Found, Rules, Wish};
 use crate::provider::kubernetes::core::{
@@ -29,7 +30,6 @@ use crate::provider::kubernetes::objects::{Object, Objects, Watched};
 use crate::provider::kubernetes::status::Status;
 use crate::provider::kubernetes::{CLASS, NOT_OF_HELM, published, secrets};
 use crate::provider::labels::normalized;
-use crate::provider::quote::quoted;
 
 const DEFAULT_BACKEND: &str = "default-backend";
 /// After all rules.

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Knative, KnativeService};
+use crate::config::quote::quoted;
 use crate::provider::kubernetes::access::Access;
 use crate::provider::kubernetes::backends::{Backends, Rules, Wish};
 use crate::provider::kubernetes::core::{PortRef, Secret, Service};
@@ -15,7 +16,6 @@ use crate::provider::kubernetes::names::{Bearer, Names};
 use crate::provider::kubernetes::objects::{Kind, Object, Objects, Resource, Watched};
 use crate::provider::kubernetes::status::{NOW, Status};
 use crate::provider::kubernetes::{NOT_OF_HELM, secrets};
-use crate::provider::quote::quoted;
 
 const CLASS: &str = "networking.knative.dev/ingress.class";
 const OURS: &str = "traefik.ingress.networking.knative.dev";

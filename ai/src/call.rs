@@ -1,0 +1,142 @@
+//! A client's request: its bytes, and the little that routing and budgets have to know of it.
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::json::{self, Members};
+use crate::usage::estimate;
+
+const MODEL_BYTES_MAX: usize = 256;
+const OUTPUT_LIMITS: [&str; 3] = ["max_completion_tokens", "max_tokens", "max_output_tokens"];
+/// Encoded data beyond this length is taken for a picture or a document, whose tokens do not follow its size.
+const MEDIA_BYTES_MIN: usize = 4096;
+const MEDIA_TOKENS: u64 = 1024;
+
+#[derive(Debug, Clone)]
+pub struct Call {
+    pub format: Format,
+    pub bytes: Bytes,
+    /// Empty where it names none.
+    pub model: String,
+    pub streams: bool,
+    /// A stream of chat completions that has not asked for its usage.
+    pub lacks_usage: bool,
+    /// Tokens that the client allows each choice.
+    pub output_max: Option<u64>,
+    pub choices: u64,
+    /// Tokens of the prompt, by its size.
+    pub input_estimate: u64,
+}
+
+impl Call {
+    pub fn parse(format: Format, bytes: Bytes) -> Result<Self, Failure> {
+        let members = Members::parse(&bytes)?;
+        let model: String = members.get("model").unwrap_or_default();
+        if model.len() > MODEL_BYTES_MAX {
+            return Err(Failure::invalid(format!(
+                "`model` is longer than {MODEL_BYTES_MAX} bytes"
+            )));
+        }
+        let prompt = match format {
+            Format::Chat | Format::Messages => Some("messages"),
+            Format::Embeddings => Some("input"),
+            Format::Responses | Format::Gemini | Format::Custom => None,
+        };
+        if let Some(name) = prompt
+            && !members.raw(name).is_some_and(|raw| name == "input" || raw.starts_with('['))
+        {
+            return Err(Failure::invalid(format!(
+                "a request to {} needs the list `{name}`",
+                format.path()
+            )));
+        }
+        let streams = members.raw("stream") == Some("true") && format != Format::Embeddings;
+        let options =
+            members.raw("stream_options").and_then(|raw| Members::parse(raw.as_bytes()).ok());
+        let wants_usage =
+            options.is_some_and(|options| options.raw("include_usage") == Some("true"));
+        Ok(Self {
+            format,
+            model,
+            streams,
+            lacks_usage: streams && format == Format::Chat && !wants_usage,
+            output_max: OUTPUT_LIMITS.iter().filter_map(|name| members.get(name)).max(),
+            choices: members.get("n").unwrap_or(1).max(1),
+            input_estimate: input_estimate(&bytes),
+            bytes,
+        })
+    }
+
+    /// A request that is no JSON object, such as a GET or an upload.
+    pub fn opaque(bytes: Bytes) -> Self {
+        let (format, model) = (Format::Custom, String::new());
+        Self {
+            format,
+            bytes,
+            model,
+            streams: false,
+            lacks_usage: false,
+            output_max: None,
+            choices: 1,
+            input_estimate: 0,
+        }
+    }
+
+    /// The body with the members that `changes` gives; see [`Members::with`].
+    pub fn edited(
+        &self,
+        changes: impl FnOnce(&Members<'_>) -> Vec<(&'static str, Value)>,
+    ) -> Bytes {
+        let Ok(members) = Members::parse(&self.bytes) else { return self.bytes.clone() };
+        let changes = changes(&members);
+        if changes.is_empty() { self.bytes.clone() } else { members.with(&changes).into() }
+    }
+
+    /// The change that has a stream tell its usage.
+    pub fn asking_usage(&self, members: &Members<'_>) -> Option<(&'static str, Value)> {
+        self.lacks_usage.then(|| {
+            let given =
+                members.raw("stream_options").and_then(|raw| json::parse(raw.as_bytes()).ok());
+            let mut options = given.filter(Value::is_object).unwrap_or_else(|| json!({}));
+            json::set(&mut options, "include_usage", true);
+            ("stream_options", options)
+        })
+    }
+
+    /// The changes that limit each choice to `tokens`, under the name that `model` knows.
+    pub fn limiting(&self, model: &str, tokens: u64) -> [(&'static str, Value); 3] {
+        OUTPUT_LIMITS
+            .map(|name| (name, (name == self.format.output_limit(model)).then_some(tokens).into()))
+    }
+}
+
+fn input_estimate(body: &[u8]) -> u64 {
+    if body.len() < MEDIA_BYTES_MIN {
+        return estimate(body.len());
+    }
+    let is_encoded = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=:;,-".contains(byte);
+    let (mut start, mut bytes, mut media) = (0, body.len(), 0);
+    for end in memchr::memchr_iter(b'"', body) {
+        let string = body.get(start..end).unwrap_or_default();
+        if string.len() >= MEDIA_BYTES_MIN && string.iter().take(MEDIA_BYTES_MIN).all(is_encoded) {
+            bytes -= string.len();
+            media += MEDIA_TOKENS;
+        }
+        start = end + 1;
+    }
+    estimate(bytes) + media
+}
+
+/// True if `model` is `pattern`, in which `*` stands for any text.
+pub fn model_matches(pattern: &str, model: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == model };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inside = model.strip_prefix(first).and_then(|model| model.strip_suffix(last));
+    inside
+        .and_then(|inside| {
+            middle.split('*').try_fold(inside, |left, part| Some(left.split_once(part)?.1))
+        })
+        .is_some()
+}

@@ -1,0 +1,5 @@
+//! Google's Gemini API.
+
+pub(crate) mod answer;
+pub(crate) mod embeddings;
+pub(crate) mod request;

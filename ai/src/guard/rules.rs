@@ -1,0 +1,202 @@
+//! What happens to an entity that is found, and which texts of a body are looked at.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::entity::Entity;
+use crate::format::Format;
+use crate::json::{self, Query};
+
+#[derive(Debug, Clone)]
+pub struct Rule {
+    pub entities: Vec<Entity>,
+    /// Where it looks; none is everywhere.
+    pub queries: Vec<Query>,
+    /// Without one it blocks.
+    pub mask: Option<Mask>,
+    pub reason: String,
+}
+
+/// Replaces character by character, so a text keeps its length.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Mask {
+    /// Default: `*`.
+    pub char: String,
+    pub unmask_from_left: usize,
+    pub unmask_from_right: usize,
+}
+
+/// The reason of the rule that blocks.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Blocked(pub String);
+
+#[derive(Debug, Clone, Default)]
+pub struct Rules(pub Vec<Rule>);
+
+pub(super) struct Finding<'a> {
+    pub(super) range: Range<usize>,
+    rule: &'a Rule,
+}
+
+/// What `rules` find in `text` from `from` on.
+pub(super) fn find<'a>(rules: &'a [Rule], text: &str, from: usize) -> Vec<Finding<'a>> {
+    let mut found = Vec::new();
+    for rule in rules {
+        for entity in &rule.entities {
+            let ranges =
+                std::iter::successors(entity.find(text, from), |last| entity.find(text, last.end));
+            found.extend(ranges.map(|range| Finding { range, rule }));
+        }
+    }
+    found
+}
+
+/// The characters of `text` from `from` on, with what was found masked.
+pub(super) fn treat(text: &str, from: usize, found: &[Finding<'_>]) -> Result<String, Blocked> {
+    let mut masks = vec![None; text.len()];
+    for Finding { range, rule } in found {
+        let mask = rule.mask.as_ref().ok_or_else(|| Blocked(rule.reason.clone()))?;
+        let entity = text.get(range.clone()).unwrap_or_default();
+        let end = entity.chars().count().saturating_sub(mask.unmask_from_right);
+        // What is no longer than its visible ends is hidden whole.
+        let hidden =
+            if mask.unmask_from_left < end { mask.unmask_from_left..end } else { 0..entity.len() };
+        // Arguments of tools are JSON, whose escapes must stay whole.
+        let is_escape = text.get(..range.start).is_some_and(|before| before.ends_with('\\'));
+        for (at, _) in
+            entity.char_indices().take(hidden.end).skip(hidden.start.max(is_escape.into()))
+        {
+            if let Some(place) = masks.get_mut(range.start + at) {
+                *place = Some(mask.char.chars().next().unwrap_or('*'));
+            }
+        }
+    }
+    let letters = text.char_indices().skip_while(|(at, _)| *at < from);
+    Ok(letters.map(|(at, letter)| masks.get(at).copied().flatten().unwrap_or(letter)).collect())
+}
+
+/// Shows `visit` all that people or models have written. `is_free`: names of members are the user's, not those of a format.
+fn walk(
+    value: &mut Value,
+    is_free: bool,
+    visit: &mut dyn FnMut(&mut Value) -> Result<(), Blocked>,
+) -> Result<(), Blocked> {
+    match value {
+        Value::Array(items) => items.iter_mut().try_for_each(|item| walk(item, is_free, visit)),
+        Value::Object(members) => {
+            let holds_text = members.get("type").is_some_and(|kind| kind == "text");
+            members.iter_mut().try_for_each(|(name, inner)| {
+                let is_technical = match name.as_str() {
+                    "id"
+                    | "call_id"
+                    | "item_id"
+                    | "tool_call_id"
+                    | "tool_use_id"
+                    | "previous_response_id"
+                    | "model"
+                    | "type"
+                    | "role"
+                    | "object"
+                    | "signature"
+                    | "encrypted_content"
+                    | "system_fingerprint"
+                    | "obfuscation"
+                    | "finish_reason"
+                    | "stop_reason"
+                    | "service_tier"
+                    | "embedding"
+                    | "file_data" => true,
+                    "data" => inner.is_string() && !holds_text,
+                    "url" | "image_url" => json::text(inner).starts_with("data:"),
+                    _ => false,
+                };
+                let frees = inner.is_object()
+                    && matches!(name.as_str(), "input" | "arguments" | "metadata");
+                if is_technical && !is_free { Ok(()) } else { walk(inner, is_free || frees, visit) }
+            })
+        }
+        Value::String(_) => visit(value),
+        Value::Number(number) if is_free && number.is_u64() => visit(value),
+        Value::Number(_) | Value::Null | Value::Bool(_) => Ok(()),
+    }
+}
+
+/// The texts of a body, a line each.
+pub fn prose(mut body: Value) -> String {
+    let mut lines = Vec::new();
+    drop(walk(&mut body, false, &mut |value| {
+        lines.push(json::printed(value).into_owned());
+        Ok(())
+    }));
+    lines.join("\n")
+}
+
+/// Probabilities name each token, masked or not.
+pub(super) fn drop_logprobs(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(drop_logprobs),
+        Value::Object(members) => {
+            for (name, inner) in members {
+                match (name.as_str(), &mut *inner) {
+                    ("logprobs", Value::Array(items)) => items.clear(),
+                    ("logprobs", Value::Object(_)) => *inner = Value::Null,
+                    _ => drop_logprobs(inner),
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// True if something was masked.
+pub(super) fn apply(rules: &[Rule], value: &mut Value, format: Format) -> Result<bool, Blocked> {
+    let mut is_masked = false;
+    walk(value, format == Format::Custom, &mut |value| {
+        let text = json::printed(value);
+        let found = find(rules, &text, 0);
+        if !found.is_empty() {
+            *value = treat(&text, 0, &found)?.into();
+            is_masked = true;
+        }
+        Ok(())
+    })?;
+    Ok(is_masked)
+}
+
+impl Rules {
+    /// The body with what was found masked; `None` where it stays as it is. What is no JSON is one text.
+    pub fn check(&self, body: &[u8], format: Format) -> Result<Option<Bytes>, Blocked> {
+        let Ok(mut root) = json::parse(body) else {
+            let text = String::from_utf8_lossy(body);
+            let found = find(&self.0, &text, 0);
+            return if found.is_empty() {
+                Ok(None)
+            } else {
+                Ok(Some(treat(&text, 0, &found)?.into()))
+            };
+        };
+        let mut is_masked = false;
+        // Those that block come first: a mask must not hide anything from them.
+        let (masking, blocking): (Vec<_>, Vec<_>) =
+            self.0.iter().partition(|rule| rule.mask.is_some());
+        for rule in blocking.into_iter().chain(masking) {
+            let mut places: Vec<String> =
+                rule.queries.iter().flat_map(|query| query.pointers(&root)).collect();
+            places.extend(rule.queries.is_empty().then(String::new));
+            for place in places {
+                if let Some(value) = root.pointer_mut(&place) {
+                    is_masked |= apply(std::slice::from_ref(rule), value, format)?;
+                }
+            }
+        }
+        Ok(is_masked.then(|| {
+            drop_logprobs(&mut root);
+            root.to_string().into()
+        }))
+    }
+}

@@ -1,0 +1,249 @@
+//! What is read of an answer, in any format: its deltas in order, and how far it has come.
+
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use crate::failure::Failure;
+use crate::json::{printed, text};
+use crate::usage::{Reported, Usage, estimate};
+
+/// Text and arguments of one answer: some four million tokens.
+const OUTPUT_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    End,
+    Length,
+    ToolUse,
+    Refusal,
+}
+
+impl Stop {
+    /// `finish_reason`
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::End => "stop",
+            Self::Length => "length",
+            Self::ToolUse => "tool_calls",
+            Self::Refusal => "content_filter",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Text,
+    Reasoning,
+    Call { id: String, name: String },
+}
+
+/// More of an answer: text, or arguments of a call. Deltas of one kind in a row are a block.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Delta {
+    pub(crate) kind: Kind,
+    pub(crate) text: String,
+}
+
+impl Delta {
+    pub(crate) fn append_to(self, blocks: &mut Vec<Self>) {
+        match blocks.last_mut() {
+            Some(last) if last.kind == self.kind => last.text.push_str(&self.text),
+            _ => blocks.push(self),
+        }
+    }
+}
+
+/// What is known of an answer so far.
+#[derive(Debug, Clone, Default)]
+pub struct Progress {
+    pub id: String,
+    pub model: String,
+    pub stop: Option<Stop>,
+    pub failure: Option<Failure>,
+    /// Its last event was read.
+    pub is_done: bool,
+    pub(crate) reported: Usage,
+    pub(crate) input_estimate: u64,
+    /// Output since the provider last told how much there is.
+    untold_deltas: u64,
+    untold_bytes: usize,
+    bytes: usize,
+    largest_delta: usize,
+}
+
+impl Progress {
+    /// What the provider has reported, and an estimate of the rest.
+    pub fn usage(&self) -> Usage {
+        let input =
+            if self.reported.total() == 0 { self.input_estimate } else { self.reported.input };
+        Usage { input, output: self.output(), ..self.reported }
+    }
+
+    pub(crate) fn output(&self) -> u64 {
+        self.reported.output + self.untold_deltas.max(estimate(self.untold_bytes))
+    }
+
+    pub fn has_output(&self) -> bool {
+        self.bytes > 0
+    }
+
+    /// Tokens that the next event may bring, by those before it.
+    pub fn step(&self) -> u64 {
+        estimate(self.largest_delta).max(1)
+    }
+
+    pub(crate) fn count(&mut self, bytes: usize) {
+        self.untold_deltas += u64::from(bytes > 0);
+        self.untold_bytes += bytes;
+        self.bytes += bytes;
+        self.largest_delta = self.largest_delta.max(bytes);
+    }
+
+    pub(crate) fn report(&mut self, reported: Reported) {
+        let before = self.reported;
+        self.reported = reported.over(before);
+        if self.reported.output > before.output || (self.stop.is_some() && self.reported.output > 0)
+        {
+            (self.untold_deltas, self.untold_bytes) = (0, 0);
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Reader {
+    pub(crate) progress: Progress,
+    /// Read and not yet taken.
+    pub(crate) deltas: Vec<Delta>,
+    /// What has to wait for the end, since a call before it may still grow; calls with their index.
+    pub(crate) deferred: Vec<(Option<u64>, Delta)>,
+    /// The call that arguments belong to.
+    pub(crate) call: Option<Kind>,
+    pub(crate) call_index: u64,
+    lacks_arguments: bool,
+    calls: usize,
+    /// Of the provider's stream: its open block, or its next sequence number.
+    pub(crate) position: Option<u64>,
+}
+
+impl Reader {
+    pub(crate) fn new(model: &str, input_estimate: u64) -> Self {
+        let progress = Progress { model: model.to_owned(), input_estimate, ..Progress::default() };
+        Self { progress, ..Self::default() }
+    }
+
+    pub(crate) fn identify(&mut self, id: &Value, model: &Value) {
+        if self.progress.id.is_empty() {
+            text(id).clone_into(&mut self.progress.id);
+            if !text(model).is_empty() {
+                text(model).clone_into(&mut self.progress.model);
+            }
+        }
+    }
+
+    pub(crate) fn usage(&mut self, usage: &Value) {
+        if usage.is_object()
+            && let Ok(reported) = Reported::deserialize(usage)
+        {
+            self.progress.report(reported);
+        }
+    }
+
+    /// The words of the three families do not collide.
+    pub(crate) fn stop(&mut self, reason: &Value) {
+        self.progress.stop = Some(match text(reason) {
+            "" | "FINISH_REASON_UNSPECIFIED" => return,
+            "length"
+            | "model_length"
+            | "max_tokens"
+            | "max_output_tokens"
+            | "model_context_window_exceeded"
+            | "MAX_TOKENS" => Stop::Length,
+            "content_filter"
+            | "refusal"
+            | "SAFETY"
+            | "RECITATION"
+            | "LANGUAGE"
+            | "BLOCKLIST"
+            | "PROHIBITED_CONTENT"
+            | "SPII"
+            | "IMAGE_SAFETY"
+            | "IMAGE_PROHIBITED_CONTENT"
+            | "IMAGE_RECITATION" => Stop::Refusal,
+            "tool_calls" | "function_call" | "tool_use" => Stop::ToolUse,
+            _ => Stop::End,
+        });
+    }
+
+    pub(crate) fn fail(&mut self, failure: Failure) {
+        self.progress.failure.get_or_insert(failure);
+        self.progress.is_done = true;
+    }
+
+    /// Counts output, and gives its text.
+    pub(crate) fn counted(&mut self, value: &Value) -> String {
+        let text = printed(value).into_owned();
+        self.progress.count(text.len());
+        if self.progress.bytes > OUTPUT_BYTES_MAX {
+            self.fail(Failure::broken(format!(
+                "the answer has more than {OUTPUT_BYTES_MAX} bytes of text"
+            )));
+        }
+        text
+    }
+
+    pub(crate) fn say(&mut self, kind: Kind, value: &Value) {
+        let text = self.counted(value);
+        if !text.is_empty() {
+            self.push(Delta { kind, text });
+        }
+    }
+
+    /// A call of a tool; it gets an id where the provider gives none.
+    pub(crate) fn name_call(&mut self, id: &Value, name: &Value) -> Kind {
+        self.calls += 1;
+        let id = match text(id) {
+            "" => format!("call_{:.30}_{}", self.progress.id, self.calls),
+            id => id.to_owned(),
+        };
+        Kind::Call { id, name: self.counted(name) }
+    }
+
+    pub(crate) fn begin_call(&mut self, id: &Value, name: &Value) {
+        let kind = self.name_call(id, name);
+        self.push(Delta { kind, text: String::new() });
+    }
+
+    pub(crate) fn arguments(&mut self, value: &Value) {
+        if let Some(call) = self.call.clone() {
+            self.say(call, value);
+        }
+    }
+
+    fn push(&mut self, delta: Delta) {
+        if self.call.as_ref() != Some(&delta.kind) {
+            self.end_call();
+            self.call = matches!(delta.kind, Kind::Call { .. }).then(|| delta.kind.clone());
+        }
+        self.lacks_arguments = delta.text.is_empty();
+        self.deltas.push(delta);
+    }
+
+    /// Clients parse arguments, so a call without any gets an empty object.
+    pub(crate) fn end_call(&mut self) {
+        if let Some(kind) = self.call.take().filter(|_| self.lacks_arguments) {
+            self.deltas.push(Delta { kind, text: "{}".to_owned() });
+        }
+    }
+
+    /// The answer is complete.
+    pub(crate) fn finish(&mut self) {
+        for (_, delta) in std::mem::take(&mut self.deferred) {
+            self.push(delta);
+        }
+        self.end_call();
+        if matches!(self.progress.stop, None | Some(Stop::End)) {
+            self.progress.stop = Some(if self.calls > 0 { Stop::ToolUse } else { Stop::End });
+        }
+        self.progress.is_done = true;
+    }
+}

@@ -1,0 +1,240 @@
+//! Bodies that the gateway reads whole, within limits, and the answers that it gives itself.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use ::http::header::{
+    ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, RETRY_AFTER,
+};
+use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
+use bytes::Bytes;
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use percent_encoding::percent_decode_str;
+use pontoon_ai::json::{self, Members};
+use pontoon_ai::{Call, Failure, Format};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::http::{Body, BodyError, ProxyError, Reason, Request, Response};
+use crate::observe::Protocol;
+
+/// What providers take, pictures included.
+pub(crate) const REQUEST_BYTES: usize = 32 << 20;
+/// A full batch of embeddings, as numbers.
+const ANSWER_BYTES_MAX: usize = 128 << 20;
+pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
+pub(crate) const EVENTS: HeaderValue = HeaderValue::from_static("text/event-stream");
+
+/// `hub.aigateway.maxRequestBodySize`
+pub(crate) static AI_BYTES_MAX: AtomicUsize = AtomicUsize::new(REQUEST_BYTES);
+/// `hub.mcpgateway.maxRequestBodySize`
+pub(crate) static MCP_BYTES_MAX: AtomicUsize = AtomicUsize::new(REQUEST_BYTES);
+/// Bytes of all bodies that came in more than one piece.
+static ROOM: Semaphore = Semaphore::const_new(if usize::BITS < 64 { 1 << 28 } else { 1 << 30 });
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("is larger than {0} bytes")]
+    TooLarge(usize),
+    #[error("finds no room beside the other large ones")]
+    NoRoom,
+    #[error("has broken off: {0}")]
+    Broken(#[from] BodyError),
+}
+
+#[derive(Default)]
+struct Gathered {
+    bytes: Vec<u8>,
+    room: Option<SemaphorePermit<'static>>,
+}
+
+impl AsRef<[u8]> for Gathered {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+async fn gather(mut body: Body, limit: usize) -> Result<Bytes, Error> {
+    let mut all = Gathered::default();
+    if body.size_hint().lower() > limit as u64 {
+        return Err(Error::TooLarge(limit));
+    }
+    while let Some(frame) = body.frame().await {
+        let Ok(data) = frame?.into_data() else { continue };
+        if all.bytes.len() + data.len() > limit {
+            return Err(Error::TooLarge(limit));
+        }
+        if all.bytes.is_empty() && body.is_end_stream() {
+            return Ok(data);
+        }
+        let more =
+            u32::try_from(data.len()).ok().and_then(|bytes| ROOM.try_acquire_many(bytes).ok());
+        let mut more = more.ok_or(Error::NoRoom)?;
+        if let Some(before) = all.room.take() {
+            more.merge(before);
+        }
+        all.room = Some(more);
+        all.bytes.extend_from_slice(&data);
+    }
+    Ok(Bytes::from_owner(all))
+}
+
+fn is_encoded(headers: &HeaderMap) -> bool {
+    headers.get_all(CONTENT_ENCODING).iter().any(|encoding| encoding != "identity")
+}
+
+/// The body of a request, which keeps it.
+pub(crate) async fn of_request(
+    request: &mut Request,
+    limit: &AtomicUsize,
+) -> Result<Bytes, Failure> {
+    if is_encoded(request.headers()) {
+        return Err(Failure::new(
+            415,
+            "unsupported_encoding",
+            "send the body without Content-Encoding",
+        ));
+    }
+    let bytes =
+        gather(request.take_body(), limit.load(Relaxed)).await.map_err(|error| match &error {
+            Error::TooLarge(_) => Failure::new(
+                413,
+                "request_too_large",
+                format!("the body {error}, the gateway's maxRequestBodySize"),
+            ),
+            Error::NoRoom => Failure::new(503, "overloaded", format!("the body {error}")),
+            Error::Broken(_) => Failure::invalid(format!("the body {error}")),
+        })?;
+    request.replace_body(bytes.clone().into());
+    Ok(bytes)
+}
+
+pub(crate) async fn call(request: &mut Request, format: Format) -> Result<Call, Failure> {
+    Call::parse(format, of_request(request, &AI_BYTES_MAX).await?)
+}
+
+/// As [`call`], for guards: they also look at what is no JSON.
+pub(crate) async fn any_call(request: &mut Request, format: Format) -> Result<Call, Failure> {
+    let bytes = of_request(request, &AI_BYTES_MAX).await?;
+    if bytes.is_empty() || (format == Format::Custom && !json::may_be_object(&bytes)) {
+        return Ok(Call::opaque(bytes));
+    }
+    Call::parse(format, bytes)
+}
+
+/// False for what certainly has no JSON object as its body. The first bytes decide: many servers ignore the content type.
+pub(crate) async fn may_have_object(request: &mut Request) -> Result<bool, ProxyError> {
+    // The server of a gRPC stream may be the first to speak.
+    let is_grpc =
+        request.version() >= Version::HTTP_2 && Protocol::of(request.headers()) == Protocol::Grpc;
+    if request.method() != Method::POST || is_grpc {
+        return Ok(false);
+    }
+    let mut body = request.take_body();
+    let Some(frame) = body.frame().await else { return Ok(false) };
+    let (first, trailers) =
+        match frame.map_err(|error| ProxyError::client_body(&error))?.into_data() {
+            Ok(data) => (data, None),
+            Err(frame) => (Bytes::new(), frame.into_trailers().ok()),
+        };
+    let may = json::may_be_object(&first);
+    request.replace_body(if body.is_end_stream() && trailers.is_none() {
+        first.into()
+    } else {
+        body.behind(first, trailers)
+    });
+    Ok(may)
+}
+
+/// What the matcher `Model` compares; empty where the request names none.
+pub(crate) async fn model(request: &mut Request) -> Result<String, ProxyError> {
+    if !may_have_object(request).await? {
+        return Ok(String::new());
+    }
+    let named =
+        of_request(request, &AI_BYTES_MAX).await.and_then(|bytes| match Members::parse(&bytes) {
+            Ok(members) => Ok(members.get("model").unwrap_or_default()),
+            Err(json::Error::Syntax(_)) => Ok(String::new()),
+            Err(error) => Err(error.into()),
+        });
+    named
+        .map_err(|failure| ProxyError::Unread { status: status(&failure), reason: failure.message })
+}
+
+/// Gives a request another body, and has its answer come in a form that can be read.
+pub(crate) fn forward(request: &mut Request, body: Bytes) {
+    let headers = request.headers_mut();
+    headers.remove(ACCEPT_ENCODING);
+    headers.remove(EXPECT);
+    if let Some(length) = headers.get_mut(CONTENT_LENGTH) {
+        *length = body.len().into();
+    }
+    request.replace_body(body.into());
+}
+
+/// The body of an answer, which keeps it.
+pub(crate) async fn of_response(response: &mut Response) -> Result<Bytes, Failure> {
+    if is_encoded(response.headers()) {
+        return Err(Failure::broken("the answer is compressed in a way that was not asked for"));
+    }
+    let bytes = gather(std::mem::take(response.body_mut()), ANSWER_BYTES_MAX).await;
+    let bytes = bytes.map_err(|error| Failure::broken(format!("the answer {error}")))?;
+    *response.body_mut() = bytes.clone().into();
+    Ok(bytes)
+}
+
+/// Gives an answer another body.
+pub(crate) fn replace(response: &mut Response, body: impl FnOnce(Body) -> Body) {
+    response.headers_mut().remove(CONTENT_LENGTH);
+    *response.body_mut() = body(std::mem::take(response.body_mut()));
+}
+
+pub(crate) fn media_type(response: &Response) -> &str {
+    response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// True for events that can be read as they come.
+pub(crate) fn is_stream(response: &Response) -> bool {
+    let kind = media_type(response).get(..EVENTS.len());
+    kind.is_some_and(|kind| kind.eq_ignore_ascii_case("text/event-stream"))
+        && !is_encoded(response.headers())
+}
+
+/// By its path as servers read it.
+pub(crate) fn format(request: &Request) -> Format {
+    Format::of_path(&percent_decode_str(request.uri().path()).decode_utf8_lossy())
+}
+
+/// The format in which a client expects errors.
+pub(crate) fn dialect(request: &Request) -> Format {
+    match format(request) {
+        Format::Custom if request.headers().contains_key("anthropic-version") => Format::Messages,
+        format => format,
+    }
+}
+
+pub(crate) fn answer(media_type: HeaderValue, body: impl Into<Body>) -> Response {
+    let mut response = Response::new(body.into());
+    response.headers_mut().insert(CONTENT_TYPE, media_type);
+    response
+}
+
+fn status(failure: &Failure) -> StatusCode {
+    StatusCode::from_u16(failure.status).unwrap_or(StatusCode::BAD_GATEWAY)
+}
+
+pub(crate) fn refusal(format: Format, failure: Failure) -> Response {
+    let mut response = answer(JSON, failure.body(format).to_string());
+    *response.status_mut() = status(&failure);
+    response.extensions_mut().insert(Reason(failure.message.into()));
+    response
+}
+
+/// Tells an SDK when to ask again, and whether to do so by itself.
+pub(crate) fn advise(response: &mut Response, wait: Duration, is_worth_it: bool) {
+    let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
+    response.headers_mut().insert(RETRY_AFTER, seconds.max(1).into());
+    if !is_worth_it {
+        response.headers_mut().insert("x-should-retry", HeaderValue::from_static("false"));
+    }
+}

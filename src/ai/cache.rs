@@ -1,0 +1,91 @@
+//! The answer cache of all peers: consistent hashing says which of them holds a scope. One that does not answer costs a miss.
+
+use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
+
+use hashring::HashRing;
+use pontoon_cluster::Cluster;
+use tokio::time::Instant;
+
+use super::shard::{Question, Reply, Shard};
+use crate::cores::lock;
+
+/// Of questions to other peers. It never changes: releases differ.
+pub(crate) const TOPIC: &str = "ai-cache";
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the ring stays as it is.
+const RING_KEPT: Duration = Duration::from_secs(1);
+const PLACES: u32 = 64;
+
+struct Ring {
+    made: Instant,
+    own: String,
+    places: HashRing<(String, u32)>,
+}
+
+#[derive(Default)]
+pub(crate) struct Cache {
+    pub(crate) shard: Mutex<Shard>,
+    pub(crate) cluster: OnceLock<Cluster>,
+    ring: Mutex<Option<Ring>>,
+}
+
+impl Cache {
+    /// `None` for this peer.
+    fn owner(&self, scope: &str) -> Option<(&Cluster, String)> {
+        let (cluster, mut ring) = (self.cluster.get()?, lock(&self.ring));
+        ring.take_if(|ring| ring.made.elapsed() > RING_KEPT);
+        let ring = ring.get_or_insert_with(|| {
+            let (status, mut places) = (cluster.status(), HashRing::new());
+            let living = status.peers.iter().filter(|peer| peer.reachable);
+            places.batch_add(
+                living
+                    .flat_map(|peer| (0..PLACES).map(|place| (peer.name.clone(), place)))
+                    .collect(),
+            );
+            Ring { made: Instant::now(), own: status.name, places }
+        });
+        let (owner, _) = ring.places.get(&scope)?;
+        (*owner != ring.own).then(|| (cluster, owner.clone()))
+    }
+
+    /// Asks who holds `scope`. The question is on its way whether or not the reply is waited for.
+    pub(crate) fn ask(
+        &self,
+        scope: &str,
+        question: Question,
+    ) -> impl Future<Output = Reply> + Send + use<> {
+        let asked = match self.owner(scope) {
+            Some((cluster, peer)) => Ok(cluster.ask_peer(
+                peer,
+                TOPIC,
+                serde_json::to_vec(&question).unwrap_or_default(),
+                ANSWER_TIMEOUT,
+            )),
+            None => Err(lock(&self.shard).answer(question)),
+        };
+        async move {
+            match asked {
+                Ok(remote) => remote
+                    .await
+                    .and_then(|reply| serde_json::from_slice(&reply).ok())
+                    .unwrap_or_default(),
+                Err(own) => own,
+            }
+        }
+    }
+
+    /// The replies of all peers in reach, by their names.
+    pub(crate) async fn ask_all(&self, own_name: &str, question: Question) -> Vec<(String, Reply)> {
+        let bytes = serde_json::to_vec(&question).unwrap_or_default();
+        let mut replies = vec![(own_name.to_owned(), lock(&self.shard).answer(question))];
+        if let Some(cluster) = self.cluster.get() {
+            let told = cluster.ask_others(TOPIC, bytes, 4 * ANSWER_TIMEOUT).await;
+            replies
+                .extend(told.into_iter().filter_map(|(peer, reply)| {
+                    Some((peer, serde_json::from_slice(&reply).ok()?))
+                }));
+        }
+        replies
+    }
+}

@@ -1,0 +1,36 @@
+//! Who asks, as `api-key` and `jwt` have found: what budgets, caches and policies behind them go by.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use crate::http::Exchange;
+
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct Caller {
+    pub(crate) key: Option<Arc<str>>,
+    /// The hash of the key: a name may be given again, to somebody else.
+    pub(crate) key_sha256: Option<[u8; 32]>,
+    pub(crate) claims: Option<Arc<Value>>,
+}
+
+impl Caller {
+    pub(crate) fn of(exchange: &Exchange) -> Self {
+        exchange.record().notes.get().cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn note(exchange: &Exchange, change: impl FnOnce(&mut Self)) {
+        change(exchange.record().notes.get_or_insert_default());
+    }
+
+    /// The name of the key, else the subject of the token.
+    pub(crate) fn name(&self) -> Option<Arc<str>> {
+        self.key.clone().or_else(|| Some(self.claims.as_ref()?.get("sub")?.as_str()?.into()))
+    }
+}
+
+/// A member by its name, or by a path with dots.
+pub(crate) fn member<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
+    let below = |(at, _)| member(object.get(path.get(..at)?)?, path.get(at + 1..)?);
+    object.get(path).or_else(|| path.match_indices('.').find_map(below))
+}

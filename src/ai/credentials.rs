@@ -1,0 +1,103 @@
+//! Credentials among the gateway's options: where they stand, and how the API shows them.
+
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+use crate::hex;
+
+/// The middlewares of the gateway, under their names in `plugin`.
+pub(crate) const PLUGINS: [&str; 18] = [
+    "ai-quota",
+    "ai-rate-limit",
+    "api-key",
+    "apiKey",
+    "chat-completion",
+    "chat-completion-content-guard",
+    "chat-completion-llm-guard",
+    "chat-completion-llm-guard-custom",
+    "chat-completion-semantic-cache",
+    "content-guard",
+    "jwt",
+    "llm-guard",
+    "llm-guard-custom",
+    "mcp",
+    "messages-api",
+    "parallel-llm-guard",
+    "responses-api",
+    "semantic-cache",
+];
+const SECRETS: [&str; 7] =
+    ["token", "apiKey", "headers", "signingSecret", "secretValues", "password", "jwksFile"];
+const PLACEHOLDER: &str = "hidden:";
+
+/// Labels may have lost the case of a name.
+pub(crate) fn plugin(name: &str) -> Option<&'static str> {
+    PLUGINS.into_iter().find(|known| known.eq_ignore_ascii_case(name))
+}
+
+/// The token to use. The file provider has put that of `tokenFile` or `tokenEnv` in its place, and cleared those.
+pub(crate) fn token<'a>(token: &'a str, file: &str, variable: &str) -> Result<&'a str, String> {
+    let unread = |option: &str, name: &str| {
+        format!(
+            "`{option}`: `{name}` is missing or empty, or is named elsewhere than in a configuration file"
+        )
+    };
+    match token.trim() {
+        _ if !file.is_empty() => Err(unread("tokenFile", file)),
+        _ if !variable.is_empty() => Err(unread("tokenEnv", variable)),
+        token if token.starts_with("urn:k8s:secret:") => {
+            Err("`token` names a secret that Kubernetes has not given".to_owned())
+        }
+        token if !token.bytes().all(|byte| byte.is_ascii_graphic()) => {
+            Err("the token has a blank, or a character that is not ASCII".to_owned())
+        }
+        token => Ok(token),
+    }
+}
+
+/// Shows `visit` each credential in the member `kind` of a service or a middleware.
+pub(crate) fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
+    fn walk(value: &mut Value, is_secret: bool, visit: &mut dyn FnMut(&mut Value)) {
+        match value {
+            Value::Array(items) => items.iter_mut().for_each(|item| walk(item, is_secret, visit)),
+            Value::Object(members) => {
+                for (name, inner) in members {
+                    walk(
+                        inner,
+                        is_secret || SECRETS.iter().any(|secret| secret.eq_ignore_ascii_case(name)),
+                        visit,
+                    );
+                }
+            }
+            Value::String(text) if text.is_empty() || text.starts_with("urn:k8s:secret:") => {}
+            Value::String(_) | Value::Number(_) if is_secret => visit(value),
+            _ => {}
+        }
+    }
+    match (kind, options) {
+        ("ai", options) => walk(options, false, visit),
+        ("plugin", Value::Object(plugins)) => {
+            plugins
+                .iter_mut()
+                .filter(|(name, _)| plugin(name).is_some())
+                .for_each(|(_, options)| walk(options, false, visit));
+        }
+        _ => {}
+    }
+}
+
+/// Shows `visit` each credential of a service or a middleware.
+pub(crate) fn each_in(object: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
+    for (kind, options) in object.as_object_mut().into_iter().flatten() {
+        each(kind, options, visit);
+    }
+}
+
+/// What stands for a credential in a document that is read, and keeps it when the document is written back.
+pub(crate) fn placeholder(credential: &Value) -> Value {
+    format!("{PLACEHOLDER}{:.8}", hex::lower(&Sha256::digest(credential.to_string()))).into()
+}
+
+pub(crate) fn has_placeholder(text: &str) -> bool {
+    text.contains(PLACEHOLDER)
+}

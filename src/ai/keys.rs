@@ -1,0 +1,59 @@
+//! API keys. Only their hashes are kept: they are random, so a quick hash is enough.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use pontoon_options::options;
+use serde::{Deserialize, Serialize};
+
+use super::budget::{Limit, LimitsOptions};
+
+/// Of keys and middlewares that name none.
+pub(crate) const GROUP: &str = "default";
+
+/// A key as it is configured, or stored in the log.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(crate) struct KeyOptions {
+    pub(crate) name: String,
+    pub(crate) sha256: String,
+    pub(crate) group: String,
+    pub(crate) rate_limit: LimitsOptions,
+    pub(crate) quota: LimitsOptions,
+    pub(crate) created: String,
+    pub(crate) by: String,
+}
+
+pub(crate) struct Key {
+    pub(crate) name: Arc<str>,
+    pub(crate) group: String,
+    pub(crate) limits: Vec<Arc<Limit>>,
+}
+
+/// By their hashes, in lower-case hex.
+pub(crate) type Keys = HashMap<String, Arc<Key>>;
+
+impl KeyOptions {
+    /// `owner` is who has the key: a middleware, or the cluster.
+    pub(crate) fn build(&self, owner: &str) -> Result<(String, Arc<Key>), String> {
+        let is_plain = |letter: char| letter.is_alphanumeric() || "-_.@".contains(letter);
+        if !self.name.starts_with(char::is_alphanumeric)
+            || self.name.len() > 64
+            || !self.name.chars().all(is_plain)
+        {
+            return Err("the `name` of a key begins with a letter or a digit, and has up to 64 bytes of those and of `-_.@`".to_owned());
+        }
+        let sha256 = self.sha256.trim().to_ascii_lowercase();
+        if sha256.len() != 64 || !sha256.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(format!(
+                "key `{}`: `sha256` is the 64 digits that `printf %s KEY | sha256sum` prints",
+                self.name
+            ));
+        }
+        let limits =
+            [self.rate_limit.build(owner, true)?, self.quota.build(owner, false)?].concat();
+        let group = if self.group.is_empty() { GROUP } else { &self.group }.to_owned();
+        Ok((sha256, Arc::new(Key { name: self.name.as_str().into(), group, limits })))
+    }
+}

@@ -1,0 +1,189 @@
+//! Follows an answer to its end, for whoever counts its tokens.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::{Body as HttpBody, Frame};
+use pontoon_ai::{Answer, Call, Failure, Format, Progress, Relay, Stop, Usage};
+
+use super::body;
+use super::price::Price;
+use crate::clock;
+use crate::http::{Body, BodyError, Response};
+use crate::timer::Timer;
+
+/// Events without output that are held back, so that another target can still take over.
+const OPENING_BYTES_MAX: usize = 256 << 10;
+/// How long a provider may take to end its body behind the last event; then its connection is given up.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// Among a response's extensions: it is counted in the statistics already.
+#[derive(Clone, Copy)]
+pub(crate) enum Served {
+    Target(Option<Price>),
+    /// By a cache or a guard: no model was asked.
+    Free,
+    /// A guard has refused the answer, which has cost this much.
+    Withheld(Usage),
+}
+
+pub(crate) trait Meter: Send + Unpin + 'static {
+    /// Up to how many tokens of output a stream may go on; `None` ends it.
+    fn poll_room(&mut self, _cx: &mut Context<'_>, _progress: &Progress) -> Poll<Option<u64>> {
+        Poll::Ready(Some(u64::MAX))
+    }
+
+    /// A stream has brought its first output.
+    fn begin(&mut self) {}
+
+    /// The answer is over, or the client has gone. `whole` is its body, unless it was a stream.
+    fn finish(self, progress: &Progress, whole: Option<&[u8]>);
+}
+
+/// A successful `response` in the format of `call`, followed by `meter`.
+pub(crate) async fn metered(mut response: Response, call: &Call, meter: impl Meter) -> Response {
+    if body::is_stream(&response) {
+        body::replace(&mut response, |source| {
+            Body::stream(Relayed::new(source, call.format, call, meter))
+        });
+        return response;
+    }
+    let is_read = call.format != Format::Custom || body::media_type(&response).contains("json");
+    let whole = if is_read { body::of_response(&mut response).await } else { Ok(Bytes::new()) };
+    let bytes = whole.clone().unwrap_or_default();
+    meter.finish(&Answer::progress(&bytes, call), Some(&bytes));
+    whole.map_or_else(|failure| body::refusal(call.format, failure), |_| response)
+}
+
+/// A provider's stream as a client's body. Dropping it closes the provider's connection.
+pub(crate) struct Relayed<M: Meter> {
+    source: Option<Body>,
+    relay: Relay,
+    meter: Option<M>,
+    opening: Vec<u8>,
+    has_begun: bool,
+    /// Longest silence of the provider.
+    pub(crate) idle: Option<Duration>,
+    timer: Timer,
+    is_waiting: bool,
+}
+
+impl<M: Meter> Relayed<M> {
+    pub(crate) fn new(source: Body, from: Format, call: &Call, meter: M) -> Self {
+        Self {
+            source: Some(source),
+            relay: Relay::new(from, call, clock::coarse_seconds()),
+            meter: Some(meter),
+            opening: Vec::new(),
+            has_begun: false,
+            idle: None,
+            timer: Timer::default(),
+            is_waiting: false,
+        }
+    }
+
+    pub(crate) fn progress(&self) -> &Progress {
+        self.relay.progress()
+    }
+
+    /// Waits for the first output, or for the end of the answer.
+    pub(crate) async fn open(&mut self) {
+        while !self.has_begun && !self.progress().is_done && self.opening.len() < OPENING_BYTES_MAX
+        {
+            let Some(events) = poll_fn(|cx| self.poll_events(cx)).await else { return };
+            self.opening.extend_from_slice(&events);
+        }
+    }
+
+    /// Ends it before anything has gone to the client.
+    pub(crate) fn fail(&mut self, failure: Failure) {
+        self.relay.fail(failure);
+    }
+
+    fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        let events = ready!(self.poll_relay(cx));
+        let progress = self.relay.progress();
+        if !self.has_begun
+            && progress.has_output()
+            && let Some(meter) = &mut self.meter
+        {
+            self.has_begun = true;
+            meter.begin();
+        }
+        // Before the client has the last event, since its next request may follow at once.
+        if let Some(meter) = self.meter.take_if(|_| progress.is_done) {
+            meter.finish(progress, None);
+            self.idle = Some(LINGER);
+        }
+        Poll::Ready(Some(events).filter(|events| !events.is_empty()))
+    }
+
+    /// Empty at the end.
+    fn poll_relay(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
+        let Some(source) = &mut self.source else { return Poll::Ready(Bytes::new()) };
+        let room = match &mut self.meter {
+            Some(meter) if self.relay.progress().stop.is_none() => {
+                ready!(meter.poll_room(cx, self.relay.progress()))
+            }
+            _ => Some(u64::MAX),
+        };
+        let last = loop {
+            let Some(room) = room else { break self.relay.cut(Stop::Length) };
+            if let Some(events) = self.relay.pull(room) {
+                return Poll::Ready(events);
+            }
+            let Poll::Ready(frame) = Pin::new(&mut *source).poll_frame(cx) else {
+                if !std::mem::replace(&mut self.is_waiting, true) {
+                    self.timer.set_after(self.idle);
+                }
+                ready!(self.timer.poll(cx));
+                break self.relay.end(Some(Failure::new(
+                    504,
+                    "timeout",
+                    "the provider has fallen silent",
+                )));
+            };
+            self.is_waiting = false;
+            let fed = match frame {
+                // Behind a failure a provider might go on for ever.
+                Some(Ok(_)) if self.relay.is_given_up() => break Bytes::new(),
+                Some(Ok(frame)) => self.relay.feed(frame.into_data().unwrap_or_default()),
+                Some(Err(_)) => Err(Failure::broken("the provider has broken off")),
+                None => break self.relay.end(None),
+            };
+            if let Err(failure) = fed {
+                break self.relay.end(Some(failure));
+            }
+        };
+        self.source = None;
+        Poll::Ready(last)
+    }
+}
+
+impl<M: Meter> HttpBody for Relayed<M> {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let events = if self.opening.is_empty() {
+            ready!(self.poll_events(cx))
+        } else {
+            Some(std::mem::take(&mut self.opening).into())
+        };
+        Poll::Ready(events.map(|events| Ok(Frame::data(events))))
+    }
+}
+
+impl<M: Meter> Drop for Relayed<M> {
+    fn drop(&mut self) {
+        if let Some(meter) = self.meter.take() {
+            meter.finish(self.relay.progress(), None);
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! The part of the answer cache that one peer holds: in memory, and least recently used first out.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use pontoon_ai::question::distance;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+const BYTES_MAX: usize = 256 << 20;
+/// Each look-up compares with all entries of its scope.
+const SCOPE_ENTRIES_MAX: usize = 512;
+const LISTED_MAX: usize = 500;
+
+/// What the API shows of an entry: nothing that was asked or answered.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct About {
+    /// The hash of the tenant and the whole request.
+    pub(crate) id: String,
+    pub(crate) middleware: String,
+    pub(crate) key: String,
+    pub(crate) model: String,
+    pub(crate) bytes: usize,
+    pub(crate) hits: u64,
+    pub(crate) age_seconds: u64,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) about: About,
+    /// The hash of the tenant and of all that must be equal: vectors are compared only within it.
+    pub(crate) scope: String,
+    /// Empty for an answer to this very request alone.
+    pub(crate) vector: Vec<f32>,
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) media_type: String,
+    pub(crate) body: String,
+}
+
+/// Which entries; what is `None` may be anything.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Filter {
+    pub(crate) id: Option<String>,
+    pub(crate) middleware: Option<String>,
+    pub(crate) key: Option<String>,
+    pub(crate) model: Option<String>,
+}
+
+impl Filter {
+    fn takes(&self, about: &About) -> bool {
+        let pairs = [
+            (&self.id, &about.id),
+            (&self.middleware, &about.middleware),
+            (&self.key, &about.key),
+            (&self.model, &about.model),
+        ];
+        pairs.iter().all(|(wanted, value)| wanted.as_ref().is_none_or(|wanted| wanted == *value))
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Question {
+    Find { scope: String, id: String, vector: Vec<f32>, distance_max: f32 },
+    Put(Box<Entry>),
+    List(Filter),
+    Drop(Filter),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Hit {
+    pub(crate) id: String,
+    pub(crate) distance: f32,
+    pub(crate) media_type: String,
+    pub(crate) body: String,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Reply {
+    pub(crate) hit: Option<Hit>,
+    /// The most recently used of those that are counted.
+    pub(crate) entries: Vec<About>,
+    pub(crate) count: usize,
+}
+
+struct Stored {
+    entry: Box<Entry>,
+    at: Instant,
+}
+
+impl Stored {
+    fn is_fresh(&self, now: Instant) -> bool {
+        self.entry.ttl.is_none_or(|ttl| now - self.at < ttl)
+    }
+
+    fn size(&self) -> usize {
+        self.entry.body.capacity() + 4 * self.entry.vector.capacity() + 1024
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Shard {
+    /// By the turn in which they were last used.
+    entries: BTreeMap<u64, Stored>,
+    scopes: HashMap<String, Vec<u64>>,
+    turn: u64,
+    bytes: usize,
+}
+
+impl Shard {
+    pub(crate) fn answer(&mut self, question: Question) -> Reply {
+        let (mut reply, now) = (Reply::default(), Instant::now());
+        match question {
+            Question::Find { scope, id, vector, distance_max } => {
+                reply.hit = self.find(&scope, &id, &vector, distance_max);
+            }
+            Question::Put(entry) => self.insert(Stored { entry, at: now }),
+            Question::List(filter) => {
+                let found = self
+                    .entries
+                    .values()
+                    .rev()
+                    .filter(|stored| stored.is_fresh(now) && filter.takes(&stored.entry.about));
+                let about = |Stored { entry, at }: &Stored| About {
+                    age_seconds: (now - *at).as_secs(),
+                    bytes: entry.body.len(),
+                    ..entry.about.clone()
+                };
+                (reply.count, reply.entries) =
+                    (found.clone().count(), found.take(LISTED_MAX).map(about).collect());
+            }
+            Question::Drop(filter) => {
+                reply.count = self.remove_all(|stored| filter.takes(&stored.entry.about));
+            }
+        }
+        reply
+    }
+
+    pub(crate) fn expire(&mut self) {
+        let now = Instant::now();
+        self.remove_all(|stored| !stored.is_fresh(now));
+    }
+
+    fn within(&self, scope: &str) -> impl Iterator<Item = (u64, &Stored)> {
+        self.scopes
+            .get(scope)
+            .into_iter()
+            .flatten()
+            .filter_map(|turn| Some((*turn, self.entries.get(turn)?)))
+    }
+
+    fn find(&mut self, scope: &str, id: &str, vector: &[f32], distance_max: f32) -> Option<Hit> {
+        let now = Instant::now();
+        let near = self.within(scope).filter(|(_, stored)| stored.is_fresh(now)).filter_map(
+            |(turn, Stored { entry, .. })| {
+                let distance =
+                    if entry.about.id == id { 0.0 } else { distance(vector, &entry.vector)? };
+                (distance <= distance_max).then_some((turn, distance))
+            },
+        );
+        let (turn, distance) = near.min_by(|one, other| one.1.total_cmp(&other.1))?;
+        let mut stored = self.remove(turn)?;
+        let entry = &mut stored.entry;
+        entry.about.hits += 1;
+        let hit = Hit {
+            id: entry.about.id.clone(),
+            distance,
+            media_type: entry.media_type.clone(),
+            body: entry.body.clone(),
+        };
+        self.insert(stored);
+        Some(hit)
+    }
+
+    fn insert(&mut self, stored: Stored) {
+        let Entry { scope, about, .. } = &*stored.entry;
+        let twin = self
+            .within(scope)
+            .find(|(_, known)| known.entry.about.id == about.id)
+            .map(|(turn, _)| turn);
+        let oldest = self
+            .scopes
+            .get(scope)
+            .filter(|turns| turns.len() >= SCOPE_ENTRIES_MAX)
+            .and_then(|turns| turns.first());
+        if let Some(turn) = twin.or(oldest.copied()) {
+            self.remove(turn);
+        }
+        self.turn += 1;
+        self.bytes += stored.size();
+        self.scopes.entry(scope.clone()).or_default().push(self.turn);
+        self.entries.insert(self.turn, stored);
+        while self.bytes > BYTES_MAX
+            && let Some(&oldest) = self.entries.keys().next()
+        {
+            self.remove(oldest);
+        }
+    }
+
+    fn remove(&mut self, turn: u64) -> Option<Stored> {
+        let stored = self.entries.remove(&turn)?;
+        self.bytes -= stored.size();
+        let turns = self.scopes.get_mut(&stored.entry.scope)?;
+        turns.retain(|known| *known != turn);
+        if turns.is_empty() {
+            self.scopes.remove(&stored.entry.scope);
+        }
+        Some(stored)
+    }
+
+    fn remove_all(&mut self, goes: impl Fn(&Stored) -> bool) -> usize {
+        let turns: Vec<u64> =
+            self.entries.iter().filter(|(_, stored)| goes(stored)).map(|(turn, _)| *turn).collect();
+        turns.into_iter().filter_map(|turn| self.remove(turn)).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(shard: &mut Shard, id: usize, ttl: Option<Duration>) {
+        let about = About { id: id.to_string(), ..About::default() };
+        shard.answer(Question::Put(Box::new(Entry { about, ttl, ..Entry::default() })));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_go_by_age_and_by_disuse_and_leave_nothing() {
+        let mut shard = Shard::default();
+        for id in 0..=SCOPE_ENTRIES_MAX {
+            put(&mut shard, id, Some(Duration::from_secs(5)));
+            assert!(shard.find("", "0", &[], 0.0).is_some());
+        }
+        assert!(shard.find("", "1", &[], 0.0).is_none());
+        tokio::time::advance(Duration::from_secs(5)).await;
+        assert!(shard.find("", "0", &[], 0.0).is_none());
+        shard.expire();
+        assert_eq!((shard.bytes, shard.scopes.len()), (0, 0));
+    }
+}

@@ -1,0 +1,82 @@
+//! The targets of all services: what they cost, and which of them rest after a failure.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use pontoon_ai::model_matches;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::price::Price;
+use crate::cores::lock;
+
+/// However long a provider asks to be left alone.
+const REST_MAX: Duration = Duration::from_mins(10);
+
+/// What is told of a target.
+#[derive(Debug, Default)]
+pub(crate) struct Profile {
+    /// `SERVICE/TARGET`
+    pub(crate) id: Arc<str>,
+    /// What clients ask for; it may have `*`.
+    pub(crate) model: String,
+    /// `gen_ai.provider.name`
+    pub(crate) provider: &'static str,
+    pub(crate) url: Arc<str>,
+    pub(crate) price: Option<Price>,
+}
+
+#[derive(Default)]
+pub(crate) struct Targets {
+    /// Plans hold them.
+    profiles: Mutex<Vec<Weak<Profile>>>,
+    rests: Mutex<BTreeMap<Arc<str>, Instant>>,
+    /// Requests take no lock while it is false.
+    has_rests: AtomicBool,
+    /// A rest has begun here, and other peers should know.
+    pub(crate) news: Notify,
+}
+
+impl Targets {
+    pub(crate) fn add(&self, profile: Profile) -> Arc<Profile> {
+        let (mut profiles, profile) = (lock(&self.profiles), Arc::new(profile));
+        profiles.retain(|known| known.strong_count() > 0);
+        profiles.push(Arc::downgrade(&profile));
+        profile
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Profile>> {
+        lock(&self.profiles).iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// The highest price at which `model` may be served.
+    pub(crate) fn price(&self, model: &str) -> Option<Price> {
+        let prices = self
+            .all()
+            .into_iter()
+            .filter_map(|target| target.price.filter(|_| model_matches(&target.model, model)));
+        prices
+            .max_by(|one, other| (one.input + one.output).total_cmp(&(other.input + other.output)))
+    }
+
+    /// True where the target did not rest before.
+    pub(crate) fn rest(&self, id: Arc<str>, time: Duration) -> bool {
+        let (mut rests, now) = (lock(&self.rests), Instant::now());
+        self.has_rests.store(true, Relaxed);
+        let until = rests.entry(id).or_insert(now);
+        std::mem::replace(until, (*until).max(now + time.min(REST_MAX))) <= now
+    }
+
+    /// Those that rest, and for how much longer.
+    pub(crate) fn resting(&self) -> BTreeMap<Arc<str>, Duration> {
+        if !self.has_rests.load(Relaxed) {
+            return BTreeMap::new();
+        }
+        let (mut rests, now) = (lock(&self.rests), Instant::now());
+        rests.retain(|_, until| *until > now);
+        self.has_rests.store(!rests.is_empty(), Relaxed);
+        rests.iter().map(|(id, until)| (id.clone(), *until - now)).collect()
+    }
+}

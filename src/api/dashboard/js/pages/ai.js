@@ -1,0 +1,51 @@
+// The AI gateway of all peers: tokens, money and errors by model, key and target, and who is near a limit.
+import {get} from '../api.js';
+import {h} from '../element.js';
+import {figure} from '../figures.js';
+import {icon} from '../icons.js';
+import {duration, isolate, number, percent} from '../text.js';
+
+export const title = () => 'AI gateway';
+export const load = () => get('ai');
+
+const ROWS_MAX = 100;
+const money = value => value.toLocaleString('en', value > 0 && value < 1 ? {maximumSignificantDigits: 2} : {minimumFractionDigits: 2, maximumFractionDigits: 2});
+const count = name => row => number(row[name] ?? 0);
+const tokens = row => (row.inputTokens ?? 0) + (row.outputTokens ?? 0);
+const firstToken = row => row.streams ? `${number(1000 * row.firstTokenSeconds / row.streams)} ms` : '–';
+const hits = row => count('cacheHits')(row) + (row.shadowHits ? ` (${number(row.shadowHits)} in shadow)` : '');
+const OF_CALLS = [['Calls', count('requests')], ['Errors', count('errors')], ['Tokens in', count('inputTokens')], ['Tokens out', count('outputTokens')],
+  ['Cost', row => money(row.cost ?? 0)], ['First token', firstToken]];
+const OF_CLIENTS = [...OF_CALLS, ['Cache hits', hits], ['Refused', count('refused')]];
+
+const part = (heading, length, content) => length ? [h('section', {class: 'part'}, h('h2', {}, heading, h('span', {class: 'count'}, length)), content)] : [];
+const table = (heading, first, rows, columns) => {
+  const all = Object.entries(rows ?? {}).sort(([, one], [, other]) => tokens(other) - tokens(one));
+  return part(heading, all.length, h('div', {class: 'usage', tabindex: '0', role: 'group', 'aria-label': heading}, h('table', {},
+    h('thead', {}, h('tr', {}, [[first], ...columns].map(([name]) => h('th', {scope: 'col'}, name)))),
+    h('tbody', {}, all.slice(0, ROWS_MAX).map(([name, row]) => h('tr', {}, h('th', {scope: 'row'}, name ? isolate(name) : 'none'),
+      columns.map(([, cell]) => h('td', {}, cell(row)))))))));
+};
+const list = (heading, rows) => part(heading, rows.length, h('ul', {class: 'problems'}, rows));
+const budget = ({owner, source, kind, unit, period, used, limit}) => {
+  const [state, word] = used >= 0.95 * limit ? ['bad', 'used up'] : used >= 0.8 * limit ? ['warn', 'near its limit'] : ['ok', 'has room'];
+  const amounts = unit === 'money' ? `cost ${money(used)} of ${money(limit)}` : `${number(used)} of ${number(limit)} ${unit}`;
+  return h('li', {}, icon(state, word), h('div', {}, isolate(source), h('p', {}, `${percent(used, limit)}: ${amounts} in ${period}; ${kind} of `, isolate(owner))));
+};
+const rest = ([name, target]) => h('li', {}, icon('warn', 'has failed'),
+  h('div', {}, isolate(name), h('p', {}, `Has failed, and is asked last for another ${duration(target.restsSeconds)}`)));
+
+export const view = ({usage, targets, budgets}) => {
+  if (!usage.models && !Object.keys(targets).length && !budgets.length) return [h('h1', {}, title()), h('div', {class: 'empty large'}, h('h2', {}, 'No model is served'),
+    h('p', {}, 'Give a router a service with ', h('code', {}, 'ai: {targets: [{provider: ollama}]}'), ', or try ', h('code', {}, 'pontoon demo --ai'), '.'))];
+  const sum = {};
+  for (const row of Object.values(usage.models ?? {})) for (const [name, value] of Object.entries(row)) sum[name] = (sum[name] ?? 0) + value;
+  return [h('h1', {}, title()), h('p', {class: 'hint'}, 'All peers in reach, since each has started.'),
+    h('dl', {class: 'figures'}, figure('Tokens', number(tokens(sum)), ''), figure('Cost', money(sum.cost ?? 0), ''), figure('First token', firstToken(sum), 'mean'),
+      figure('Errors', count('errors')(sum), `of ${count('requests')(sum)} calls`)),
+    ...list('Failing targets', Object.entries(targets).filter(([, target]) => target.restsSeconds).map(rest)),
+    ...list('Nearest to a limit', budgets.slice(0, 10).map(budget)),
+    ...table('By model', 'Model', usage.models, OF_CLIENTS),
+    ...table('By key', 'Key', usage.keys, OF_CLIENTS),
+    ...table('By target', 'Target', {...targets, ...usage.targets}, OF_CALLS)];
+};

@@ -1,0 +1,195 @@
+//! `pontoon ai`: keys and usage of the AI gateway, through any peer.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use pontoon_ai::json::{items, printed, text};
+use serde_json::{Value, json};
+
+use super::client::{Api, Read, escape};
+use super::http::Call;
+use super::output;
+use crate::ai::budget::{LimitOptions, LimitsOptions};
+use crate::ai::keys::{GROUP, KeyOptions};
+
+const EXAMPLES: &str = "\
+Give a router a middleware with `plugin: {api-key: {}}`, then:
+  pontoon ai key create search --rate 50000/1m --cost 200/720h
+  pontoon ai status          tokens, money and errors; who is near a limit
+  pontoon ai key revoke search
+`pontoon demo --ai` shows the gateway without an account at a provider.";
+
+#[derive(Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Makes, lists and revokes the keys of clients
+    #[command(subcommand)]
+    Key(KeyCommand),
+    /// Shows usage by model, key and target, and the fullest budgets
+    Status(Read),
+}
+
+#[derive(Subcommand)]
+enum KeyCommand {
+    /// Prints a new key, this once; needs a token of role write
+    Create(Box<Create>),
+    /// Lists names and limits
+    List(Read),
+    /// Ends a key on all peers; needs a token of role write
+    Revoke {
+        /// As `pontoon ai key list` shows it
+        name: String,
+        #[command(flatten)]
+        api: Api,
+    },
+}
+
+#[derive(Args)]
+struct Create {
+    /// Who gets it: the name in logs, metrics and the dashboard
+    name: String,
+    /// Which `api-key` middlewares take it
+    #[arg(long, default_value = GROUP)]
+    group: String,
+    /// Tokens as a bucket that refills, such as 50000/1m
+    #[arg(long, value_name = "TOKENS/PERIOD", value_parser = limit)]
+    rate: Option<LimitOptions>,
+    /// Tokens within a sliding window, such as 1000000/24h
+    #[arg(long, value_name = "TOKENS/PERIOD", value_parser = limit)]
+    quota: Option<LimitOptions>,
+    /// Money within a sliding window, by the targets' prices, such as 200/720h
+    #[arg(long, value_name = "MONEY/PERIOD", value_parser = limit)]
+    cost: Option<LimitOptions>,
+    #[command(flatten)]
+    api: Api,
+}
+
+fn limit(given: &str) -> Result<LimitOptions, &'static str> {
+    let parts = given
+        .split_once('/')
+        .and_then(|(limit, period)| limit.parse().ok().zip(period.parse().ok()));
+    let (limit, period) =
+        parts.ok_or("write a number and a period in s, m or h, such as 100000/24h")?;
+    Ok(LimitOptions { limit, period: Some(period), ..LimitOptions::default() })
+}
+
+pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
+    match arguments.command {
+        Command::Status(read) => read.show("/api/ai", |all| Ok(status(all)))?,
+        Command::Key(KeyCommand::List(read)) => read.show("/api/ai/keys", |all| Ok(keys(all)))?,
+        Command::Key(KeyCommand::Create(create)) => {
+            let Create { name, group, rate, quota, cost, api } = *create;
+            let rate_limit = LimitsOptions { total: rate, ..LimitsOptions::default() };
+            let quota = LimitsOptions { total: quota, cost, ..LimitsOptions::default() };
+            let body =
+                json!(KeyOptions { name, group, rate_limit, quota, ..KeyOptions::default() })
+                    .to_string()
+                    .into_bytes();
+            let made = &api.json(&Call { body, ..Call::new("POST", "/api/ai/keys?wait=all") })?;
+            output::line(&output::plain(text(&made["key"])));
+        }
+        Command::Key(KeyCommand::Revoke { name, api }) => {
+            let told = &api
+                .json(&Call::new("DELETE", format!("/api/ai/keys/{}?wait=all", escape(&name))))?;
+            output::line(if told["applied"] == true {
+                "revoked on all peers"
+            } else {
+                "revoked; a peer that is out of reach takes the key until it is back"
+            });
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
+}
+
+fn number(value: &Value) -> String {
+    ((value.as_f64().unwrap_or(0.0) * 1e6).round() / 1e6).to_string()
+}
+
+fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> Vec<String> {
+    let rows: Vec<_> = [head.map(str::to_uppercase)].into_iter().chain(rows).collect();
+    if rows.len() > 1 { output::table(&rows) } else { Vec::new() }
+}
+
+fn keys(all: &Value) -> Vec<String> {
+    if items(all).is_empty() {
+        return vec!["no keys: `pontoon ai key create NAME` makes one".to_owned()];
+    }
+    let limits = |of: &Value| {
+        let each = members(of).map(|(name, one)| {
+            format!(
+                "{} {}/{}",
+                name.trim_end_matches("Limit"),
+                number(&one["limit"]),
+                text(&one["period"])
+            )
+        });
+        each.collect::<Vec<_>>().join(", ")
+    };
+    let row = |key: &Value| {
+        let [name, created, by] =
+            ["name", "created", "by"].map(|member| text(&key[member]).to_owned());
+        [
+            name,
+            key["group"].as_str().unwrap_or(GROUP).to_owned(),
+            limits(&key["rateLimit"]),
+            limits(&key["quota"]),
+            created,
+            by,
+        ]
+    };
+    table(["name", "group", "rate", "quota", "created", "by"], items(all).iter().map(row))
+}
+
+fn status(all: &Value) -> Vec<String> {
+    let mut tables = Vec::new();
+    for (kind, rows) in members(&all["usage"]) {
+        let rows = members(rows).map(|(name, row)| {
+            [
+                "",
+                "requests",
+                "errors",
+                "refused",
+                "cacheHits",
+                "inputTokens",
+                "outputTokens",
+                "cost",
+            ]
+            .map(|figure| match figure {
+                "" if name.is_empty() => "(none)".to_owned(),
+                "" => name.clone(),
+                figure => number(&row[figure]),
+            })
+        });
+        tables.push(table(
+            [kind, "calls", "errors", "refused", "cached", "tokens in", "tokens out", "cost"],
+            rows,
+        ));
+    }
+    let resting = members(&all["targets"])
+        .map(|(name, target)| [name.clone(), number(&target["restsSeconds"])]);
+    tables
+        .push(table(["asked last", "seconds more"], resting.filter(|[_, seconds]| seconds != "0")));
+    let columns = ["owner", "source", "kind", "used", "limit", "unit", "period"];
+    let cell =
+        |value: &Value| if value.is_number() { number(value) } else { printed(value).into_owned() };
+    tables.push(table(
+        columns,
+        items(&all["budgets"]).iter().map(|budget| columns.map(|name| cell(&budget[name]))),
+    ));
+    tables.retain(|table| !table.is_empty());
+    if tables.is_empty() {
+        vec!["no model was asked since the peers started".to_owned()]
+    } else {
+        tables.join(&String::new())
+    }
+}

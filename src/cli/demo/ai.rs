@@ -1,0 +1,82 @@
+//! `pontoon demo --ai`: the gateway before two sample providers, of which the first is always overloaded.
+
+use pontoon_ai::{Answer, Call, Failure, Format, Stop};
+use serde_json::{Value, json};
+
+use crate::clock;
+
+/// Enough for two of the printed questions.
+const TOKENS: u32 = 100;
+
+/// `urls` are those of the sample servers.
+pub(super) fn document(urls: &[String]) -> Value {
+    let router = |model: &str, middlewares: &[&str]| json!({"entryPoints": ["web"], "rule": format!("PathPrefix(`/`) && Model(`{model}`)"), "service": "models", "middlewares": middlewares});
+    let price = json!({"input": 3, "output": 15});
+    json!({"http": {
+        "routers": {
+            "chat": {"entryPoints": ["web"], "rule": "PathPrefix(`/`)", "service": "models"},
+            "limited": router("limited", &["quota"]),
+            "cached": router("cached", &["cache"]),
+        },
+        "middlewares": {
+            "quota": {"plugin": {"ai-quota": {"totalTokenLimit": {"limit": TOKENS, "period": "1m"}}}},
+            "cache": {"plugin": {"semantic-cache": {"ttl": "10m"}}},
+        },
+        "services": {"models": {"ai": {"targets": [
+            {"name": "overloaded", "model": "chat", "provider": "openai", "baseUrl": urls.first(), "price": price},
+            {"name": "fallback", "provider": "anthropic", "baseUrl": urls.last(), "price": price},
+        ]}}},
+    }})
+}
+
+/// What a sample server answers as a provider: status, media type, body. `None` for what asks no model.
+pub(super) fn answer(path: &str, body: Vec<u8>) -> Option<(u16, &'static str, Vec<u8>)> {
+    let format = Some(Format::of_path(path)).filter(|format| *format != Format::Custom)?;
+    let call = Call::parse(format, body.into()).ok()?;
+    if format != Format::Messages {
+        return Some((
+            503,
+            "application/json",
+            Failure::new(503, "", "overloaded").body(format).to_string().into(),
+        ));
+    }
+    let said = Answer::saying(
+        "Hello from the sample provider, which speaks Anthropic's format.",
+        Stop::End,
+        &call,
+    );
+    Some((
+        200,
+        if call.streams { "text/event-stream" } else { "application/json" },
+        said.write(&call, clock::coarse_seconds()).into(),
+    ))
+}
+
+/// `peers` are the addresses of their proxies.
+pub(super) fn to_try(peers: &[&str]) -> String {
+    let ask = |model: &str, count: usize, header: &str| {
+        let urls: Vec<_> =
+            peers.iter().take(count).map(|peer| format!("{peer}/v1/chat/completions")).collect();
+        let body = json!({"model": model, "messages": [{"role": "user", "content": "Hi"}]});
+        format!(
+            "curl -si {} -d '{body}' -w '\\n' | grep -iE '^(HTTP|{header}|[{{])'",
+            urls.join(" ")
+        )
+    };
+    format!(
+        "
+Fallback: the first target is overloaded, and one of another family answers
+  {}
+
+A limit: {TOKENS} tokens a minute for all three peers together; the third is refused
+  {}
+
+A cache hit: the second peer knows what the first was asked
+  {}
+
+Ctrl-C ends it all.",
+        ask("chat", 1, "x-ai-target"),
+        ask("limited", 3, "x-ratelimit-remaining|retry-after"),
+        ask("cached", 2, "x-cache-status"),
+    )
+}

@@ -1,0 +1,46 @@
+//! The middlewares of the AI gateway, under the names and with the options of Traefik Hub. docs/AI.md has them all.
+
+mod api_key;
+mod cache;
+mod client;
+mod completion;
+mod content_guard;
+mod deny;
+mod jwt;
+mod limit;
+mod llm_guard;
+mod mcp;
+mod predicate;
+pub(crate) mod resource;
+mod sent;
+mod step;
+
+use serde_json::Value;
+
+use super::config::typed;
+use crate::middleware::{BuildContext, BuildError, Shared};
+use pontoon_ai::Format;
+
+/// `name` is one of [`crate::ai::credentials::PLUGINS`].
+pub(super) fn build(
+    name: &str,
+    options: &Value,
+    context: &BuildContext<'_>,
+) -> Result<Shared, BuildError> {
+    let built = || match name.trim_start_matches("chat-completion-") {
+        "ai-quota" => limit::build(typed(options)?, false, context),
+        "ai-rate-limit" => limit::build(typed(options)?, true, context),
+        "api-key" | "apiKey" => api_key::build(typed(options)?, context),
+        "chat-completion" => completion::build(typed(options)?, Format::Chat, context),
+        "content-guard" => content_guard::build(typed(options)?, context),
+        "jwt" => jwt::build(typed(options)?),
+        "llm-guard" | "llm-guard-custom" => llm_guard::build(typed(options)?, context),
+        "mcp" => mcp::build(typed(options)?, context),
+        "messages-api" => completion::build(typed(options)?, Format::Messages, context),
+        "parallel-llm-guard" => llm_guard::build_parallel(&typed(options)?, context),
+        "responses-api" => completion::build(typed(options)?, Format::Responses, context),
+        "semantic-cache" => cache::build(typed(options)?, context),
+        _ => Err("unknown plugin type".to_owned()),
+    };
+    built().map_err(|problem| BuildError::Other(format!("option `plugin.{name}`: {problem}")))
+}

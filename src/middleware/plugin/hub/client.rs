@@ -1,0 +1,116 @@
+//! `clientConfig`: a server that a middleware asks, such as a judge or an issuer of keys.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::http::{HeaderMap, Method, Uri};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::ai::provider;
+use crate::config::value::{ClientTls, Secret};
+use crate::upstream::{FetchError, Server, Transport};
+
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+const IDLE_CONNECTIONS: i64 = 64;
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct Options {
+    pub(super) headers: BTreeMap<String, Secret>,
+    timeout_seconds: u16,
+    max_retries: u8,
+    tls: ClientTls,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            headers: BTreeMap::new(),
+            timeout_seconds: 5,
+            max_retries: 1,
+            tls: ClientTls::default(),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error("it answers {0}")]
+    Status(::http::StatusCode),
+    #[error("{0}")]
+    Unusable(String),
+}
+
+impl Options {
+    pub(super) fn transport(&self) -> Result<Arc<Transport>, String> {
+        if self.timeout_seconds == 0 || self.max_retries > 10 {
+            return Err(
+                "`clientConfig`: `timeoutSeconds` is 1 or more, and `maxRetries` 10 at most"
+                    .to_owned(),
+            );
+        }
+        Transport::of_client(&self.tls, IDLE_CONNECTIONS)
+            .map_err(|error| format!("`clientConfig.tls`: {error}"))
+    }
+
+    /// The answer as JSON, or else as a text.
+    pub(super) async fn fetch(
+        &self,
+        server: &Server,
+        request: ::http::Request<Bytes>,
+    ) -> Result<Value, Error> {
+        let (timeout, mut tries) = (Duration::from_secs(self.timeout_seconds.into()), 0);
+        loop {
+            let error =
+                match Box::pin(server.fetch(request.clone(), false, timeout, ANSWER_BYTES_MAX))
+                    .await
+                {
+                    Ok(answer) if answer.status().is_success() => {
+                        return Ok(serde_json::from_slice(answer.body()).unwrap_or_else(|_text| {
+                            String::from_utf8_lossy(answer.body()).into()
+                        }));
+                    }
+                    Ok(answer) if !answer.status().is_server_error() && answer.status() != 429 => {
+                        return Err(Error::Status(answer.status()));
+                    }
+                    Ok(answer) => Error::Status(answer.status()),
+                    Err(error) => error.into(),
+                };
+            if tries == self.max_retries {
+                return Err(error);
+            }
+            tries += 1;
+            tokio::time::sleep(Duration::from_millis(100) * tries.into()).await;
+        }
+    }
+}
+
+pub(super) struct Client {
+    server: Server,
+    target: Uri,
+    headers: HeaderMap,
+    options: Options,
+}
+
+impl Client {
+    pub(super) fn new(option: &str, url: &str, options: Options) -> Result<Self, String> {
+        let wrong = || format!("`{option}` must be a URL that begins with `http://` or `https://`");
+        let uri: Uri = url.trim().parse().map_err(|_invalid| wrong())?;
+        let server = Server::new(url.trim(), false, false, options.transport()?)
+            .map_err(|_invalid| wrong())?;
+        let target = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+        Ok(Self { server, target, headers: provider::headers(&options.headers)?, options })
+    }
+
+    pub(super) async fn ask(&self, method: Method, body: Bytes) -> Result<Value, Error> {
+        let mut request = ::http::Request::new(body);
+        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
+            (method, self.target.clone(), self.headers.clone());
+        self.options.fetch(&self.server, request).await
+    }
+}

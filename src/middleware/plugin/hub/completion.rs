@@ -1,0 +1,252 @@
+//! `chat-completion`, `responses-api` and `messages-api`: one format in front of any service, with the operator's key, model and parameters.
+
+use std::sync::Arc;
+
+use ::http::header::AUTHORIZATION;
+use ::http::{HeaderName, HeaderValue, Method};
+use pontoon_ai::json::{self, Members, items};
+use pontoon_ai::{Call, Failure, Format};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::step::{Halt, Step};
+use crate::ai::gateway::Gateway;
+use crate::ai::meter::{Served, metered};
+use crate::ai::provider::{ANTHROPIC_VERSION, sensitive};
+use crate::ai::report::{Origin, Report};
+use crate::ai::targets::Profile;
+use crate::ai::{body, credentials};
+use crate::config::value::Secret;
+use crate::http::{Request, Response};
+use crate::middleware::claimed::{Names, claim};
+use crate::middleware::{BuildContext, Next, Shared};
+
+const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct Options {
+    token: Secret,
+    token_file: String,
+    token_env: String,
+    model: String,
+    allow_model_override: Option<bool>,
+    allow_params_override: Option<bool>,
+    params: Params,
+    instructions: Option<String>,
+    system: Option<String>,
+    max_tools: Option<usize>,
+    anthropic_version: Option<String>,
+    prompt_caching: Option<bool>,
+    // Some charts write these beside `model`.
+    temperature: Option<f64>,
+    top_p: Option<f64>,
+    max_tokens: Option<u64>,
+    frequency_penalty: Option<f64>,
+    presence_penalty: Option<f64>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct Params {
+    temperature: Option<f64>,
+    top_p: Option<f64>,
+    top_k: Option<u64>,
+    max_tokens: Option<u64>,
+    max_completion_tokens: Option<u64>,
+    max_output_tokens: Option<u64>,
+    frequency_penalty: Option<f64>,
+    presence_penalty: Option<f64>,
+}
+
+pub(super) fn build(
+    options: Options,
+    format: Format,
+    context: &BuildContext<'_>,
+) -> Result<Shared, String> {
+    let (params, is_messages) = (&options.params, format == Format::Messages);
+    if (options.instructions.is_some() && format != Format::Responses)
+        || (options.system.is_some() && !is_messages)
+    {
+        return Err(
+            "`instructions` is for `responses-api`, and `system` for `messages-api`".to_owned()
+        );
+    }
+    let mut members: Vec<(_, Value)> = vec![
+        ("temperature", params.temperature.or(options.temperature).into()),
+        ("top_p", params.top_p.or(options.top_p).into()),
+        ("top_k", params.top_k.into()),
+        ("frequency_penalty", params.frequency_penalty.or(options.frequency_penalty).into()),
+        ("presence_penalty", params.presence_penalty.or(options.presence_penalty).into()),
+        ("instructions", options.instructions.clone().into()),
+        ("system", options.system.clone().into()),
+    ];
+    members.retain(|(_, value)| !value.is_null());
+    let credential = match credentials::token(
+        options.token.expose(),
+        &options.token_file,
+        &options.token_env,
+    )? {
+        "" => None,
+        // Anthropic's tokens of OAuth are bearer tokens, its keys are not.
+        token if is_messages && !token.starts_with("sk-ant-oat") => {
+            sensitive(token).map(|value| (API_KEY, value))
+        }
+        token => sensitive(&format!("Bearer {token}")).map(|value| (AUTHORIZATION, value)),
+    };
+    let version = options.anthropic_version.as_deref().unwrap_or(ANTHROPIC_VERSION);
+    let completion = Completion {
+        format,
+        members,
+        credential,
+        names: [API_KEY, AUTHORIZATION].into_iter().collect(),
+        version: version
+            .parse()
+            .map_err(|_invalid| "`anthropicVersion` is a date such as 2023-06-01")?,
+        profile: Profile {
+            id: context.name.into(),
+            provider: if is_messages { "anthropic" } else { "openai" },
+            ..Profile::default()
+        },
+        gateway: context.plugins.gateway.clone(),
+        options,
+    };
+    Ok(completion.shared())
+}
+
+struct Completion {
+    format: Format,
+    options: Options,
+    members: Vec<(&'static str, Value)>,
+    credential: Option<(HeaderName, HeaderValue)>,
+    names: Names,
+    version: HeaderValue,
+    profile: Profile,
+    gateway: Arc<Gateway>,
+}
+
+impl Completion {
+    fn changes(&self, call: &Call, given: &Members<'_>) -> Vec<(&'static str, Value)> {
+        let Options { params, max_tokens, allow_params_override, prompt_caching, .. } =
+            &self.options;
+        let is_forced = *allow_params_override == Some(false);
+        let mut changes: Vec<_> = self
+            .members
+            .iter()
+            .filter(|(name, _)| is_forced || given.raw(name).is_none())
+            .cloned()
+            .collect();
+        if given.get("model") != Some(call.model.as_str()) {
+            changes.push(("model", call.model.as_str().into()));
+        }
+        if is_forced || call.output_max.is_none() {
+            if let Some(tokens) = params.max_completion_tokens {
+                changes.extend([
+                    ("max_completion_tokens", tokens.into()),
+                    ("max_tokens", Value::Null),
+                ]);
+            } else if let Some(tokens) =
+                params.max_tokens.or(params.max_output_tokens).or(*max_tokens)
+            {
+                changes.extend(call.limiting(&call.model, tokens));
+            }
+        }
+        // A client that marks blocks itself knows better, and there may be four marks at most.
+        if self.format == Format::Messages
+            && *prompt_caching != Some(false)
+            && !String::from_utf8_lossy(&call.bytes).contains("\"cache_control\"")
+        {
+            changes.extend(
+                given.raw("messages").and_then(marked).map(|messages| ("messages", messages)),
+            );
+        }
+        changes.extend(call.asking_usage(given));
+        changes
+    }
+
+    async fn call(&self, request: &mut Request) -> Result<Call, Failure> {
+        if request.method() != Method::POST {
+            return Err(Failure::invalid(format!(
+                "this route takes a POST as for /v1{}",
+                self.format.path()
+            )));
+        }
+        let mut call = body::call(request, self.format).await?;
+        let Options { model, allow_model_override, max_tools, .. } = &self.options;
+        if !model.is_empty() && (call.model.is_empty() || *allow_model_override != Some(true)) {
+            call.model.clone_from(model);
+        }
+        if call.model.is_empty() {
+            return Err(Failure::invalid("the request names no `model`"));
+        }
+        if let Some(most) = max_tools
+            && items(&json::parse(
+                Members::parse(&call.bytes)?.raw("tools").unwrap_or("[]").as_bytes(),
+            )?)
+            .len()
+                > *most
+        {
+            return Err(Failure::invalid(format!("the request has more than {most} tools")));
+        }
+        Ok(call)
+    }
+}
+
+/// `messages` with a mark for the provider's cache on the last block that can have one.
+fn marked(messages: &str) -> Option<Value> {
+    let mut messages = json::parse(messages.as_bytes()).ok()?;
+    let content = messages.as_array_mut()?.last_mut()?.get_mut("content")?;
+    if content.is_string() {
+        *content = json!([{"type": "text", "text": content}]);
+    }
+    let takes_mark =
+        |block: &Value| !json::text(&block["type"]).contains("thinking") && block["text"] != "";
+    json::set(
+        content.as_array_mut()?.iter_mut().rfind(|block| takes_mark(block))?,
+        "cache_control",
+        json!({"type": "ephemeral"}),
+    );
+    Some(messages)
+}
+
+impl Step for Completion {
+    async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
+        let call = self.call(&mut request).await?;
+        body::forward(&mut request, call.edited(|given| self.changes(&call, given)));
+        if let Some((name, value)) = &self.credential {
+            claim(&mut request, &self.names, |headers| headers.insert(name, value.clone()));
+        }
+        if self.format == Format::Messages
+            && (self.options.anthropic_version.is_some()
+                || !request.headers().contains_key("anthropic-version"))
+        {
+            request.headers_mut().insert("anthropic-version", self.version.clone());
+        }
+        let mut report =
+            Report::new(self.gateway.clone(), &Origin::of(&request), &call, &self.profile);
+        if let Some(span) = &report.span {
+            request.enter(span);
+        }
+        let exchange = request.exchange().clone();
+        let response = next.run(request).await.unwrap_or_else(|error| {
+            error.log(&self.profile.id);
+            body::refusal(
+                self.format,
+                Failure::new(
+                    error.status().as_u16(),
+                    "provider_error",
+                    "the provider has not answered",
+                ),
+            )
+        });
+        report.labels.take_if(|labels| {
+            labels.url = exchange.record().server_url.clone().unwrap_or_default();
+            response.extensions().get::<Served>().is_some()
+        });
+        if !response.status().is_success() {
+            report.fail(&Failure::new(response.status().as_u16(), "", ""));
+            return Ok(response);
+        }
+        Ok(metered(response, &call, report).await)
+    }
+}

@@ -1,0 +1,206 @@
+//! `mcp`: the Model Context Protocol over streamable HTTP, with policies.
+//!
+//! The id of a session gets the mark of its server in front, so any peer finds that server without asking another.
+
+mod policy;
+
+use std::sync::Arc;
+
+use ::http::header::UPGRADE;
+use ::http::{HeaderName, HeaderValue, StatusCode};
+use pontoon_ai::json::{self, text};
+use pontoon_ai::sse;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use self::policy::{Action, Policies, Policy};
+use super::predicate::Facts;
+use super::resource::{self, Resource};
+use super::step::{Halt, Place, Step};
+use crate::ai::body;
+use crate::ai::caller::Caller;
+use crate::ai::filter::{Filter, Flow, filter};
+use crate::ai::statistics::{Kind, Labels, Sample};
+use crate::http::{Pinned, Request, Response};
+use crate::middleware::{BuildContext, Next, Shared, because};
+
+const SESSION: HeaderName = HeaderName::from_static("mcp-session-id");
+/// Codes of JSON-RPC.
+const INVALID: i32 = -32_600;
+const FORBIDDEN: i32 = -32_003;
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct Options {
+    resource_metadata: Option<resource::Options>,
+    policies: Vec<Policy>,
+    default_action: Option<Action>,
+    list_policies: Vec<Policy>,
+    list_default_action: Option<Action>,
+    graceful_errors: bool,
+}
+
+pub(super) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shared, String> {
+    let default = options.default_action.unwrap_or(if options.policies.is_empty() {
+        Action::Allow
+    } else {
+        Action::Deny
+    });
+    let policies = Policies {
+        calls: options.policies,
+        default,
+        lists: options.list_policies,
+        list_default: options.list_default_action,
+    };
+    let mcp = Mcp {
+        place: Place::of(context),
+        resource: options.resource_metadata.as_ref().map(Resource::new).transpose()?,
+        policies: Arc::new(policies),
+        refusal: if options.graceful_errors { StatusCode::OK } else { StatusCode::FORBIDDEN },
+    };
+    Ok(mcp.shared())
+}
+
+struct Mcp {
+    place: Place,
+    resource: Option<Resource>,
+    policies: Arc<Policies>,
+    refusal: StatusCode,
+}
+
+fn error(status: StatusCode, id: &Value, code: i32, message: &str) -> Response {
+    let mut response = body::answer(
+        body::JSON,
+        json!({"jsonrpc": "2.0", "id": id, "error": {"code": code, "message": message}})
+            .to_string(),
+    );
+    *response.status_mut() = status;
+    because(message.to_owned(), response)
+}
+
+/// Gives the server its own id back, and has the balancer choose that server.
+fn pin(request: &mut Request) -> Option<()> {
+    let (mark, own) = request.headers().get(SESSION)?.to_str().ok()?.split_once('~')?;
+    let (server, own) =
+        (u64::from_str_radix(mark, 16).ok().filter(|_| mark.len() == 16)?, own.parse().ok()?);
+    request.extensions_mut().insert(Pinned(server));
+    request.headers_mut().insert(SESSION, own);
+    Some(())
+}
+
+impl Mcp {
+    async fn forward(
+        &self,
+        mut request: Request,
+        next: Next<'_>,
+        caller: Value,
+    ) -> Result<Response, Halt> {
+        pin(&mut request);
+        // Messages in a WebSocket would pass unseen.
+        request.headers_mut().remove(UPGRADE);
+        let exchange = request.exchange().clone();
+        let mut response = next.run(request).await?;
+        let server = exchange.record().server_url.clone();
+        if let (Some(server), Some(id)) = (server, response.headers_mut().get_mut(SESSION))
+            && let Ok(marked) = HeaderValue::try_from(
+                [format!("{:016x}~", Pinned::to(&server).0).as_bytes(), id.as_bytes()].concat(),
+            )
+        {
+            *id = marked;
+        }
+        if self.policies.allow_all() || response.status() != StatusCode::OK {
+            return Ok(response);
+        }
+        let mut lists = Lists { policies: self.policies.clone(), caller };
+        if body::is_stream(&response) {
+            filter(&mut response, lists);
+        } else if let Some(shown) = lists.shown(&body::of_response(&mut response).await?) {
+            body::replace(&mut response, |_| shown.to_string().into());
+        }
+        Ok(response)
+    }
+}
+
+impl Step for Mcp {
+    async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
+        if let Some(metadata) = self.resource.as_ref().and_then(|resource| resource.serve(&request))
+        {
+            return Ok(metadata);
+        }
+        let bytes = body::of_request(&mut request, &body::MCP_BYTES_MAX).await?;
+        let messages = match policy::messages(if bytes.is_empty() { b"[]" } else { &bytes }) {
+            Ok(messages) => messages,
+            Err(problem) => {
+                return Ok(error(
+                    StatusCode::BAD_REQUEST,
+                    &Value::Null,
+                    INVALID,
+                    &problem.to_string(),
+                ));
+            }
+        };
+        body::forward(&mut request, bytes);
+        let (Caller { key, claims, .. }, started) =
+            (Caller::of(request.exchange()), request.exchange().started);
+        let mut caller = json!({"jwt": claims, "key": key});
+        let labels = messages.first().map(|message| Labels {
+            kind: Kind::Mcp,
+            model: text(&message["method"]).to_owned(),
+            response_model: message
+                .pointer("/params/name")
+                .map(text)
+                .unwrap_or_default()
+                .to_owned(),
+            ..Labels::default()
+        });
+        let refusal = messages.into_iter().find_map(|message| {
+            let id = message.get("id").cloned().unwrap_or_default();
+            json::set(&mut caller, "mcp", message);
+            self.policies
+                .refusal(Facts::of(&caller))
+                .map(|reason| error(self.refusal, &id, FORBIDDEN, reason))
+        });
+        json::set(&mut caller, "mcp", Value::Null);
+        let (result, outcome) = match refusal {
+            Some(refusal) => (Ok(refusal), "forbidden"),
+            None => match self.forward(request, next, caller).await {
+                Ok(response) if response.status().is_success() => (Ok(response), ""),
+                failed => (failed, "failed"),
+            },
+        };
+        if let Some(labels) = labels {
+            let sample = Sample { duration: started.elapsed(), ..Sample::default() };
+            self.place
+                .gateway
+                .statistics
+                .count(Labels { outcome: outcome.to_owned(), ..labels }, &sample);
+        }
+        result
+    }
+
+    fn resource(&self) -> Option<&Resource> {
+        self.resource.as_ref()
+    }
+}
+
+/// Filters the lists that one client gets.
+struct Lists {
+    policies: Arc<Policies>,
+    caller: Value,
+}
+
+impl Lists {
+    /// `None` where the message stays as it is.
+    fn shown(&mut self, message: &[u8]) -> Option<Value> {
+        let mut message = json::parse(message).ok()?;
+        self.policies.filter(&mut message, &mut self.caller).then_some(message)
+    }
+}
+
+impl Filter for Lists {
+    fn event(&mut self, event: &[u8], out: &mut Vec<u8>) -> Flow {
+        let shown = self.shown(&sse::data(event)).map(|message| sse::with_data(event, &message));
+        out.extend_from_slice(shown.as_deref().unwrap_or(event));
+        Flow::Continue(())
+    }
+}

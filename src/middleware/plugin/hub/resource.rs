@@ -1,0 +1,80 @@
+//! OAuth's protected resource metadata (RFC 9728): where a client without a token learns who issues one.
+
+use ::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, WWW_AUTHENTICATE};
+use ::http::{HeaderValue, Method, Uri};
+use bytes::Bytes;
+use pontoon_ai::Failure;
+use pontoon_ai::json::compact;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::ai::body;
+use crate::http::{Request, Response};
+
+const WELL_KNOWN: &str = "/.well-known/oauth-protected-resource";
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct Options {
+    resource: String,
+    authorization_servers: Vec<String>,
+    scopes_supported: Vec<String>,
+    resource_documentation: Option<String>,
+}
+
+pub(crate) struct Resource {
+    /// Of the resource itself.
+    path: String,
+    metadata: Bytes,
+    challenge: HeaderValue,
+}
+
+impl Resource {
+    pub(super) fn new(options: &Options) -> Result<Self, String> {
+        let wrong = "`resourceMetadata.resource` is the URL that clients use, such as `https://mcp.example.com/mcp`";
+        let uri: Uri = options.resource.parse().map_err(|_invalid| wrong)?;
+        let (scheme, host) = uri.scheme().zip(uri.authority()).ok_or(wrong)?;
+        let path = uri.path().trim_end_matches('/').to_owned();
+        let challenge = format!("Bearer resource_metadata=\"{scheme}://{host}{WELL_KNOWN}{path}\"");
+        let metadata = compact(json!({
+            "resource": options.resource,
+            "authorization_servers": options.authorization_servers,
+            "scopes_supported": options.scopes_supported,
+            "resource_documentation": options.resource_documentation,
+            "bearer_methods_supported": ["header"],
+        }));
+        Ok(Self {
+            path,
+            metadata: metadata.to_string().into(),
+            challenge: challenge.parse().map_err(|_invalid| wrong)?,
+        })
+    }
+
+    /// The metadata, if `request` asks for it.
+    pub(super) fn serve(&self, request: &Request) -> Option<Response> {
+        let below = request.uri().path().trim_end_matches('/').strip_prefix(WELL_KNOWN)?;
+        (request.method() == Method::GET && (below.is_empty() || below == self.path)).then(|| {
+            let mut response = body::answer(body::JSON, self.metadata.clone());
+            response
+                .headers_mut()
+                .insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+            response
+        })
+    }
+}
+
+/// For a client that has not shown who it is. The metadata of a `resource` behind the guard is public.
+pub(super) fn unauthorized(
+    request: &Request,
+    resource: Option<&Resource>,
+    code: &str,
+    message: &str,
+) -> Response {
+    resource.and_then(|resource| resource.serve(request)).unwrap_or_else(|| {
+        let mut response = body::refusal(body::dialect(request), Failure::new(401, code, message));
+        let challenge = resource
+            .map_or(HeaderValue::from_static("Bearer"), |resource| resource.challenge.clone());
+        response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
+        response
+    })
+}

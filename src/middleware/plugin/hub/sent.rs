@@ -1,0 +1,50 @@
+//! Takes a credential out of a request, so that no server sees it.
+
+use ::http::header::COOKIE;
+use ::http::{HeaderMap, HeaderName};
+use percent_encoding::percent_decode_str;
+
+use crate::http::Request;
+
+/// The value of a header behind its `scheme`, where it has to have one.
+pub(super) fn in_header<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+    scheme: &str,
+) -> Option<&'a str> {
+    let value = headers.get(name)?.to_str().ok()?.trim();
+    if scheme.is_empty() {
+        return Some(value);
+    }
+    let (given, rest) = value.split_once(' ')?;
+    given.eq_ignore_ascii_case(scheme).then(|| rest.trim_start())
+}
+
+/// The value of `name` among `pairs`, and all others.
+fn part<'a>(pairs: impl Iterator<Item = &'a str>, name: &str) -> Option<(String, Vec<&'a str>)> {
+    let (named, others): (Vec<_>, Vec<_>) = pairs.partition(|pair| {
+        !name.is_empty() && pair.split_once('=').is_some_and(|(key, _)| key == name)
+    });
+    Some((
+        percent_decode_str(named.first()?.split_once('=')?.1).decode_utf8().ok()?.into_owned(),
+        others,
+    ))
+}
+
+pub(super) fn take_parameter(request: &mut Request, name: &str) -> Option<String> {
+    let (value, others) = part(request.uri().query()?.split('&'), name)?;
+    let mark = if others.is_empty() { "" } else { "?" };
+    *request.uri_mut() =
+        format!("{}{mark}{}", request.uri().path(), others.join("&")).parse().ok()?;
+    Some(value)
+}
+
+pub(super) fn take_cookie(request: &mut Request, name: &str) -> Option<String> {
+    let lines = request.headers().get_all(COOKIE).iter().filter_map(|line| line.to_str().ok());
+    let (value, others) = part(lines.flat_map(|line| line.split(';')).map(str::trim), name)?;
+    match others.join("; ") {
+        rest if rest.is_empty() => request.headers_mut().remove(COOKIE),
+        rest => request.headers_mut().insert(COOKIE, rest.parse().ok()?),
+    };
+    Some(value)
+}

@@ -1,0 +1,97 @@
+//! A middleware whose refusals are written in the format of its client.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use pontoon_ai::Failure;
+
+use super::resource::Resource;
+use crate::ai::body;
+use crate::ai::caller::Caller;
+use crate::ai::gateway::Gateway;
+use crate::ai::statistics::{Kind, Labels, Sample};
+use crate::http::{Exchange, ProxyError, Request, Response};
+use crate::middleware::{BuildContext, Middleware, Next, Shared};
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Halt {
+    #[error(transparent)]
+    Refused(#[from] Failure),
+    #[error(transparent)]
+    Failed(#[from] ProxyError),
+}
+
+pub(super) trait Step: Send + Sync + Sized + 'static {
+    fn run(
+        &self,
+        request: Request,
+        next: Next<'_>,
+    ) -> impl Future<Output = Result<Response, Halt>> + Send;
+
+    fn resource(&self) -> Option<&Resource> {
+        None
+    }
+
+    fn shared(self) -> Shared {
+        Arc::new(Adapter(self))
+    }
+}
+
+struct Adapter<S>(S);
+
+#[async_trait]
+impl<S: Step> Middleware for Adapter<S> {
+    async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
+        let dialect = body::dialect(&request);
+        self.0.run(request, next).await.or_else(|halt| match halt {
+            Halt::Refused(failure) => Ok(body::refusal(dialect, failure)),
+            Halt::Failed(error) => Err(error),
+        })
+    }
+
+    fn protected_resource(&self) -> Option<&Resource> {
+        self.0.resource()
+    }
+}
+
+/// One middleware within the gateway.
+#[derive(Clone)]
+pub(super) struct Place {
+    pub(super) name: Arc<str>,
+    pub(super) gateway: Arc<Gateway>,
+}
+
+impl Place {
+    pub(super) fn of(context: &BuildContext<'_>) -> Self {
+        Self { name: context.name.into(), gateway: context.plugins.gateway.clone() }
+    }
+
+    pub(super) fn counter(&self, kind: Kind, exchange: &Exchange, model: &str) -> Counter {
+        let key = Caller::of(exchange).name().unwrap_or_default();
+        Counter {
+            gateway: self.gateway.clone(),
+            labels: Labels {
+                kind,
+                model: model.to_owned(),
+                target: self.name.clone(),
+                key,
+                ..Labels::default()
+            },
+        }
+    }
+}
+
+/// Counts what a middleware does with one request.
+pub(super) struct Counter {
+    gateway: Arc<Gateway>,
+    pub(super) labels: Labels,
+}
+
+impl Counter {
+    pub(super) fn count(&self, action: &'static str, outcome: &str) {
+        self.gateway.statistics.count(
+            Labels { operation: action, outcome: outcome.to_owned(), ..self.labels.clone() },
+            &Sample::default(),
+        );
+    }
+}

@@ -1,0 +1,68 @@
+//! Credentials of the AI gateway from files and from the environment, put in their place so that every peer has them.
+//!
+//! Only configuration files may name them: who writes a label, or through the API, could have any secret of this machine sent to a
+//! server of his own.
+
+use serde_json::Value;
+
+use super::inline::{Inlined, content};
+use crate::ai::credentials::plugin;
+use crate::config::dynamic::Configuration;
+use crate::config::value::FileOrContent;
+
+/// What cannot be read stays a name, and its object says so.
+pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) {
+    let Some(http) = &mut configuration.http else { return };
+    for target in http
+        .services
+        .values_mut()
+        .filter_map(|service| service.ai.as_mut())
+        .flat_map(|ai| &mut ai.targets)
+    {
+        for (option, name) in
+            [("tokenfile", &mut target.token_file), ("tokenenv", &mut target.token_env)]
+        {
+            if let Some(token) = read(option, name, inlined) {
+                target.token = token.into();
+                name.clear();
+            }
+        }
+    }
+    let plugins = http
+        .middlewares
+        .values_mut()
+        .filter_map(|middleware| middleware.plugin.as_mut())
+        .flat_map(|plugin| &mut plugin.0);
+    for (_, options) in plugins.filter(|(name, _)| plugin(name).is_some()) {
+        walk(options, inlined);
+    }
+}
+
+fn walk(options: &mut Value, inlined: &mut Inlined) {
+    let Value::Object(members) = options else { return };
+    let mut token = None;
+    for (option, value) in &mut *members {
+        let option = option.to_ascii_lowercase();
+        match value.as_str().and_then(|name| read(&option, name, inlined)) {
+            Some(text) if option.starts_with("token") => (token, *value) = (Some(text), "".into()),
+            Some(text) => *value = text.into(),
+            None => walk(value, inlined),
+        }
+    }
+    members.extend(token.map(|token| ("token".to_owned(), token.into())));
+}
+
+fn read(option: &str, name: &str, inlined: &mut Inlined) -> Option<String> {
+    let mut file = FileOrContent(name.to_owned());
+    let text = match option {
+        _ if !file.is_path() || name.starts_with('{') => return None,
+        "tokenenv" => std::env::var(name).ok()?,
+        "tokenfile" | "jwksfile" | "publickey" | "ca" | "cert" | "key" => {
+            inlined.any = true;
+            content(&mut file).inspect_err(|_| inlined.unread.push(name.to_owned())).ok()?;
+            file.0
+        }
+        _ => return None,
+    };
+    Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+}

@@ -1,0 +1,93 @@
+//! Options of the service `ai`. docs/AI.md explains them.
+
+use std::collections::BTreeMap;
+
+use pontoon_options::options;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::ai::price::Price;
+use crate::ai::provider::Provider;
+use crate::config::value::{Duration, Secret};
+
+/// `ai`.
+#[options]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+#[schemars(rename = "ServiceAI")]
+pub(crate) struct Ai {
+    /// Our own. Who serves which model, in order of preference. Required.
+    pub(crate) targets: Vec<Target>,
+    /// Our own. Further rounds over targets that were busy or out of reach, at most 10. Default: 1.
+    #[default(1)]
+    pub(crate) retries: u8,
+    /// Our own. What has the next target asked. Default: all four.
+    #[default(vec![Fallback::Status, Fallback::Timeout, Fallback::ContextLength, Fallback::ContentFilter])]
+    pub(crate) fallback_on: Vec<Fallback>,
+    /// Our own. How long all peers ask a target last that has failed without `Retry-After`, at most 10m. Default: 30s.
+    #[default(Duration::from_secs(30))]
+    pub(crate) cooldown: Duration,
+    /// Our own. For a target's whole answer, or the first output of its stream; 0 is none. Default: 5m.
+    #[default(Duration::from_secs(300))]
+    pub(crate) timeout: Duration,
+    /// Our own. Longest silence within a stream; 0 is none. Default: 5m.
+    #[default(Duration::from_secs(300))]
+    pub(crate) idle_timeout: Duration,
+    /// Our own. Name in `http.serversTransports`. Default: `default@internal`.
+    pub(crate) servers_transport: String,
+}
+
+/// A reason to ask the next target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "AIFallback")]
+pub(crate) enum Fallback {
+    Status,
+    Timeout,
+    ContextLength,
+    ContentFilter,
+}
+
+/// A format that a server speaks beside those of its provider.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "AIFormat")]
+pub(crate) enum Native {
+    Responses,
+    Messages,
+}
+
+/// A model at a provider.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+#[schemars(rename = "AITarget")]
+pub(crate) struct Target {
+    /// Our own. In metrics and in `X-Ai-Target`. Default: its provider and its place, such as `openai-1`.
+    pub(crate) name: String,
+    /// Our own. What clients ask for; `*` stands for any text. Default: any model.
+    pub(crate) model: String,
+    /// Our own. Default: `compatible`, any server of chat completions.
+    #[shown]
+    pub(crate) provider: Provider,
+    /// Our own. What the provider calls the model. Default: what the client has asked for.
+    pub(crate) provider_model: String,
+    /// Our own. Without a path it gets the provider's, such as `/v1`. Default: the provider's public address.
+    pub(crate) base_url: String,
+    /// Our own. The provider's key. Default: none.
+    pub(crate) token: Secret,
+    /// Our own. A file that holds the key; only in configuration files.
+    pub(crate) token_file: String,
+    /// Our own. An environment variable that holds the key; only in configuration files.
+    pub(crate) token_env: String,
+    /// Our own. Sent with each request. Default: none.
+    pub(crate) headers: BTreeMap<String, Secret>,
+    /// Our own. Targets in a row that have one share their requests by it; 0 gets none. Default: none, the first gets all.
+    pub(crate) weight: Option<u32>,
+    /// Our own. Money for a million tokens. Default: unknown.
+    pub(crate) price: Option<Price>,
+    /// Our own. Formats that this server gets untranslated, beside those of its provider. Default: none.
+    pub(crate) native_formats: Vec<Native>,
+    /// Our own. Streams are asked for their usage, by `stream_options`. Default: true, but for `mistral`, which always tells it.
+    pub(crate) stream_usage: Option<bool>,
+}
