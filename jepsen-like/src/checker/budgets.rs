@@ -31,8 +31,12 @@ impl<'a> Quota<'a> {
         self.0.iter().map(|one| one.tokens()).sum()
     }
 
+    /// Its first refusal for good or, where reservations were never settled, its last refusal.
     fn spent(&self) -> Option<&Completion> {
-        self.0.iter().copied().find(|one| one.delivery == Delivery::Spent)
+        let last =
+            self.0.iter().rfind(|one| one.delivery == Delivery::Reserved || one.tokens() > 0);
+        let stuck = last.filter(|one| one.delivery == Delivery::Reserved);
+        self.0.iter().find(|one| one.delivery == Delivery::Spent).or(stuck).copied()
     }
 
     /// The lapses in which some of it may have been forgotten while it was still asked for.
@@ -63,7 +67,8 @@ impl<'a> Quota<'a> {
         let failed = |one: &&Completion| {
             one.start <= spent.end && matches!(one.delivery, Delivery::Lost | Delivery::NoQuorum)
         };
-        !self.0.iter().any(failed)
+        spent.delivery == Delivery::Spent
+            && !self.0.iter().any(failed)
             && history.troubles.iter().all(|fault| fault.to < first.start || spent.end < fault.from)
     }
 }

@@ -23,6 +23,8 @@ pub(crate) const LIMIT: usize = 5000;
 pub(crate) const CHECKPOINT_MAX: Duration = Duration::from_secs(10);
 /// The team that spends its quota after the last fault. Those of the load follow it.
 const CALM_TEAM: usize = 0;
+/// After so many refusals a user gives a team up: what a killed peer had reserved does not come back.
+const REFUSALS_MAX: usize = 3;
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// Longest pause between two requests of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
@@ -52,6 +54,7 @@ pub(crate) fn start(tasks: &mut JoinSet<()>, setting: &Setting) {
 
 async fn run(peer: usize, newest: Arc<AtomicUsize>, setting: Setting) {
     let mut random = Random::of(setting.seed, 9000 + u64::try_from(peer).unwrap_or(0));
+    let mut refusals = 0;
     while setting.stop.run_until_cancelled(sleep(random.up_to(PAUSE_MAX))).await.is_some() {
         // The team before tries again now and then: what is spent has to stay so.
         let back = usize::from(random.percent(10));
@@ -60,7 +63,10 @@ async fn run(peer: usize, newest: Arc<AtomicUsize>, setting: Setting) {
         let (tokens, stream) = (1 + random.below(longest), random.percent(50));
         let max_tokens = (!stream || random.percent(50)).then(|| tokens + random.below(50));
         let question = Question { tokens, max_tokens, stream };
-        if ask(peer, team, question, &setting).await == Delivery::Spent {
+        let delivery = ask(peer, team, question, &setting).await;
+        refusals = if delivery == Delivery::Reserved && back == 0 { refusals + 1 } else { 0 };
+        if delivery == Delivery::Spent || refusals >= REFUSALS_MAX {
+            refusals = 0;
             newest.fetch_max(team + 1, Ordering::Relaxed);
         }
     }
