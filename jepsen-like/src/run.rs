@@ -280,8 +280,7 @@ async fn work(
     peers.pause(CALM).await?;
     load.end().await?;
     if plan.has(Workload::Budgets) {
-        budgets::spend(setting).await?;
-        peers.pause(budgets::CHECKPOINT_MAX).await?;
+        budgets::spend_calmly(peers, setting).await?;
     }
 
     output::progress(clock.now(), "the load has ended; all peers are killed and started again");
@@ -295,7 +294,7 @@ async fn work(
     load.end_watching().await?;
     last_reads(plan, setting).await?;
     if plan.has(Workload::Budgets) {
-        budgets::spend(setting).await?;
+        budgets::spend_rest(setting).await?;
     }
     if let Some(authority) = &others.authority {
         certificates::last_look(authority, setting).await?;

@@ -13,7 +13,7 @@ use lapse::Lapse;
 
 const TOKENS_MAX: usize = LIMIT + LIMIT / 50;
 /// What a team has got at least when its quota is called spent, unless a fault has kept reservations from being settled.
-const TOKENS_MIN: usize = LIMIT - LIMIT / 10;
+const TOKENS_MIN: usize = LIMIT - LIMIT / 5;
 
 /// The completions of one team, in the order of their ends.
 struct Quota<'a>(Vec<&'a Completion>);

@@ -13,7 +13,7 @@ use super::Setting;
 use crate::http::{Request, Response, once};
 use crate::journal::{Completion, Delivery};
 use crate::model::{self, Question};
-use crate::peers::PEERS;
+use crate::peers::{PEERS, Peers};
 use crate::random::Random;
 use crate::server;
 
@@ -21,6 +21,8 @@ use crate::server;
 pub(crate) const LIMIT: usize = 5000;
 /// Within so long a time without faults, what was spent before it is in the log: two of the leader's intervals.
 pub(crate) const CHECKPOINT_MAX: Duration = Duration::from_secs(10);
+/// Once all peers deliver again after a fault, each has so long to learn what the others know.
+pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
 /// The team that spends its quota after the last fault. Those of the load follow it.
 const CALM_TEAM: usize = 0;
 /// After so many refusals a user gives a team up: what a killed peer had reserved does not come back.
@@ -72,19 +74,42 @@ async fn run(peer: usize, newest: Arc<AtomicUsize>, setting: Setting) {
     }
 }
 
-/// Takes all that one team gets while nothing is broken: its whole quota the first time, and nothing when called again.
-pub(crate) async fn spend(setting: &Setting) -> anyhow::Result<()> {
+/// Spends one quota while each peer dies in turn and nothing else is broken, so that nothing may be forgotten; then waits for
+/// a checkpoint. The faults of a schedule follow each other too closely for either.
+pub(crate) async fn spend_calmly(peers: &mut Peers, setting: &Setting) -> anyhow::Result<()> {
+    let deadline = Instant::now() + SPEND_MAX;
+    for victim in 0..PEERS {
+        for turn in 0..2 * PEERS {
+            while !matches!(take_turn(turn, deadline, setting).await?, Delivery::Tokens(_)) {}
+        }
+        peers.pause(CATCH_UP).await?;
+        peers.kill(&[victim]).await?;
+        peers.spawn(victim).await?;
+        peers.wait_up().await?;
+    }
+    spend_rest(setting).await?;
+    peers.pause(CHECKPOINT_MAX).await
+}
+
+/// Takes all that is left of that quota, until each peer refuses.
+pub(crate) async fn spend_rest(setting: &Setting) -> anyhow::Result<()> {
     let deadline = Instant::now() + SPEND_MAX;
     let (mut turn, mut refusals) = (0, 0);
     while refusals < PEERS {
-        let question = Question { tokens: 200, max_tokens: Some(200), stream: turn % 2 == 0 };
-        let last = ask(turn % PEERS, CALM_TEAM, question, setting).await;
-        refusals = if last == Delivery::Spent { refusals + 1 } else { 0 };
-        ensure!(Instant::now() < deadline, "a quota is not spent after {SPEND_MAX:?}: {last:?}");
+        let last = take_turn(turn, deadline, setting).await?;
+        refusals =
+            if matches!(last, Delivery::Spent | Delivery::Reserved) { refusals + 1 } else { 0 };
         turn += 1;
-        sleep(SPEND_PAUSE).await;
     }
     Ok(())
+}
+
+async fn take_turn(turn: usize, deadline: Instant, setting: &Setting) -> anyhow::Result<Delivery> {
+    let question = Question { tokens: 150, max_tokens: Some(150), stream: turn.is_multiple_of(2) };
+    let last = ask(turn % PEERS, CALM_TEAM, question, setting).await;
+    ensure!(Instant::now() < deadline, "a quota is not spent after {SPEND_MAX:?}: {last:?}");
+    sleep(SPEND_PAUSE).await;
+    Ok(last)
 }
 
 async fn ask(peer: usize, team: usize, question: Question, setting: &Setting) -> Delivery {

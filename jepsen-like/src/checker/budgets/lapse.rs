@@ -1,17 +1,13 @@
 //! When a cluster may forget spent tokens: a peer loses its memory while another one is missing or out of reach.
 
-use std::time::Duration;
-
 use crate::history::Moment;
 use crate::journal::{Completion, History};
 use crate::nemesis::Kind;
 use crate::peers::PEERS;
-use crate::workload::budgets::CHECKPOINT_MAX;
+use crate::workload::budgets::{CATCH_UP, CHECKPOINT_MAX};
 
 /// Faults by which peers that run do not reach each other.
 const SEPARATING: [Kind; 4] = [Kind::Partition, Kind::Link, Kind::Packets, Kind::Pause];
-/// Once all peers deliver again, each has so long to learn what the others know.
-const CATCH_UP: Duration = Duration::from_millis(500);
 const NEVER: Moment = Moment(u64::MAX);
 
 /// A loss of memory that the other peers need not make good.
