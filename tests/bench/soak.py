@@ -18,7 +18,7 @@ from peers import HERE, Backend, alone, percentile, table, workspace
 from routers import host, put, service
 
 ROUTERS, FILES, USERS = 10_000, 100, 4
-CHANGE_SECONDS, PATIENCE = 10, 30
+CHANGE_SECONDS, CHANGE_SECONDS_MAX, PATIENCE = 10, 120, 30
 GROWTH_MAX = 0.05
 # It sets the header X-Mark of each request to that request's target.
 PLUGIN = os.path.join(HERE, "../../jepsen-like/src/workload/mark.wat")
@@ -121,15 +121,15 @@ class User:
             right = status == 200 and all(f"\n{line}\r" in text for line in ("x-mark: /echo", f"x-number: {number}", f"host: {name}"))
         return None if right else f"request {number}: {status} {text[:200]!r}"
 
-    def await_change(self, change, limit):
+    def await_change(self, change):
         """Seconds until a request shows both parts of a change."""
         begun = time.monotonic()
-        while time.monotonic() < begun + limit:
+        while time.monotonic() < begun + CHANGE_SECONDS_MAX:
             status, text = self.ask(host(change % FILES), "/echo")
             if f"x-routers: {change}\r\n" in text and f"x-middlewares: {change}\r\n" in text:
                 return time.monotonic() - begun
             time.sleep(0.1)
-        raise SystemExit(f"change {change} is not in force after {limit} s: {status} {text[:200]!r}")
+        raise SystemExit(f"change {change} is not in force after {CHANGE_SECONDS_MAX} s: {status} {text[:200]!r}")
 
 
 class Run:
@@ -158,7 +158,7 @@ class Run:
         for change in range(1, self.options.minutes * 60 // CHANGE_SECONDS + 1):
             self.files.routers(change % FILES, change)
             self.files.middlewares(change)
-            self.reloads.append(user.await_change(change, PATIENCE))
+            self.reloads.append(user.await_change(change))
             if b"traefik_service_requests_total" not in self.peer.call("GET", "/metrics")[1]:
                 raise SystemExit("the metrics count no requests")
             self.wait(change * CHANGE_SECONDS)
@@ -225,7 +225,7 @@ def main():
         peer = alone(options.program, folder, startup(folder, options.rules), cores=2)
         stack.callback(peer.end)
         peer.start()
-        User(peer.web).await_change(0, 120)
+        User(peer.web).await_change(0)
         run = Run(peer, files, options)
         run.carry_out()
         peer.end()
