@@ -27,6 +27,11 @@ thread_local! {
 
 static COUNT: OnceLock<usize> = OnceLock::new();
 
+/// Whether a shared table of weak references drops its dead ones before it grows: at each insert that would take quadratic time.
+pub(crate) fn is_sweep_due(entries: usize) -> bool {
+    entries.is_power_of_two()
+}
+
 /// Locks what no panic leaves half done.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -62,7 +62,11 @@ impl Call {
             model,
             streams,
             lacks_usage: streams && format == Format::Chat && !wants_usage,
-            output_max: OUTPUT_LIMITS.iter().filter_map(|name| members.get(name)).max(),
+            output_max: OUTPUT_LIMITS
+                .iter()
+                .filter_map(|name| members.get(name))
+                .max()
+                .filter(|tokens| *tokens > 0),
             choices: members.get("n").unwrap_or(1).max(1),
             input_estimate: input_estimate(&bytes),
             bytes,

@@ -224,15 +224,17 @@ mod tests {
         shard.answer(Question::Put(Box::new(Entry { about, ttl, ..Entry::default() })));
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn entries_go_by_age_and_by_disuse_and_leave_nothing() {
+    #[test]
+    fn entries_go_by_age_and_by_disuse_and_leave_nothing() {
         let mut shard = Shard::default();
         for id in 0..=SCOPE_ENTRIES_MAX {
-            put(&mut shard, id, Some(Duration::from_secs(5)));
+            put(&mut shard, id, Some(Duration::from_hours(1)));
             assert!(shard.find("", "0", &[], 0.0).is_some());
         }
         assert!(shard.find("", "1", &[], 0.0).is_none());
-        tokio::time::advance(Duration::from_secs(5)).await;
+        for stored in shard.entries.values_mut() {
+            stored.entry.ttl = Some(Duration::ZERO);
+        }
         assert!(shard.find("", "0", &[], 0.0).is_none());
         shard.expire();
         assert_eq!((shard.bytes, shard.scopes.len()), (0, 0));

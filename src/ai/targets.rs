@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::price::Price;
-use crate::cores::lock;
+use crate::cores::{is_sweep_due, lock};
 
 /// However long a provider asks to be left alone.
 const REST_MAX: Duration = Duration::from_mins(10);
@@ -42,7 +42,9 @@ pub(crate) struct Targets {
 impl Targets {
     pub(crate) fn add(&self, profile: Profile) -> Arc<Profile> {
         let (mut profiles, profile) = (lock(&self.profiles), Arc::new(profile));
-        profiles.retain(|known| known.strong_count() > 0);
+        if is_sweep_due(profiles.len()) {
+            profiles.retain(|known| known.strong_count() > 0);
+        }
         profiles.push(Arc::downgrade(&profile));
         profile
     }

@@ -64,6 +64,11 @@ pub(super) fn internal_services(
                 .entry_points
                 .iter()
                 .map(|(name, options)| {
+                    let mut options = options.clone();
+                    // Shown also where it is not set, as what is in force.
+                    let http = &mut options.http;
+                    http.underscore_headers_strategy
+                        .get_or_insert(http.alias_headers_strategy.unwrap_or_default());
                     (name.clone(), serde_json::to_value(options).unwrap_or_default())
                 })
                 .collect(),

@@ -153,7 +153,9 @@ impl Transport {
         };
         let target = Target::new(scheme, host, port, server_name);
         let pool = Arc::new(Pool::new(target, self.settings.clone()));
-        pools.retain(|_, pool| pool.strong_count() > 0);
+        if cores::is_sweep_due(pools.len()) {
+            pools.retain(|_, pool| pool.strong_count() > 0);
+        }
         pools.insert(key, Arc::downgrade(&pool));
         Ok(pool)
     }

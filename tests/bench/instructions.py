@@ -10,7 +10,7 @@ import proxybench as bench
 
 FEW = 500
 # Enough that a request's share of what happens once in a while is right, and few enough for valgrind's speed.
-MANY = {"w3": 60, "w3s": 400, "w4b": 60, "w5": 150}
+MANY = {"w3": 60, "w3s": 400, "w4b": 60, "w5": 150, "aistream": 20, "aiburst": 40}
 
 
 def load(workload, proxy, requests):
@@ -23,6 +23,10 @@ def load(workload, proxy, requests):
         command = ["h2load", f"-n{requests}", "-c2", f"-m{extra['m']}", url]
     else:
         command = ["h2load", "--h1", f"-n{requests}", f"-c{connections}", "-m1", *bench.head_arguments(workload), url]
+    if bench.prompt(workload):
+        command += ["-H", "Authorization: Bearer bench", "-d", proxy.dir + ".json"]
+        with open(command[-1], "w") as body:
+            body.write(bench.prompt(workload))
     output = subprocess.run(command, capture_output=True, text=True, timeout=600).stdout
     done = re.search(r"(\d+) succeeded|Complete requests:\s+(\d+)", output)
     if not done or int(done.group(1) or done.group(2)) != requests:

@@ -7,10 +7,13 @@ apache2-utils openssl gcc (optional: caddy, linux-perf; traefik from `tests/peer
 import argparse, fcntl, http.client, json, os, re, resource, shlex, shutil, signal, socket, struct
 import statistics as st
 import subprocess, sys, tempfile, time
+from concurrent.futures import ThreadPoolExecutor
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 HZ = os.sysconf("SC_CLK_TCK")
 NOFILE = 200_000
+# Seconds for which one proxy has the machine, with --interleave.
+SLICE = 0.05
 
 # ----------------------------------------------------------------------------- peers
 # Every peer does the same header work as a Traefik-compatible proxy does by default:
@@ -161,10 +164,22 @@ W = {
     "w6c": ("h2load", "h2c",  "/b/100",   10, {"m": 32},       "h2c prior knowledge, 10 conns x 32 streams, h1 upstream"),
     "w7":  ("wrk", "http",  "/b/100",     64, {"close": 1},    "new TCP connection per request, 100 B body"),
     "w1lo": ("wrk", "http", "/b/100",      1, {},              "h1 keep-alive, 1 connection (latency-bound; wake-up cost)"),
+    "ai":  ("wrk", "http", "/whole/chat/completions", 64, {"model": "whole"}, "a chat completion, 1 KB each way"),
+    "aistream": ("wrk", "http", "/stream/chat/completions", 4, {"model": "stream"}, "a stream of 1,000 events, written one by one"),
+    "aiburst": ("wrk", "http", "/burst/chat/completions", 4, {"model": "burst"}, "a stream of 1,000 events, written at once"),
+    "rssai": ("rss", "http", "/hold/chat/completions", 5000, {"model": "hold"}, "memory per open stream, 5000"),
     "rss": ("rss", "http",  "/b/100",  8000, {},               "memory per idle keep-alive connection, 8000 plain"),
     "rsstls": ("rss", "https", "/b/100", 4000, {},             "memory per idle keep-alive connection, 4000 TLS"),
     "rssws": ("rss", "http", "/ws",    4000, {},               "memory per idle WebSocket that has sent 3 KB each way, 4000"),
 }
+
+
+def prompt(wl):
+    """The body of a workload that asks a model; empty for others."""
+    model = W[wl][4].get("model")
+    stream = {} if model == "whole" else {"stream": True, "stream_options": {"include_usage": True}}
+    messages = [{"role": "system", "content": "Answer in few words."}, {"role": "user", "content": "What is a pontoon? " * 47}]
+    return json.dumps({"model": model, "messages": messages, **stream}) if model else ""
 
 
 def head_arguments(wl):
@@ -376,9 +391,14 @@ def check(px):
 
 # ----------------------------------------------------------------------------- load
 
-def sh(cmd, a, timeout):
-    return subprocess.run(cmd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, preexec_fn=prep(a.load_cpus),
-                          timeout=timeout).stdout.decode("utf8", "replace")
+def sh(cmd, px, timeout):
+    pin = ["taskset", "-c", ",".join(map(str, px.a.load_cpus))] if px.a.load_cpus else []
+    with subprocess.Popen(pin + cmd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True) as p:
+        px.load = p
+        try:
+            return p.communicate(timeout=timeout)[0].decode("utf8", "replace")
+        finally:
+            p.kill()
 
 
 def unit_s(x):
@@ -397,7 +417,11 @@ def load(wl, px, dur, a, n=None):
         cmd = ["wrk", "-t1", f"-c{conns}", f"-d{dur}s", "--latency", "--timeout", "10s", *head_arguments(wl)]
         if ex.get("close"):
             cmd += ["-H", "Connection: close"]
-        out = sh(cmd + [url], a, dur + 20)
+        if prompt(wl):
+            cmd += ["-s", os.path.join(a.workdir, px.name + ".lua"), "-H", "Content-Type: application/json", "-H", "Authorization: Bearer bench"]
+            with open(cmd[-5], "w") as script:
+                script.write(f'wrk.method = "POST"\nwrk.body = [==[{prompt(wl)}]==]\n')
+        out = sh(cmd + [url], px, dur + 20)
         m = re.search(r"(\d+) requests in ([\d.]+)(ms|s|m)", out)
         if not m:
             raise RuntimeError(f"wrk against {px.name}: {out[-400:]}")
@@ -413,9 +437,7 @@ def load(wl, px, dur, a, n=None):
             if m:
                 r[k] = unit_s(m[1])
     elif tool == "h2load":
-        n = n or 2000
-        t0 = time.time()
-        out = sh(["h2load", "-t1", f"-c{conns}", f"-m{ex['m']}", f"-n{n}", url], a, 120)
+        out = sh(["h2load", "-t1", f"-c{conns}", f"-m{ex['m']}", f"-n{n}" if n else f"-D{dur}", url], px, dur + 120)
         m = re.search(r"requests: (\d+) total, \d+ started, \d+ done, (\d+) succeeded", out)
         s = re.search(r"finished in ([\d.]+)(us|ms|s|m)", out)
         if not m or not s:
@@ -427,7 +449,7 @@ def load(wl, px, dur, a, n=None):
             raise RuntimeError(f"h2load against {px.name} negotiated {m[1]}")
     elif tool == "ab":   # a new SSL object per connection and no session reuse: always full handshakes
         out = sh(["ab", "-q", "-d", "-S", "-r", "-s", "10", "-f", "TLS1.3", "-c", str(conns), "-t", str(dur),
-                  "-n", "10000000", url], a, dur + 30)
+                  "-n", "10000000", url], px, dur + 30)
         m = re.search(r"Complete requests:\s+(\d+)", out)
         s = re.search(r"Time taken for tests:\s+([\d.]+)", out)
         if not m or not s:
@@ -493,6 +515,32 @@ def measure(wl, px, a, backend_pid):
     return r
 
 
+def measure_interleaved(wl, proxies, a):
+    """All proxies run, and their loads take turns: a machine whose speed changes by the second slows all alike."""
+    try:
+        for px in proxies:
+            px.start()
+            px.load = None
+        before = [px.cpu() for px in proxies]
+        with ThreadPoolExecutor(len(proxies)) as pool:
+            loads = []
+            for px in proxies:
+                loads.append(pool.submit(load, wl, px, a.duration * len(proxies), a))
+                while not px.load and not loads[-1].done():
+                    time.sleep(0.001)
+                (px.load or loads[-1].result()).send_signal(signal.SIGSTOP)
+            while not all(one.done() for one in loads):
+                for px in proxies:
+                    px.load.send_signal(signal.SIGCONT)
+                    time.sleep(SLICE)
+                    px.load.send_signal(signal.SIGSTOP)
+        results = [one.result() for one in loads]
+        return [dict(requests=r["requests"], errors=r["errors"], cpu_us=(px.cpu() - c) / 1e3 / r["requests"]) for px, r, c in zip(proxies, results, before)]
+    finally:
+        for px in proxies:
+            px.stop()
+
+
 def measure_rss(wl, px, a):
     _, pk, path, n, _, _ = W[wl]
     n = a.idle or n
@@ -500,12 +548,14 @@ def measure_rss(wl, px, a):
     rss0, pss0 = pss_kb(px.pids)
     k0 = slab_kb()
     script = r"""
-import socket, ssl, sys, time
+import select, socket, ssl, sys, time
 end = time.time() + 60
 port, n, tls = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3] == "1"
 ctx = ssl.create_default_context(); ctx.check_hostname = False; ctx.verify_mode = ssl.CERT_NONE
 req = b"GET /b/100 HTTP/1.1\r\nHost: localhost\r\n\r\n"
 tunnel = sys.argv[4] == "/ws"
+body = sys.argv[5]
+if body: req = f"POST {sys.argv[4]} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer bench\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
 cs = []
 for i in range(n):
     s = socket.create_connection(("127.0.0.1", port), 10)
@@ -519,7 +569,7 @@ for i in range(n):
         # The server echoes it, so it comes back looking like a response.
         req = b"HTTP/1.1 200" + b" " * 2956 + b"\r\n\r\n" + b"x" * 100
     s.sendall(req); b = b""
-    while not (b.find(b"\r\n\r\n") > 0 and b.endswith(b"x" * 100)):
+    while not (b.find(b"\r\n\r\n") > 0 and b.endswith(b"\n\n\r\n" if body else b"x" * 100)):
         d = s.recv(4096)
         if not d: raise SystemExit("closed early")
         b += d
@@ -528,11 +578,15 @@ print("ok", flush=True)
 sys.stdin.readline()
 alive = 0
 for s in cs[:: max(1, n // 100)]:
+    if body:
+        waiting = select.poll(); waiting.register(s, select.POLLIN)
+        alive += not waiting.poll(0)
+        continue
     s.sendall(req)
     alive += s.recv(4096).startswith(b"HTTP/1.1 200")
 print(alive, len(cs[:: max(1, n // 100)]), flush=True)
 """
-    p = subprocess.Popen([sys.executable, "-c", script, str(px.v[pk]), str(n), "1" if pk == "https" else "0", path],
+    p = subprocess.Popen([sys.executable, "-c", script, str(px.v[pk]), str(n), "1" if pk == "https" else "0", path, prompt(wl)],
                          stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                          preexec_fn=prep(a.load_cpus))
     line = p.stdout.readline().decode().strip()
@@ -630,6 +684,7 @@ def main():
     ap.add_argument("--ref", default=None, help="proxy the ratios are taken to (default: first peer)")
     ap.add_argument("--max-ratio", action="append", default=[], metavar="NAME:WL:REF=R",
                     help="fail (exit 1) if the median of NAME's per-round CPU ratio to REF in workload WL is above R")
+    ap.add_argument("--interleave", action="store_true", help=f"the proxies take turns each {SLICE} s within a sample: steadier ratios, but no rates or latencies")
     ap.add_argument("--aa", action="store_true", help="run the first peer twice (A/A) to show the noise of a ratio")
     ap.add_argument("--perf", action="store_true", help="also syscalls and context switches per request (perf stat)")
     ap.add_argument("--threads", type=int, default=1)
@@ -687,6 +742,11 @@ def main():
                 if lock:
                     fcntl.flock(lock, fcntl.LOCK_EX)
                 try:
+                    if a.interleave and W[wl][0] != "rss":
+                        for px, r in zip(order, measure_interleaved(wl, order, a)):
+                            res[wl][px.name].append(dict(r, round=rnd))
+                            print(f"r{rnd} {wl:6} {px.name:16} {r['cpu_us']:9.2f} us/req{'  ERRORS ' + str(r['errors']) if r['errors'] else ''}", flush=True)
+                        continue
                     for px in order:
                         if bad.get((px.name, wl), 0) >= 2:
                             continue

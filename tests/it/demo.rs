@@ -7,6 +7,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::process::{ChildStdout, Command};
 
+use crate::cluster::peers::exchange;
 use crate::support::h1::Reader;
 use crate::support::running::{eventually, get};
 
@@ -58,6 +59,35 @@ async fn read_until(lines: &mut Lines<BufReader<ChildStdout>>, last: &str) -> Ve
             return told;
         }
     }
+}
+
+#[tokio::test]
+async fn the_commands_of_the_ai_demo_show_fallback_a_limit_and_a_cache_hit() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut child = demo(&folder).arg("--ai").spawn().unwrap();
+    let told =
+        read_until(&mut BufReader::new(child.stdout.take().unwrap()).lines(), "Ctrl-C").await;
+    let mut shown = Vec::new();
+    for line in told.iter().filter(|line| line.starts_with("  curl")) {
+        let body = line.split('\'').nth(1).unwrap();
+        for peer in line.split(' ').filter_map(|word| word.strip_suffix("/v1/chat/completions")) {
+            let answer = exchange(
+                peer.parse().unwrap(),
+                "POST",
+                "/v1/chat/completions",
+                &[],
+                body.as_bytes(),
+            )
+            .await
+            .unwrap();
+            let by = answer.header("x-cache-status").or(answer.header("x-ai-target"));
+            shown.push(format!("{} {}", answer.status, by.unwrap_or_default()));
+        }
+    }
+    assert_eq!(
+        shown,
+        ["200 fallback", "200 fallback", "200 fallback", "429 ", "200 Miss", "200 Hit"]
+    );
 }
 
 async fn serves(web: &str, host: &str) -> bool {

@@ -99,6 +99,22 @@ async fn a_download_is_spliced_whole_and_counted() {
 }
 
 #[tokio::test]
+async fn middlewares_that_do_not_read_a_body_leave_it_spliced() {
+    let address = free_address();
+    server(&address).await;
+    let routes = serde_json::json!({"http": {
+        "routers": {"app": {"rule": "PathPrefix(`/`)", "service": "app", "middlewares": ["mark", "limit"]}},
+        "middlewares": {"mark": {"headers": {"customResponseHeaders": {"X-Mark": "1"}}}, "limit": {"responseTimeout": {"timeout": "1m"}}},
+        "services": {"app": {"loadBalancer": {"servers": [{"url": format!("http://{address}")}]}}},
+    }});
+    let proxy = Running::start(STARTUP, &[("app.yml", &format!("{routes:#}"))]).await;
+    proxy.until("/", |answer| answer.header("x-mark").is_some()).await;
+    let before = pipes(&proxy);
+    assert!(get(proxy.address("web"), "/3000000").await.unwrap().body == content(3_000_000));
+    assert!(pipes(&proxy) > before);
+}
+
+#[tokio::test]
 async fn an_upload_is_spliced_and_the_request_behind_it_is_no_part_of_it() {
     let proxy = proxy("accessLog: {format: json}", 1024).await;
     let (before, mut client) = (pipes(&proxy), client(proxy.address("web")).await);

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::clock;
 
 /// Enough for two of the printed questions.
-const TOKENS: u32 = 100;
+const TOKENS: u32 = 90;
 
 /// `urls` are those of the sample servers.
 pub(super) fn document(urls: &[String]) -> Value {

@@ -20,6 +20,7 @@ use self::options::Coraza;
 use super::Absent;
 use super::config::typed;
 use super::guests::OnFailure;
+use crate::cores::is_sweep_due;
 use crate::middleware::{BuildContext, BuildError, Shared};
 
 /// As in Traefik Hub.
@@ -101,7 +102,9 @@ impl Firewalls {
             incidents: self.incidents.clone(),
         });
         let mut guards = self.guards.lock().unwrap_or_else(PoisonError::into_inner);
-        guards.retain(|guard| guard.strong_count() > 0);
+        if is_sweep_due(guards.len()) {
+            guards.retain(|guard| guard.strong_count() > 0);
+        }
         guards.push(Arc::downgrade(&guard));
         Ok(guard)
     }

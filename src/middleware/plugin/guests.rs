@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Absent, firewall};
 use crate::config::decode::nearest_of;
 use crate::config::value::Duration;
+use crate::cores::is_sweep_due;
 use crate::middleware::{BuildContext, BuildError, Middleware, Shared};
 
 /// `settings` of a plugin. Limits hold for each middleware that uses it, on each peer.
@@ -164,7 +165,9 @@ impl Guests {
             return Ok(kept);
         }
         if tables.running.len() == tables.running.capacity() {
-            tables.running.retain(|_, instances| instances.strong_count() > 0);
+            if is_sweep_due(tables.running.len()) {
+                tables.running.retain(|_, instances| instances.strong_count() > 0);
+            }
         }
         let instances = guest.instantiate(context.name, &key.config);
         tables.running.insert(key, Arc::downgrade(&instances));

@@ -341,7 +341,13 @@ impl Account {
             return Ok(Some(drawn));
         }
         if is_all && !is_isolated {
-            return Err(Refusal::Reserved);
+            // What a dead peer holds does not come back with the end of a request.
+            let needed = least.saturating_add(state.ledger.abandoned(3 * LEASE_IDLE));
+            return Err(if needed > unspent {
+                Refusal::Spent(state.ledger.wait_for(needed))
+            } else {
+                Refusal::Reserved
+            });
         }
         state.wanted = state.wanted.saturating_add(most);
         self.tell(state, true);

@@ -92,6 +92,12 @@ impl Ledger {
         })
     }
 
+    /// What peers hold that have said nothing for this long.
+    pub(super) fn abandoned(&self, silence: Duration) -> u64 {
+        let silent = self.current().filter(|(_, row)| Duration::from_millis(row.age_ms) > silence);
+        silent.fold(0, |sum, (_, row)| sum.saturating_add(row.held))
+    }
+
     /// Until `amount` fits again, if nobody else spends.
     pub(super) fn wait_for(&self, amount: u64) -> Duration {
         let Budget { limit, period_ms, refills } = self.budget;

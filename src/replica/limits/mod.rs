@@ -32,7 +32,7 @@ use self::message::{Claim, Grants, LeaseOf, Question};
 pub(crate) use self::rates::{Rate, Rates};
 use self::share::{Rules, Share};
 pub(crate) use self::tally::Tally;
-use crate::cores::lock;
+use crate::cores::{is_sweep_due, lock};
 
 /// The share of a peer that has no requests of a busy source, as a part of the even share: enough for its first ones.
 pub(crate) const SPARE: f64 = 1.0 / 16.0;
@@ -120,7 +120,9 @@ impl<K: Ord + Clone, T> Registry<K, T> {
         if let Some(one) = known.get(&key).and_then(Weak::upgrade) {
             return one;
         }
-        known.retain(|_, one| one.strong_count() > 0);
+        if is_sweep_due(known.len()) {
+            known.retain(|_, one| one.strong_count() > 0);
+        }
         let made = Arc::new(make());
         known.insert(key, Arc::downgrade(&made));
         made

@@ -493,7 +493,7 @@ pub(super) fn json(answer: &Answer) -> Value {
 }
 
 /// One request on a connection of its own.
-pub(super) async fn exchange(
+pub(crate) async fn exchange(
     address: SocketAddr,
     method: &str,
     path: &str,

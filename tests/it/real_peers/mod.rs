@@ -7,6 +7,7 @@ mod acme_accounts;
 mod acme_caddy;
 mod acme_dns;
 mod acme_renewal;
+mod ai;
 pub(crate) mod chart;
 mod consul;
 mod curl;
@@ -23,6 +24,7 @@ mod ocsp;
 mod openssl;
 mod packages;
 pub(crate) mod pebble;
+mod promises;
 mod redis;
 mod schemas;
 mod shells;
@@ -45,7 +47,8 @@ use crate::support::running::PATIENCE;
 const PYTHON: &str = "/usr/bin/python3";
 
 /// Of which `tests/peers` keeps the programs.
-const PACKAGES: [&str; 5] = ["consul", "nomad", "traefik", "kubernetes-helm", "kubernetes-server"];
+const PACKAGES: [&str; 6] =
+    ["consul", "nomad", "traefik", "kubernetes-helm", "kubernetes-server", "llama.cpp"];
 
 /// What `tests/run` keeps beside the build cache, because no Debian package has it.
 pub(crate) fn kept() -> PathBuf {

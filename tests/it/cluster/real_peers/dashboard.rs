@@ -8,8 +8,9 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::cluster::peers::{ALL, Call, Peers};
+use crate::cluster::peers::{ALL, Call, Peers, exchange};
 use crate::support::browser::Page;
+use crate::support::recorder::Recorder;
 use crate::support::running::{Running, eventually};
 
 const FILES: &str = "providers: {file: {directory: '{home}/dynamic'}}\n";
@@ -48,6 +49,51 @@ async fn a_lost_peer_and_a_lost_quorum_are_told_at_once() {
     peers.kill(&[here]).await;
     page.shows(".verdict", "does not answer").await;
     assert!(killed.elapsed() < NOTICED, "silence after {:?}", killed.elapsed());
+}
+
+#[tokio::test]
+async fn the_ai_page_shows_what_other_peers_have_served_and_names_stay_text() {
+    let peers = Peers::start("").await;
+    let provider = Recorder::serving(
+        br#"{"choices":[],"usage":{"prompt_tokens":1234,"completion_tokens":566}}"#,
+    )
+    .await;
+    let target =
+        json!({"baseUrl": format!("http://{}", provider.address), "price": {"input": 1000}});
+    for (path, object) in [
+        ("services/models", json!({"ai": {"targets": [target]}})),
+        (
+            "middlewares/quota",
+            json!({"plugin": {"ai-quota": {"totalTokenLimit": {"limit": 2000}}}}),
+        ),
+        (
+            "routers/models",
+            json!({"rule": "PathPrefix(`/v1`)", "service": "models", "middlewares": ["quota"]}),
+        ),
+    ] {
+        assert_eq!(
+            peers.put(0, &format!("http/{path}?wait=all"), &object.to_string()).await.status,
+            201
+        );
+    }
+    exchange(
+        peers.web(1),
+        "POST",
+        "/v1/chat/completions",
+        &[],
+        br#"{"model":"<i>m</i>","messages":[]}"#,
+    )
+    .await
+    .unwrap();
+    let mut page = open(&peers, 0).await;
+    page.go("ai").await;
+    for shown in
+        ["<i>m</i>", "1,234", "1.23", "1,800 of 2,000 tokens", "models@cluster/compatible-1"]
+    {
+        page.shows("main", shown).await;
+    }
+    page.go("services/models%40cluster").await;
+    page.shows("main", "baseUrl").await;
 }
 
 #[tokio::test]

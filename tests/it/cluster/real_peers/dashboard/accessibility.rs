@@ -12,7 +12,7 @@ const ALL_RULES: &str = "['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa'
 const COLOUR_RULES: &str = "['color-contrast', 'link-in-text-block']";
 
 /// Each page, and a text that it has once it is whole and the one before it has not.
-const PAGES: [(&str, &str); 21] = [
+const PAGES: [(&str, &str); 22] = [
     ("problems", "Stops requests"),
     ("routers", "shop.example"),
     ("routers/shop%40cluster", "Where it is written"),
@@ -27,6 +27,7 @@ const PAGES: [(&str, &str); 21] = [
     ("entrypoints", "What stands behind them"),
     ("tls", "VersionTLS13"),
     ("firewall", "No firewall runs"),
+    ("ai", "No model is served"),
     ("peers", "One more peer"),
     ("history", "created"),
     ("explain?url=http://shop.example/", "takes it"),

@@ -1,0 +1,74 @@
+//! The AI gateway, with the official SDKs: the tests are those of the folder `ai`, each file with peers of its own.
+
+use std::time::Duration;
+
+use tokio::process::Command;
+
+use super::{kept, output_within, program, python};
+
+fn script(name: &str) -> Command {
+    let sdks = kept().join("sdks");
+    assert!(sdks.join("openai").is_dir(), "the SDKs are missing: run tests/run");
+    let mut command = python(&format!("ai/{name}.py"), "unittest", "python3");
+    command
+        .env("PONTOON", env!("CARGO_BIN_EXE_pontoon"))
+        .env("PYTHONPATH", sdks)
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .env("no_proxy", "*");
+    command
+}
+
+async fn passes(command: &mut Command) {
+    let told = output_within(Duration::from_mins(10), command).await;
+    assert!(told.trim_end().ends_with("OK") && !told.contains("Ran 0 tests"), "{told}");
+}
+
+#[tokio::test]
+async fn each_sdk_works_with_each_family_of_providers() {
+    passes(&mut script("formats")).await;
+}
+
+#[tokio::test]
+async fn targets_fall_back_and_no_text_is_doubled() {
+    passes(&mut script("fallback")).await;
+}
+
+#[tokio::test]
+async fn budgets_hold_over_all_peers() {
+    passes(&mut script("budgets")).await;
+}
+
+#[tokio::test]
+async fn keys_and_tokens_decide_who_may_ask() {
+    passes(&mut script("access")).await;
+}
+
+#[tokio::test]
+async fn guards_block_and_mask() {
+    passes(&mut script("guards")).await;
+}
+
+#[tokio::test]
+async fn caches_keep_users_and_questions_apart() {
+    passes(&mut script("caches")).await;
+}
+
+#[tokio::test]
+async fn mcp_keeps_sessions_and_policies() {
+    passes(&mut script("tools")).await;
+}
+
+#[tokio::test]
+async fn tokens_and_money_are_seen() {
+    passes(&mut script("telemetry")).await;
+}
+
+#[tokio::test]
+async fn a_real_model_answers_in_all_formats() {
+    let (server, model) = (program("llama-server", "llama.cpp"), kept().join("model.gguf"));
+    assert!(model.is_file(), "{} is missing: tests/run downloads it", model.display());
+    passes(
+        script("real_model").env("LLAMA_SERVER", server.as_std().get_program()).env("MODEL", model),
+    )
+    .await;
+}
