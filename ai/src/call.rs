@@ -1,11 +1,13 @@
 //! A client's request: its bytes, and the little that routing and budgets have to know of it.
 
 use bytes::Bytes;
+use memchr::memmem;
 use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::json::{self, Members};
+use crate::prompt::THINKING_TOKENS_MIN;
 use crate::usage::estimate;
 
 const MODEL_BYTES_MAX: usize = 256;
@@ -109,23 +111,64 @@ impl Call {
         })
     }
 
-    /// The changes that limit each choice to `tokens`, under the name that `model` knows.
-    pub fn limiting(&self, model: &str, tokens: u64) -> [(&'static str, Value); 3] {
-        OUTPUT_LIMITS
-            .map(|name| (name, (name == self.format.output_limit(model)).then_some(tokens).into()))
+    /// The changes that limit each choice to `tokens`: under the client's name for that, unless `model` needs another.
+    pub fn limiting(
+        &self,
+        members: &Members<'_>,
+        model: &str,
+        tokens: u64,
+    ) -> Vec<(&'static str, Value)> {
+        let [newer, ..] = OUTPUT_LIMITS;
+        let own =
+            if members.raw(newer).is_some() { newer } else { self.format.output_limit(model) };
+        let mut changes: Vec<_> =
+            OUTPUT_LIMITS.map(|name| (name, (name == own).then_some(tokens).into())).into();
+        // Anthropic wants thinking to be less than the whole.
+        let thinking = members
+            .raw("thinking")
+            .and_then(|raw| Members::parse(raw.as_bytes()).ok()?.get::<u64>("budget_tokens"));
+        if thinking >= Some(tokens) {
+            changes.push((
+                "thinking",
+                (tokens / 2 >= THINKING_TOKENS_MIN)
+                    .then(|| json!({"type": "enabled", "budget_tokens": tokens / 2}))
+                    .into(),
+            ));
+        }
+        changes
+    }
+
+    /// `messages` without thoughts that were translated from another provider's, if it has any: Anthropic takes only those that it has signed.
+    pub fn without_unsigned_thoughts(&self) -> Option<Value> {
+        let marks = [r#""signature":"""#, r#""signature": """#];
+        marks.iter().find_map(|mark| memmem::find(&self.bytes, mark.as_bytes()))?;
+        let mut messages = json::parse(&self.bytes).ok()?.get_mut("messages")?.take();
+        messages.as_array_mut()?.retain_mut(|message| {
+            let Some(Value::Array(blocks)) = message.get_mut("content") else { return true };
+            blocks.retain(|block| block["signature"] != "");
+            !blocks.is_empty()
+        });
+        Some(messages)
     }
 }
 
 fn input_estimate(body: &[u8]) -> u64 {
-    if body.len() < MEDIA_BYTES_MIN {
-        return estimate(body.len());
+    // `\u0416` stands for two bytes, `\u4e2d` for three.
+    let escapes = memchr::memchr_iter(b'\\', body).map(|at| match body.get(at + 1..at + 3) {
+        Some(b"u0") => 4,
+        Some([b'u', _]) => 3,
+        _ => 0,
+    });
+    let mut bytes = body.len().saturating_sub(escapes.sum());
+    if bytes < MEDIA_BYTES_MIN {
+        return estimate(bytes);
     }
     let is_encoded = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=:;,-".contains(byte);
-    let (mut start, mut bytes, mut media) = (0, body.len(), 0);
+    let (mut start, mut media) = (0, 0);
     for end in memchr::memchr_iter(b'"', body) {
         let string = body.get(start..end).unwrap_or_default();
         if string.len() >= MEDIA_BYTES_MIN && string.iter().take(MEDIA_BYTES_MIN).all(is_encoded) {
-            bytes -= string.len();
+            bytes = bytes.saturating_sub(string.len());
             media += MEDIA_TOKENS;
         }
         start = end + 1;

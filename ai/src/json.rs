@@ -182,6 +182,14 @@ pub fn compact(mut object: Value) -> Value {
     object
 }
 
+/// A member of options, whose names count in any case.
+pub fn option<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    object
+        .as_object()?
+        .iter()
+        .find_map(|(known, value)| known.eq_ignore_ascii_case(name).then_some(value))
+}
+
 /// Sets a member, if it is an object.
 pub fn set(object: &mut Value, name: &str, value: impl Into<Value>) {
     if let Value::Object(members) = object {
@@ -215,7 +223,10 @@ impl FromStr for Query {
         let parts =
             query.trim().trim_start_matches('$').split(['.', '[']).filter(|part| !part.is_empty());
         let steps: Option<_> = parts.map(|part| step(part.trim_end_matches('?'))).collect();
-        steps.map(Self).ok_or_else(|| Error::Query(query.to_owned()))
+        steps
+            .filter(|_| !query.contains(".."))
+            .map(Self)
+            .ok_or_else(|| Error::Query(query.to_owned()))
     }
 }
 
@@ -228,6 +239,12 @@ impl TryFrom<String> for Query {
 }
 
 impl Query {
+    /// True if it begins where some format has its texts, and `root` has nothing there.
+    pub(crate) fn is_for_another_format(&self, root: &Value) -> bool {
+        let lists = ["messages", "input", "choices", "content", "output"];
+        matches!(self.0.first(), Some(Step::Member(name)) if lists.contains(&name.as_str()) && root.get(name).is_none())
+    }
+
     /// Where it leads in `root`, as JSON pointers.
     pub(crate) fn pointers(&self, root: &Value) -> Vec<String> {
         let mut found = vec![String::new()];

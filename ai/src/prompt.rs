@@ -5,6 +5,8 @@ use serde_json::{Map, Value, json};
 use crate::failure::Failure;
 use crate::json::{self, items, text};
 
+/// The least that Anthropic takes.
+pub(crate) const THINKING_TOKENS_MIN: u64 = 1024;
 /// Tokens for thinking, by effort.
 const EFFORTS: [(&str, u64); 6] = [
     ("none", 0),

@@ -121,6 +121,8 @@ pub(crate) struct Reader {
     pub(crate) call_index: u64,
     lacks_arguments: bool,
     calls: usize,
+    /// Where several were asked for, the answer goes on until each has stopped.
+    pub(crate) open_choices: u64,
     /// Of the provider's stream: its open block, or its next sequence number.
     pub(crate) position: Option<u64>,
 }
@@ -150,7 +152,13 @@ impl Reader {
 
     /// The words of the three families do not collide.
     pub(crate) fn stop(&mut self, reason: &Value) {
-        self.progress.stop = Some(match text(reason) {
+        let stop = Some(match text(reason) {
+            reason @ ("error"
+            | "abort"
+            | "insufficient_system_resource"
+            | "MALFORMED_FUNCTION_CALL") => {
+                return self.fail(Failure::broken(format!("the provider has given up: {reason}")));
+            }
             "" | "FINISH_REASON_UNSPECIFIED" => return,
             "length"
             | "model_length"
@@ -172,6 +180,8 @@ impl Reader {
             "tool_calls" | "function_call" | "tool_use" => Stop::ToolUse,
             _ => Stop::End,
         });
+        self.open_choices = self.open_choices.saturating_sub(1);
+        self.progress.stop = stop.filter(|_| self.open_choices == 0);
     }
 
     pub(crate) fn fail(&mut self, failure: Failure) {

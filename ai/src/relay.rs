@@ -30,8 +30,9 @@ pub struct Relay {
 impl Relay {
     /// For the answer of a server of the format `from`. `now` is in seconds since the Unix epoch.
     pub fn new(from: Format, call: &Call, now: u64) -> Self {
-        let (reader, writer) =
+        let (mut reader, writer) =
             (Reader::new(&call.model, call.input_estimate), Writer::new(call, now));
+        reader.open_choices = if from == Format::Chat { call.choices } else { 1 };
         Self {
             from,
             events: Splitter::default(),

@@ -17,7 +17,7 @@ const CLIENTS: &[Format] = &[Format::Chat, Format::Responses, Format::Messages];
 /// What each entity finds, and something like it that it does not.
 const SAMPLES: [[&str; 3]; 14] = [
     ["CREDIT_CARD", "4111-1111-1111-1111", "4111-1111-1111-1112"],
-    ["CREDIT_CARD", "378282246310005", "11378282246310005"],
+    ["CREDIT_CARD", "378282246310005", "11378282246310005 0.4111111111111111"],
     ["IBAN_CODE", "DE89 3704 0044 0532 0130 00", "DE88 3704 0044 0532 0130 00"],
     ["EMAIL_ADDRESS", "jörg+x@mail.example.org", "api@internal"],
     ["PHONE_NUMBER", "(212) 555-0123", "2026-12-25 10:15"],
@@ -167,6 +167,7 @@ proptest! {
         let body = json!({"messages": [{"role": "user", "content": value}], "input": value, "tools": value});
         let translated = translate(&Call::parse(client, body.to_string().into()).unwrap(), server, "m");
         prop_assert!(translated.map_or_else(|failure| failure.status == 400, |body| serde_json::from_slice::<Value>(&body).is_ok()));
-        prop_assert!(relayed(server, client, format!("data: {value}\n\n").repeat(2).as_bytes(), 99).0.ends_with(b"\n\n"));
+        let events = format!("data: {value}\n\n").repeat(2);
+        prop_assert!(relayed(server, client, events.as_bytes(), 99).0.ends_with(b"\n\n"));
     }
 }

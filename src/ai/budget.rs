@@ -20,7 +20,7 @@ use crate::replica::limits::ledger::Budget;
 /// Tokens that a stream reserves at a time, at least.
 const STREAM_TOKENS: u64 = 16;
 /// Reserved for a whole answer whose request sets no limit.
-pub(crate) const OUTPUT_ESTIMATE: u64 = 256;
+pub(crate) const OUTPUT_ESTIMATE: u64 = 1024;
 /// SDKs wait no longer by themselves.
 const RETRY_WAIT_MAX: Duration = Duration::from_mins(1);
 
@@ -140,9 +140,11 @@ impl Limit {
                 Duration::from_millis(self.budget.period_ms),
                 false,
             ),
-            Refusal::Spent(wait) => {
-                (format!("{limit} is used up"), wait, self.budget.refills && wait <= RETRY_WAIT_MAX)
-            }
+            Refusal::Spent(wait) => (
+                format!("too little is left of {limit}"),
+                wait,
+                self.budget.refills && wait <= RETRY_WAIT_MAX,
+            ),
             Refusal::Reserved => {
                 (format!("requests under way hold the rest of {limit}"), soon, true)
             }
@@ -158,6 +160,14 @@ impl Limit {
         Denied { failure: Failure::new(429, code, message), wait, is_worth_retry }
     }
 }
+
+/// Among a request's extensions: tokens that each choice of a whole answer may have, whatever is configured behind the budget.
+#[derive(Clone, Copy)]
+pub(crate) struct Ceiling(pub(crate) u64);
+
+/// Among a response's extensions: the model that was asked for in the place of the client's.
+#[derive(Clone)]
+pub(crate) struct Asked(pub(crate) String);
 
 pub(crate) struct Denied {
     pub(crate) failure: Failure,
@@ -254,6 +264,16 @@ impl Tab {
         Ok(())
     }
 
+    /// Tokens of output that the budgets would still pay, if nobody else asked.
+    pub(crate) fn ceiling(&self) -> u64 {
+        let each = self.lines.iter().filter_map(|(limit, reservation)| {
+            left(&reservation.account)
+                .saturating_sub(reservation.spent)
+                .checked_div(limit.measure.of_output(1, &self.price))
+        });
+        each.min().unwrap_or(u64::MAX)
+    }
+
     /// The line that covers the least output, and how much.
     fn shortest(&self, usage: Usage) -> (usize, u64) {
         let rooms = self.lines.iter().map(|(limit, reservation)| {
@@ -335,13 +355,10 @@ impl Meter for Tab {
                 break;
             };
             let drawing = self.drawing.get_or_insert_with(|| {
-                let more = |output| {
-                    let all = limit
-                        .measure
-                        .of(usage, &self.price)
-                        .saturating_add(limit.measure.of_output(output, &self.price));
-                    all.saturating_sub(reservation.amount())
-                };
+                // A bucket refills behind a stream, and one that waits holds nothing.
+                reservation.spent = limit.measure.of(usage, &self.price);
+                reservation.settle();
+                let more = |output| limit.measure.of_output(output, &self.price);
                 let amount = more(step)..=more(step + STREAM_TOKENS.max(usage.output / 8));
                 Box::pin(reservation.account.clone().reserve(
                     limit.budget.limit,

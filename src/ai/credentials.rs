@@ -35,9 +35,26 @@ pub(crate) fn plugin(name: &str) -> Option<&'static str> {
     PLUGINS.into_iter().find(|known| known.eq_ignore_ascii_case(name))
 }
 
+/// False for what may be the key itself, written where the name of its file or variable belongs.
+fn is_name(text: &str) -> bool {
+    text.contains(['/', '.']) || !text.contains(char::is_lowercase)
+}
+
+fn holds_credential(name: &str, value: &Value) -> bool {
+    match (name.to_ascii_lowercase().as_str(), value) {
+        ("tokenenv" | "tokenfile", Value::String(text)) => !is_name(text),
+        ("baseurl" | "endpoint" | "jwksurl", Value::String(url)) => {
+            url.replace("?api-version=", "").contains(['@', '?', '&']) || has_placeholder(url)
+        }
+        ("keys", keys) => !keys.as_array().is_some_and(|keys| keys.iter().all(Value::is_object)),
+        _ => SECRETS.iter().any(|secret| secret.eq_ignore_ascii_case(name)),
+    }
+}
+
 /// The token to use. The file provider has put that of `tokenFile` or `tokenEnv` in its place, and cleared those.
 pub(crate) fn token<'a>(token: &'a str, file: &str, variable: &str) -> Result<&'a str, String> {
     let unread = |option: &str, name: &str| {
+        let name = if is_name(name) { name } else { "…" };
         format!(
             "`{option}`: `{name}` is missing or empty, or is named elsewhere than in a configuration file"
         )
@@ -62,11 +79,8 @@ pub(crate) fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut V
             Value::Array(items) => items.iter_mut().for_each(|item| walk(item, is_secret, visit)),
             Value::Object(members) => {
                 for (name, inner) in members {
-                    walk(
-                        inner,
-                        is_secret || SECRETS.iter().any(|secret| secret.eq_ignore_ascii_case(name)),
-                        visit,
-                    );
+                    let is_secret = is_secret || holds_credential(name, inner);
+                    walk(inner, is_secret, visit);
                 }
             }
             Value::String(text) if text.is_empty() || text.starts_with("urn:k8s:secret:") => {}

@@ -17,6 +17,8 @@ use crate::timer::Timer;
 
 /// Events without output that are held back, so that another target can still take over.
 const OPENING_BYTES_MAX: usize = 256 << 10;
+/// Events are gathered up to this size.
+const FRAME_BYTES: usize = 30_000;
 /// How long a provider may take to end its body behind the last event; then its connection is given up.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -34,6 +36,11 @@ pub(crate) trait Meter: Send + Unpin + 'static {
     /// Up to how many tokens of output a stream may go on; `None` ends it.
     fn poll_room(&mut self, _cx: &mut Context<'_>, _progress: &Progress) -> Poll<Option<u64>> {
         Poll::Ready(Some(u64::MAX))
+    }
+
+    /// The events of a failure, as the client may see them.
+    fn redact(&self, events: Bytes) -> Bytes {
+        events
     }
 
     /// A stream has brought its first output.
@@ -104,7 +111,7 @@ impl<M: Meter> Relayed<M> {
     }
 
     fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        let events = ready!(self.poll_relay(cx));
+        let mut events = ready!(self.poll_relay(cx));
         let progress = self.relay.progress();
         if !self.has_begun
             && progress.has_output()
@@ -115,6 +122,9 @@ impl<M: Meter> Relayed<M> {
         }
         // Before the client has the last event, since its next request may follow at once.
         if let Some(meter) = self.meter.take_if(|_| progress.is_done) {
+            if progress.failure.is_some() {
+                events = meter.redact(events);
+            }
             meter.finish(progress, None);
             self.idle = Some(LINGER);
         }
@@ -171,12 +181,26 @@ impl<M: Meter> HttpBody for Relayed<M> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let events = if self.opening.is_empty() {
-            ready!(self.poll_events(cx))
-        } else {
-            Some(std::mem::take(&mut self.opening).into())
-        };
-        Poll::Ready(events.map(|events| Ok(Frame::data(events))))
+        // Events that are here together go on as one frame; a single one is not copied.
+        let (mut last, mut all) = (Bytes::new(), std::mem::take(&mut self.opening));
+        while all.len() + last.len() < FRAME_BYTES {
+            match self.poll_events(cx) {
+                Poll::Ready(Some(events)) => {
+                    all.extend_from_slice(&std::mem::replace(&mut last, events));
+                }
+                nothing @ (Poll::Ready(None) | Poll::Pending)
+                    if all.is_empty() && last.is_empty() =>
+                {
+                    return nothing.map(|_| None);
+                }
+                Poll::Ready(None) | Poll::Pending => break,
+            }
+        }
+        if !all.is_empty() {
+            all.extend_from_slice(&last);
+            last = all.into();
+        }
+        Poll::Ready(Some(Ok(Frame::data(last))))
     }
 }
 

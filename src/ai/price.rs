@@ -33,6 +33,11 @@ impl Price {
             .all(|price| (0.0..1e12).contains(&price))
     }
 
+    pub(crate) fn highest(prices: impl Iterator<Item = Self>) -> Option<Self> {
+        prices
+            .max_by(|one, other| (one.input + one.output).total_cmp(&(other.input + other.output)))
+    }
+
     /// In [`PARTS`].
     pub(crate) fn of(&self, usage: Usage) -> u64 {
         let millionths = usage.uncached() as f64 * self.input

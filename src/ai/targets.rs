@@ -59,8 +59,7 @@ impl Targets {
             .all()
             .into_iter()
             .filter_map(|target| target.price.filter(|_| model_matches(&target.model, model)));
-        prices
-            .max_by(|one, other| (one.input + one.output).total_cmp(&(other.input + other.output)))
+        Price::highest(prices)
     }
 
     /// True where the target did not rest before.

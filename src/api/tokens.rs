@@ -252,7 +252,7 @@ fn parse(text: &str) -> (Arc<[Token]>, Vec<(usize, String)>) {
 fn parse_line(line: &str) -> Result<Token, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let [name, role, digest] = words[..] else {
-        return Err("expected `name role sha256:HEX`".to_owned());
+        return Err("expected `name role sha256:HEX`, which `pontoon token` prints behind `line for api.tokenFile:`".to_owned());
     };
     if !is_name(name) {
         return Err(format!("the name is longer than {NAME_BYTES_MAX} bytes"));

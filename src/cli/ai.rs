@@ -128,7 +128,7 @@ fn keys(all: &Value) -> Vec<String> {
         let each = members(of).map(|(name, one)| {
             format!(
                 "{} {}/{}",
-                name.trim_end_matches("Limit"),
+                name.trim_end_matches("Limit").replace("Token", " tokens"),
                 number(&one["limit"]),
                 text(&one["period"])
             )

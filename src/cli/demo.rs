@@ -197,7 +197,7 @@ impl Demo {
 Dashboard  http://{}/dashboard/{page}
 {what:10} http://{host}:{}/{path}
 
-Both lead to any of the three peers that runs. To change things: the token {}",
+Both lead to any of the three peers that runs. Sign in with the token {}",
             self.api,
             self.site.rsplit(':').next().unwrap_or_default(),
             self.peers.token()

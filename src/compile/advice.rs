@@ -95,6 +95,17 @@ impl Compiled {
     }
 
     fn servers(&self, found: &mut Vec<Advice>) {
+        for (name, service) in
+            self.report.services.iter().filter(|(_, service)| service.object.options.ai.is_some())
+        {
+            let warnings = service.built.iter().flat_map(|built| built.warnings());
+            found.extend(warnings.map(|text| Advice {
+                is_error: false,
+                kind: "http/services",
+                name: name.clone(),
+                reason: text.clone().into(),
+            }));
+        }
         for (provider, source) in
             self.memory.sources.iter().filter(|(name, _)| ***name != *INTERNAL)
         {

@@ -44,6 +44,8 @@ pub(crate) struct Record {
     pub(crate) server_address: Option<Arc<str>>,
     /// `ClientUsername`
     pub(crate) username: Option<String>,
+    /// How many `forwardAuth` middlewares have been asked.
+    pub(crate) authenticators: u32,
     /// `request_…`; only where [`super::Noted`] says so.
     pub(crate) request_headers: Option<Box<HeaderMap>>,
     /// `RetryAttempts`: tries after the first.

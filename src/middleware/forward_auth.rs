@@ -232,6 +232,7 @@ impl Gate {
         mut request: Request,
         next: Next<'_>,
     ) -> Result<Response, ProxyError> {
+        request.exchange().record().authenticators += 1;
         let Authenticator { server, shown, base, .. } = authenticator;
         let body = match self.body_bytes_max {
             None => Bytes::new(),

@@ -65,7 +65,8 @@ impl Ai {
         }
         if targets.is_empty() {
             let problem = warnings
-                .pop()
+                .into_iter()
+                .reduce(|all, one| format!("{all}; {one}"))
                 .unwrap_or_else(|| "name one, such as `- {provider: ollama}`".to_owned());
             return Err(BuildError::option("ai.targets", problem));
         }

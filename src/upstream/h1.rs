@@ -43,6 +43,8 @@ const SEND_ON_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// A connection is used again where its request was whole so soon after the answer (Go's value).
 const REUSE_MAX: Duration = Duration::from_millis(50);
 const READ: usize = 16 * 1024;
+/// A body without a length that comes in smaller reads, as events do, holds no buffer while it waits.
+const TRICKLE: usize = 2048;
 const READ_LARGE: usize = 64 * 1024;
 /// Reads grow to this while the server fills them and the client takes them.
 const READ_MAX: usize = 256 * 1024;
@@ -319,7 +321,7 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
             talk: Some(self),
             give_back: keep_alive.then_some(give_back),
             fault: None,
-            room: READ_LARGE,
+            last_read: 0,
         };
         *response.body_mut() = receiving.whole().map_err(|error| fail(Error::Body(error)))?;
         if matches!(response.body(), Body::Empty) && !receiving.has_ended() {
@@ -351,8 +353,8 @@ struct Receiving<IO, G> {
     give_back: Option<G>,
     /// Why the request could not be sent to its end, until it is told.
     fault: Option<BodyError>,
-    /// For the next read of a large body.
-    room: usize,
+    /// Bytes that the last read has brought: the next one makes room by them.
+    last_read: usize,
 }
 
 impl<IO, G> Receiving<IO, G>
@@ -444,11 +446,17 @@ where
             if let Ok(Some(piece)) = piece {
                 return Poll::Ready(Some(Ok(piece)));
             }
-            let large = this.decoder.left().is_none_or(|left| left > READ as u64);
-            let result = match ready!(talk.wire.poll_fill(cx, if large { this.room } else { READ }))
-            {
+            let read = match this.decoder.left() {
+                None if this.last_read < TRICKLE => {
+                    talk.wire.park();
+                    talk.wire.poll_fill_lean(cx)
+                }
+                Some(left) if left <= READ as u64 => talk.wire.poll_fill(cx, READ),
+                _ => talk.wire.poll_fill(cx, (2 * this.last_read).clamp(READ_LARGE, READ_MAX)),
+            };
+            let result = match ready!(read) {
                 Ok(count @ 1..) => {
-                    this.room = (2 * count).clamp(READ_LARGE, READ_MAX);
+                    this.last_read = count;
                     continue;
                 }
                 Ok(0) => this.decoder.end_of_input().map_err(Error::Body),

@@ -3,7 +3,7 @@
 use std::{fmt, net::SocketAddr, sync::Arc};
 
 use crate::{
-    BodyLimit, Error, Library, Mode, Options, RULE_BODY_LIMIT, RULE_BOUNDS, Transaction,
+    Error, Library, Mode, Options, RULE_BODY_LIMIT, RULE_BOUNDS, Transaction,
     exclusion::Switch,
     load::{self, Loaded, Settings},
     matcher::Matchers,
@@ -33,7 +33,6 @@ pub(crate) struct Program {
     /// The plain option `mode: detect` wins over `ctl:ruleEngine=On`.
     pub(crate) may_block: bool,
     pub(crate) checks_responses: bool,
-    reads_bodies: bool,
     count: usize,
     warnings: Vec<String>,
 }
@@ -100,7 +99,6 @@ impl Rules {
             mode,
             may_block: options.mode != Some(Mode::Detect),
             checks_responses: options.response_check,
-            reads_bodies,
             count,
             warnings,
         })))
@@ -117,11 +115,6 @@ impl Rules {
 
     pub fn warnings(&self) -> &[String] {
         &self.0.warnings
-    }
-
-    /// How much of a request's body is inspected, if any.
-    pub fn request_body(&self) -> Option<BodyLimit> {
-        (self.0.reads_bodies && self.0.mode != Mode::Off).then_some(self.0.settings.request)
     }
 
     /// Copies the head of a request, and runs no rule.

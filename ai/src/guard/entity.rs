@@ -9,7 +9,7 @@ type Check = fn(&str) -> bool;
 
 /// Names are Presidio's where it has one. `\b`, `\d` and `\w` are those of ASCII.
 const KNOWN: [(&str, &str, Option<Check>); 13] = [
-    ("CREDIT_CARD", r"[2-6](?:[ .\-\u{a0}]?\d){12,18}", Some(is_card)),
+    ("CREDIT_CARD", r"(?:2[2-7]|[3-6]\d)\d\d(?:[ \-\u{a0}]?\d){9,15}", Some(is_card)),
     ("IBAN_CODE", r"\b[A-Za-z]{2}\d\d(?:[ \u{a0}]?[A-Za-z0-9]){11,30}\b", Some(is_iban)),
     ("EMAIL_ADDRESS", r"[\pL\w.%+\-]+@(?:[\pL\w\-]+\.)+[A-Za-z]{2,}", None),
     (
@@ -39,9 +39,9 @@ const KNOWN: [(&str, &str, Option<Check>); 13] = [
     (
         "SECRET",
         concat!(
-            r"\b(?:sk-|[sr]k_(?:live|test)_|gh[pousr]_|github_pat_|glpat-|xox[abeprs]-|hf_|gsk_|npm_|AIza)[\w\-]{20,}",
+            r"\b(?:sk-|github_pat_|glpat-|xox[abeprs]-|AIza)[\w\-]{20,}|\b(?:[sr]k_(?:live|test)|gh[pousr]|hf|gsk|npm)_[A-Za-z0-9]{20,}",
             r"|\b(?:AKIA|ASIA)[A-Z0-9]{16}\b|\beyJ[\w\-]{16,}(?:\.[\w\-]+){0,2}",
-            r"|-----BEGIN [A-Z ]*PRIVATE KEY-----[^\-]*(?:-----END [A-Z ]*PRIVATE KEY-----)?",
+            r"|-----BEGIN [A-Z ]*PRIVATE KEY-----(?s:.*?)(?:-----END [A-Z ]*PRIVATE KEY-----|$)",
         ),
         None,
     ),
@@ -51,11 +51,13 @@ const KNOWN: [(&str, &str, Option<Check>); 13] = [
 pub struct Entity {
     candidates: Regex,
     check: Option<Check>,
+    /// An expression of the user's, which may itself look for backslashes.
+    pub(super) is_own: bool,
 }
 
 impl From<Regex> for Entity {
     fn from(candidates: Regex) -> Self {
-        Self { candidates, check: None }
+        Self { candidates, check: None, is_own: true }
     }
 }
 
@@ -64,13 +66,15 @@ impl Entity {
         KNOWN.map(|(name, ..)| name)
     }
 
+    /// Case and underscores do not count.
     pub fn named(name: &str) -> Option<Self> {
-        let (_, pattern, check) = KNOWN.iter().find(|(known, ..)| *known == name)?;
+        let plain = |name: &str| name.trim().replace(['_', '-'], "").to_ascii_uppercase();
+        let (_, pattern, check) = KNOWN.iter().find(|(known, ..)| plain(known) == plain(name))?;
         let pattern = pattern
             .replace(r"\b", r"(?-u:\b)")
             .replace(r"\d", "[0-9]")
             .replace(r"\w", "[0-9A-Za-z_]");
-        Some(Self { candidates: Regex::new(&pattern).ok()?, check: *check })
+        Some(Self { candidates: Regex::new(&pattern).ok()?, check: *check, is_own: false })
     }
 
     /// The first one that begins at `from` or later.
@@ -81,6 +85,15 @@ impl Entity {
             let end = match self.check {
                 None => (start < end).then_some(end),
                 Some(_) if start > 0 && is_digit(start - 1) => None,
+                // The fraction of a number.
+                Some(_)
+                    if start > 1
+                        && is_digit(start - 2)
+                        && text.get(start - 1..start) == Some(".")
+                        && is_digit(start) =>
+                {
+                    None
+                }
                 // A candidate may have taken in what follows it, such as the month behind a card's number.
                 Some(check) => (start + 1..=end).rev().find(|at| {
                     let is_inside =

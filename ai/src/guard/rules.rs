@@ -45,15 +45,41 @@ pub(super) struct Finding<'a> {
 
 /// What `rules` find in `text` from `from` on.
 pub(super) fn find<'a>(rules: &'a [Rule], text: &str, from: usize) -> Vec<Finding<'a>> {
-    let mut found = Vec::new();
+    let (mut found, unescaped) = (Vec::new(), unescaped(text));
     for rule in rules {
         for entity in &rule.entities {
-            let ranges =
-                std::iter::successors(entity.find(text, from), |last| entity.find(text, last.end));
-            found.extend(ranges.map(|range| Finding { range, rule }));
+            let as_written = (entity.is_own || unescaped.is_none()).then_some(text);
+            for text in as_written.into_iter().chain(unescaped.as_deref()) {
+                let ranges = std::iter::successors(entity.find(text, from), |last| {
+                    entity.find(text, last.end)
+                });
+                found.extend(ranges.map(|range| Finding { range, rule }));
+            }
         }
     }
     found
+}
+
+/// Arguments and results of tools are JSON within a text. This is the text at its length, with blanks or letters for its escapes.
+fn unescaped(text: &str) -> Option<String> {
+    let (first, mut rest) = text.split_once('\\')?;
+    let mut plain = first.to_owned();
+    loop {
+        let code = rest
+            .strip_prefix('u')
+            .and_then(|digits| u32::from_str_radix(digits.get(..4)?, 16).ok());
+        let stand_in = match code {
+            Some(code) if char::from_u32(code).is_some_and(char::is_alphabetic) => "uuuuuu",
+            Some(_) => "      ",
+            None if rest.starts_with(['n', 'r', 't', '\\']) => "  ",
+            None => "\\",
+        };
+        plain.push_str(stand_in);
+        rest = rest.get(stand_in.len() - 1..)?;
+        let Some((between, behind)) = rest.split_once('\\') else { return Some(plain + rest) };
+        plain.push_str(between);
+        rest = behind;
+    }
 }
 
 /// The characters of `text` from `from` on, with what was found masked.
@@ -67,7 +93,9 @@ pub(super) fn treat(text: &str, from: usize, found: &[Finding<'_>]) -> Result<St
         let hidden =
             if mask.unmask_from_left < end { mask.unmask_from_left..end } else { 0..entity.len() };
         // Arguments of tools are JSON, whose escapes must stay whole.
-        let is_escape = text.get(..range.start).is_some_and(|before| before.ends_with('\\'));
+        let is_escape = text
+            .get(..range.start)
+            .is_some_and(|before| before.ends_with('\\') && !before.ends_with(r"\\"));
         for (at, _) in
             entity.char_indices().take(hidden.end).skip(hidden.start.max(is_escape.into()))
         {
@@ -172,13 +200,12 @@ impl Rules {
     /// The body with what was found masked; `None` where it stays as it is. What is no JSON is one text.
     pub fn check(&self, body: &[u8], format: Format) -> Result<Option<Bytes>, Blocked> {
         let Ok(mut root) = json::parse(body) else {
-            let text = String::from_utf8_lossy(body);
-            let found = find(&self.0, &text, 0);
-            return if found.is_empty() {
-                Ok(None)
-            } else {
-                Ok(Some(treat(&text, 0, &found)?.into()))
-            };
+            let mut out = Vec::with_capacity(body.len());
+            for chunk in body.utf8_chunks() {
+                out.extend(treat(chunk.valid(), 0, &find(&self.0, chunk.valid(), 0))?.bytes());
+                out.extend(chunk.invalid());
+            }
+            return Ok((out != body).then(|| out.into()));
         };
         let mut is_masked = false;
         // Those that block come first: a mask must not hide anything from them.
@@ -187,7 +214,13 @@ impl Rules {
         for rule in blocking.into_iter().chain(masking) {
             let mut places: Vec<String> =
                 rule.queries.iter().flat_map(|query| query.pointers(&root)).collect();
-            places.extend(rule.queries.is_empty().then(String::new));
+            // Queries that were written for another format must not leave this one unguarded.
+            if rule.queries.is_empty()
+                || (format != Format::Custom
+                    && rule.queries.iter().all(|query| query.is_for_another_format(&root)))
+            {
+                places.push(String::new());
+            }
             for place in places {
                 if let Some(value) = root.pointer_mut(&place) {
                     is_masked |= apply(std::slice::from_ref(rule), value, format)?;

@@ -22,17 +22,18 @@ const CHANNELS_MAX: u64 = 128;
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     choice: u64,
+    /// Some servers tell their reasoning in two members at once.
+    member: &'static str,
     call: Option<u64>,
 }
 
 #[derive(Default)]
 struct Channel {
-    /// What is not judged yet, behind one character that is: expressions look at what stands before them.
+    /// What is not judged yet, behind a little that is: expressions look at what stands before them.
     text: String,
     judged: usize,
     /// Judged and masked, for the events that wait.
     ready: VecDeque<char>,
-    is_reasoning: bool,
 }
 
 impl Channel {
@@ -53,7 +54,7 @@ impl Channel {
             rules::treat(self.text.get(..end).unwrap_or_default(), self.judged, &found)?.chars(),
         );
         let kept =
-            if window == 0 { end } else { self.text.floor_char_boundary(end.saturating_sub(1)) };
+            if window == 0 { end } else { self.text.floor_char_boundary(end.saturating_sub(8)) };
         self.text.drain(..kept);
         self.judged = end - kept;
         Ok(())
@@ -119,18 +120,17 @@ impl Window {
             else {
                 continue;
             };
-            if key.call.is_some() {
-                self.close(|other| other == Key { call: None, ..key })?;
-            }
-            let (channel, is_reasoning) =
-                (self.channels.entry(key).or_default(), pointer.contains("reasoning"));
-            if std::mem::replace(&mut channel.is_reasoning, is_reasoning) != is_reasoning {
-                channel.judge(&self.rules.0, 0)?;
-            }
+            let channel = self.channels.entry(key).or_default();
             channel.text.push_str(more);
             channel.judge(&self.rules.0, self.bytes)?;
             pieces.push_back(Piece { pointer, key, letters: more.chars().count() });
         }
+        // A text is over once its choice goes on with something else.
+        self.close(|key| {
+            key.call.is_none()
+                && pieces.iter().any(|piece| piece.key.choice == key.choice)
+                && pieces.iter().all(|piece| piece.key != key)
+        })?;
         self.close_ended(&data)?;
         // Other events may repeat whole texts.
         let is_masked = pieces.is_empty() && rules::apply(&self.rules.0, &mut data, self.format)?;
@@ -212,21 +212,24 @@ fn places(data: &Value) -> Vec<(Key, String)> {
             "/delta/thinking",
             "/delta/partial_json",
             "/content_block/text",
+            "/candidates/0/content/parts/0/text",
         ];
         return pointers.map(|pointer| (Key::default(), pointer.to_owned())).into();
     };
     let mut places = Vec::new();
     for (number, choice) in choices.iter().enumerate() {
-        let key = Key { choice: index(choice), call: None };
+        let key = Key { choice: index(choice), ..Key::default() };
         for name in [
             "delta/reasoning_content",
             "delta/reasoning",
+            "delta/reasoning_details/0/text",
+            "delta/reasoning_details/0/summary",
             "delta/content",
             "delta/content/0/text",
             "delta/refusal",
             "text",
         ] {
-            places.push((key, format!("/choices/{number}/{name}")));
+            places.push((Key { member: name, ..key }, format!("/choices/{number}/{name}")));
         }
         for (place, call) in
             choice.pointer("/delta/tool_calls").map(items).unwrap_or_default().iter().enumerate()

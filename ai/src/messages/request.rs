@@ -4,13 +4,14 @@ use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::json::{compact, items, set, text};
-use crate::prompt::{Output, Part, Prompt, ToolChoice, object_of, refuse, thinking_of};
+use crate::prompt::{
+    Output, Part, Prompt, THINKING_TOKENS_MIN, ToolChoice, object_of, refuse, thinking_of,
+};
 
 const KNOWN: &str = "messages max_tokens system stop_sequences thinking output_config output_format cache_control container \
     context_management inference_geo mcp_servers";
 /// `max_tokens` is required; this is what a client gets that names none, beside its thinking.
 const OUTPUT_TOKENS: u64 = 4096;
-const THINKING_TOKENS_MIN: u64 = 1024;
 
 pub(crate) fn read(body: &Value) -> Result<Prompt<'_>, Failure> {
     refuse(body, &["container", "mcp_servers"])?;

@@ -1,6 +1,9 @@
 //! Errors of decoding: where, what, and what was probably meant.
 
 use std::fmt;
+use std::sync::LazyLock;
+
+use regex::Regex;
 
 use crate::config::node::{Position, Source};
 
@@ -38,7 +41,7 @@ impl Error {
             file: source.name.as_str().into(),
             line: at.line,
             column: at.column,
-            excerpt: source.line(at.line).map(Into::into),
+            excerpt: source.line(at.line).map(|line| without_credentials(&line)),
             in_object: false,
         }
     }
@@ -58,6 +61,15 @@ impl Error {
         let hint = self.hint.as_ref().map(|hint| format!("; did you mean `{hint}`?"));
         format!("{path}{}{}", self.message, hint.unwrap_or_default())
     }
+}
+
+/// A mistake may stand on one line with a key, and what is said of it ends up in logs.
+fn without_credentials(line: &str) -> Box<str> {
+    static VALUE: LazyLock<Regex> = LazyLock::new(|| {
+        let pattern = r#"(?i)((?:token|api-?key|signingSecret|password|authorization)["']?\s*[:=]\s*)(?:"[^"]*"|'[^']*'|[^\s,{}][^,}]*)"#;
+        Regex::new(pattern).expect("it is a constant")
+    });
+    VALUE.replace_all(line, "$1…").into()
 }
 
 impl fmt::Display for Error {

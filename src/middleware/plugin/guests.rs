@@ -164,10 +164,8 @@ impl Guests {
         if let Some(kept) = tables.running.get(&key).and_then(Weak::upgrade) {
             return Ok(kept);
         }
-        if tables.running.len() == tables.running.capacity() {
-            if is_sweep_due(tables.running.len()) {
-                tables.running.retain(|_, instances| instances.strong_count() > 0);
-            }
+        if tables.running.len() == tables.running.capacity() && is_sweep_due(tables.running.len()) {
+            tables.running.retain(|_, instances| instances.strong_count() > 0);
         }
         let instances = guest.instantiate(context.name, &key.config);
         tables.running.insert(key, Arc::downgrade(&instances));

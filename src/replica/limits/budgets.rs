@@ -20,6 +20,8 @@ use super::lock;
 const ACCOUNTS_MAX: usize = 100_000;
 /// Longest wait of a request for a lease.
 const LEASE_WAIT: Duration = Duration::from_secs(4);
+/// Longest wait for what other requests have reserved: most give much of it back.
+const RESERVED_WAIT: Duration = Duration::from_secs(20);
 /// Peers that want the last of a budget at once may all step back; each tries so often.
 const TRIES: u32 = 5;
 /// A lease that nobody draws on goes back after this time; one that is in use is told again.
@@ -216,7 +218,7 @@ impl State {
         self.ledger.left_for(self.row).saturating_sub(self.held())
     }
 
-    fn write(&mut self, spent: u64) {
+    fn write(&mut self, spent: i64) {
         // Others forget an old row, and would count all of it again.
         if !self.ledger.is_current(self.row) {
             self.row = rand::random();
@@ -273,27 +275,51 @@ impl Account {
         }
     }
 
-    /// Reserves the end of `amount`, or where less is left of `limit`, no less than its start.
+    /// Reserves the end of `amount`, or what is left of `limit`, or half of that at least; never less than its start.
     pub(crate) async fn reserve(
         self: Arc<Self>,
         limit: u64,
         amount: RangeInclusive<u64>,
         policy: OnNoQuorum,
     ) -> Result<Reservation, Refusal> {
+        let mut since = None;
+        loop {
+            match self.lease(limit, &amount, policy).await {
+                Err(Refusal::Reserved)
+                    if since.get_or_insert_with(Instant::now).elapsed() < RESERVED_WAIT =>
+                {
+                    let pause = Duration::from_millis(rand::random_range(20..200));
+                    sleep(pause).await;
+                }
+                leased => {
+                    return leased.map(|amount| Reservation {
+                        account: self,
+                        amount,
+                        spent: 0,
+                        settled: 0,
+                    });
+                }
+            }
+        }
+    }
+
+    async fn lease(
+        self: &Arc<Self>,
+        limit: u64,
+        amount: &RangeInclusive<u64>,
+        policy: OnNoQuorum,
+    ) -> Result<u64, Refusal> {
         let (mut deadline, mut tries) = (None, 0);
         loop {
             let leased = self.leased.notified();
-            if let Some(amount) = self.draw(limit, &amount, policy, tries)? {
-                return Ok(Reservation { account: self.clone(), amount, spent: 0 });
+            if let Some(amount) = self.draw(limit, amount, policy, tries)? {
+                return Ok(amount);
             }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + LEASE_WAIT);
             timeout_at(deadline, leased).await.map_err(|_elapsed| Refusal::NoQuorum)?;
-            let (is_short, credit) = {
-                let state = self.state();
-                (state.is_short, state.credit)
-            };
+            let is_short = self.state().is_short;
             tries += u32::from(is_short);
-            if is_short && credit < *amount.start() && tries < TRIES {
+            if is_short && tries < TRIES {
                 let jitter = Duration::from_millis(rand::random_range(0..20));
                 sleep(jitter).await;
             }
@@ -332,8 +358,15 @@ impl Account {
         }
         state.credit = state.credit.min(unspent.saturating_sub(state.reserved));
         state.drawn_at = state.at;
+        // What a dead peer holds does not come back with the end of a request.
+        let abandoned = state.ledger.abandoned(3 * LEASE_IDLE);
+        let enough = if is_isolated {
+            least
+        } else {
+            least.max(most.min(unspent.saturating_sub(abandoned)) / 2)
+        };
         let is_all = others == 0 || is_isolated || tries >= TRIES;
-        if state.credit >= most || (state.credit >= least && (is_all || tries >= 2)) {
+        if state.credit >= most || (state.credit >= enough && (is_all || tries >= 2)) {
             let drawn = state.credit.min(most);
             state.credit -= drawn;
             state.reserved += drawn;
@@ -341,8 +374,7 @@ impl Account {
             return Ok(Some(drawn));
         }
         if is_all && !is_isolated {
-            // What a dead peer holds does not come back with the end of a request.
-            let needed = least.saturating_add(state.ledger.abandoned(3 * LEASE_IDLE));
+            let needed = least.saturating_add(abandoned);
             return Err(if needed > unspent {
                 Refusal::Spent(state.ledger.wait_for(needed))
             } else {
@@ -412,33 +444,42 @@ pub(crate) struct Reservation {
     pub(crate) account: Arc<Account>,
     amount: u64,
     pub(crate) spent: u64,
+    /// What the ledger has of it already.
+    settled: u64,
 }
 
 impl Reservation {
+    /// What its request may spend in all.
     pub(crate) fn amount(&self) -> u64 {
-        self.amount
+        self.settled + self.amount
     }
 
     /// Takes over another one of its account.
     pub(crate) fn absorb(&mut self, mut more: Self) {
         self.amount += std::mem::take(&mut more.amount);
     }
-}
 
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        if self.amount == 0 && self.spent == 0 {
+    /// Writes `spent` into the ledger, and gives back the rest. A later call corrects it, either way.
+    pub(crate) fn settle(&mut self) {
+        if self.amount == 0 && self.spent == self.settled {
             return;
         }
         let (state, is_alone) =
             (&mut *self.account.state(), self.account.link.others.load(Relaxed) == 0);
         state.reserved -= self.amount;
         state.credit =
-            if is_alone { 0 } else { (state.credit + self.amount).saturating_sub(self.spent) };
-        state.write(self.spent);
+            if is_alone { 0 } else { (state.credit + self.amount()).saturating_sub(self.spent) };
+        state.write(self.spent.checked_signed_diff(self.settled).unwrap_or(i64::MAX));
         if !is_alone {
-            self.account.tell(state, self.spent > self.amount);
+            self.account.tell(state, self.spent > self.amount());
         }
+        (self.amount, self.settled) = (0, self.spent);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.settle();
     }
 }
 
@@ -485,7 +526,7 @@ mod tests {
                     answered[who] = peers[(who + other) % 3].0.merge(question);
                 } else if let Ok(Some(amount)) = account.draw(900, &(1..=amount), OnNoQuorum::Deny, 2) {
                     spent += amount;
-                    drop(Reservation { account: account.clone(), amount, spent: amount });
+                    drop(Reservation { account: account.clone(), amount, spent: amount, settled: 0 });
                 } else {
                     asked[who] = account.claim();
                 }

@@ -24,7 +24,7 @@ pub(crate) struct Budget {
 struct Row {
     version: u64,
     /// Since the row was begun.
-    spent: u64,
+    spent: i64,
     /// Leased, and maybe spent since.
     held: u64,
     age_ms: u64,
@@ -114,8 +114,8 @@ impl Ledger {
         )
     }
 
-    /// The peer of the row `own` has spent more, and holds this much now.
-    pub(super) fn write(&mut self, own: u64, spent: u64, held: u64) {
+    /// The peer of the row `own` has spent more, or less than it thought, and holds this much now.
+    pub(super) fn write(&mut self, own: u64, spent: i64, held: u64) {
         let row = self.rows.entry(own).or_default();
         *row = Row {
             version: row.version + 1,
@@ -126,7 +126,14 @@ impl Ledger {
         self.pour(spent);
     }
 
-    fn pour(&mut self, spent: u64) {
+    fn pour(&mut self, change: i64) {
+        let (spent, mut refund) = (change.max(0).unsigned_abs(), change.min(0).unsigned_abs());
+        while refund > 0
+            && let Some((age, amount)) = self.slots.pop()
+        {
+            self.slots.extend((amount > refund).then(|| (age, amount - refund)));
+            refund = refund.saturating_sub(amount);
+        }
         match self.slots.last_mut() {
             _ if spent == 0 => {}
             Some((age, amount)) if self.budget.refills || *age <= self.budget.period_ms / SLOTS => {
@@ -194,6 +201,17 @@ mod tests {
     }
 
     #[test]
+    fn a_refund_reaches_the_others() {
+        let (mut one, mut other) = (ledger(false), ledger(false));
+        for spent in [100, 10, -30] {
+            one.advance(5000);
+            one.write(1, spent, 0);
+            other.merge(one.clone());
+        }
+        assert_eq!((one.used(), other.used()), (80, 80));
+    }
+
+    #[test]
     fn a_newcomer_does_not_count_what_has_expired() {
         let mut old = ledger(false);
         for _ in 0..5 {
@@ -218,7 +236,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_is_counted_once_however_it_is_told(steps in prop::collection::vec((0..3_usize, 0..50_u64, any::<prop::sample::Index>()), 1..40)) {
+        fn all_is_counted_once_however_it_is_told(steps in prop::collection::vec((0..3_usize, 0..50_i64, any::<prop::sample::Index>()), 1..40)) {
             let (mut peers, mut sent) = (vec![ledger(false); 3], Vec::new());
             for (peer, spent, message) in &steps {
                 peers[*peer].write(*peer as u64, *spent, 0);
@@ -228,7 +246,7 @@ mod tests {
             for other in peers.clone() {
                 peers[0].merge(other);
             }
-            prop_assert_eq!(peers[0].used(), steps.iter().map(|step| step.1).sum::<u64>());
+            prop_assert_eq!(peers[0].used(), steps.iter().map(|step| step.1).sum::<i64>().unsigned_abs());
         }
     }
 }

@@ -178,17 +178,20 @@ impl Target {
     }
 
     fn body(&self, call: &Call, format: Format, model: &str) -> Result<Bytes, Failure> {
+        let is_native = format == call.format && self.options.provider == Provider::Anthropic;
+        let messages = is_native.then(|| call.without_unsigned_thoughts()).flatten();
         let bytes = if format != call.format {
             translate(call, format, model)?
-        } else if model != call.model || call.lacks_usage {
+        } else if model != call.model || call.lacks_usage || messages.is_some() {
             call.edited(|members| {
                 let mut changes = vec![("model", model.into())];
                 changes.extend(call.asking_usage(members));
+                changes.extend(messages.map(|messages| ("messages", messages)));
                 if let Some(tokens) = call
                     .output_max
                     .filter(|_| format.output_limit(model) != format.output_limit(&call.model))
                 {
-                    changes.extend(call.limiting(model, tokens));
+                    changes.extend(call.limiting(members, model, tokens));
                 }
                 changes
             })
@@ -281,12 +284,13 @@ impl Target {
     }
 
     /// Providers quote the key that they refuse.
-    fn discreet(&self, mut failure: Failure) -> Failure {
+    fn without_token(&self, text: &str) -> String {
         let token = self.options.token.expose().trim();
-        if token.len() >= 8 {
-            failure.message = failure.message.replace(token, "…");
-        }
-        failure
+        if token.len() < 8 { text.to_owned() } else { text.replace(token, "…") }
+    }
+
+    fn discreet(&self, failure: Failure) -> Failure {
+        Failure { message: self.without_token(&failure.message), ..failure }
     }
 
     fn refused(
@@ -368,6 +372,10 @@ impl Attempt {
 }
 
 impl Meter for Attempt {
+    fn redact(&self, events: Bytes) -> Bytes {
+        self.target.without_token(&String::from_utf8_lossy(&events)).into()
+    }
+
     fn begin(&mut self) {
         self.report.begin();
     }

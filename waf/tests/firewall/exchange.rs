@@ -92,12 +92,13 @@ impl Exchange {
 
     fn run(&self, rules: &Rules) -> (u16, Report) {
         let mut transaction = rules.begin(&self.head, ([192, 0, 2, 7], 40_000).into(), "id");
-        let length = rules.request_body().map_or(0, |limit| limit.bytes.min(self.body.len()));
+        let by_head = transaction.request_head();
+        let length =
+            transaction.request_body_limit().map_or(0, |limit| limit.bytes.min(self.body.len()));
         let (body, rest) = self.body.split_at(length);
         let response = http::Response::builder().header("content-type", "text/html; charset=utf-8");
         let response = response.body(()).expect("a valid response").into_parts().0;
-        let refusal = transaction
-            .request_head()
+        let refusal = by_head
             .or_else(|| transaction.request_body(body, rest.is_empty()))
             .or_else(|| transaction.response_head(&response))
             .or_else(|| transaction.response_body(self.answer.as_bytes(), true));

@@ -75,7 +75,7 @@ const place = () => {
 };
 
 const refused = error => [h('h1', {}, isolate(title)), error.status === 401
-  ? h('div', {class: 'empty large'}, h('h2', {}, 'This needs a token'), h('p', {}, 'Whoever may read it holds one.'), h('button', {class: 'main', onclick: signIn}, 'Sign in'))
+  ? h('div', {class: 'empty large'}, h('h2', {}, 'This needs a token'), h('p', {}, 'It shows more than routes. Any token of api.tokenFile will do.'), h('button', {class: 'main', onclick: signIn}, 'Sign in'))
   : h('p', {class: 'notice'}, badge('bad', isolate(error.message)))];
 
 /** The health line and the rail. What was shown last stays, grey, while nothing is heard. */

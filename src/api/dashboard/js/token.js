@@ -8,7 +8,8 @@ import {refresh, toast} from './ui.js';
 /** Shows `content` above the page until it is answered. @returns {Promise<string>} What the pressed button is worth. */
 export const dialog = (title, content, buttons) => new Promise(resolve => {
   const form = h('form', {method: 'dialog'}, h('h2', {id: 'dialog-title'}, title), content,
-    h('div', {class: 'buttons'}, buttons.map(([value, text, kind]) => h('button', {value, class: kind, formnovalidate: !value}, text))));
+    h('div', {class: 'buttons'}, buttons.map(([value, text, kind]) => h('button', value ? {value, class: kind}
+      : {type: 'button', class: kind, onclick: () => made.close('')}, text))));
   const made = h('dialog', {'aria-labelledby': 'dialog-title', onclose: () => { made.remove(); resolve(made.returnValue); }}, form);
   document.body.append(made);
   made.showModal();

@@ -64,7 +64,7 @@ pub(super) fn build(mut options: Options, context: &BuildContext<'_>) -> Result<
             .warn("`ignoreSystem` has no effect: no answer is given under another system prompt");
     }
     let of_store = |name: &str| {
-        options.vector_db.values().find_map(|store| store.get(name)).map(json::printed)
+        options.vector_db.values().find_map(|store| json::option(store, name)).map(json::printed)
     };
     let distance_max = options
         .max_distance

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::step::{Halt, Step};
+use crate::ai::budget::{Asked, Ceiling};
 use crate::ai::gateway::Gateway;
 use crate::ai::meter::{Served, metered};
 use crate::ai::provider::{ANTHROPIC_VERSION, sensitive};
@@ -126,7 +127,12 @@ struct Completion {
 }
 
 impl Completion {
-    fn changes(&self, call: &Call, given: &Members<'_>) -> Vec<(&'static str, Value)> {
+    fn changes(
+        &self,
+        call: &Call,
+        given: &Members<'_>,
+        ceiling: u64,
+    ) -> Vec<(&'static str, Value)> {
         let Options { params, max_tokens, allow_params_override, prompt_caching, .. } =
             &self.options;
         let is_forced = *allow_params_override == Some(false);
@@ -139,16 +145,17 @@ impl Completion {
         if given.get("model") != Some(call.model.as_str()) {
             changes.push(("model", call.model.as_str().into()));
         }
-        if is_forced || call.output_max.is_none() {
+        // A limit that a budget has written is not the client's.
+        if is_forced || call.output_max.is_none_or(|tokens| tokens == ceiling) {
             if let Some(tokens) = params.max_completion_tokens {
                 changes.extend([
-                    ("max_completion_tokens", tokens.into()),
+                    ("max_completion_tokens", tokens.min(ceiling).into()),
                     ("max_tokens", Value::Null),
                 ]);
             } else if let Some(tokens) =
                 params.max_tokens.or(params.max_output_tokens).or(*max_tokens)
             {
-                changes.extend(call.limiting(&call.model, tokens));
+                changes.extend(call.limiting(given, &call.model, tokens.min(ceiling)));
             }
         }
         // A client that marks blocks itself knows better, and there may be four marks at most.
@@ -212,7 +219,8 @@ fn marked(messages: &str) -> Option<Value> {
 impl Step for Completion {
     async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
         let call = self.call(&mut request).await?;
-        body::forward(&mut request, call.edited(|given| self.changes(&call, given)));
+        let ceiling = request.extensions().get().map_or(u64::MAX, |Ceiling(tokens)| *tokens);
+        body::forward(&mut request, call.edited(|given| self.changes(&call, given, ceiling)));
         if let Some((name, value)) = &self.credential {
             claim(&mut request, &self.names, |headers| headers.insert(name, value.clone()));
         }
@@ -228,7 +236,7 @@ impl Step for Completion {
             request.enter(span);
         }
         let exchange = request.exchange().clone();
-        let response = next.run(request).await.unwrap_or_else(|error| {
+        let mut response = next.run(request).await.unwrap_or_else(|error| {
             error.log(&self.profile.id);
             body::refusal(
                 self.format,
@@ -239,6 +247,7 @@ impl Step for Completion {
                 ),
             )
         });
+        response.extensions_mut().insert(Asked(call.model.clone()));
         report.labels.take_if(|labels| {
             labels.url = exchange.record().server_url.clone().unwrap_or_default();
             response.extensions().get::<Served>().is_some()

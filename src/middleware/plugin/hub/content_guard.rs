@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pontoon_ai::guard::{Blocked, Entity, Mask, Rule, Rules, Window};
-use pontoon_ai::json::Query;
+use pontoon_ai::json::{Query, option};
 use pontoon_ai::{Failure, Format, Relay, Stop};
 use serde::Deserialize;
 use serde_json::Value;
@@ -50,7 +50,7 @@ struct RuleOptions {
 }
 
 pub(super) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shared, String> {
-    if options.engine.get("presidio").is_some() {
+    if option(&options.engine, "presidio").is_some() {
         context.warn("`engine.presidio` is not asked: its entities are found here");
     }
     let window = options.window.unwrap_or(64);
@@ -63,7 +63,7 @@ pub(super) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shar
                 .to_owned(),
         );
     }
-    let is_regex = options.engine.get("regex").is_some();
+    let is_regex = option(&options.engine, "regex").is_some();
     let (request, response) =
         (Side::new(options.request, is_regex)?, Side::new(options.response, is_regex)?);
     Ok(Guard {
@@ -77,10 +77,15 @@ pub(super) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shar
 }
 
 fn entity(name: &str, is_regex: bool) -> Result<Entity, String> {
-    match Entity::named(name) {
+    // Beside the names as they are listed, `secret` is a word to look for, and `credit_card` is not.
+    let is_name =
+        Entity::names().contains(&name) || !(is_regex || name.eq_ignore_ascii_case("secret"));
+    match Entity::named(name).filter(|_| is_name) {
         Some(known) => Ok(known),
         // Taken for an expression, a misspelt name would find nothing, and say nothing.
-        None if !is_regex && name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_') => {
+        None if !is_regex
+            && name.bytes().all(|byte| byte.is_ascii_uppercase() || b"_, ".contains(&byte)) =>
+        {
             Err(format!(
                 "there is no entity `{name}`; there are {}, and `({name})` finds the word itself",
                 Entity::names().join(", ")

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ::http::Method;
-use pontoon_ai::json::printed;
+use pontoon_ai::json::{Members, printed};
 use pontoon_ai::{Call, Failure, Format, Usage, model_matches};
 use serde::Deserialize;
 use serde_json::Value;
@@ -13,7 +13,9 @@ use sha2::{Digest as _, Sha256};
 use super::deny::{ClientFormat, Deny};
 use super::step::{Halt, Place, Step};
 use crate::ai::body;
-use crate::ai::budget::{self, Limit, LimitOptions, LimitsOptions, OUTPUT_ESTIMATE, Tab};
+use crate::ai::budget::{
+    self, Asked, Ceiling, Limit, LimitOptions, LimitsOptions, OUTPUT_ESTIMATE, Tab,
+};
 use crate::ai::caller::{Caller, member};
 use crate::ai::meter::{Served, metered};
 use crate::ai::price::Price;
@@ -23,6 +25,9 @@ use crate::http::{Request, Response};
 use crate::middleware::source::{IpStrategy, Source, SourceCriterion};
 use crate::middleware::{BuildContext, Next, Shared};
 use crate::replica::limits::budgets::OnNoQuorum;
+
+/// A limit on output below this is one that every model takes.
+const SMALL_OUTPUT: u64 = 4096;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -166,6 +171,12 @@ impl Cashier {
             return Ok(None);
         }
         let call = body::call(request, format).await?;
+        if format == Format::Responses
+            && Members::parse(&call.bytes)
+                .is_ok_and(|members| members.get("background") == Some(true))
+        {
+            return Err(Failure::invalid("tokens are limited here, and those of a response in the `background` cannot be counted").into());
+        }
         let names_model = !call.model.is_empty() || request.uri().path().contains("/models/");
         Ok((format != Format::Custom
             || names_model
@@ -182,6 +193,13 @@ impl Cashier {
             .map(|(_, price)| *price)
     }
 
+    /// What to reserve by. Where the client names no model, a middleware behind this one may name any.
+    fn price(&self, model: &str) -> Option<Price> {
+        let any =
+            || Price::highest(self.options.prices.values().copied()).filter(|_| model.is_empty());
+        self.own_price(model).or_else(|| self.place.gateway.targets.price(model)).or_else(any)
+    }
+
     pub(super) async fn charge(
         &self,
         limits: &[Arc<Limit>],
@@ -192,9 +210,9 @@ impl Cashier {
         let Some(call) = self.call(&mut request, limits).await? else {
             return Ok(next.run(request).await?);
         };
-        let (gateway, own_price) = (&self.place.gateway, self.own_price(&call.model));
+        let gateway = &self.place.gateway;
         let price = if limits.iter().any(|limit| limit.needs_price()) {
-            own_price.or_else(|| gateway.targets.price(&call.model))
+            self.price(&call.model)
         } else {
             Some(Price::default())
         };
@@ -216,20 +234,12 @@ impl Cashier {
             body::advise(&mut response, denied.wait, denied.is_worth_retry);
             return Ok(response);
         }
-        // A whole answer cannot be cut on its way, so the provider is told what is left.
-        let bytes = if tab.room < output && !call.streams && call.format != Format::Custom {
-            call.edited(|_| call.limiting(&call.model, (tab.room / call.choices).max(1)).into())
-        } else if call.lacks_usage {
-            call.edited(|members| call.asking_usage(members).into_iter().collect())
-        } else {
-            call.bytes.clone()
-        };
-        body::forward(&mut request, bytes);
+        forward(&mut request, &call, &tab, output);
         let mut response = next.run(request).await.inspect_err(|_| tab.charge(Usage::default()))?;
         let (served, account) = (response.extensions().get::<Served>().copied(), tab.account());
-        if let (None, Some(Served::Target(Some(price)))) = (own_price, served) {
-            tab.price = price;
-        }
+        let model = response.extensions().get().map_or(&call.model, |Asked(model)| model);
+        let of_target = if let Some(Served::Target(price)) = served { price } else { None };
+        tab.price = self.own_price(model).or(of_target).unwrap_or(tab.price);
         match served {
             None | Some(Served::Target(_)) if response.status().is_success() => {
                 response = metered(response, &call, tab).await;
@@ -242,4 +252,21 @@ impl Cashier {
         }
         Ok(response)
     }
+}
+
+/// Has a stream tell its usage. A whole answer cannot be cut on its way, so its provider is told where less than `output` is left.
+fn forward(request: &mut Request, call: &Call, tab: &Tab, output: u64) {
+    let mut bytes = call.bytes.clone();
+    if call.lacks_usage {
+        bytes = call.edited(|members| call.asking_usage(members).into_iter().collect());
+    } else if !call.streams && !matches!(call.format, Format::Custom | Format::Embeddings) {
+        let is_short = tab.room < output;
+        let tokens = ((if is_short { tab.room } else { tab.ceiling() }) / call.choices).max(1);
+        if is_short || (call.output_max.is_none() && tokens < SMALL_OUTPUT) {
+            bytes = call.edited(|members| call.limiting(members, &call.model, tokens));
+        }
+        let ceiling = request.extensions_mut().get_or_insert(Ceiling(tokens));
+        ceiling.0 = ceiling.0.min(tokens);
+    }
+    body::forward(request, bytes);
 }

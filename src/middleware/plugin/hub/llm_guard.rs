@@ -138,14 +138,14 @@ impl Judge {
             (!token.is_empty())
                 .then(|| ("Authorization".to_owned(), format!("Bearer {token}").into())),
         );
-        let format = if options.format.get("responsesAPI").is_some() {
+        let format = if json::option(&options.format, "responsesAPI").is_some() {
             Format::Responses
         } else {
             Format::Chat
         };
-        if let Some(model) = ["/ccr/model", "/responsesAPI/model"]
+        if let Some(model) = ["ccr", "responsesAPI"]
             .into_iter()
-            .find_map(|place| options.format.pointer(place))
+            .find_map(|name| json::option(json::option(&options.format, name)?, "model"))
         {
             options.model = json::printed(model).into_owned();
         }

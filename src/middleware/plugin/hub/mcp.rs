@@ -128,17 +128,18 @@ impl Step for Mcp {
             return Ok(metadata);
         }
         let bytes = body::of_request(&mut request, &body::MCP_BYTES_MAX).await?;
-        let messages = match policy::messages(if bytes.is_empty() { b"[]" } else { &bytes }) {
-            Ok(messages) => messages,
-            Err(problem) => {
-                return Ok(error(
-                    StatusCode::BAD_REQUEST,
-                    &Value::Null,
-                    INVALID,
-                    &problem.to_string(),
-                ));
-            }
-        };
+        let messages =
+            match policy::messages(if bytes.is_empty() { b"[]" } else { &bytes }, &self.policies) {
+                Ok(messages) => messages,
+                Err(problem) => {
+                    return Ok(error(
+                        StatusCode::BAD_REQUEST,
+                        &Value::Null,
+                        INVALID,
+                        &problem.to_string(),
+                    ));
+                }
+            };
         body::forward(&mut request, bytes);
         let (Caller { key, claims, .. }, started) =
             (Caller::of(request.exchange()), request.exchange().started);

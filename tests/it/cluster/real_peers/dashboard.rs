@@ -27,7 +27,8 @@ async fn open(peers: &Peers, peer: usize) -> Page {
 /// Answers the question for a token, once it comes.
 async fn sign_in(page: &mut Page, token: &str) {
     page.fill("dialog input", token).await;
-    page.press("dialog button", "Sign in").await;
+    // The form's default button, which Enter presses.
+    page.press("dialog button:default", "Sign in").await;
 }
 
 #[tokio::test]
@@ -87,6 +88,8 @@ async fn the_ai_page_shows_what_other_peers_have_served_and_names_stay_text() {
     .unwrap();
     let mut page = open(&peers, 0).await;
     page.go("ai").await;
+    page.press("main button", "Sign in").await;
+    sign_in(&mut page, &peers.read).await;
     for shown in
         ["<i>m</i>", "1,234", "1.23", "1,800 of 2,000 tokens", "models@cluster/compatible-1"]
     {

@@ -1,10 +1,10 @@
 """Keys, tokens, and credentials that must not be seen."""
-import base64, gzip, hashlib, hmac, json, time, unittest
+import base64, gzip, hashlib, hmac, json, subprocess, time, unittest
 
 import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from harness import Case, ai, call, eventually, plain
+from harness import PROGRAM, Case, ai, call, eventually, plain, said
 from provider import Provider
 
 SECRET = "a secret that is long enough for any of the hashes " * 2
@@ -19,7 +19,7 @@ class Access(Case):
         eventually(lambda: self.ask(peer=2, key=key, headers={"X-Key": "forged"}).status == 200)
         self.assertEqual([provider.last.headers["x-key"], provider.last.headers["authorization"]], ["search", None])
         self.assertEqual([self.ask(headers={"x-api-key": key}).status, *(self.ask(key=one).status for one in (key, other, "wrong", None))], [200, 429, 401, 401, 401])
-        self.assertRegex(self.command("ai", "key", "list", peer=2), r"search +default +totalToken 300/1h")
+        self.assertRegex(self.command("ai", "key", "list", peer=2), r"search +default +total tokens 300/1h")
         self.assertEqual([self.api("POST", "ai/keys", {"name": name}).status for name in ("search", "a|b")], [409, 422])
         self.assertEqual(call(self.peers[0].api, "POST", "/api/ai/keys", {"name": "x"}).status, 401)
         self.assertEqual(self.command("ai", "key", "revoke", "search", peer=2), "revoked on all peers")
@@ -83,11 +83,12 @@ http:
     keys: {{plugin: {{api-key: {{}}}}}}
     cache: {{plugin: {{semantic-cache: {{}}}}}}
   services:
-    plain: {json.dumps(plain(provider), indent=6)[:-1]}      }}
+    plain: {json.dumps(plain(provider))}
     own:
       ai:
         targets:
           - {{baseUrl: "{provider.url}", tokenEnv: MISSING}}
+          - {{baseUrl: "{provider.url}?key=hush", tokenEnv: hush-in-the-wrong-place}}
           - {{baseUrl: "{provider.url}", tokenFile: ../key}}
 """)
         self.serve(ai(provider.target(token="hush-of-a-value", headers={"X-Key": "hush-of-a-header"})), {"chat-completion": {"token": "hush-of-hub"}})
@@ -98,9 +99,13 @@ http:
             self.assertEqual(provider.last.headers["authorization"], f"Bearer {token}")
         self.assertIn(b"`MISSING` is missing", self.api("GET", "http/services/own@file").raw)
         shown = []
-        for status in (400, 401):
-            provider.does(status=status, message="hush-of-a-value is wrong")
-            shown.append(self.ask().raw)
+        for plan in [{"status": 400}, {"status": 401}, {"fault": "error", "after": 3}]:
+            provider.does(message="hush-of-a-value is wrong", **plan)
+            shown.append(self.ask(said(stream=True)).raw)
+        (self.root / "wrong.yml").write_text("http:\n  services: {a: {ai: {targets: [{token: hush-on-the-line, wieght: 1}]}}}")
+        for file, words in [("../wrong.yml", b"`weight`"), ("../dynamic/ai.yml", b"`MISSING` is missing")]:
+            shown.append(subprocess.run([PROGRAM, "check", file], cwd=self.peers[0].home, stdout=subprocess.PIPE, stderr=subprocess.STDOUT).stdout)
+            self.assertIn(words, shown[-1])
         revision = self.api("GET", "config").headers["etag"].strip('"')
         paths = ["rawdata", "http/services", "http/middlewares", "http/routers/all@cluster", "config", f"config/http/services/s{Case.serial}", f"config/history/{revision}", "ai", "problems"]
         answers = [self.api("GET", path) for path in paths] + [call(self.peers[0].api, "GET", "/metrics")]

@@ -58,7 +58,7 @@ class Budgets(Case):
         provider, price = Provider(input=1000, cached=400, output=300), {"input": 1000, "cachedInput": 100, "output": 2000}
         for service, limit, used in [
             (plain(provider), quota(9000), 1300), (plain(provider), quota(9000, "inputTokenLimit"), 1000), (plain(provider), quota(9000, "outputTokenLimit"), 300),
-            (ai(provider.target("anthropic", price=price)), quota(9, "costLimit"), 1.24), (plain(provider), quota(9, "costLimit", prices={"m*": price}), 1.24),
+            (ai(provider.target("anthropic", model="m", price=price)), quota(9, "costLimit"), 1.24), (plain(provider), quota(9, "costLimit", prices={"m*": price}), 1.24),
         ]:
             self.serve(service, limit)
             self.ask(peer=1)
@@ -89,6 +89,38 @@ class Budgets(Case):
             self.serve(ai(provider.target("anthropic")), quota(100, "outputTokenLimit"))
             _, text, _, stop, (_, _, output) = answer()
             self.assertEqual((stop, output, text.count("tok") in (99, 100)), ("length", 100, True), way)
+
+    def test_what_others_have_only_reserved_is_waited_for(self):
+        provider = Provider(words=100, pause=0.02, delay=0.5)
+        self.serve(ai(provider.target()), quota(8000))
+        with begin(self.peers[0].web, "POST", CHAT, said(stream=True)) as stream, ThreadPoolExecutor() as pool:
+            wholes = pool.map(lambda peer: self.ask(said(max_tokens=8192), peer=peer).text.count("tok"), range(3))
+            self.assertEqual([stream.read().count(b"tok "), *wholes], [100] * 4)
+        eventually(lambda: self.used(1) == 4 * 112)
+
+    def test_a_bucket_refills_behind_a_stream(self):
+        self.serve(ai(Provider(words=300, pause=0.01).target()), {"ai-rate-limit": {"totalTokenLimit": {"limit": 200, "period": "1s"}}})
+        self.assertEqual(self.ask(said(stream=True)).text.count("tok"), 300)
+
+    def test_nothing_that_a_client_says_gets_around_a_budget(self):
+        provider = Provider(words=4000)
+        self.serve(plain(provider), quota(2000, "outputTokenLimit"))
+        self.assertEqual((self.ask({"model": "m", "background": True}, "/v1/responses").status, self.ask().text.count("tok")), (400, 2000))
+        fixed = {"chat-completion": {"model": "big", "allowParamsOverride": False, "params": {"maxTokens": 3000}}}
+        self.serve(plain(provider), quota(100, "outputTokenLimit"), fixed)
+        self.assertEqual(self.ask(said(max_tokens=1)).text.count("tok"), 100)
+        self.serve(plain(provider), quota(9, "costLimit", prices={"m": {"output": 1}, "big": {"output": 1000}}), fixed)
+        self.assertEqual((self.ask().status, self.used()), (200, 3))
+        events = b'data: {"choices":[{"index":0,"delta":{},"finish_reason":"stop"}]}\n\n' + b'data: {"choices":[{"index":1,"delta":{"content":"tok "}}]}\n\n' * 500
+        self.serve(plain(Provider(reply=lambda _: ({"Content-Type": "text/event-stream"}, events))), quota(100, "outputTokenLimit"))
+        self.assertEqual(self.ask(said(n=2, stream=True)).text.count("tok"), 100)
+
+    def test_a_lowered_limit_is_one_that_the_provider_takes(self):
+        self.serve(plain(provider := Provider()), quota(5000, "outputTokenLimit"))
+        self.ask(said(max_tokens=9000, thinking={"type": "enabled", "budget_tokens": 8000}), "/v1/messages")
+        self.assertEqual((provider.last.body["max_tokens"], provider.last.body["thinking"]["budget_tokens"]), (5000, 2500))
+        self.ask(said(max_completion_tokens=9000))
+        self.assertEqual(provider.last.body, said(max_completion_tokens=4993))
 
     def test_a_client_that_hangs_up_pays_and_a_failure_is_free(self):
         provider = Provider(status=400)

@@ -58,6 +58,12 @@ class Caches(Case):
         heir = self.command("ai", "key", "create", "ann")
         self.assertEqual((self.ask(said(QUESTION, user="ann"), key=keys[0]).status, self.status(said(QUESTION, user="ann"), key=heir)), (401, "Miss"))
 
+    def test_nothing_is_kept_in_front_of_forward_auth(self):
+        document = self.document(plain(self.provider), self.cache(), {})
+        document["middlewares"][f"m{Case.serial}-1"] = {"forwardAuth": {"address": Provider().url}}
+        self.put(document)
+        self.assertEqual([self.ask().text for _ in range(2)], ["answer 1", "answer 2"])
+
     def test_entries_are_spread_listed_and_dropped(self):
         self.serve(plain(self.provider), {"semantic-cache": {}})
         path = f"ai/cache?middleware=m{Case.serial}-0@cluster"
@@ -70,7 +76,7 @@ class Caches(Case):
 
     def test_only_complete_answers_are_kept(self):
         self.serve(plain(self.provider), self.cache())
-        for plan in [{"status": 500}, {"stop": "length"}, {"fault": "end", "after": 3}, {"fault": "error", "after": 3}]:
+        for plan in [{"status": 500}, {"stop": "length"}, {"stop": "abort"}, {"fault": "end", "after": 3}, {"fault": "error", "after": 3}]:
             self.provider.does(**plan)
             self.assertEqual([self.status(said(QUESTION, stream="fault" in plan)) for _ in range(2)], ["Miss"] * 2, plan)
         self.provider.does(calls=[("f", {})])

@@ -80,6 +80,8 @@ class Formats(Case):
         self.assertEqual(provider.last.body, MESSAGES)
         self.ask(said(reasoning_effort="low", response_format={"type": "json_schema", "json_schema": {"schema": SCHEMA}}))
         self.assertEqual((provider.last.body["thinking"]["budget_tokens"], provider.last.body["output_config"]["format"]["schema"]), (2048, SCHEMA))
+        self.ask(said([{"type": "thinking", "thinking": "of another", "signature": ""}, text("Hi")]), "/v1/messages")
+        self.assertEqual(provider.last.body, said([text("Hi")]))
         self.assertIn(b"`n` above 1", self.ask(said(n=2)).raw)
 
     def test_bytes_pass_unchanged_where_the_formats_agree(self):

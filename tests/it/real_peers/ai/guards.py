@@ -1,9 +1,9 @@
 """What guards find in prompts and answers."""
-import threading, unittest
+import json, threading, unittest
 
 import anthropic, openai
 from harness import CHAT, Case, ai, begin, plain, said
-from provider import Provider
+from provider import Provider, pieces
 
 CARD = "4111 1111 1111 1111"
 UNSAFE = {"blockConditions": [{"reason": "topic", "condition": 'Contains("unsafe")'}]}
@@ -36,6 +36,18 @@ class Guards(Case):
         for answer in self.answers().values():
             self.assertRaisesRegex((openai.APIError, anthropic.APIError), "CREDIT_CARD", answer)
         self.assertRegex(self.ask(said(stream=True)).text, r"^Schöne\D*$")
+
+    def test_escapes_uploads_and_other_members_hide_nothing(self):
+        self.serve(plain(provider := Provider()), guard("request", {"entities": ["SECRET", "email_address"], "jsonQueries": [".messages[].content"]}))
+        self.ask({"input": json.dumps(["k\nsk-" + "0" * 20, "jü@mü.de"])}, "/v1/responses")
+        self.assertEqual(json.loads(provider.last.body["input"]), ["k\n" + "*" * 23, "*" * 18])
+        self.ask(b"a@b.de \xff\xfe", "/upload")
+        self.assertEqual(provider.last.raw, b"****** \xff\xfe")
+        self.serve(plain(provider), guard("response", {"entities": ["CREDIT_CARD"]}))
+        deltas = [{"reasoning": text, "reasoning_content": text, "reasoning_details": [{"text": text}]} for text in pieces(CARD)]
+        events = "".join(f"data: {json.dumps({'choices': [{'delta': delta}]})}\n\n" for delta in deltas)
+        provider.does(reply=lambda _: ({"Content-Type": "text/event-stream"}, f"{events}data: [DONE]\n\n".encode()))
+        self.assertEqual(self.ask(said(stream=True)).raw.count(b"*"), 3 * len(CARD))
 
     def test_only_a_window_is_held_back(self):
         self.serve(ai(Provider(words=99, fault="silence", after=41).target()), {"content-guard": {"window": 32, "response": {"rules": [{"block": True}]}}})

@@ -11,7 +11,7 @@ USUAL = dict(
     words=0,  # so many tokens of four bytes, within the request's limit
     reply=None,  # a function of the request that gives headers and body
 )
-STOPS = {"end": ("stop", "end_turn", "STOP"), "length": ("length", "max_tokens", "MAX_TOKENS"), "refusal": ("content_filter", "refusal", "SAFETY")}
+STOPS = {"abort": ("abort", None, "MALFORMED_FUNCTION_CALL"), "end": ("stop", "end_turn", "STOP"), "length": ("length", "max_tokens", "MAX_TOKENS"), "refusal": ("content_filter", "refusal", "SAFETY")}
 
 
 def pieces(text):

@@ -14,8 +14,8 @@ const count = name => row => number(row[name] ?? 0);
 const tokens = row => (row.inputTokens ?? 0) + (row.outputTokens ?? 0);
 const firstToken = row => row.streams ? `${number(1000 * row.firstTokenSeconds / row.streams)} ms` : '–';
 const hits = row => count('cacheHits')(row) + (row.shadowHits ? ` (${number(row.shadowHits)} in shadow)` : '');
-const OF_CALLS = [['Calls', count('requests')], ['Errors', count('errors')], ['Tokens in', count('inputTokens')], ['Tokens out', count('outputTokens')],
-  ['Cost', row => money(row.cost ?? 0)], ['First token', firstToken]];
+const OF_CALLS = [['Cost', row => money(row.cost ?? 0)], ['Calls', count('requests')], ['Errors', count('errors')], ['Tokens in', count('inputTokens')], ['Tokens out', count('outputTokens')],
+  ['First token', firstToken]];
 const OF_CLIENTS = [...OF_CALLS, ['Cache hits', hits], ['Refused', count('refused')]];
 
 const part = (heading, length, content) => length ? [h('section', {class: 'part'}, h('h2', {}, heading, h('span', {class: 'count'}, length)), content)] : [];
@@ -30,7 +30,7 @@ const list = (heading, rows) => part(heading, rows.length, h('ul', {class: 'prob
 const budget = ({owner, source, kind, unit, period, used, limit}) => {
   const [state, word] = used >= 0.95 * limit ? ['bad', 'used up'] : used >= 0.8 * limit ? ['warn', 'near its limit'] : ['ok', 'has room'];
   const amounts = unit === 'money' ? `cost ${money(used)} of ${money(limit)}` : `${number(used)} of ${number(limit)} ${unit}`;
-  return h('li', {}, icon(state, word), h('div', {}, isolate(source), h('p', {}, `${percent(used, limit)}: ${amounts} in ${period}; ${kind} of `, isolate(owner))));
+  return h('li', {}, icon(state, word), h('div', {}, isolate(source), h('p', {}, `${percent(used, limit)}: ${amounts} in ${period}, as a ${kind}; set by `, isolate(owner))));
 };
 const rest = ([name, target]) => h('li', {}, icon('warn', 'has failed'),
   h('div', {}, isolate(name), h('p', {}, `Has failed, and is asked last for another ${duration(target.restsSeconds)}`)));
@@ -40,9 +40,10 @@ export const view = ({usage, targets, budgets}) => {
     h('p', {}, 'Give a router a service with ', h('code', {}, 'ai: {targets: [{provider: ollama}]}'), ', or try ', h('code', {}, 'pontoon demo --ai'), '.'))];
   const sum = {};
   for (const row of Object.values(usage.models ?? {})) for (const [name, value] of Object.entries(row)) sum[name] = (sum[name] ?? 0) + value;
-  return [h('h1', {}, title()), h('p', {class: 'hint'}, 'All peers in reach, since each has started.'),
-    h('dl', {class: 'figures'}, figure('Tokens', number(tokens(sum)), ''), figure('Cost', money(sum.cost ?? 0), ''), figure('First token', firstToken(sum), 'mean'),
+  return [h('h1', {}, title()),
+    h('dl', {class: 'figures'}, figure('Tokens', number(tokens(sum)), ''), figure('Cost', money(sum.cost ?? 0), ''), figure('First token', firstToken(sum), sum.streams ? 'mean' : ''),
       figure('Errors', count('errors')(sum), `of ${count('requests')(sum)} calls`)),
+    h('p', {class: 'hint'}, 'All peers in reach, since each has started. Each try at a target is a call.'),
     ...list('Failing targets', Object.entries(targets).filter(([, target]) => target.restsSeconds).map(rest)),
     ...list('Nearest to a limit', budgets.slice(0, 10).map(budget)),
     ...table('By model', 'Model', usage.models, OF_CLIENTS),

@@ -45,6 +45,7 @@ pub(super) fn identity(exchange: &Exchange) -> String {
         .and(caller.key_sha256.unwrap_or_default())
         .and(serde_json::Value::from(claims).to_string())
         .and(user)
+        .and(exchange.record().authenticators.to_le_bytes())
         .text()
 }
 

@@ -44,7 +44,7 @@ pub(super) struct Policies {
 }
 
 /// The message of a body, or those of a batch. What a server might read otherwise than the policies is refused.
-pub(super) fn messages(body: &[u8]) -> Result<Vec<Value>, json::Error> {
+pub(super) fn messages(body: &[u8], policies: &Policies) -> Result<Vec<Value>, json::Error> {
     fn check(raw: &[u8], depth: usize) -> Result<(), json::Error> {
         let inner: Vec<&str> = match raw.trim_ascii_start().first() {
             Some(b'{' | 0xef) if depth > 0 => {
@@ -62,6 +62,9 @@ pub(super) fn messages(body: &[u8]) -> Result<Vec<Value>, json::Error> {
         Value::Array(batch) => batch,
         one => vec![one],
     };
+    if policies.allow_all() {
+        return Ok(messages);
+    }
     check(body, STRICT_DEPTH)?;
     let objects = messages
         .iter()
@@ -89,8 +92,8 @@ impl Policies {
     pub(super) fn refusal(&self, facts: Facts<'_>) -> Option<&str> {
         // Answers to the server's own requests have no method.
         let method = text(facts.root.pointer("/mcp/method")?);
-        let is_protocol =
-            matches!(method, "initialize" | "ping") || method.starts_with("notifications/");
+        let is_protocol = matches!(method, "initialize" | "server/discover" | "ping")
+            || method.starts_with("notifications/");
         let policy = self
             .calls
             .iter()
