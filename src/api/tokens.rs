@@ -317,10 +317,12 @@ mod tests {
         assert_eq!(find(&tokens, "c"), None);
     }
 
+    const EXPECTED: &str = "expected `name role sha256:HEX`, which `pontoon token` prints behind `line for api.tokenFile:`";
+
     #[test]
     fn a_mistake_is_named_with_its_line() {
         for (text, problem) in [
-            ("\nann write", "expected `name role sha256:HEX`"),
+            ("\nann write", EXPECTED),
             ("\nann owner sha256:00", "unknown role `owner`: use read, write or admin"),
             ("\nann write sha256:00", "the digest is not `sha256:` and 64 hex digits"),
         ] {
@@ -354,7 +356,7 @@ mod tests {
         assert!(Tokens::open(&path).is_ok());
         assert_eq!(
             check_file(&path).unwrap_err().to_string(),
-            format!("{}:2: expected `name role sha256:HEX`", path.display())
+            format!("{}:2: {EXPECTED}", path.display())
         );
     }
 
