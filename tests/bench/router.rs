@@ -21,7 +21,7 @@ mod hashed;
 #[expect(unused_imports, reason = "its tests are left out")]
 mod names;
 #[path = "../../src/http/pattern.rs"]
-#[expect(unused_imports, reason = "its tests are left out")]
+#[expect(dead_code, unused_imports, reason = "only what rules need of it is used")]
 mod pattern;
 mod http {
     pub(crate) use super::{names, pattern};
