@@ -184,6 +184,7 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         journal: journal.clone(),
         stop,
         enough: interrupt.enough,
+        absence: Arc::default(),
     };
     let others = Others { servers, authority, guest: addresses.last().cloned() };
     let work = work(&plan, &mut peers, &setting, others);
@@ -417,6 +418,8 @@ async fn carry_out(
             trouble.ends_sessions =
                 far || !led && leads.is_none_or(|leads| trouble.peers == [leads]);
         }
+        let forgets = matches!(mend, Mend::PutBack(_));
+        let _absent = if forgets { Some(setting.absence.lock().await) } else { None };
         mend.carry_out(peers).await?;
         trouble.to = clock.now();
         setting.journal.open().troubles.push(trouble);

@@ -16,10 +16,6 @@ use crate::peers::{PEERS, Peers};
 const AGREE_MAX: Duration = Duration::from_mins(1);
 const LOOK: Duration = Duration::from_millis(20);
 
-#[derive(Debug, thiserror::Error)]
-#[error("peers do not agree within {AGREE_MAX:?}")]
-struct Disagree;
-
 /// The data that a peer had.
 pub(crate) struct Old {
     peer: usize,
@@ -60,15 +56,10 @@ impl Old {
                     return Ok(());
                 }
             }
-            ensure!(Instant::now() < deadline, Disagree);
+            ensure!(Instant::now() < deadline, "peers do not agree within {AGREE_MAX:?}");
             peers.look()?;
             sleep(LOOK).await;
         }
-    }
-
-    async fn has_more_voters_than_peers(&self) -> bool {
-        let members = self.client.members((self.peer + 1) % PEERS).await.unwrap_or_default();
-        members.iter().filter(|(_, role)| role == "voter").count() > PEERS
     }
 
     pub(super) async fn put_back(self, peers: &mut Peers) -> anyhow::Result<()> {
@@ -76,16 +67,9 @@ impl Old {
         peers.wait_up().await?;
         peers.kill(&[self.peer]).await?;
         let others: Vec<usize> = (0..PEERS).filter(|&peer| peer != self.peer).collect();
-        match self.agree(&others, peers).await {
-            Ok(()) => {
-                damage::clear(&data).context("clearing a store")?;
-                damage::copy(self.data.path(), &data).context("putting a store back")?;
-            }
-            // With a guest that has died as a voter, the others are two of four and no majority. The peer then keeps its data,
-            // and all have to agree once it is back.
-            Err(error) if error.is::<Disagree>() && self.has_more_voters_than_peers().await => {}
-            Err(error) => return Err(error),
-        }
+        self.agree(&others, peers).await?;
+        damage::clear(&data).context("clearing a store")?;
+        damage::copy(self.data.path(), &data).context("putting a store back")?;
         peers.spawn(self.peer).await?;
         peers.wait_up().await?;
         self.agree(&(0..PEERS).collect::<Vec<_>>(), peers).await

@@ -78,6 +78,7 @@ impl Host {
         self.arrive().await?;
         let arrived = self.setting.clock.now();
         let _stopped = self.setting.stop.run_until_cancelled(sleep(rest)).await;
+        let _absent = self.setting.absence.clone().lock_owned().await;
         self.settled = Some((arrived, self.setting.clock.now()));
         match way {
             Way::Leaves => self.leave().await?,

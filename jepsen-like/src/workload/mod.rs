@@ -16,6 +16,7 @@ pub(crate) mod watch;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::authority;
@@ -113,4 +114,7 @@ pub(crate) struct Setting {
     pub(crate) stop: CancellationToken,
     /// No more faults begin.
     pub(crate) enough: CancellationToken,
+    /// Held while a voter is gone for longer than a step: the guest, or a peer that goes back to a copy. Each waits for a
+    /// majority of the others, which two of four are not.
+    pub(crate) absence: Arc<Mutex<()>>,
 }
