@@ -18,6 +18,11 @@ use tracing::{debug, warn};
 #[cfg_attr(fuzzing, allow(dead_code, reason = "see above"))]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// jemalloc's options. By default a thread tidies its cache after each 64 kB that it allocates: every few requests.
+// SAFETY: jemalloc has a weak symbol of this name for this purpose, a pointer to text that ends with a zero byte.
+#[unsafe(export_name = "_rjem_malloc_conf")]
+static OPTIONS: &[u8; 29] = b"tcache_gc_incr_bytes:1048576\0";
+
 /// Free memory up to this size stays for whoever allocates next: traffic by itself does not free more.
 const KEPT_BYTES: usize = 1024 * 1024;
 /// Time between two looks. What a change of configuration or a burst of clients leaves is gone after it.
@@ -93,6 +98,11 @@ fn get<T: Copy + Default>(name: &CStr) -> Result<T, c_int> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_allocator_reads_our_options() {
+        assert_eq!(get::<usize>(c"opt.tcache_gc_incr_bytes"), Ok(1024 * 1024));
+    }
 
     #[test]
     fn freed_memory_is_kept_until_it_is_given_back() {

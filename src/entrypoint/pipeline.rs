@@ -11,11 +11,10 @@ use ::http::uri::PathAndQuery;
 
 use super::aliases::Aliases;
 use super::options::{EncodedCharacters, Options};
+use crate::http::fields::ADDED_FIELDS;
 use crate::http::forwarded::Forwarded;
 use crate::http::{Body, Connection, ProxyError, Semicolons, path};
 
-/// `Host` and what says where a request comes from.
-const ADDED_FIELDS: usize = 8;
 /// Up to so many fields, a new map is made in place of one without room.
 const FEW_FIELDS: usize = 16;
 
@@ -159,11 +158,7 @@ fn denied(options: &EncodedCharacters) -> Vec<&'static str> {
 /// target becomes path and query. An empty one is none: then the server's own goes to it.
 fn settle_host(parts: &mut Parts, connection: &Connection) -> Result<(), ProxyError> {
     let Some(authority) = parts.uri.authority() else {
-        check_host(&parts.headers, connection)?;
-        if parts.headers.get(HOST).is_some_and(HeaderValue::is_empty) {
-            parts.headers.remove(HOST);
-        }
-        return Ok(());
+        return check_host(&mut parts.headers);
     };
     let host = connection.host(authority.as_str().as_bytes(), is_host);
     parts.headers.insert(HOST, host.ok_or(ProxyError::BadRequest("authority"))?);
@@ -172,11 +167,14 @@ fn settle_host(parts: &mut Parts, connection: &Connection) -> Result<(), ProxyEr
     Ok(())
 }
 
-fn check_host(headers: &HeaderMap, connection: &Connection) -> Result<(), ProxyError> {
+fn check_host(headers: &mut HeaderMap) -> Result<(), ProxyError> {
     let mut hosts = headers.get_all(HOST).iter();
-    let valid = hosts.next().is_none_or(|host| connection.host(host.as_bytes(), is_host).is_some());
-    if !valid || hosts.next().is_some() {
+    let Some(host) = hosts.next() else { return Ok(()) };
+    if !is_host(host.as_bytes()) || hosts.next().is_some() {
         return Err(ProxyError::BadRequest("host header"));
+    }
+    if host.is_empty() {
+        headers.remove(HOST);
     }
     Ok(())
 }

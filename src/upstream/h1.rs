@@ -111,9 +111,10 @@ impl<IO> Connection<IO> {
         Self { wire: Box::new(Wire::new(io, Bytes::new())), used: false }
     }
 
-    /// Gives memory back, for a longer rest.
-    pub(crate) fn park(&mut self) {
-        self.wire.park();
+    /// Between two requests it holds no buffer.
+    fn idle(mut wire: Box<Wire<IO>>) -> Self {
+        wire.park();
+        Self { wire, used: true }
     }
 }
 
@@ -270,7 +271,7 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
                     Err(reason) => return Poll::Ready(Err(Error::Head(reason))),
                 }
             }
-            match ready!(self.wire.poll_fill(cx, READ)) {
+            match ready!(self.wire.poll_fill_lean(cx)) {
                 Ok(0) if self.received => return Poll::Ready(Err(Error::Head("it ends early"))),
                 Ok(0) => return Poll::Ready(Err(self.sending.failure().unwrap_or(Error::Closed))),
                 Ok(_) => self.received = true,
@@ -397,7 +398,7 @@ where
         } else if let Some(give_back) = give_back
             && talk.is_over()
         {
-            give_back(Connection { wire: talk.wire, used: true });
+            give_back(Connection::idle(talk.wire));
         }
     }
 

@@ -271,7 +271,6 @@ impl State {
     /// Closes what has been unused for `timeout`; gives when to look again.
     fn expire(&mut self, now: Instant, timeout: Duration) -> Option<Instant> {
         self.http1.expire(now, timeout);
-        self.http1.entries.iter_mut().for_each(|(connection, _)| connection.park());
         self.http2.retain(|shared| {
             let unused = shared.unused_since().is_some_and(|since| since + timeout <= now);
             shared.open_for_requests() && !unused

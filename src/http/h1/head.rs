@@ -18,7 +18,9 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
+use super::common;
 use super::framing::Framing;
+use crate::http::fields::ADDED_FIELDS;
 
 /// How large a head may be.
 #[derive(Debug, Clone, Copy)]
@@ -31,9 +33,7 @@ pub(crate) struct Limits {
 const HEADERS_MAX: usize = 16 * 1024;
 /// Heads with more fields than this are parsed on the heap.
 const HEADERS_ON_STACK: usize = 100;
-/// A request gets so many fields on its way to a server: the map would grow again and again for them.
-const ADDED_FIELDS: usize = 8;
-/// And a response on its way back: `Date`, a cookie.
+/// Fields that a response may get on its way back: `Date`, a cookie.
 const ADDED_TO_RESPONSES: usize = 2;
 /// Longest request target that can be represented.
 const TARGET_BYTES_MAX: usize = 65_000;
@@ -310,7 +310,7 @@ pub(crate) fn parse_length(value: &HeaderValue) -> Option<u64> {
     if text.is_empty() || text.len() > 19 || !text.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    let length = std::str::from_utf8(text).ok()?.parse::<u64>().ok()?;
+    let length = text.iter().fold(0, |length, digit| length * 10 + u64::from(digit - b'0'));
     i64::try_from(length).is_ok().then_some(length)
 }
 
@@ -331,7 +331,9 @@ fn collect(
     let mut facts = Facts::default();
     for field in fields {
         let name = head.get(field.name.0..field.name.1).unwrap_or_default();
-        let name = HeaderName::from_bytes(name).map_err(|_error| "invalid header name")?;
+        let name = common::parse(name)
+            .or_else(|| HeaderName::from_bytes(name).ok())
+            .ok_or("invalid header name")?;
         // httparse has cut the blanks before the value; those after it go here.
         let value = head.get(field.value.0..field.value.1).unwrap_or_default();
         let end = field.value.0 + value.trim_ascii_end().len();
@@ -425,9 +427,10 @@ fn is_host(text: &[u8]) -> bool {
                         || matches!(byte, b':' | b'.' | b'%' | b'-' | b'_' | b'~')
                 })
         }),
-        None => name
-            .iter()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=".contains(byte)),
+        None => name.iter().all(|byte| {
+            byte.is_ascii_alphanumeric()
+                || matches!(byte, b'!' | b'$'..=b'.' | b';' | b'=' | b'_' | b'~')
+        }),
     };
     port_is_good && name_is_good
 }

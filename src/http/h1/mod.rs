@@ -3,6 +3,7 @@
 //! Strict where it decides what a message is: whatever could be read in two ways is refused, never repaired.
 
 mod chunked;
+mod common;
 mod encode;
 mod framing;
 mod head;

@@ -1,26 +1,34 @@
 //! A byte stream with what was read ahead and what is still to be written.
 
+use std::cell::Cell;
 use std::io;
 use std::io::IoSlice;
-use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use socket2::SockRef;
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::AsyncRead;
 use tokio::net::TcpStream;
 use tokio_util::io::poll_read_buf;
 
 use super::framing::Decoder;
 use crate::http::splice::{self, Piped, Socket};
 
-/// A head is read through the stack, so that a connection that waits for one holds no buffer.
+/// Room of a thread's own buffer.
+const SCRATCH_BYTES: usize = 16 * 1024;
+/// Up to so much is copied out of that buffer; with more, the connection takes the buffer.
 const HEAD_READ: usize = 4096;
 /// Bodies up to this size are copied behind their head: cheaper than a second slice.
 pub(super) const COPIED_MAX: usize = 1024;
 /// A write buffer that has grown over this is given back when it is empty.
 const FLAT_KEPT_MAX: usize = 16 * 1024;
+
+thread_local! {
+    /// Heads are read through this, so that a connection that waits holds no buffer, and the kernel writes to memory that is in
+    /// the cache.
+    static SCRATCH: Cell<Option<BytesMut>> = const { Cell::new(None) };
+}
 
 /// A connection's bytes, both ways.
 pub(crate) struct Wire<IO> {
@@ -147,11 +155,18 @@ impl<IO: AsyncRead + Unpin> Wire<IO> {
         if !self.read.is_empty() {
             return self.poll_fill(cx, HEAD_READ);
         }
-        let mut space = [const { MaybeUninit::<u8>::uninit() }; HEAD_READ];
-        let mut space = ReadBuf::uninit(&mut space);
-        ready!(Pin::new(&mut self.io).poll_read(cx, &mut space))?;
-        self.read.extend_from_slice(space.filled());
-        Poll::Ready(Ok(space.filled().len()))
+        let mut scratch = SCRATCH.take().unwrap_or_else(|| BytesMut::with_capacity(SCRATCH_BYTES));
+        let polled = poll_read_buf(Pin::new(&mut self.io), cx, &mut scratch);
+        if scratch.len() > HEAD_READ {
+            self.read = scratch;
+            return polled;
+        }
+        if !scratch.is_empty() {
+            self.read = BytesMut::from(&*scratch);
+            scratch.clear();
+        }
+        SCRATCH.set(Some(scratch));
+        polled
     }
 }
 

@@ -8,10 +8,9 @@ use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Versio
 use bytes::Bytes;
 
 use super::hpack::Name;
+use crate::http::fields::ADDED_FIELDS;
 use crate::http::h1;
 
-/// A request's map of headers gets so many fields on its way to a server.
-const ADDED_FIELDS: usize = 8;
 /// What most requests have.
 const USUAL_FIELDS: usize = 16;
 

@@ -56,7 +56,7 @@ where
         && talk.is_over()
         && answered.elapsed() <= REUSE_MAX
     {
-        give_back(Connection { wire: talk.wire, used: true });
+        give_back(Connection::idle(talk.wire));
     }
 }
 

@@ -180,6 +180,7 @@ impl Sending {
             match wire.poll_flush(cx) {
                 Poll::Ready(Ok(())) if self.encoder == BodyEncoder::Done => {
                     self.sent = true;
+                    wire.park();
                     return Ok(true);
                 }
                 Poll::Ready(Ok(())) if !waits => {}
