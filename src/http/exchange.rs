@@ -62,7 +62,7 @@ pub(crate) struct Record {
     pub(crate) origin_headers: Option<Box<HeaderMap>>,
     /// Present where the service has seen another protocol than the client speaks.
     pub(crate) translated: Option<Translated>,
-    /// What middlewares tell those behind them, such as who calls. Unlike those of a request they outlive a retry.
+    /// What middlewares tell those behind them, such as who calls. Unlike a request's extensions, all its copies share them.
     pub(crate) notes: ::http::Extensions,
 }
 

@@ -7,8 +7,7 @@ use ::http::request::Parts;
 use ::http::uri::PathAndQuery;
 use ::http::{Extensions, HeaderMap, HeaderValue, Method, Uri, Version};
 
-use super::path::Emptied;
-use super::{Body, Exchange, KeepForwardedFor, Pinned, Semicolons, Spelled, forwarded};
+use super::{Body, Edited, Exchange, OnUpgrade, Semicolons, forwarded};
 use crate::observe::trace::{Context, Span};
 
 /// A request on its way to a server. Middlewares change it in place. Its head is boxed where it is made: a request
@@ -80,7 +79,7 @@ impl Request {
         &mut self.parts.headers
     }
 
-    /// Holds hyper's `OnUpgrade` while the request may be upgraded; empty otherwise.
+    /// What goes with the request besides its head: its span, its way to an upgrade, marks of middlewares.
     pub(crate) fn extensions(&self) -> &Extensions {
         &self.parts.extensions
     }
@@ -126,29 +125,23 @@ impl Request {
         if secure { "https" } else { "http" }
     }
 
-    /// A copy of the head with `body`: for another try, a mirror or an error page.
+    /// A copy of the head that takes this request's place in another try.
+    pub(crate) fn for_retry(&self) -> Self {
+        Self {
+            parts: self.parts.clone(),
+            body: Body::Empty,
+            exchange: self.exchange.clone(),
+            ..*self
+        }
+    }
+
+    /// A copy of the head with `body`, for a fallback, a mirror or an error page: it cannot upgrade the client's connection, and
+    /// its edits are its own.
     pub(crate) fn with_body(&self, body: Body) -> Self {
-        let mut parts = ::http::Request::new(()).into_parts().0;
-        parts.method = self.parts.method.clone();
-        parts.uri = self.parts.uri.clone();
-        parts.version = self.parts.version;
-        parts.headers = self.parts.headers.clone();
-        if let Some(span) = self.span() {
-            parts.extensions.insert(span.clone());
-        }
-        if let Some(keep) = self.parts.extensions.get::<KeepForwardedFor>() {
-            parts.extensions.insert(*keep);
-        }
-        if let Some(pinned) = self.parts.extensions.get::<Pinned>() {
-            parts.extensions.insert(*pinned);
-        }
-        if let Some(emptied) = self.parts.extensions.get::<Emptied>() {
-            parts.extensions.insert(*emptied);
-        }
-        if let Some(spelled) = self.parts.extensions.get::<Spelled>() {
-            parts.extensions.insert(spelled.clone());
-        }
-        Self { parts: Box::new(parts), body, exchange: self.exchange.clone(), ..*self }
+        let mut copy = Self { body, ..self.for_retry() };
+        copy.parts.extensions.remove::<OnUpgrade>();
+        copy.parts.extensions.remove::<Edited>();
+        copy
     }
 }
 
@@ -166,7 +159,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::http::Connection;
+    use crate::http::{Connection, KeepForwardedFor, SilentInterim};
 
     /// Where `headers` had taken `X-Forwarded-For` away, mirrors and the second service of `failover` got the client's
     /// address all the same.
@@ -182,5 +175,12 @@ mod tests {
         assert!(!kept(&request));
         request.extensions_mut().insert(KeepForwardedFor);
         assert!(kept(&request));
+
+        request.extensions_mut().insert(SilentInterim);
+        request.extensions_mut().insert(Edited::default());
+        let copy = request.with_body(Body::Empty);
+        assert!(copy.extensions().get::<SilentInterim>().is_some());
+        assert!(copy.extensions().get::<Edited>().is_none());
+        assert!(request.for_retry().extensions().get::<Edited>().is_some());
     }
 }

@@ -117,8 +117,7 @@ impl Middleware for Buffer {
         };
         let mut attempts = 1;
         while let Some(retry) = self.retry.as_ref().filter(|_| attempts <= RETRIES_MAX) {
-            let mut again = request.with_body(Body::Empty);
-            again.extensions_mut().clone_from(request.extensions_mut());
+            let again = request.for_retry();
             request.replace_body(body.body());
             let Answer { result, may_retry } = self.answer(request, next).await;
             let status = match &result {

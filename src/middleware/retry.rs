@@ -137,8 +137,7 @@ impl Middleware for Retrier {
         let started = Instant::now();
         for number in 1..self.attempts {
             let pause = self.pause_after(number);
-            let mut again = request.with_body(Body::Empty);
-            again.extensions_mut().clone_from(request.extensions_mut());
+            let again = request.for_retry();
             request.replace_body(body.next());
             let span = self.span(&mut request, number);
             let outcome = next.run(request).await;
