@@ -198,3 +198,15 @@ async fn keys_kill_the_leader_and_no_request_fails() {
     assert!(child.wait().await.unwrap().success());
     assert_nothing_left(&folder);
 }
+
+#[tokio::test]
+async fn a_peer_removes_no_folder_but_that_of_a_demo() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("etc/pontoon/pontoon.yml");
+    std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+    std::fs::write(&file, "entryPoints: {web: {address: '127.0.0.1:0'}}").unwrap();
+    let run = demo(&folder).arg("--peer").arg(&file).output();
+    let output = tokio::time::timeout(PATIENCE, run).await.unwrap().unwrap();
+    let wrong = String::from_utf8_lossy(&output.stderr);
+    assert!(file.exists() && wrong.contains("the demo's own files"), "{wrong}");
+}

@@ -25,6 +25,8 @@ const END_MAX: Duration = Duration::from_secs(8);
 /// Tries to remove the files of a demo that was killed, and the time between them.
 const REMOVALS_MAX: usize = 20;
 const REMOVAL_PAUSE: Duration = Duration::from_millis(50);
+/// What the name of a demo's folder begins with.
+const FOLDER_PREFIX: &str = "pontoon-demo-";
 const NAMES: [&str; 3] = ["edge-1", "edge-2", "edge-3"];
 
 /// One peer.
@@ -80,7 +82,7 @@ impl Peers {
     }
 
     fn start_once() -> anyhow::Result<Self> {
-        let folder = tempfile::Builder::new().prefix("pontoon-demo-").tempdir()?;
+        let folder = tempfile::Builder::new().prefix(FOLDER_PREFIX).tempdir()?;
         let secret = folder.path().join("cluster.secret");
         std::fs::write(&secret, pontoon_cluster::new_secret()?)?;
         let mut random = [0_u8; 16];
@@ -321,12 +323,16 @@ impl Api {
 
 /// What a peer's process does: it serves, and ends with whoever started it. Files go, too, where nobody else removes them.
 pub(super) fn serve(config: &Path) -> anyhow::Result<ExitCode> {
-    let folder = config.parent().and_then(Path::parent).map(Path::to_owned);
+    let is_of_demo = |folder: &&Path| {
+        folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with(FOLDER_PREFIX))
+    };
+    // The folder is removed with all that is in it, and anybody may copy this command from a list of processes.
+    let folder = config.parent().and_then(Path::parent).filter(is_of_demo).map(Path::to_owned);
+    let folder =
+        folder.context("`--peer` is for the demo's own files: use `pontoon --configFile=FILE`")?;
     std::thread::Builder::new().name("lifeline".to_owned()).spawn(move || {
         drop(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()));
-        if let Some(folder) = folder {
-            remove(&folder);
-        }
+        remove(&folder);
         #[expect(
             clippy::disallowed_methods,
             clippy::exit,
