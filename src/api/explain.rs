@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::flow::{Addresses, Flow};
 use crate::compile::explain::{Explanation, Question, explain};
 use crate::compile::{Compiled, Settings};
-use crate::router::Target;
+use crate::router::{Late, Target};
 
 /// Most headers of a request that is asked about.
 const HEADERS_MAX: usize = 100;
@@ -21,6 +21,7 @@ pub(crate) struct Asked {
     headers: HeaderMap,
     client: IpAddr,
     secure: bool,
+    model: Option<String>,
 }
 
 impl Asked {
@@ -66,7 +67,12 @@ impl Asked {
             let host = HeaderValue::from_str(host).map_err(|error| error.to_string())?;
             map.insert(header::HOST, host);
         }
-        Ok(Self { method, uri, headers: map, client, secure })
+        Ok(Self { method, uri, headers: map, client, secure, model: None })
+    }
+
+    /// With the model that its body names, for the matcher `Model`.
+    pub(crate) fn with_model(self, model: Option<&str>) -> Self {
+        Self { model: model.map(str::to_owned), ..self }
     }
 
     /// The answer, for the plan in force or one that was only compiled.
@@ -103,9 +109,10 @@ impl Asked {
         if let Some(name) = entry_point.filter(|name| !settings.entry_points.contains_key(*name)) {
             return Err(format!("there is no entry point `{name}`"));
         }
+        let late = Late { model: self.model.as_deref(), ..Late::default() };
         let target = Target::new(&self.method, &self.uri, &self.headers, self.client)
             .map_err(|error| error.to_string())?;
-        let question = Question { target, secure: self.secure, entry_point };
+        let question = Question { target: target.noting(&late), secure: self.secure, entry_point };
         let host = self.secure.then(|| question.target.host());
         let explanations = explain(compiled, settings, &question);
         let shown = explanations.iter().map(|one| {

@@ -154,6 +154,7 @@ impl Inner {
         let (now, settings) = (self.parts.readiness.view.load(), self.parts.settings()?);
         let explained =
             Explained::new(method, url, &headers, query.get("client")).and_then(|asked| {
+                let asked = asked.with_model(query.get("model"));
                 let addresses = &self.parts.addresses;
                 asked.answer_with_flow(&now.compiled, &settings, query.get("entryPoint"), addresses)
             });

@@ -34,6 +34,9 @@ pub(super) struct Arguments {
     /// Address of the client, for `ClientIP`
     #[arg(long, value_name = "IP")]
     client: Option<String>,
+    /// The model that the body names, for `Model`
+    #[arg(long, value_name = "NAME")]
+    model: Option<String>,
     /// Only this entry point
     #[arg(long, value_name = "NAME")]
     entry_point: Option<String>,
@@ -52,10 +55,15 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         None => from_peer(arguments)?,
     };
     let all = answer["entryPoints"].as_array().map(Vec::as_slice).unwrap_or_default();
-    // The dashboard and its like take any host: nobody who asks for a site of his own means them.
+    // The dashboard and its like take any host: nobody who asks for a site of their own means them.
+    // The redirection of an entry point, which leads to `noop@internal`, is for all sites.
     let is_own = |one: &&Value| {
         let router = one.pointer("/router/name").and_then(Value::as_str);
-        arguments.entry_point.is_some() || !router.is_some_and(|name| name.ends_with("@internal"))
+        let redirects =
+            one.pointer("/service/name").and_then(Value::as_str) == Some("noop@internal");
+        arguments.entry_point.is_some()
+            || redirects
+            || !router.is_some_and(|name| name.ends_with("@internal"))
     };
     let own: Vec<&Value> = all.iter().filter(is_own).collect();
     if arguments.json {
@@ -86,6 +94,9 @@ fn from_peer(arguments: &Arguments) -> anyhow::Result<Value> {
     if let Some(client) = &arguments.client {
         add("client", client);
     }
+    if let Some(model) = &arguments.model {
+        add("model", model);
+    }
     if let Some(entry_point) = &arguments.entry_point {
         add("entryPoint", entry_point);
     }
@@ -106,6 +117,7 @@ fn from_file(arguments: &Arguments, path: &Path) -> anyhow::Result<Value> {
     let compiled = compile(&sources, &settings, &Compiled::default());
     let headers: Vec<&str> = arguments.headers.iter().map(String::as_str).collect();
     Asked::new(&arguments.method, &arguments.url, &headers, arguments.client.as_deref())
+        .map(|asked| asked.with_model(arguments.model.as_deref()))
         .and_then(|asked| asked.answer(&compiled, &settings, arguments.entry_point.as_deref()))
         .map_err(|problem| anyhow::anyhow!(problem))
 }

@@ -388,6 +388,33 @@ fn explain_tells_of_no_internal_router_unless_asked() {
     assert!(code == Some(0) && text.contains("@internal"), "{text}");
 }
 
+/// Exit code and output of `explain` for a file with `text`.
+fn explain_file(text: &str, arguments: &[&str]) -> (Option<i32>, String) {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("pontoon.yml"), text).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+    command.args(["explain", "--config", "pontoon.yml"]).args(arguments);
+    let output = command.current_dir(folder.path()).output().unwrap();
+    (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[test]
+fn explain_tells_of_the_redirection_of_an_entry_point() {
+    let file =
+        "entryPoints: {web: {address: ':8000', http: {redirections: {entryPoint: {to: ':443'}}}}}";
+    let (code, text) = explain_file(file, &["http://shop.test/"]);
+    assert!(code == Some(0) && text.contains("router web-to-443@internal"), "{text}");
+}
+
+#[test]
+fn explain_matches_the_model_that_it_is_given() {
+    let file = "http: {routers: {chat: {rule: 'Model(`large-*`)', service: noop@internal}}}";
+    let (code, text) = explain_file(file, &["/", "--model", "large-2"]);
+    assert!(code == Some(0) && text.contains("router chat@file"), "{text}");
+    let (code, text) = explain_file(file, &["/", "--model", "small"]);
+    assert!(code == Some(1) && text.contains("Model(`large-*`) does not match"), "{text}");
+}
+
 /// Exit code and report for `text` on standard input.
 fn check_piped(text: &str) -> (Option<i32>, Value) {
     let line = r#"printf %s "$1" | "$0" check --json -"#;

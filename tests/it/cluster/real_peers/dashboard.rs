@@ -344,3 +344,15 @@ providers: {providersThrottleDuration: 10ms, file: {directory: dynamic}}
     page.shows(".rows", "r12349").await;
     assert_eq!(page.look("document.querySelectorAll('.rows .row').length").await, 10);
 }
+
+#[tokio::test]
+async fn a_model_is_asked_for_where_a_rule_names_one() {
+    let peers = Peers::start("").await;
+    let router = r#"{"rule":"Model(`large-*`)","service":"noop@internal"}"#;
+    assert_eq!(peers.put(0, "http/routers/chat?wait=all", router).await.status, 201);
+    let mut page = open(&peers, 0).await;
+    page.go("explain?url=http://ai.example/").await;
+    page.fill("input[name=model]", "large-2").await;
+    page.press("main button", "Show the way").await;
+    page.shows(".answer h2", "chat@cluster takes it").await;
+}

@@ -8,16 +8,20 @@ import {flowView} from '../flow.js';
 export const title = () => 'Who takes a URL';
 /** The form stays when the URL is refused. */
 const refusal = error => { if (error instanceof Refusal) return {refusal: error}; throw error; };
-export const load = ({query}) => query.get('url') ? get('explain', {url: query.get('url'), method: query.get('method')}).catch(refusal) : null;
+export const load = ({query}) => query.get('url') ? get('explain', {url: query.get('url'), method: query.get('method'), model: query.get('model')}).catch(refusal) : null;
 
 const METHODS = ['GET', 'POST', 'PUT', 'PATCH', 'DELETE', 'HEAD', 'OPTIONS'];
 const ask = event => {
   event.preventDefault();
   location.hash = `#/explain?${new URLSearchParams(new FormData(event.target))}`;
 };
-const form = query => h('form', {class: 'question', onsubmit: ask},
+/** The field for a model is there only where a rule asks for one. */
+const asksModel = ({router, through = [], others}) => [router, ...through, ...others].some(one => /\bModel\s*\(/i.test(one?.rule ?? ''));
+const form = (query, explained) => h('form', {class: 'question', onsubmit: ask},
   h('select', {name: 'method', 'aria-label': 'Method'}, METHODS.map(one => h('option', {selected: one === query.get('method')}, one))),
   h('input', {name: 'url', type: 'search', 'aria-label': 'URL', value: query.get('url') ?? '', placeholder: 'https://shop.example/cart', ...EXACT}),
+  (query.has('model') || explained?.entryPoints?.some(asksModel))
+    && h('input', {name: 'model', 'aria-label': 'Model that the body names', value: query.get('model') ?? '', placeholder: 'Model', ...EXACT}),
   h('button', {class: 'main'}, 'Show the way'));
 
 /** Those of the program itself have priorities that no number here can hold. */
@@ -42,12 +46,12 @@ const answer = (one, url) => h('section', {class: 'answer'},
   one.router ? flowView(flowOf(one), {...one.router, priority: order(one.router.priority)}, {protocol: 'http'}, {through: one.through})
     : h('a', {class: 'button', href: `#/edit?${new URLSearchParams({url})}`}, 'New router for it'), others(one));
 
-/** The dashboard and its like take any host: nobody who asks for a site of his own means them. */
-const isOwn = one => one.router?.name.endsWith('@internal');
+/** The dashboard and its like take any host: nobody who asks for a site of their own means them. An entry point's redirection is for all sites. */
+const isOwn = one => one.router?.name.endsWith('@internal') && one.service?.name !== 'noop@internal';
 const answers = ({entryPoints, url}) => {
   const wanted = entryPoints.filter(one => !isOwn(one));
   return (wanted.length ? wanted : entryPoints).map(one => answer(one, url));
 };
 
-export const view = (explained, {query}) => [h('h1', {}, title()), form(query),
+export const view = (explained, {query}) => [h('h1', {}, title()), form(query, explained),
   explained?.refusal ? h('p', {}, badge('bad', isolate(explained.refusal.message))) : explained ? answers(explained) : h('p', {class: 'empty'}, 'Nothing is sent: the routers are only asked about it.')].flat();
