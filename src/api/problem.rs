@@ -79,7 +79,8 @@ impl Problem {
     /// 422 with all that is wrong.
     pub(crate) fn invalid(mistakes: &[Mistake]) -> Self {
         let count = mistakes.len();
-        let detail = format!("the document has {count} mistake(s); nothing was stored");
+        let noun = if count == 1 { "mistake" } else { "mistakes" };
+        let detail = format!("the document has {count} {noun}; nothing was stored");
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, detail).with("errors", json!(mistakes))
     }
 

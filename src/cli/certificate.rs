@@ -193,7 +193,7 @@ fn imported(answer: &Value) -> Vec<String> {
     for warning in list("warnings") {
         lines.push(format!("warning: {}", warning.as_str().unwrap_or_default()));
     }
-    lines.push(format!("{} certificates taken over", taken.len()));
+    lines.push(format!("{} taken over", output::plural(taken.len(), "certificate")));
     lines
 }
 

@@ -65,8 +65,12 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
                  and certificate resolvers",
             );
         }
-        let (errors, warnings) = (findings.errors.len(), findings.warnings.len());
-        output::line(&format!("{} files, {errors} errors, {warnings} warnings", paths.len()));
+        let counts = [
+            output::plural(paths.len(), "file"),
+            output::plural(findings.errors.len(), "error"),
+            output::plural(findings.warnings.len(), "warning"),
+        ];
+        output::line(&counts.join(", "));
     }
     match (findings.errors.is_empty(), findings.warnings.is_empty()) {
         (false, _) => ExitCode::FAILURE,

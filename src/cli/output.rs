@@ -37,6 +37,13 @@ pub(super) fn plain(text: &str) -> String {
     text.chars().map(written).collect()
 }
 
+/// `1 file`, `2 files`.
+pub(super) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    let ending = if count == "1" { "" } else { "s" };
+    format!("{count} {noun}{ending}")
+}
+
 /// A word for a shell.
 pub(super) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-:@".contains(c);

@@ -96,10 +96,10 @@ fn rule_set(set: &Value) -> String {
     }
     let text = |name: &str| set[name].as_str().unwrap_or("of an unknown release");
     format!(
-        "rule set {} from {}: {} rules at level 1",
+        "rule set {} from {}: {} at level 1",
         text("version"),
         text("origin"),
-        set["rules"]
+        output::plural(&set["rules"], "rule")
     )
 }
 
@@ -115,9 +115,9 @@ fn status(all: &Value) -> anyhow::Result<Vec<String>> {
     let mut lines = vec![rule_set(&all["ruleSet"])];
     for (name, one) in all["middlewares"].as_object().into_iter().flatten() {
         lines.push(format!(
-            "{name}: {}, {} rules",
+            "{name}: {}, {}",
             one["mode"].as_str().unwrap_or_default(),
-            one["rules"]
+            output::plural(&one["rules"], "rule")
         ));
     }
     let mut rows = vec![["ID", "OUTCOME", "CLIENT", "REQUEST", "FOUND"].map(str::to_owned)];
@@ -168,8 +168,9 @@ fn proposals(all: &Value) -> anyhow::Result<Vec<String>> {
         vec!["# Attacks are among these: take only what you know to be harmless.".to_owned()];
     for Proposal { middleware, message, requests, clients, example, exclusion, .. } in proposals {
         lines.push(format!(
-            "# {middleware}: {requests} request(s) of {} client(s), such as {example}",
-            clients.len()
+            "# {middleware}: {} of {}, such as {example}",
+            output::plural(requests, "request"),
+            output::plural(clients.len(), "client")
         ));
         lines.push(format!("- {exclusion}  # {}", message.replace(['{', '}'], "")));
     }

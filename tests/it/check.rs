@@ -207,7 +207,7 @@ fn a_dynamic_file_is_judged_alone() {
     let (code, text) = check_alone(&[("shop.yml", &right)], &["--strict"]);
     assert_eq!(code, Some(0), "{text}");
     assert!(text.contains("routers were not tried against entry points"), "{text}");
-    assert!(text.contains("1 files, 0 errors, 0 warnings"), "{text}");
+    assert!(text.contains("1 file, 0 errors, 0 warnings"), "{text}");
     // What another provider has cannot be known here.
     let (code, text) = check_alone(&[("shop.yml", SHOP)], &[]);
     assert_eq!(code, Some(0), "{text}");

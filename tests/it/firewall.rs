@@ -91,7 +91,7 @@ async fn what_detect_proposes_passes_in_block_and_nothing_else() {
     guarded.proxy.until("/shop?text=forbidden", |answer| answer.status == 403).await;
     assert_eq!(guarded.get("/wiki/c?text=forbidden").await.status, 200);
     assert_eq!(guarded.get("/wiki/c?title=forbidden").await.status, 403);
-    assert!(guarded.command(&["status"]).await.contains("waf@file: block, 1 rules"));
+    assert!(guarded.command(&["status"]).await.contains("waf@file: block, 1 rule\n"));
     guarded.configure(json!({"mode": "off", "directives": [RULE]}));
     guarded.proxy.until("/shop?text=forbidden", |answer| answer.status == 200).await;
 }

@@ -78,7 +78,7 @@ fn served(
     let left = match end - now() {
         ..=0 => "It has ended: clients refuse it.".to_owned(),
         1..DAY => "Less than a day is left.".to_owned(),
-        _ => format!("{left} of {life} days are left."),
+        _ => format!("Days left: {left} of {life}."),
     };
     let what = |text: &str| format!("The certificate of {name} {text}");
     let ends = if end <= now() { "has ended" } else { "ends soon" };

@@ -1,7 +1,7 @@
 // How a certificate is, and how it gets a new one.
 import {path, send} from './api.js';
 import {DRAWN, h, s} from './element.js';
-import {days, duration} from './text.js';
+import {days, duration, plural} from './text.js';
 import {withToken} from './token.js';
 import {toast} from './ui.js';
 
@@ -18,7 +18,7 @@ export const life = one => {
 };
 export const left = one => {
   const value = days(one.notAfter);
-  return value <= 0 ? `ended ${duration(-value * 86400)} ago` : `${value < 10 ? value.toFixed(1) : Math.round(value)} of ${Math.round(lifetime(one))} days`;
+  return value <= 0 ? `ended ${duration(-value * 86400)} ago` : `${value < 10 ? value.toFixed(1) : Math.round(value)} of ${plural(Math.round(lifetime(one)), 'day')}`;
 };
 const from = time => duration(Math.max(0, days(time) * 86400));
 export const next = one => one.state === 'ordering' ? 'being ordered' : one.lastError ? h('span', {class: 'badge warn', title: one.lastError}, one.nextTry ? `failed, again in ${from(one.nextTry)}` : 'failed')

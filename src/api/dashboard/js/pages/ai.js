@@ -3,7 +3,7 @@ import {get} from '../api.js';
 import {h} from '../element.js';
 import {figure} from '../figures.js';
 import {icon} from '../icons.js';
-import {duration, isolate, number, percent} from '../text.js';
+import {duration, isolate, number, percent, plural} from '../text.js';
 
 export const title = () => 'AI gateway';
 export const load = () => get('ai');
@@ -42,7 +42,7 @@ export const view = ({usage, targets, budgets}) => {
   for (const row of Object.values(usage.models ?? {})) for (const [name, value] of Object.entries(row)) sum[name] = (sum[name] ?? 0) + value;
   return [h('h1', {}, title()),
     h('dl', {class: 'figures'}, figure('Tokens', number(tokens(sum)), ''), figure('Cost', money(sum.cost ?? 0), ''), figure('First token', firstToken(sum), sum.streams ? 'mean' : ''),
-      figure('Errors', count('errors')(sum), `of ${count('requests')(sum)} calls`)),
+      figure('Errors', count('errors')(sum), `of ${plural(sum.requests ?? 0, 'call')}`)),
     h('p', {class: 'hint'}, 'All peers in reach, since each has started. Each try at a target is a call.'),
     ...list('Failing targets', Object.entries(targets).filter(([, target]) => target.restsSeconds).map(rest)),
     ...list('Nearest to a limit', budgets.slice(0, 10).map(budget)),
