@@ -96,6 +96,7 @@ fn startup_findings(loaded: &Loaded, document: Option<&Document>, findings: &mut
         vain.map(|it| if it.file.is_empty() { placed(it.message) } else { it }),
     );
     let mut warnings = loaded.deprecated.clone();
+    warnings.extend(startup::log_formats(startup));
     warnings.extend(app::unread_authorities(startup));
     warnings.extend(not_built(startup).iter().map(|it| format!("not built yet: {it}")));
     add(&mut findings.warnings, warnings.into_iter().map(placed));

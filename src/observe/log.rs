@@ -166,9 +166,14 @@ pub(crate) fn init(options: &Log, connect: Connect) -> Result<Handle, Error> {
     Ok(Handle { file, lines: Some(written), records: Arc::new(Mutex::new(records)) })
 }
 
+/// Whether `log.format` may be `name`.
+pub(crate) fn is_format(name: &str) -> bool {
+    matches!(name, "" | "common" | "json")
+}
+
 /// Says what of `options` has no effect.
 fn report(options: &Log) {
-    if !matches!(options.format.as_str(), "" | "common" | "json") {
+    if !is_format(&options.format) {
         warn!(format = options.format, "log.format: unknown; `common` is used");
     }
 }

@@ -27,7 +27,7 @@ use ::http::{HeaderMap, HeaderValue, Method, Uri, Version};
 use crate::config::value::IngressMetadata;
 use crate::http::Translated;
 
-pub(crate) use access_log::subject_and_issuer;
+pub(crate) use access_log::{is_access_log_format, subject_and_issuer};
 pub(crate) use metrics::{Certificate, Kind, Number, ServerUp, Source, family};
 pub(crate) use observers::{Error, Observers};
 pub(crate) use outlet::{Outlet, Reply};

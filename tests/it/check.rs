@@ -447,6 +447,8 @@ fn standard_input_is_read_in_any_format_and_told_as_json() {
 fn mistakes_in_meaning_have_a_line_and_name_a_rule_once() {
     for (text, severity) in [
         ("ping: {}\nlog:\n  level: VERBOSE", "warning"),
+        ("ping: {}\nlog:\n  format: jsno", "warning"),
+        ("ping: {}\naccessLog:\n  format: jsno", "warning"),
         ("entryPoints:\n  a:\n    address: ':80800'", "error"),
         ("entryPoints:\n  a: {address: ':81'}\n  b: {address: ':81'}", "error"),
         ("tls:\n  options:\n    a: {clientAuth: {clientAuthType: x}}", "error"),

@@ -2,6 +2,27 @@
 
 use crate::acme::resolver::Resolver;
 use crate::config::startup::Startup;
+use crate::observe;
+
+/// Formats of logs that do not exist.
+pub(super) fn log_formats(startup: &Startup) -> Vec<String> {
+    let mut sentences = Vec::new();
+    if let Some(log) = &startup.log
+        && !observe::log::is_format(&log.format)
+    {
+        sentences
+            .push(format!("log.format: `{}` is none of common, json: common is used", log.format));
+    }
+    if let Some(log) = &startup.access_log
+        && !observe::is_access_log_format(&log.format)
+    {
+        sentences.push(format!(
+            "accessLog.format: `{}` is none of common, genericCLF, json: common is used",
+            log.format
+        ));
+    }
+    sentences
+}
 
 /// Certificate resolvers that get no certificates.
 pub(super) fn resolvers(startup: &Startup) -> Vec<String> {

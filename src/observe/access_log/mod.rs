@@ -142,16 +142,25 @@ fn output(options: &Options) -> Result<Output, Error> {
     Ok(Output::File(file))
 }
 
-fn format(name: &str) -> Format {
+/// Whether `accessLog.format` may be `name`.
+pub(crate) fn is_access_log_format(name: &str) -> bool {
+    known_format(name).is_some()
+}
+
+fn known_format(name: &str) -> Option<Format> {
     match name {
-        "" | "common" => Format::Common,
-        "genericCLF" => Format::Generic,
-        "json" => Format::Json,
-        _ => {
-            error!(format = name, "accessLog.format: unknown; `common` is used");
-            Format::Common
-        }
+        "" | "common" => Some(Format::Common),
+        "genericCLF" => Some(Format::Generic),
+        "json" => Some(Format::Json),
+        _ => None,
     }
+}
+
+fn format(name: &str) -> Format {
+    known_format(name).unwrap_or_else(|| {
+        error!(format = name, "accessLog.format: unknown; `common` is used");
+        Format::Common
+    })
 }
 
 /// `accessLog.filters`: any one is enough; without any, all requests pass.
