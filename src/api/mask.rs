@@ -26,8 +26,8 @@ const OPTIONS: &str = "\
     unhealthyInterval url writeTimeout cooldown fallbackOn idleTimeout model nativeFormats provider providerModel";
 /// Headers whose values are shown.
 const HEADERS: &str = "\
-    Accept Accept-Encoding Access-Control-Allow-Origin Cache-Control Content-Security-Policy Content-Type Host Referrer- \
-    Policy Server Strict-Transport-Security User-Agent Vary X-Content-Type-Options X-Forwarded-Host X-Forwarded-Port \
+    Accept Accept-Encoding Access-Control-Allow-Origin Cache-Control Content-Security-Policy Content-Type Host \
+    Referrer-Policy Server Strict-Transport-Security User-Agent Vary X-Content-Type-Options X-Forwarded-Host X-Forwarded-Port \
     X-Forwarded-Prefix X-Forwarded-Proto X-Frame-Options X-Robots-Tag";
 /// Options in whose query a key may stand.
 const URLS: [&str; 6] = ["address", "authSigninURL", "baseUrl", "path", "query", "url"];
@@ -167,5 +167,11 @@ mod tests {
             ]
         );
         assert!(hidden_changes(&json!({"rule": "a"}), &json!({"rule": "b"})).is_empty());
+    }
+
+    #[test]
+    fn a_header_is_shown_by_its_whole_name() {
+        assert_eq!(header("referrer-policy", &json!("origin")), "origin");
+        assert_eq!(header("Policy", &json!("signed")), HIDDEN);
     }
 }
