@@ -6,6 +6,7 @@ use pontoon_cluster::{Expected, PatchDocument, Reply};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use super::list::Query;
 use super::parts::{Asked, Head, Inner};
 use super::problem::Problem;
 use super::{answer, certificates};
@@ -26,9 +27,10 @@ fn shown(key: KeyOptions) -> Value {
     json!(KeyOptions { sha256: String::new(), ..key })
 }
 
-fn filter(head: &Head) -> Filter {
-    let [id, middleware, key, model] =
-        ["id", "middleware", "key", "model"].map(|name| head.query.get(name).map(str::to_owned));
+/// An empty value is a value: `?key=$UNSET` must not drop the whole cache.
+fn filter(query: &Query) -> Filter {
+    let [id, middleware, key, model] = ["id", "middleware", "key", "model"]
+        .map(|name| query.all(name).first().copied().map(str::to_owned));
     Filter { id, middleware, key, model }
 }
 
@@ -160,8 +162,11 @@ impl Inner {
 
     pub(super) async fn cached(&self, head: &Head) -> Response {
         let (mut total, mut entries) = (0, Vec::new());
-        for (peer, reply) in
-            self.gateway().cache.ask_all(&self.parts.name, Question::List(filter(head))).await
+        for (peer, reply) in self
+            .gateway()
+            .cache
+            .ask_all(&self.parts.name, Question::List(filter(&head.query)))
+            .await
         {
             total += reply.count;
             for mut entry in reply.entries.iter().map(|entry| json!(entry)) {
@@ -173,12 +178,27 @@ impl Inner {
     }
 
     pub(super) async fn drop_cached(&self, head: &Head) -> Response {
-        let replies =
-            self.gateway().cache.ask_all(&self.parts.name, Question::Drop(filter(head))).await;
+        let replies = self
+            .gateway()
+            .cache
+            .ask_all(&self.parts.name, Question::Drop(filter(&head.query)))
+            .await;
         let peers: Vec<_> = replies.iter().map(|(peer, _)| peer).collect();
         answer(
             StatusCode::OK,
             &json!({"dropped": replies.iter().map(|(_, reply)| reply.count).sum::<usize>(), "peers": peers}),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_parameter_does_not_mean_the_whole_cache() {
+        let chosen = filter(&Query::parse("id=&model=m"));
+        assert_eq!(chosen.id.as_deref(), Some(""));
+        assert_eq!((chosen.model.as_deref(), chosen.key.as_deref()), (Some("m"), None));
     }
 }
