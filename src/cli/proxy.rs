@@ -269,11 +269,7 @@ certificatesResolvers:
         };
         let mut ports = first..first.saturating_add(PORTS_TRIED);
         let free = ports.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
-        let host = match (&self.site.host, self.site.address) {
-            (None, None) => String::new(),
-            _ => self.site.shown(),
-        };
-        let mut places = vec![format!("{host}:{}", free.unwrap_or(first))];
+        let mut places = vec![self.site.on_port(free.unwrap_or(first))];
         let servers = arguments.places.get(usize::from(arguments.places.len() > 1)..);
         places.extend_from_slice(servers.unwrap_or_default());
         anyhow::anyhow!(

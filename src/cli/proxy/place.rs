@@ -1,6 +1,6 @@
 //! Where `pontoon proxy` listens and where it sends requests: what people type, understood.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{bail, ensure};
 use http::Uri;
@@ -69,11 +69,26 @@ impl Site {
             (None, Some(IpAddr::V6(address))) if !address.is_unspecified() => {
                 format!("[{address}]")
             }
-            (None, Some(address)) if !address.is_loopback() && !address.is_unspecified() => {
+            (None, Some(address))
+                if address != Ipv4Addr::LOCALHOST && !address.is_unspecified() =>
+            {
                 address.to_string()
             }
             (None, _) => "localhost".to_owned(),
         }
+    }
+
+    /// The same site on `port`, as it is typed.
+    pub(super) fn on_port(&self, port: u16) -> String {
+        let scheme = if self.secure { "https://" } else { "" };
+        let place = match (&self.host, self.address) {
+            (None, None) => format!(":{port}"),
+            (None, Some(address)) if address.is_unspecified() => {
+                SocketAddr::new(address, port).to_string()
+            }
+            _ => format!("{}:{port}", self.shown()),
+        };
+        format!("{scheme}{place}")
     }
 
     /// True where other machines reach it.
@@ -134,6 +149,7 @@ mod tests {
             ("shop.example", site(Some("shop.example"), None, None), true, "shop.example"),
             (":81", site(None, None, Some(81)), true, "localhost"),
             ("10.0.0.1:81", site(None, Some("10.0.0.1"), Some(81)), true, "10.0.0.1"),
+            ("127.0.0.2:81", site(None, Some("127.0.0.2"), Some(81)), false, "127.0.0.2"),
             ("[::1]:81", site(None, Some("::1"), Some(81)), false, "[::1]"),
             ("0.0.0.0", site(None, Some("0.0.0.0"), None), true, "localhost"),
         ] {
@@ -162,6 +178,15 @@ mod tests {
         }
         for text in ["", "http://", "a b", "localhost:99999", "localhost:3000/path", "ftp://a"] {
             assert!(server(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn another_port_changes_nothing_else() {
+        for text in ["https://shop.example", ":81", "0.0.0.0", "[::]:81", "[::1]", "localhost"] {
+            let site = Site::parse(text).unwrap();
+            let moved = Site::parse(&site.on_port(82)).unwrap();
+            assert_eq!(moved, Site { port: Some(82), ..site }, "{text}");
         }
     }
 }
