@@ -22,7 +22,7 @@ pub(crate) type Wanted = BTreeMap<String, Bytes>;
 macro_rules! kinds {
     ($($place:literal $section:ident.$field:ident $source:ident: $options:ty;)*) => {
         /// Kinds of objects that have a path of their own.
-        const KINDS: &[&str] = &[$($place,)* "tls/certificates"];
+        pub(crate) const OBJECT_KINDS: &[&str] = &[$($place,)* "tls/certificates"];
     };
 }
 
@@ -54,7 +54,7 @@ pub(super) enum Write {
 impl Object {
     /// From the path segments below `/config`; `None` for what is no object's path.
     pub(crate) fn parse(section: &str, kind: &str, name: &str) -> Option<Result<Self, Problem>> {
-        KINDS.contains(&format!("{section}/{kind}").as_str()).then_some(())?;
+        OBJECT_KINDS.contains(&format!("{section}/{kind}").as_str()).then_some(())?;
         if name.is_empty() {
             return None;
         }

@@ -50,6 +50,7 @@ use serde_json::{Value, json};
 use tokio::runtime;
 use tokio::sync::Semaphore;
 
+pub(crate) use document::OBJECT_KINDS;
 use flow::{Addresses, Flow};
 use index::Index;
 use items::{Item, Kind};

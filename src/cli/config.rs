@@ -11,15 +11,8 @@ use serde_json::Value;
 use super::client::{Api, escape, parsed, print};
 use super::http::{Answer, Call};
 use super::output;
+use crate::api::OBJECT_KINDS;
 use crate::config::decode::nearest;
-use crate::config::dynamic::for_all_kinds;
-
-macro_rules! kinds {
-    ($($place:literal $section:ident.$field:ident $source:ident: $type:ty;)*) => {
-        const KINDS: &[&str] = &[$($place,)* "tls/certificates"];
-    };
-}
-for_all_kinds!(kinds);
 
 const EXAMPLES: &str = "Examples:
   pontoon config get                              the whole document
@@ -285,11 +278,11 @@ fn segments(path: &str) -> Vec<&str> {
 /// Refuses a path whose kind does not exist: a peer would only say that there is no such call.
 fn object(path: &str) -> Result<String, String> {
     let kind = segments(path).into_iter().take(2).collect::<Vec<_>>().join("/");
-    match nearest(&kind, KINDS) {
+    match nearest(&kind, OBJECT_KINDS) {
         Some(known) if known == kind && segments(path).len() == 3 => Ok(path.to_owned()),
         Some(known) if known == kind => Err(format!("a name is missing: write `{kind}/NAME`")),
         Some(known) => Err(format!("there is no `{kind}`; did you mean `{known}`?")),
-        None => Err(format!("write KIND/NAME; kinds are {}", KINDS.join(", "))),
+        None => Err(format!("write KIND/NAME; kinds are {}", OBJECT_KINDS.join(", "))),
     }
 }
 
