@@ -50,7 +50,7 @@ export const writable = (object, at, kind, remove) => object.provider === 'clust
     : `#/write/${path(at.protocol, kind, object.name.replace(/@cluster$/, ''))}`}, 'Edit'),
   h('button', {onclick: () => remove(`${at.protocol}/${kind}/${path(object.name.replace(/@cluster$/, ''))}`)}, 'Remove')];
 
-export const faults = (object, then) => (object.error ?? []).map(text => h('p', {class: 'notice'}, badge(object.status === 'warning' ? 'warn' : 'bad', isolate(text)), then));
+export const faults = (object, then) => (object.error ?? []).map(text => h('p', {class: 'notice'}, badge(object.status === 'warning' ? 'warn' : 'bad', isolate(text)), object.status === 'disabled' && then));
 
 export const usedBy = (object, at, kind = 'routers') => h('section', {}, h('h2', {}, 'Used by', h('span', {class: 'count'}, number(object.usedBy?.length ?? 0))),
   h('ul', {class: 'plain-list'}, (object.usedBy ?? []).slice(0, 50).map(one => h('li', {}, link(kindAt(at, kind), one, {}, name(one))))),

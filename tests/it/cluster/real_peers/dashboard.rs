@@ -356,3 +356,33 @@ async fn a_model_is_asked_for_where_a_rule_names_one() {
     page.press("main button", "Show the way").await;
     page.shows(".answer h2", "chat@cluster takes it").await;
 }
+
+#[tokio::test]
+async fn a_toast_leaves_the_navigation_of_a_phone_free() {
+    let peers = Peers::start("").await;
+    let mut page = open(&peers, 0).await;
+    page.resize(390, 844).await;
+    let is_above = "['', 'opened'].map(state => {
+        document.body.className = state;
+        const [toast, rail] = ['toast', 'rail'].map(id => document.getElementById(id));
+        toast.textContent = 'Revision 7 is in force, at every peer.';
+        return toast.getBoundingClientRect().bottom <= rail.getBoundingClientRect().top;
+    })";
+    assert_eq!(page.look(is_above).await, json!([true, true]));
+}
+
+#[tokio::test]
+async fn a_warning_and_an_unknown_outcome_are_not_told_as_failures() {
+    let peers = Peers::start("").await;
+    let mut page = open(&peers, 0).await;
+    let notices = "import('./js/objects.js').then(({faults}) =>
+        ['warning', 'disabled'].map(status => faults({status, error: ['odd']}, ': 404')[0].textContent))";
+    assert_eq!(page.look(notices).await, json!(["odd", "odd: 404"]));
+    let timed_out =
+        "Promise.all([import('./js/api.js'), import('./js/token.js')]).then(([api, token]) => {
+        api.setToken('any');
+        token.withToken(() => { throw new api.Refusal({status: 504, outcome: 'unknown'}); });
+    })";
+    page.look(timed_out).await;
+    page.shows("dialog h2", "Nobody knows what became of it").await;
+}
