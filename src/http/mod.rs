@@ -2,6 +2,7 @@
 
 pub(crate) mod accept_encoding;
 pub(crate) mod alias;
+pub(crate) mod batch;
 pub(crate) mod body;
 mod connection;
 mod date;

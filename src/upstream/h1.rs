@@ -24,7 +24,7 @@ use self::send::Sending;
 use crate::http::h1::{self, Decoder, Limits, ResponseHead, Wire};
 use crate::http::splice::Socket;
 use crate::http::{
-    Body, BodyError, Connection as Client, Informational, Piece, Response, Source, Upgraded,
+    Body, BodyError, Connection as Client, Informational, Piece, Response, Source, Upgraded, batch,
 };
 use crate::timer::Timer;
 
@@ -188,6 +188,10 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
         informational: Option<&Informational>,
         head_timeout: Option<Duration>,
     ) -> Result<ResponseHead, Error> {
+        // Other methods go at once: a client may leave right behind a request whose answer it does not need.
+        if parts.method == Method::GET {
+            batch::join().await;
+        }
         let mut timer = Timer::default();
         let mut stage = Stage::Sending;
         for _ in 0..=INTERIM_MAX {

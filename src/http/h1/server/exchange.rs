@@ -18,7 +18,7 @@ use crate::http::h1::framing::{Decoder, Framing};
 use crate::http::h1::head::{RequestHead, parse_length};
 use crate::http::h1::incoming::{Fault, Incoming, Interim};
 use crate::http::splice::Socket;
-use crate::http::{Body, Drain, Informational, Piece, Response, date, upgrade};
+use crate::http::{Body, Drain, Informational, Piece, Response, batch, date, upgrade};
 
 /// Room that is made to read a part of a body.
 const BODY_READ: usize = 16 * 1024;
@@ -61,6 +61,10 @@ impl<IO: Socket> Connection<IO> {
             _ => response.into_parts(),
         };
         let (mut encoder, keep_alive) = self.put_head(&parts, &body, &meta, drain);
+        drop(parts);
+        if keep_alive && matches!(body, Body::Empty | Body::Full(_)) {
+            batch::join().await;
+        }
         self.wire.closes =
             !keep_alive && matches!(body, Body::Empty | Body::Full(_)) && !self.cell.lock().is_read;
         let written = poll_fn(|cx| self.poll_write(cx, &mut encoder, &mut body)).await;
