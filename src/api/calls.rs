@@ -12,7 +12,7 @@ use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::diagnosis::{self, Diagnosis};
+use super::diagnosis::{self, cache::Diagnosis};
 use super::list::Query;
 use super::parts::{Asked, Head, Inner, Parts, broken};
 use super::problem::Problem;
@@ -68,7 +68,7 @@ impl Calls {
             writes,
             reads,
             watches,
-            summary: super::summary::Shared::default(),
+            summary: super::summary::cache::Shared::default(),
             diagnosis: Diagnosis::default(),
         });
         diagnosis::start(&inner);

@@ -13,13 +13,13 @@ use tokio::runtime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use super::diagnosis::Diagnosis;
+use super::diagnosis::cache::Diagnosis;
 use super::document;
 use super::flow::Addresses;
 use super::list::Query;
 use super::ping::Readiness;
 use super::problem::{Mistake, Problem};
-use super::summary;
+use super::summary::cache::Shared;
 use super::tokens::{Role, Tokens};
 use crate::compile::Settings;
 use crate::compile::verdict::Verdict;
@@ -73,7 +73,7 @@ pub(super) struct Inner {
     pub(super) writes: Arc<Semaphore>,
     pub(super) reads: Arc<Semaphore>,
     pub(super) watches: Arc<Semaphore>,
-    pub(super) summary: summary::Shared,
+    pub(super) summary: Shared,
     pub(super) diagnosis: Diagnosis,
 }
 

@@ -1,15 +1,16 @@
 //! `GET /api/summary`: how the whole is, in a few numbers. What takes work is made about once a second for all who ask;
 //! how the peers are is always of this moment.
 
-use std::collections::VecDeque;
+pub(super) mod cache;
+
 use std::sync::Arc;
 
 use http::StatusCode;
-use pontoon_cluster::{Revision, Standing, Status};
+use pontoon_cluster::{Standing, Status};
 use serde_json::{Value, json};
-use tokio::sync::Mutex;
-use tokio::time::{Duration, Instant};
+use tokio::time::Instant;
 
+use self::cache::{Lag, Last};
 use super::diagnosis::FRESH;
 use super::parts::Inner;
 use super::problem::Problem;
@@ -17,47 +18,6 @@ use super::{answer, traffic};
 use crate::compile::Report;
 use crate::http::Response;
 use crate::observe::traffic::Series;
-
-/// Most revisions whose age is kept.
-const REVISIONS_MAX: usize = 256;
-
-/// What answers need to know of those before.
-#[derive(Default)]
-pub(super) struct Last {
-    made: Option<Instant>,
-    by_peer: Vec<(String, Series)>,
-    counts: Value,
-    /// The number of the plan that `counts` are of.
-    counted: Option<u64>,
-    lag: Lag,
-}
-
-/// Shared by all who ask.
-pub(super) type Shared = Mutex<Last>;
-
-/// When revisions were first seen in force at any peer, oldest first.
-#[derive(Default)]
-struct Lag(VecDeque<(Revision, Instant)>);
-
-impl Lag {
-    /// Notes between which revisions the peers are.
-    fn note(&mut self, oldest: Revision, newest: Revision, now: Instant) {
-        self.0.retain(|(revision, _)| oldest < *revision && *revision <= newest);
-        if self.0.back().is_none_or(|(last, _)| *last < newest) {
-            self.0.push_back((newest, now));
-        }
-        if self.0.len() > REVISIONS_MAX {
-            // The first one tells for how long the slowest peer has stood still.
-            self.0.remove(1);
-        }
-    }
-
-    /// The age of the first revision that a peer lacks. Under steady writes it always lacks one, but none for long.
-    fn of(&self, reached: Revision, now: Instant) -> Duration {
-        let lacking = self.0.iter().find(|(revision, _)| *revision > reached);
-        lacking.map_or(Duration::ZERO, |(_, seen)| now - *seen)
-    }
-}
 
 impl Inner {
     pub(super) async fn summary(self: &Arc<Self>) -> Result<Response, Problem> {
@@ -170,22 +130,4 @@ fn counts(report: &Report, certificates: usize) -> Value {
         "middlewares": count(report.middlewares.keys()) + count(tcp.middlewares.keys()),
         "certificates": certificates,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_peer_that_follows_steady_writes_does_not_lag() {
-        let (mut lag, mut now) = (Lag::default(), Instant::now());
-        for newest in 2..=1001 {
-            lag.note(Revision(1), Revision(newest), now);
-            assert_eq!(lag.of(Revision(newest - 1), now), Duration::ZERO);
-            now += Duration::from_secs(1);
-        }
-        assert_eq!(lag.of(Revision(1), now).as_secs(), 1000);
-        assert_eq!(lag.of(Revision(996), now).as_secs(), 5);
-        assert_eq!(lag.0.len(), REVISIONS_MAX);
-    }
 }

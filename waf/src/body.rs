@@ -1,11 +1,11 @@
-//! Takes the body of a request apart, within bounds.
+//! Takes the body, the query and the cookies of a request apart, within bounds.
 
 mod json;
 mod multipart;
 mod xml;
 
 use crate::{
-    input::{Field, Input},
+    input::{Field, Input, media_type},
     seclang::variable::Variable,
     transform::form_decode,
 };
@@ -133,14 +133,22 @@ pub(crate) fn cut(text: &[u8], separator: u8) -> (&[u8], &[u8]) {
     (before, after.get(1..).unwrap_or_default())
 }
 
-/// In lower case and without parameters. Lenient servers end it at a comma or space too.
-pub(crate) fn media_type(content_type: &[u8]) -> Vec<u8> {
-    content_type
-        .trim_ascii()
-        .split(|byte| b";, \t".contains(byte))
-        .next()
-        .unwrap_or_default()
-        .to_ascii_lowercase()
+/// Takes the query and the cookies apart.
+pub(crate) fn parse_head(input: &mut Input, bounds: Bounds) -> Result<(), Fault> {
+    let query = input.get(Variable::QueryString, b"").to_vec();
+    let cookies = input.all(Variable::RequestHeaders, b"cookie").collect::<Vec<_>>().join(&b';');
+    let of_query = form(&query, Variable::ArgsGet, &mut Sink::new(input, bounds));
+    input.measure_arguments();
+    let mut sink = Sink::new(input, bounds);
+    for cookie in cookies
+        .split(|&byte| byte == b';')
+        .map(<[u8]>::trim_ascii)
+        .filter(|cookie| !cookie.is_empty())
+    {
+        let (name, value) = cut(cookie, b'=');
+        sink.add(Variable::RequestCookies, name.trim_ascii(), value.trim_ascii())?;
+    }
+    of_query
 }
 
 #[cfg(test)]

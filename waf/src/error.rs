@@ -79,10 +79,10 @@ pub enum Problem {
 
 impl Problem {
     pub(crate) fn unknown(kind: &'static str, name: &str) -> Self {
-        Self::Unknown { kind, name: crate::report::printable(name.as_bytes(), 80) }
+        Self::Unknown { kind, name: crate::printable::printable(name.as_bytes(), 80) }
     }
 
     pub(crate) fn invalid(found: &str, expected: &'static str) -> Self {
-        Self::Invalid { found: crate::report::printable(found.as_bytes(), 80), expected }
+        Self::Invalid { found: crate::printable::printable(found.as_bytes(), 80), expected }
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     body::{Bounds, Fault, Processor, Sink},
     injection,
     input::Input,
-    report::printable,
+    printable::printable,
     seclang::variable::Variable,
     transform::{self, Transformation},
 };

@@ -3,7 +3,6 @@
 use std::{net::SocketAddr, sync::LazyLock};
 
 use crate::{
-    body::{self, Bounds, Fault, Sink},
     seclang::variable::{Key, Target, Variable},
     text::Text,
     transform,
@@ -54,6 +53,16 @@ pub(crate) struct Origin {
     pub(crate) index: usize,
 }
 
+/// In lower case and without parameters. Lenient servers end it at a comma or space too.
+pub(crate) fn media_type(content_type: &[u8]) -> Vec<u8> {
+    content_type
+        .trim_ascii()
+        .split(|byte| b";, \t".contains(byte))
+        .next()
+        .unwrap_or_default()
+        .to_ascii_lowercase()
+}
+
 impl Input {
     pub(crate) fn empty() -> Self {
         Self { fields: [const { Vec::new() }; Variable::COUNT], header_lengths: 0 }
@@ -92,24 +101,6 @@ impl Input {
         input
     }
 
-    /// Takes the query and the cookies apart.
-    pub(crate) fn parse_head(&mut self, bounds: Bounds) -> Result<(), Fault> {
-        let query = self.get(Variable::QueryString, b"").to_vec();
-        let cookies = self.all(Variable::RequestHeaders, b"cookie").collect::<Vec<_>>().join(&b';');
-        let of_query = body::form(&query, Variable::ArgsGet, &mut Sink::new(self, bounds));
-        self.measure_arguments();
-        let mut sink = Sink::new(self, bounds);
-        for cookie in cookies
-            .split(|&byte| byte == b';')
-            .map(<[u8]>::trim_ascii)
-            .filter(|cookie| !cookie.is_empty())
-        {
-            let (name, value) = body::cut(cookie, b'=');
-            sink.add(Variable::RequestCookies, name.trim_ascii(), value.trim_ascii())?;
-        }
-        of_query
-    }
-
     pub(crate) fn measure_arguments(&mut self) {
         let bytes: usize = self
             .fields(Variable::Args)
@@ -124,7 +115,7 @@ impl Input {
         self.set(Variable::ResponseProtocol, format!("{:?}", response.version));
         self.set(
             Variable::ResponseContentType,
-            body::media_type(self.get(Variable::ResponseHeaders, b"content-type")),
+            media_type(self.get(Variable::ResponseHeaders, b"content-type")),
         );
         self.set(
             Variable::ResponseContentLength,

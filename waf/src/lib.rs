@@ -17,6 +17,7 @@ mod library;
 mod load;
 mod matcher;
 mod options;
+mod printable;
 mod prune;
 mod report;
 mod rule;

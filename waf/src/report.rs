@@ -1,6 +1,6 @@
 //! What a transaction found, in a form that is safe to log and to show.
 
-use std::{fmt::Write, sync::LazyLock};
+use std::sync::LazyLock;
 
 use regex_automata::meta::Regex;
 
@@ -8,10 +8,10 @@ use crate::{
     evaluate::{Evaluation, Hit},
     input::{Input, Origin},
     matcher,
+    printable::{NAME_BYTES_MAX, printable},
     seclang::variable::Variable,
 };
 
-pub(crate) const NAME_BYTES_MAX: usize = 128;
 const TEXT_BYTES_MAX: usize = 100;
 const MESSAGE_BYTES_MAX: usize = 256;
 const TAGS_MAX: usize = 16;
@@ -132,26 +132,4 @@ fn masked(input: &Input, origin: Option<Origin>, text: &[u8]) -> String {
         }
     }
     printable(&text, TEXT_BYTES_MAX)
-}
-
-/// Escapes control characters, marks of direction and what is not UTF-8, and cuts the result with `…`.
-pub(crate) fn printable(text: &[u8], bytes_max: usize) -> String {
-    let mut out = String::new();
-    for chunk in text.get(..bytes_max + 4).unwrap_or(text).utf8_chunks() {
-        for character in chunk.valid().chars() {
-            if character.is_control()
-                || matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-            {
-                out.extend(character.escape_default());
-            } else {
-                out.push(character);
-            }
-        }
-        write!(out, "{}", chunk.invalid().escape_ascii()).expect("a string takes any text");
-    }
-    if out.len() > bytes_max {
-        out.truncate(out.floor_char_boundary(bytes_max));
-        out.push('…');
-    }
-    out
 }

@@ -4,7 +4,7 @@ use std::{cell::Cell, sync::Arc};
 
 use crate::{
     BodyLimit, Match, Mode, OverLimit, Refusal, Report,
-    body::{Fault, Processor, Sink},
+    body::{Fault, Processor, Sink, parse_head},
     evaluate::{Evaluation, State},
     input::Input,
     rules::Program,
@@ -148,7 +148,9 @@ impl Inspection {
             Processor::of(self.input.get(Variable::RequestHeaders, b"content-type"));
         self.input
             .set(Variable::ReqbodyProcessor, self.state.processor.map_or("", Processor::name));
-        if let Err(Fault::Bound(message)) = self.input.parse_head(self.program.settings.bounds) {
+        if let Err(Fault::Bound(message)) =
+            parse_head(&mut self.input, self.program.settings.bounds)
+        {
             self.exceeded = Some(message);
         }
     }

@@ -5,10 +5,10 @@ use http::{HeaderMap, HeaderValue, Uri, Version};
 use wasmtime::{Linker, Result, ensure, format_err};
 
 use crate::exchange::{Exchange, Kind, Phase, Side};
-use crate::instance::State;
 use crate::log;
 use crate::memory::{Memory, size};
 use crate::message::{Edit, parse_method, parse_target};
+use crate::state::State;
 
 const MODULE: &str = "http_handler";
 

@@ -6,6 +6,7 @@
 mod abi;
 mod body;
 mod content;
+mod descriptors;
 mod error;
 mod exchange;
 mod instance;
@@ -14,10 +15,12 @@ mod memory;
 mod message;
 mod meter;
 mod module;
+mod mount;
 mod needs;
 mod pool;
 mod session;
 mod settings;
+mod state;
 mod ticker;
 mod wasi;
 
@@ -26,11 +29,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use body::{Body, BodyError};
 pub use error::{Failure, LoadError, Trap};
 pub use module::Module;
+pub use mount::Mount;
 pub use needs::Needs;
 pub use pool::{Pool, Stats};
 pub use session::{Session, Verdict};
 pub use settings::{Limits, Settings};
-pub use wasi::Mount;
 
 /// No holder of a lock in this package leaves its value half changed, so poison means nothing.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

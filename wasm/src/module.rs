@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use wasmtime::{Config, Engine, ExternType, FuncType, InstancePre, Linker, Store};
 
-use crate::instance::{Host, State};
 use crate::log::printable;
+use crate::state::{Host, State};
 use crate::ticker::Ticker;
 use crate::{LoadError, Needs, Settings, abi, wasi};
 

@@ -9,7 +9,8 @@ use http::request::Parts;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
-use crate::instance::{Host, Instance};
+use crate::instance::Instance;
+use crate::state::Host;
 use crate::{Body, Failure, Module, Session, Settings, Trap, Verdict, lock};
 
 /// Exponential backoff after a failed start.

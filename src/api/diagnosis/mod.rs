@@ -3,6 +3,7 @@
 //! It is looked about once a second, for all who ask, and now and then when nobody does: so it is known since when something
 //! is wrong.
 
+pub(super) mod cache;
 mod certificates;
 mod finding;
 mod objects;
@@ -11,11 +12,11 @@ mod providers;
 mod servers;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
-use pontoon_cluster::{Cluster, Revision};
+use pontoon_cluster::Cluster;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -23,7 +24,6 @@ use super::parts::{Head, Inner, broken};
 use super::problem::Problem;
 use super::{answer, certificates::now};
 use crate::acme::state::State as Orders;
-use crate::compile::Report;
 use crate::http::Response;
 use crate::provider::troubles::{self, Trouble};
 use finding::{Finding, Findings};
@@ -38,28 +38,6 @@ const LOOK: Duration = Duration::from_secs(10);
 const TOPIC: &str = "providers";
 /// Longest wait for that.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
-
-/// What the last look has found.
-#[derive(Default)]
-pub(super) struct Diagnosis {
-    /// One look at a time.
-    looking: tokio::sync::Mutex<()>,
-    last: Mutex<Last>,
-}
-
-#[derive(Default)]
-struct Last {
-    at: Option<Instant>,
-    found: Arc<Findings>,
-    /// Since when each of them is known.
-    seen: HashMap<String, i64>,
-    /// Peers that could be reached: with another number, what was found is old at once.
-    reachable: usize,
-    /// What peers proxied by.
-    newest: Revision,
-    /// What is wrong with objects depends on the plan alone.
-    of_plan: (Weak<Report>, Arc<Findings>),
-}
 
 /// Has the leader answer which providers are in trouble, and looks now and then.
 pub(super) fn start(inner: &Arc<Inner>) {
@@ -161,12 +139,6 @@ impl Inner {
         last.newest = newest;
         last.of_plan = (Arc::downgrade(&compiled.report), of_plan);
         found
-    }
-}
-
-impl Diagnosis {
-    fn last(&self) -> std::sync::MutexGuard<'_, Last> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -19,7 +19,9 @@ fn judged_later(keys: &str, listed: &[&str]) -> Option<Value> {
     let exactly = |words: &[&str]| json!({"if": {"enum": ["", null]}, "else": {"enum": words}});
     Some(match keys {
         "log.level" | "core.defaultRuleSyntax" => choice(listed, true),
-        "http.services.loadBalancer.strategy" => exactly(listed),
+        "log.format" | "accessLog.format" | "http.services.loadBalancer.strategy" => {
+            exactly(listed)
+        }
         "tls.options.clientAuth.clientAuthType" => exactly(&[
             "NoClientCert",
             "RequestClientCert",

@@ -22,7 +22,6 @@ use super::frame::{self, Code};
 use super::guard::Guard;
 use super::hpack::{self, Decoder};
 use super::line::{self, FIRST_WINDOW, Line};
-use super::receive::Unfinished;
 use super::stream::Progress;
 use super::streams::Streams;
 use super::upload;
@@ -100,6 +99,13 @@ pub(super) struct Connection<IO, S, F> {
     timer: Timer,
     /// Requests that are being polled.
     places: Vec<usize>,
+}
+
+/// A head whose end has not come.
+pub(super) struct Unfinished {
+    pub(super) stream: u32,
+    pub(super) ends: bool,
+    pub(super) block: Vec<u8>,
 }
 
 /// Whether the client is alive.

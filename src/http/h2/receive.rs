@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::io::poll_read_buf;
 use tracing::{debug, error};
 
-use super::connection::{Connection, Error, SHUTDOWN_PING};
+use super::connection::{Connection, Error, SHUTDOWN_PING, Unfinished};
 use super::flow::Allowance;
 use super::frame::{self, Code, Fault, HEAD_BYTES, Head, WINDOW_MAX};
 use super::guard::Flood;
@@ -34,13 +34,6 @@ const PART_MIN: usize = 512;
 const STEP_MIN: u32 = 512;
 /// Streams that were reset a moment ago: the client may not know it yet.
 const RESETS_KEPT: usize = 256;
-
-/// A head whose end has not come.
-pub(super) struct Unfinished {
-    stream: u32,
-    ends: bool,
-    block: Vec<u8>,
-}
 
 const fn protocol(reason: &'static str) -> Fault {
     Fault::Connection(Code::PROTOCOL_ERROR, reason)

@@ -38,6 +38,8 @@ mod rules;
 mod sessions;
 #[cfg(feature = "kubernetes")]
 mod sites;
+#[cfg(feature = "kubernetes")]
+mod statuses;
 #[cfg(test)]
 #[cfg(feature = "kubernetes")]
 mod tests;

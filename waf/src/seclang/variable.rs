@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use regex_automata::meta::Regex;
 
-use crate::{Problem, matcher, report};
+use crate::{
+    Problem, matcher,
+    printable::{NAME_BYTES_MAX, printable},
+};
 
 macro_rules! variables {
     ($($variant:ident = $name:literal,)*) => {
@@ -151,9 +154,7 @@ impl Key {
         match self {
             Self::All => true,
             Self::Name(own) => own.eq_ignore_ascii_case(name),
-            Self::Printed(own) => {
-                own.eq_ignore_ascii_case(&report::printable(name, report::NAME_BYTES_MAX))
-            }
+            Self::Printed(own) => own.eq_ignore_ascii_case(&printable(name, NAME_BYTES_MAX)),
             Self::Pattern(pattern) => pattern.is_match(name),
         }
     }

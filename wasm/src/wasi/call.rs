@@ -3,10 +3,10 @@
 use rustix::io::Errno;
 use wasmtime::{Caller, Val};
 
-use super::Descriptors;
-use crate::instance::{Host, State};
+use crate::descriptors::Descriptors;
 use crate::memory::{Memory, size};
 use crate::meter::Meter;
+use crate::state::{Host, State};
 
 pub(super) type Result<T = ()> = std::result::Result<T, Error>;
 

@@ -6,7 +6,8 @@ use rustix::fs::{self, AtFlags, Dir, FileType, SeekFrom, StatxFlags, StatxTimest
 use rustix::io::{self, Errno};
 
 use super::call::{Call, Result, field};
-use super::descriptors::{Descriptor, wasi_kind};
+use super::descriptors::wasi_kind;
+use crate::descriptors::Descriptor;
 use crate::log;
 
 /// A longer read or write is cut short, and the guest calls again.

@@ -3,7 +3,6 @@
 mod call;
 mod descriptors;
 mod files;
-mod mount;
 mod paths;
 mod process;
 
@@ -11,9 +10,7 @@ use rustix::io::Errno;
 use wasmtime::{Engine, FuncType, Linker, Result, ValType};
 
 use self::call::{Call, finish};
-pub(crate) use self::descriptors::Descriptors;
-pub use self::mount::Mount;
-use crate::instance::State;
+use crate::state::State;
 
 const MODULE: &str = "wasi_snapshot_preview1";
 

@@ -7,9 +7,10 @@ use rustix::fs::{self, AtFlags, FileType, Mode, OFlags};
 use rustix::io::{self, Errno};
 
 use super::call::{Call, Result};
-use super::descriptors::{Descriptor, FLAG_APPEND, File};
+use super::descriptors::FLAG_APPEND;
 use super::files::filestat;
-use super::mount::open_beneath;
+use crate::descriptors::{Descriptor, File};
+use crate::mount::open_beneath;
 
 const PATH_BYTES_MAX: u32 = 4096;
 const FOLLOW_LINKS: u32 = 1;

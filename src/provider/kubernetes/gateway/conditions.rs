@@ -4,6 +4,9 @@ use serde_json::{Value, json};
 
 use crate::provider::kubernetes::status::NOW;
 
+/// Classes with this controller are ours.
+pub(super) const CONTROLLER: &str = "traefik.io/gateway-controller";
+
 /// One statement about an object.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Condition {

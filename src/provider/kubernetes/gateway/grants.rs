@@ -3,8 +3,12 @@
 use serde_json::Value;
 
 use super::Gateways;
-use super::resources::{GROUP, Gateway, ListenerSet, ObjectRef, ParentRef, ReferenceGrant};
+use super::resources::{
+    AllowedNamespaces, GROUP, Gateway, ListenerSet, ObjectRef, ParentRef, ReferenceGrant,
+};
+use crate::provider::kubernetes::core::Namespace;
 use crate::provider::kubernetes::objects::Objects;
+use crate::provider::kubernetes::secrets;
 
 /// May an object refer to one of the namespace `namespace`? Its own is always allowed.
 pub(super) fn is_granted(
@@ -74,4 +78,50 @@ impl Realm<'_> {
         let seen = &self.provider.options.namespaces;
         !seen.is_empty() && !seen.iter().any(|one| one == namespace)
     }
+}
+
+/// True for a namespace that is allowed, where `own` is that of who allows it. `from` is said or follows.
+pub(super) fn is_among(
+    allowed: &AllowedNamespaces,
+    from: &str,
+    objects: &Objects,
+    namespace: &str,
+    own: &str,
+) -> bool {
+    match from {
+        "All" => true,
+        "Same" => namespace == own,
+        "Selector" => allowed.selector.as_ref().is_some_and(|selector| {
+            let found = objects.get::<Namespace>("", namespace);
+            found.is_some_and(|found| selector.selects(&found.meta.labels))
+        }),
+        _ => false,
+    }
+}
+
+/// A certificate with its key that an object refers to, and where it stands. The error says whether the reference is allowed,
+/// and what is wrong.
+pub(super) fn pair(
+    objects: &Objects,
+    from_kind: &str,
+    from_namespace: &str,
+    to: &ObjectRef,
+    role: &str,
+) -> Result<(String, (String, String)), (bool, String)> {
+    let (group, kind) = (to.group.as_str(), to.kind.as_str());
+    if !matches!((group, kind), ("" | "core", "" | "Secret")) {
+        return Err((true, format!("Unsupported TLS {role} group/kind: {group}/{kind}")));
+    }
+    let namespace = if to.namespace.is_empty() { from_namespace } else { &to.namespace };
+    let name = format!("{namespace}/{}", to.name);
+    let secret = ObjectRef { kind: "Secret".to_owned(), ..to.clone() };
+    if !is_granted(objects, from_kind, from_namespace, &secret, namespace) {
+        return Err((false, format!("Cannot reference {role} {name}: missing ReferenceGrant")));
+    }
+    let cannot = |why: &str| (true, format!("Cannot load {role} {name}: {why}"));
+    let pair = secrets::pair(objects, namespace, &to.name).map_err(|why| cannot(&why))?;
+    if !(pair.0.contains("-----BEGIN") && pair.1.contains("-----BEGIN")) {
+        return Err(cannot("it holds no PEM"));
+    }
+    Ok((name, pair))
 }

@@ -3,16 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::conditions::Condition;
-use super::grants::is_granted;
+use super::grants::{is_among, pair};
 use super::hosts::more_precise;
-use super::resources::{AllowedNamespaces, GROUP, Listener, ListenerSet, ObjectRef};
+use super::resources::{GROUP, Listener, ListenerSet};
 use super::sites::Site;
 use super::{EntryPoint, Gateways, validation};
 use crate::config::quote::quoted;
-use crate::provider::kubernetes::core::Namespace;
 use crate::provider::kubernetes::draft::Draft;
 use crate::provider::kubernetes::objects::{Meta, Object, Objects};
-use crate::provider::kubernetes::secrets;
 
 /// A listener, as routes see it.
 pub(super) struct Open<'a> {
@@ -94,25 +92,6 @@ impl Open<'_> {
             })
         });
         ours.chain(conflict.clone()).collect()
-    }
-}
-
-/// True for a namespace that is allowed, where `own` is that of who allows it. `from` is said or follows.
-pub(super) fn is_among(
-    allowed: &AllowedNamespaces,
-    from: &str,
-    objects: &Objects,
-    namespace: &str,
-    own: &str,
-) -> bool {
-    match from {
-        "All" => true,
-        "Same" => namespace == own,
-        "Selector" => allowed.selector.as_ref().is_some_and(|selector| {
-            let found = objects.get::<Namespace>("", namespace);
-            found.is_some_and(|found| selector.selects(&found.meta.labels))
-        }),
-        _ => false,
     }
 }
 
@@ -205,7 +184,10 @@ fn secure(open: &mut Open<'_>, objects: &Objects, draft: &mut Draft) {
     if open.listener.protocol != "HTTPS" {
         return;
     }
-    let Some(clients) = validation::clients(open, objects, draft) else { return };
+    let Some(clients) = validation::clients(open.site.gateway, open.listener.port, objects, draft)
+    else {
+        return;
+    };
     open.tls_options = clients.options;
     open.problems.extend(clients.problems);
     open.is_closed |= clients.is_closed;
@@ -346,31 +328,4 @@ fn certificates(
         draft.certificate(key, &chain, &private_key, &[]);
     }
     Ok(())
-}
-
-/// A certificate with its key that an object refers to, and where it stands. The error says whether the reference is allowed,
-/// and what is wrong.
-pub(super) fn pair(
-    objects: &Objects,
-    from_kind: &str,
-    from_namespace: &str,
-    to: &ObjectRef,
-    role: &str,
-) -> Result<(String, (String, String)), (bool, String)> {
-    let (group, kind) = (to.group.as_str(), to.kind.as_str());
-    if !matches!((group, kind), ("" | "core", "" | "Secret")) {
-        return Err((true, format!("Unsupported TLS {role} group/kind: {group}/{kind}")));
-    }
-    let namespace = if to.namespace.is_empty() { from_namespace } else { &to.namespace };
-    let name = format!("{namespace}/{}", to.name);
-    let secret = ObjectRef { kind: "Secret".to_owned(), ..to.clone() };
-    if !is_granted(objects, from_kind, from_namespace, &secret, namespace) {
-        return Err((false, format!("Cannot reference {role} {name}: missing ReferenceGrant")));
-    }
-    let cannot = |why: &str| (true, format!("Cannot load {role} {name}: {why}"));
-    let pair = secrets::pair(objects, namespace, &to.name).map_err(|why| cannot(&why))?;
-    if !(pair.0.contains("-----BEGIN") && pair.1.contains("-----BEGIN")) {
-        return Err(cannot("it holds no PEM"));
-    }
-    Ok((name, pair))
 }

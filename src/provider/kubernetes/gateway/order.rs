@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use super::hosts::Precision;
-use super::routes::Any;
 use super::rules::Rank;
 use crate::provider::kubernetes::draft::{Draft, Place};
 
@@ -58,9 +57,8 @@ pub(super) enum Verdict {
 
 impl Order {
     /// Takes a rule at an entry point for a protocol, if nobody has it.
-    pub(super) fn take(&mut self, claim: Claim, route: &Any<'_>, number: usize) -> Verdict {
-        let name = format!("{} `{}/{}`", route.kind.name, route.meta.namespace, route.meta.name);
-        let own = Owner { route: name, number };
+    pub(super) fn take(&mut self, claim: Claim, route: String, number: usize) -> Verdict {
+        let own = Owner { route, number };
         match self.taken.entry(claim) {
             Entry::Vacant(free) => {
                 free.insert(own);

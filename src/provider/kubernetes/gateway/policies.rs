@@ -4,12 +4,11 @@ use serde_json::{Value, json};
 
 use super::authorities::{Unusable, authority};
 use super::backends::Route;
-use super::conditions::{Condition, written};
+use super::conditions::{CONTROLLER, Condition, written};
 use super::grants::Realm;
 use super::listeners::Open;
 use super::resources::{AltName, BackendTlsPolicy, GROUP};
 use super::sites::Shown;
-use super::translate::CONTROLLER;
 use crate::provider::kubernetes::draft::{Draft, TCP_TRANSPORTS, TRANSPORTS, object};
 use crate::provider::kubernetes::objects::{Object, Objects, Resource as _, key};
 use crate::provider::kubernetes::status::{List, Status, Subject};

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::backends::{Finder, Route, refusing};
-use super::conditions::{Condition, written};
+use super::conditions::{CONTROLLER, Condition, written};
 use super::filters::{Owner, filtered};
 use super::grants::Realm;
 use super::hosts::{Hosts, Precision, common};
@@ -11,7 +11,6 @@ use super::listeners::Open;
 use super::order::{Claim, Ranked, Verdict};
 use super::resources::{GROUP, Match, ParentRef, RouteRule, RouteSpec};
 use super::rules::{Rule, anything, grpc, http, prefix, sni};
-use super::translate::CONTROLLER;
 use super::{limits, sessions};
 use crate::provider::kubernetes::draft::{
     Draft, Place, ROUTERS, SERVICES, TCP_ROUTERS, UDP_ROUTERS, object,
@@ -277,7 +276,8 @@ impl Any<'_> {
             protocol: at.open.listener.protocol.clone(),
             rule: text.to_owned(),
         };
-        match at.finder.order.borrow_mut().take(claim, self, at.number) {
+        let route = format!("{} `{}/{}`", self.kind.name, self.meta.namespace, self.meta.name);
+        match at.finder.order.borrow_mut().take(claim, route, at.number) {
             Verdict::Served => true,
             Verdict::Known => false,
             Verdict::Taken(_) if !at.is_told => false,

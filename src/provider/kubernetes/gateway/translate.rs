@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::addresses::{self, Given, Range};
 use super::backends::Finder;
-use super::conditions::{Condition, written};
+use super::conditions::{CONTROLLER, Condition, written};
 use super::grants::Realm;
 use super::listeners::open;
 use super::resources::{
@@ -14,7 +14,8 @@ use super::resources::{
     OldUdpRoute, ReferenceGrant, TcpRoute, TlsRoute, UdpRoute,
 };
 use super::routes::Any;
-use super::sites::{Site, set_statuses};
+use super::sites::Site;
+use super::statuses::set_statuses;
 use super::{EntryPoint, KubernetesGateway, infrastructure, leftovers, policies};
 use crate::provider::kubernetes::access::Access;
 use crate::provider::kubernetes::backends::{Backends, Rules};
@@ -30,9 +31,6 @@ use crate::provider::kubernetes::objects::{Meta, Object, Objects, Resource, Watc
 use crate::provider::kubernetes::references::References;
 use crate::provider::kubernetes::status::{Pace, Status};
 use crate::provider::kubernetes::{NOT_OF_HELM, published};
-
-/// Classes with this controller are ours.
-pub(super) const CONTROLLER: &str = "traefik.io/gateway-controller";
 
 /// What we do beyond the core of the Gateway API, by its names.
 const FEATURES: [&str; 48] = [

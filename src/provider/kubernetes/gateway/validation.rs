@@ -7,10 +7,9 @@ use serde_json::json;
 use super::authorities::{Unusable, authority};
 use super::conditions::Condition;
 use super::grants::is_granted;
-use super::listeners::Open;
 use super::resources::{ClientValidation, Gateway, ObjectRef};
 use crate::provider::kubernetes::draft::{Draft, TLS_OPTIONS, closed};
-use crate::provider::kubernetes::objects::Objects;
+use crate::provider::kubernetes::objects::{Object, Objects};
 use crate::provider::labels::normalized;
 
 /// Clients may come without a certificate, or with any.
@@ -40,9 +39,12 @@ pub(super) struct Clients {
 }
 
 /// Adds the options that clients of a listener shake hands by; `None` where all are let in.
-pub(super) fn clients(open: &Open<'_>, objects: &Objects, draft: &mut Draft) -> Option<Clients> {
-    let gateway = open.site.gateway;
-    let port = open.listener.port;
+pub(super) fn clients(
+    gateway: &Object<Gateway>,
+    port: u16,
+    objects: &Objects,
+    draft: &mut Draft,
+) -> Option<Clients> {
     let validation = wanted(gateway, port)?;
     let namespace = &gateway.meta.namespace;
     let (mut found, mut problems) = (Vec::new(), Vec::new());

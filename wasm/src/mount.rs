@@ -15,10 +15,10 @@ const OPEN_ATTEMPTS_MAX: usize = 8;
 /// An open folder, parsed from `src[:dst][:ro]`.
 #[derive(Debug, Clone)]
 pub struct Mount {
-    pub(super) folder: Arc<OwnedFd>,
+    pub(crate) folder: Arc<OwnedFd>,
     /// The path at which the guest finds it.
-    pub(super) name: Arc<str>,
-    pub(super) read_only: bool,
+    pub(crate) name: Arc<str>,
+    pub(crate) read_only: bool,
 }
 
 impl FromStr for Mount {
@@ -45,7 +45,7 @@ impl FromStr for Mount {
 }
 
 /// Opens `path`. The kernel refuses it if it leaves `folder`, be it by `..`, a leading slash or a symbolic link.
-pub(super) fn open_beneath(folder: &OwnedFd, path: &[u8], flags: OFlags) -> Result<OwnedFd, Errno> {
+pub(crate) fn open_beneath(folder: &OwnedFd, path: &[u8], flags: OFlags) -> Result<OwnedFd, Errno> {
     let mode = if flags.contains(OFlags::CREATE) { Mode::RUSR | Mode::WUSR } else { Mode::empty() };
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     for _ in 0..OPEN_ATTEMPTS_MAX {

@@ -1,0 +1,38 @@
+//! What is kept between two looks.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use pontoon_cluster::Revision;
+use tokio::time::Instant;
+
+use super::finding::Findings;
+use crate::compile::Report;
+
+/// What the last look has found.
+#[derive(Default)]
+pub(in crate::api) struct Diagnosis {
+    /// One look at a time.
+    pub(super) looking: tokio::sync::Mutex<()>,
+    pub(super) last: Mutex<Last>,
+}
+
+#[derive(Default)]
+pub(super) struct Last {
+    pub(super) at: Option<Instant>,
+    pub(super) found: Arc<Findings>,
+    /// Since when each of them is known.
+    pub(super) seen: HashMap<String, i64>,
+    /// Peers that could be reached: with another number, what was found is old at once.
+    pub(super) reachable: usize,
+    /// What peers proxied by.
+    pub(super) newest: Revision,
+    /// What is wrong with objects depends on the plan alone.
+    pub(super) of_plan: (Weak<Report>, Arc<Findings>),
+}
+
+impl Diagnosis {
+    pub(super) fn last(&self) -> std::sync::MutexGuard<'_, Last> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
