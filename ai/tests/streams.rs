@@ -78,6 +78,42 @@ fn masked(rules: &Rules, text: &str) -> String {
     checked.map_or(text.to_owned(), |bytes| serde_json::from_slice(&bytes).unwrap())
 }
 
+/// What a window lets through of a text that comes so many letters at a time.
+fn windowed(rules: &Arc<Rules>, format: Format, text: &str, letters: usize) -> String {
+    let deltas: Vec<String> =
+        text.chars().collect::<Vec<_>>().chunks(letters).map(String::from_iter).collect();
+    let (mut window, mut out) = (Window::new(rules.clone(), format, 64), Vec::new());
+    for event in Splitter::all(stream(format, &deltas)) {
+        window.push(&event, &mut out).unwrap();
+    }
+    Answer::read(format, &out.into(), &call(format, false)).unwrap().text()
+}
+
+#[test]
+fn a_masked_number_gets_quotes_in_json_and_nowhere_else() {
+    let mut rules = masking(&["CREDIT_CARD"]);
+    for rule in &mut rules.0 {
+        rule.mask =
+            Some(Mask { char: "•".to_owned(), unmask_from_left: 1, unmask_from_right: 4 });
+    }
+    let rules = Arc::new(rules);
+    for (text, expected) in [
+        (r#"{"ü": true, "a": C, "n": 12}"#, r#"{"ü": true, "a": "C", "n": 12}"#),
+        ("[C,-C.0]", r#"["C","-C.0"]"#),
+        (r#"["\", C, \\", C]"#, r#"["\", C, \\", "C"]"#),
+        ("[1] card: C, or so", "[1] card: C, or so"),
+    ] {
+        // With these blanks the edge of the window passes over all of it.
+        let filled = |text: &str, card| text.replace('C', card) + &" ".repeat(80);
+        let (text, expected) =
+            (filled(text, "4111111111111111"), filled(expected, "4•••••••••••1111"));
+        assert_eq!(masked(&rules, &text), expected);
+        for (format, letters) in CLIENTS.iter().zip([1, 3, 50]) {
+            assert_eq!(windowed(&rules, *format, &text, letters), expected);
+        }
+    }
+}
+
 #[test]
 fn entities_are_found_to_the_letter_and_their_look_alikes_are_not() {
     for [name, found, other] in SAMPLES {
@@ -154,12 +190,7 @@ proptest! {
     #[test]
     fn a_window_masks_what_the_whole_text_would(format in select(CLIENTS), samples in prop::collection::vec(select(SAMPLES.concat()), 1..9), letters in 1..30_usize) {
         let text = samples.join("; ü ");
-        let deltas: Vec<String> = text.chars().collect::<Vec<_>>().chunks(letters).map(String::from_iter).collect();
-        let (mut window, mut out) = (Window::new(ALL.clone(), format, 64), Vec::new());
-        for event in Splitter::all(stream(format, &deltas)) {
-            window.push(&event, &mut out).unwrap();
-        }
-        prop_assert_eq!(Answer::read(format, &out.into(), &call(format, false)).unwrap().text(), masked(&ALL, &text));
+        prop_assert_eq!(windowed(&ALL, format, &text, letters), masked(&ALL, &text));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Finds personal data and secrets in prompts and answers, and masks or blocks them.
 
 mod entity;
+mod quotes;
 mod rules;
 mod window;
 

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::entity::Entity;
+use super::quotes::Syntax;
 use crate::format::Format;
 use crate::json::{self, Query};
 
@@ -188,7 +189,9 @@ pub(super) fn apply(rules: &[Rule], value: &mut Value, format: Format) -> Result
         let text = json::printed(value);
         let found = find(rules, &text, 0);
         if !found.is_empty() {
-            *value = treat(&text, 0, &found)?.into();
+            let (masked, mut quoted) = (treat(&text, 0, &found)?, String::new());
+            Syntax::default().quote(&text, &masked, |letter| quoted.extend(letter.spelt()));
+            *value = quoted.into();
             is_masked = true;
         }
         Ok(())

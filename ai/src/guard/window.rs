@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_json::Value;
 
+use super::quotes::{Letter, Syntax};
 use super::rules::{self, Blocked, Rule, Rules};
 use crate::format::Format;
 use crate::json::{self, items, text};
@@ -33,11 +34,13 @@ struct Channel {
     text: String,
     judged: usize,
     /// Judged and masked, for the events that wait.
-    ready: VecDeque<char>,
+    ready: VecDeque<Letter>,
+    /// At the end of what is judged.
+    syntax: Syntax,
 }
 
 impl Channel {
-    /// Judges all but the last `window` bytes, and no part of an entity that reaches into them.
+    /// Judges all but the last `window` bytes, and no part of an entity or a number that reaches into them.
     fn judge(&mut self, rules: &[Rule], window: usize) -> Result<(), Blocked> {
         let window = if self.text.len() > ENTITY_BYTES_MAX { 0 } else { window };
         let mut end = self.text.floor_char_boundary(self.text.len().saturating_sub(window));
@@ -45,14 +48,18 @@ impl Channel {
             return Ok(());
         }
         let mut found = rules::find(rules, &self.text, self.judged);
-        while let Some(open) = found.iter().find(|one| one.range.start < end && end < one.range.end)
-        {
+        let fresh = |end: usize| self.text.get(self.judged..end).unwrap_or_default();
+        loop {
+            if window > 0 {
+                end = self.judged + self.syntax.settled(fresh(end)).len();
+            }
+            let open = found.iter().find(|one| one.range.start < end && end < one.range.end);
+            let Some(open) = open else { break };
             end = open.range.start;
         }
         found.retain(|one| one.range.end <= end);
-        self.ready.extend(
-            rules::treat(self.text.get(..end).unwrap_or_default(), self.judged, &found)?.chars(),
-        );
+        let masked = rules::treat(self.text.get(..end).unwrap_or_default(), self.judged, &found)?;
+        self.syntax.quote(fresh(end), &masked, |letter| self.ready.push_back(letter));
         let kept =
             if window == 0 { end } else { self.text.floor_char_boundary(end.saturating_sub(8)) };
         self.text.drain(..kept);
@@ -165,10 +172,11 @@ impl Window {
     }
 
     fn close(&mut self, has_ended: impl Fn(Key) -> bool) -> Result<(), Blocked> {
-        self.channels
-            .iter_mut()
-            .filter(|(key, _)| has_ended(**key))
-            .try_for_each(|(_, channel)| channel.judge(&self.rules.0, 0))
+        for (_, channel) in self.channels.iter_mut().filter(|(key, _)| has_ended(**key)) {
+            channel.judge(&self.rules.0, 0)?;
+            channel.syntax = Syntax::default();
+        }
+        Ok(())
     }
 
     fn release(&mut self, out: &mut Vec<u8>) {
@@ -179,7 +187,8 @@ impl Window {
                 else {
                     return;
                 };
-                let judged: String = channel.ready.drain(..piece.letters).collect();
+                let judged: String =
+                    channel.ready.drain(..piece.letters).flat_map(Letter::spelt).collect();
                 if let Some(value) =
                     held.data.pointer_mut(&piece.pointer).filter(|value| **value != judged)
                 {

@@ -37,6 +37,12 @@ class Guards(Case):
             self.assertRaisesRegex((openai.APIError, anthropic.APIError), "CREDIT_CARD", answer)
         self.assertRegex(self.ask(said(stream=True)).text, r"^Schöne\D*$")
 
+    def test_arguments_with_a_masked_number_stay_json(self):
+        provider = Provider(calls=[("pay", {"card": int(CARD.replace(" ", "")), "amount": 12})] * 2)
+        self.serve(ai(provider.target()), guard("response", {"entities": ["CREDIT_CARD"]}))
+        for way, answer in self.answers().items():
+            self.assertEqual(answer()[2], [("pay", {"card": "*" * 16, "amount": 12})] * 2, way)
+
     def test_escapes_uploads_and_other_members_hide_nothing(self):
         self.serve(plain(provider := Provider()), guard("request", {"entities": ["SECRET", "email_address"], "jsonQueries": [".messages[].content"]}))
         self.ask({"input": json.dumps(["k\nsk-" + "0" * 20, "jü@mü.de"])}, "/v1/responses")
