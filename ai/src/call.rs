@@ -138,6 +138,21 @@ impl Call {
         changes
     }
 
+    /// The body with all that [`Self::limiting`] changes as it is in `other`.
+    pub fn with_limits_of(&self, other: &Self) -> Bytes {
+        let Ok(members) = Members::parse(&other.bytes) else { return self.bytes.clone() };
+        let value = |name| json::parse(members.raw(name)?.as_bytes()).ok();
+        let names = OUTPUT_LIMITS.into_iter().chain(["thinking"]);
+        self.edited(|_| names.map(|name| (name, value(name).unwrap_or_default())).collect())
+    }
+
+    /// True where it says how much to think: a lower limit on output may lower that too.
+    pub fn sets_thinking(&self) -> bool {
+        let names = ["thinking", "reasoning", "reasoning_effort"];
+        Members::parse(&self.bytes)
+            .is_ok_and(|members| names.iter().any(|name| members.raw(name).is_some()))
+    }
+
     /// `messages` without thoughts that were translated from another provider's, if it has any: Anthropic takes only those that it has signed.
     pub fn without_unsigned_thoughts(&self) -> Option<Value> {
         let marks = [r#""signature":"""#, r#""signature": """#];

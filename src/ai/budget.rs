@@ -161,9 +161,22 @@ impl Limit {
     }
 }
 
-/// Among a request's extensions: tokens that each choice of a whole answer may have, whatever is configured behind the budget.
-#[derive(Clone, Copy)]
-pub(crate) struct Ceiling(pub(crate) u64);
+/// Among a request's extensions: what budgets leave for a whole answer.
+#[derive(Clone)]
+pub(crate) struct Ceiling {
+    /// For each choice, whatever is configured behind the budget.
+    pub(crate) tokens: u64,
+    /// As it came to the first budget.
+    pub(crate) original: Call,
+}
+
+impl Ceiling {
+    /// True where an answer to `call` with `output` tokens may be less than a full budget would have bought.
+    pub(crate) fn may_have_shortened(&self, call: &Call, output: u64) -> bool {
+        call.output_max >= Some(self.tokens)
+            && (output >= self.tokens || self.original.sets_thinking())
+    }
+}
 
 /// Among a response's extensions: the model that was asked for in the place of the client's.
 #[derive(Clone)]

@@ -20,6 +20,7 @@ use self::vectorizer::Vectorizer;
 use super::deny::ClientFormat;
 use super::step::{Halt, Place, Step};
 use crate::ai::body;
+use crate::ai::budget::Ceiling;
 use crate::ai::meter::Served;
 use crate::ai::shard::{About, Entry, Hit, Question};
 use crate::ai::statistics::Kind;
@@ -123,8 +124,16 @@ impl Cache {
     }
 
     /// The entry that an answer to `call` would be, and the text for its vector.
-    fn entry(&self, tenant: Digest, call: &Call) -> Option<(Entry, Option<String>)> {
-        let (tenant, mut body) = (tenant.and(&*self.place.name), json::parse(&call.bytes).ok()?);
+    fn entry(
+        &self,
+        tenant: Digest,
+        call: &Call,
+        ceiling: Option<&Ceiling>,
+    ) -> Option<(Entry, Option<String>)> {
+        // What is left of a budget is no part of the question.
+        let bytes = ceiling
+            .map_or_else(|| call.bytes.clone(), |ceiling| call.with_limits_of(&ceiling.original));
+        let (tenant, mut body) = (tenant.and(&*self.place.name), json::parse(&bytes).ok()?);
         // Such a request changes what the provider keeps.
         if body.get("conversation").is_some_and(|conversation| !conversation.is_null()) {
             return None;
@@ -183,6 +192,7 @@ impl Cache {
         &self,
         mut entry: Entry,
         call: &Call,
+        ceiling: Option<&Ceiling>,
         response: &mut Response,
     ) -> Result<(), Halt> {
         body::media_type(response).clone_into(&mut entry.media_type);
@@ -203,7 +213,9 @@ impl Cache {
                 _ if whole.len() > ANSWER_BYTES_MAX => None,
                 Format::Embeddings | Format::Custom => Some(Stop::End),
                 format => Answer::read(format, &whole, call).ok().and_then(|answer| {
-                    answer.progress.stop.filter(|_| answer.progress.has_output())
+                    let output = answer.progress.usage().output;
+                    let is_short = ceiling.is_some_and(|it| it.may_have_shortened(call, output));
+                    answer.progress.stop.filter(|_| answer.progress.has_output() && !is_short)
                 }),
             };
             if let Some(stored) = put(entry, stop, &whole) {
@@ -297,8 +309,9 @@ impl Step for Cache {
         }
         let (call, exchange) =
             (body::any_call(&mut request, format).await?, request.exchange().clone());
+        let ceiling = request.extensions().get::<Ceiling>().cloned();
         let Some((mut entry, text)) =
-            self.entry(tenant::of(&request, &self.options.ignore_headers), &call)
+            self.entry(tenant::of(&request, &self.options.ignore_headers), &call, ceiling.as_ref())
         else {
             return Ok(marked(next.run(request).await?, "Bypass", None));
         };
@@ -319,7 +332,7 @@ impl Step for Cache {
             }
         } else if hit.is_none() && response.status() == 200 && !self.options.read_only {
             entry.about.key = counter.labels.key.to_string();
-            self.keep(entry, &call, &mut response).await?;
+            self.keep(entry, &call, ceiling.as_ref(), &mut response).await?;
         }
         Ok(marked(response, if hit.is_some() { "Shadow" } else { "Miss" }, hit.as_ref()))
     }

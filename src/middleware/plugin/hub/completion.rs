@@ -131,7 +131,7 @@ impl Completion {
         &self,
         call: &Call,
         given: &Members<'_>,
-        ceiling: u64,
+        ceiling: Option<&Ceiling>,
     ) -> Vec<(&'static str, Value)> {
         let Options { params, max_tokens, allow_params_override, prompt_caching, .. } =
             &self.options;
@@ -146,7 +146,9 @@ impl Completion {
             changes.push(("model", call.model.as_str().into()));
         }
         // A limit that a budget has written is not the client's.
-        if is_forced || call.output_max.is_none_or(|tokens| tokens == ceiling) {
+        let written = ceiling.filter(|ceiling| call.output_max == Some(ceiling.tokens));
+        if is_forced || written.map_or(call, |ceiling| &ceiling.original).output_max.is_none() {
+            let ceiling = ceiling.map_or(u64::MAX, |ceiling| ceiling.tokens);
             if let Some(tokens) = params.max_completion_tokens {
                 changes.extend([
                     ("max_completion_tokens", tokens.min(ceiling).into()),
@@ -219,8 +221,9 @@ fn marked(messages: &str) -> Option<Value> {
 impl Step for Completion {
     async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
         let call = self.call(&mut request).await?;
-        let ceiling = request.extensions().get().map_or(u64::MAX, |Ceiling(tokens)| *tokens);
-        body::forward(&mut request, call.edited(|given| self.changes(&call, given, ceiling)));
+        let ceiling = request.extensions().get::<Ceiling>();
+        let bytes = call.edited(|given| self.changes(&call, given, ceiling));
+        body::forward(&mut request, bytes);
         if let Some((name, value)) = &self.credential {
             claim(&mut request, &self.names, |headers| headers.insert(name, value.clone()));
         }

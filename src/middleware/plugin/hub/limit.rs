@@ -265,8 +265,10 @@ fn forward(request: &mut Request, call: &Call, tab: &Tab, output: u64) {
         if is_short || (call.output_max.is_none() && tokens < SMALL_OUTPUT) {
             bytes = call.edited(|members| call.limiting(members, &call.model, tokens));
         }
-        let ceiling = request.extensions_mut().get_or_insert(Ceiling(tokens));
-        ceiling.0 = ceiling.0.min(tokens);
+        let ceiling = request
+            .extensions_mut()
+            .get_or_insert_with(|| Ceiling { tokens, original: call.clone() });
+        ceiling.tokens = ceiling.tokens.min(tokens);
     }
     body::forward(request, bytes);
 }

@@ -122,6 +122,12 @@ class Budgets(Case):
         self.ask(said(max_completion_tokens=9000))
         self.assertEqual(provider.last.body, said(max_completion_tokens=4993))
 
+    def test_a_default_does_not_replace_the_lowered_limit_of_a_client(self):
+        self.serve(plain(provider := Provider()), quota(900, "outputTokenLimit"), {"chat-completion": {"params": {"maxTokens": 50}}})
+        self.ask(said(max_tokens=2000))
+        self.ask()
+        self.assertEqual([seen.body["max_tokens"] for seen in provider.requests], [900, 50])
+
     def test_a_client_that_hangs_up_pays_and_a_failure_is_free(self):
         provider = Provider(status=400)
         self.serve(ai(provider.target()), quota(1000, "outputTokenLimit"), quota(1000, "inputTokenLimit"))

@@ -82,6 +82,19 @@ class Caches(Case):
         self.provider.does(calls=[("f", {})])
         self.assertEqual([self.status(said(text)) for text in (QUESTION, QUESTION, ALIKE)], ["Miss", "Hit", "Miss"])
 
+    def test_a_nearly_spent_budget_finds_answers_and_leaves_no_shortened_ones(self):
+        quota = {"ai-quota": {"outputTokenLimit": {"limit": 900}, "sourceCriterion": {"requestHeaderName": "X-Team"}}}
+        cache = {"semantic-cache": {"ignoreHeaders": ["X-Team"]}}
+        for between in [[], [quota], [{"chat-completion": {"params": {"maxTokens": 3000}}}]]:
+            self.provider.does()
+            self.serve(plain(self.provider), quota, *between, cache)
+            for more, second in [({}, "Hit"), ({"max_tokens": 2000}, "Hit"), ({"max_tokens": 2001}, "Hit"), ({"reasoning_effort": "high"}, "Miss")]:
+                self.assertEqual([self.status(said(**more)) for _ in range(2)], ["Miss", second], (between, more))
+            # This provider says `stop` even at the limit.
+            self.provider.does(words=2000)
+            answers = [self.ask(said("Go on"), headers={"X-Team": team}) for team in "ab"]
+            self.assertEqual([(one.headers["x-cache-status"], one.text.count("tok")) for one in answers], [("Miss", 900)] * 2)
+
     def test_options(self):
         earlier = lambda role: {"body": said(messages=[{"role": role, "content": "Hm."}, *said(QUESTION)["messages"]])}
         for options, second, status in [

@@ -16,7 +16,7 @@ class Telemetry(Case):
     PEERS, STARTUP = 3, {"metrics": {"prometheus": {}, "otlp": {**OTLP, "pushInterval": "1s"}}, "tracing": {"otlp": OTLP}}
 
     def test_calls_are_counted_once_by_model_key_and_target(self):
-        good, key = Provider(), self.command("ai", "key", "create", "search", "--rate", "9000/10000h")
+        good, key = Provider(), self.command("ai", "key", "create", "search", "--rate", "900/1000h")
         targets = Provider(status=404).target(), good.target("anthropic", price={"input": 1000, "output": 2000})
         self.serve(ai(*targets), {"api-key": {}}, {"chat-completion": {}}, {"semantic-cache": {}})
         for peer, streams in [(0, True), (1, False), (2, False)]:
@@ -25,7 +25,7 @@ class Telemetry(Case):
         self.assertEqual(usage["models"]["m"], usage["keys"]["search"])
         self.assertEqual([usage["models"]["m"][name] for name in ("requests", "errors", "inputTokens", "outputTokens", "cost", "cacheHits", "streams")], [4, 2, 24, 14, 0.052, 1, 1])
         eventually(lambda: self.api("GET", "ai").json["budgets"][0]["used"] == 38)
-        self.assertRegex(self.command("ai", "status"), r"(?s)anthropic-2 +2 +0 .* 0.052.*search +rate limit +38 +9000")
+        self.assertRegex(self.command("ai", "status"), r"(?s)anthropic-2 +2 +0 .* 0.052.*search +rate limit +38 +900")
         self.serve(plain(good), {"chat-completion": {}})
         self.ask(said(model='odd"\nname'))
         text = call(self.peers[0].api, "GET", "/metrics").raw.decode()
