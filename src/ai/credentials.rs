@@ -1,5 +1,6 @@
 //! Credentials among the gateway's options: where they stand, and how the API shows them.
 
+use pontoon_ai::json;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
@@ -78,9 +79,14 @@ pub(crate) fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut V
         match value {
             Value::Array(items) => items.iter_mut().for_each(|item| walk(item, is_secret, visit)),
             Value::Object(members) => {
-                for (name, inner) in members {
-                    let is_secret = is_secret || holds_credential(name, inner);
-                    walk(inner, is_secret, visit);
+                for (name, mut inner) in std::mem::take(members) {
+                    let is_secret = is_secret || holds_credential(&name, &inner);
+                    walk(&mut inner, is_secret, visit);
+                    // To YAML `{token:sk-1}`, without a blank, is a name that has no value.
+                    let has_value_inside = inner.is_null() && name.contains([':', '=']);
+                    let mut name = Value::String(name);
+                    walk(&mut name, has_value_inside, visit);
+                    members.insert(json::text(&name).to_owned(), inner);
                 }
             }
             Value::String(text) if text.is_empty() || text.starts_with("urn:k8s:secret:") => {}
@@ -91,10 +97,11 @@ pub(crate) fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut V
     match (kind, options) {
         ("ai", options) => walk(options, false, visit),
         ("plugin", Value::Object(plugins)) => {
-            plugins
-                .iter_mut()
-                .filter(|(name, _)| plugin(name).is_some())
-                .for_each(|(_, options)| walk(options, false, visit));
+            for (_, options) in plugins.iter_mut().filter(|(name, _)| plugin(name).is_some()) {
+                // A line `token:sk-1`, without a blank, is a text in the place of all options.
+                let is_secret = json::text(options).contains([':', '=']);
+                walk(options, is_secret, visit);
+            }
         }
         _ => {}
     }

@@ -7,7 +7,7 @@ use serde::de::value::StrDeserializer;
 use serde::de::{DeserializeSeed, Error as _, IntoDeserializer, MapAccess, SeqAccess};
 
 use super::Decoder;
-use super::error::{Failure, nearest};
+use super::error::{Failure, nearest, without_value};
 use super::scalar::ScalarDecoder;
 use crate::config::node::{Entry, Kind, Node, Scalar, Value};
 
@@ -148,7 +148,7 @@ impl<'a> StructEntries<'a> {
                     decoder.prune(entry, fields);
                     continue;
                 }
-                let message = format!("field not found, node: {}", entry.key);
+                let message = format!("field not found, node: {}", without_value(&entry.key));
                 let hint = nearest(&entry.key, fields);
                 return Err(Failure::custom(message).hinting(hint).at(entry.position));
             };

@@ -3,6 +3,7 @@
 //! Traefik v3: files, flags, variables, labels and keys alike, "cannot be a standalone element". What is within a map or
 //! a list may be empty. The table is what Traefik 3.7.1 takes.
 
+use super::error::without_value;
 use crate::config::node::{Node, Value};
 
 /// Keys of the objects that may be empty, without the names between them.
@@ -113,7 +114,7 @@ pub(crate) fn refusal(node: &Node, keys: &str) -> Option<String> {
     if !is_empty(node) || may_be_empty(keys) {
         return None;
     }
-    let nothing = node.entries().and_then(<[_]>::first).map(|entry| &entry.key);
+    let nothing = node.entries().and_then(<[_]>::first).map(|entry| without_value(&entry.key));
     Some(match nothing {
         Some(key) if may_be_empty(&format!("{keys}.{key}")) => format!(
             "cannot be a standalone element: `{key}` has no value: write `{key}: {{}}` for its defaults"

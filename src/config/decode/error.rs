@@ -72,6 +72,14 @@ fn without_credentials(line: &str) -> Box<str> {
     VALUE.replace_all(line, "$1…").into()
 }
 
+/// A key as messages name it. To YAML `{token:sk-1}`, without a blank, is all key.
+pub(super) fn without_value(key: &str) -> String {
+    match key.find([':', '=']).and_then(|at| key.get(..=at)) {
+        Some(name) if name != key => format!("{name}…"),
+        _ => key.to_owned(),
+    }
+}
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.line())?;

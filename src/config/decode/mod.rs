@@ -19,7 +19,7 @@ use serde::forward_to_deserialize_any;
 use super::node::{Document, Entry, Format, Kind, Node, Position, Scalar, Value};
 use access::{MapEntries, Pieces, StructEntries};
 pub(crate) use error::{Error, nearest, nearest_of};
-use error::{Failure, Finding};
+use error::{Failure, Finding, without_value};
 use scalar::ScalarDecoder;
 
 /// Findings about objects, such as that `false` removes one: for each, the whole is decoded anew.
@@ -182,7 +182,8 @@ impl<'a> Decoder<'a> {
         let dot = if keys.is_empty() { "" } else { "." };
         let hint = nearest(&entry.key, fields).map(|hint| format!("; did you mean `{hint}`?"));
         let hint = hint.unwrap_or_default();
-        let text = format!("`{keys}{dot}{}` is unknown and left out{hint}", entry.key);
+        let text =
+            format!("`{keys}{dot}{}` is unknown and left out{hint}", without_value(&entry.key));
         self.whole.warn(entry.position, text);
     }
 

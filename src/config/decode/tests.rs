@@ -73,6 +73,18 @@ fn an_unknown_key_is_an_error_with_place_excerpt_and_hint() {
 }
 
 #[test]
+fn a_value_that_lacks_its_blank_is_not_repeated_as_a_key() {
+    let parsed = Document::parse("a.yml", "tls: {token:sk-1}", Format::Yaml).unwrap();
+    for parsed in [parsed.clone(), parsed.clone().handmade(), parsed.pruned()] {
+        let told = match document_and_warnings::<Options>(&parsed, Root::Strict) {
+            Ok((_, mut warnings)) => warnings.remove(0),
+            Err(error) => error,
+        };
+        assert!(told.message.contains("token:…") && !told.to_string().contains("sk-1"), "{told}");
+    }
+}
+
+#[test]
 fn unknown_keys_at_a_shared_root_are_ignored_and_below_it_they_are_not() {
     let parsed = |text| Document::parse("a.yml", text, Format::Yaml).unwrap();
     let options: Options = document(&parsed("http: {x: 1}\nrule: x\n"), Root::Shared).unwrap();

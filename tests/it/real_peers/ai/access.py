@@ -80,6 +80,8 @@ http:
     closed: {{rule: "PathPrefix(`/closed`)", service: plain, middlewares: [keys]}}
   middlewares:
     hub: {{plugin: {{chat-completion: {{tokenEnv: PROVIDER_KEY}}}}}}
+    tight: {{plugin: {{chat-completion: {{token:hush-without-a-blank}}}}}}
+    text: {{plugin: {{chat-completion: token:hush-as-a-text}}}}
     keys: {{plugin: {{api-key: {{}}}}}}
     cache: {{plugin: {{semantic-cache: {{}}}}}}
   services:
