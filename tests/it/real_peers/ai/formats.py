@@ -65,6 +65,22 @@ class Formats(Case):
                     with self.subTest(family=family, way=way, stop=stop):
                         self.assertEqual(answer(), (*map(provider.plan.get, ["reasoning", "text", "calls"]), stop, (12, 5, 7)))
 
+    def test_streams_of_responses_pass_untranslated_and_are_counted_masked_cut_and_cached(self):
+        provider, answer = Provider(reasoning="Let me see.", calls=CALLS, cached=5), self.answers()["responses", True]
+        quota = lambda limit: {"ai-quota": {"outputTokenLimit": {"limit": limit}}}
+        self.serve(ai(provider.target("openai")), quota(1000), {"semantic-cache": {}})
+        one, other = (self.ask({"model": "m", "input": "Hi", "stream": True}, "/v1/responses") for _ in range(2))
+        self.assertEqual((one.raw, other.raw, len(provider.requests), other.headers["x-ratelimit-remaining-tokens"]), (provider.last.sent, one.raw, 1, "993"))
+        self.assertEqual(answer(), ("Let me see.", USUAL["text"], CALLS, "tool_calls", (12, 5, 7)))
+        provider.does(text="To ann@example.com", calls=[("mail", {"to": "ann@example.com"})], odd=True)
+        self.serve(ai(provider.target("openai")), {"content-guard": {"response": {"rules": [{"entities": ["EMAIL_ADDRESS"]}]}}})
+        self.assertEqual(answer()[1:3], ("To " + "*" * 15, [("mail", {"to": "*" * 15})]))
+        provider.does(fault="close", after=5)
+        self.assertRaisesRegex(openai.APIError, "broken off", answer)
+        provider.does(words=400)
+        self.serve(ai(provider.target(nativeFormats=["responses"])), quota(100))
+        self.assertEqual((answer()[1:4], provider.last.path), (("tok " * 100, [], "length"), "/v1/responses"))
+
     def test_tools_images_and_system_prompts_reach_each_family(self):
         provider = Provider()
         for family, expected, header in zip(FAMILIES, [CHAT, MESSAGES, GEMINI], ["authorization", "x-api-key", "x-goog-api-key"]):

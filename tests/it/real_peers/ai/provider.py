@@ -35,6 +35,25 @@ def chat(p, body):
     return {**head, "object": "chat.completion", "choices": [{"index": 0, "message": message, "finish_reason": stop}], "usage": usage}, [*events, "[DONE]"]
 
 
+def responses(p, _body):
+    part = {"type": "output_text", "text": p.text, "annotations": []}
+    items = [({"type": "reasoning", "summary": [{"type": "summary_text", "text": p.reasoning}]}, {"summary": []}, "reasoning_summary_text", p.reasoning),
+             ({"type": "message", "role": "assistant", "content": [part]}, {"content": []}, "output_text", p.text)]
+    items += [({"type": "function_call", "call_id": f"c{n}", "name": name, "arguments": json.dumps(given)}, {"arguments": ""}, "function_call_arguments", json.dumps(given))
+              for n, (name, given) in enumerate(p.calls)]
+    usage = {"input_tokens": p.input, "input_tokens_details": {"cached_tokens": p.cached}, "output_tokens": p.output, "total_tokens": p.input + p.output}
+    whole = {"id": "a1", "object": "response", "model": "served", "status": "completed", "error": None, "incomplete_details": None, "output": [], "usage": usage}
+    events = [("created", {"response": {**whole, "status": "in_progress", "output": [], "usage": None}})]
+    for n, (item, empty, kind, text) in enumerate(one for one in items if one[-1]):
+        item, place = {**item, "id": f"i{n}"}, {"item_id": f"i{n}", "output_index": n, "content_index": 0}
+        whole["output"].append(item)
+        events.append(("output_item.added", {"output_index": n, "item": {**item, **empty}}))
+        events += [("content_part.added", {**place, "part": {**part, "text": ""}})] * (kind == "output_text")
+        events += [(f"{kind}.delta", {**place, "delta": t, "obfuscation": "x" * (at % 5)}) for at, t in enumerate(pieces(text))]
+        events += [(f"{kind}.done", {**place, "arguments" if "call_id" in item else "text": text}), ("output_item.done", {"output_index": n, "item": item})]
+    return whole, [{"type": f"response.{kind}", "sequence_number": n, **event} for n, (kind, event) in enumerate([*events, ("completed", {"response": whole})])]
+
+
 def messages(p, _body):
     blocks = [({"type": kind, kind: text}, {kind: ""}, f"{kind}_delta", kind, text) for kind, text in [("thinking", p.reasoning), ("text", p.text)] if text]
     blocks += [({"type": "tool_use", "id": f"c{n}", "name": name, "input": given}, {"input": {}}, "input_json_delta", "partial_json", json.dumps(given) if given else "")
@@ -78,7 +97,7 @@ class Handler(BaseHTTPRequestHandler):
         seen = SimpleNamespace(path=self.path, headers=self.headers, raw=raw, body=body, sent=b"", is_cut=False)
         server.requests.append(seen)
         time.sleep(p.delay)
-        family = messages if self.path.endswith("/messages") else gemini if "/models/" in self.path else chat
+        family = messages if self.path.endswith("/messages") else responses if self.path.endswith("/responses") else gemini if "/models/" in self.path else chat
         error = {"error": {"message": p.message, "type": "overloaded_error", "code": p.code}, **({"type": "error"} if family is messages else {})}
         if p.status != 200 and len(server.requests) <= p.times:
             return self.answer(p.status, p.headers, error, seen)
