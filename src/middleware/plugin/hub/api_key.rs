@@ -93,7 +93,7 @@ pub(super) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shar
         is_encoded: !options.secret_non_base64_encoded,
         compared: Mutex::default(),
         comparisons: Arc::new(Semaphore::new(COMPARISONS_MAX)),
-        field: UserField::parse(&options.header_field).map_err(|problem| problem.clone())?,
+        field: UserField::parse(&options.header_field)?,
         cashier: Cashier::of_keys(Place::of(context), options.on_no_quorum),
     };
     Ok(guard.shared())
