@@ -1,9 +1,12 @@
-//! Groups of tasks that end together: shutdown cancels the group and waits for it.
+//! How work is started: tasks in groups that shutdown cancels and waits for, blocking work within a bound.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -56,5 +59,37 @@ impl Group {
         self.tell_to_end();
         self.tracker.close();
         tokio::time::timeout(grace, self.tracker.wait()).await.is_ok()
+    }
+}
+
+/// Runs `work` on a blocking thread of `runtime` once one of `slots` is free. The work holds the slot, not its caller: it goes on
+/// when a client hangs up, and such clients would else start any amount of it.
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    runtime: &Handle,
+    slots: &Arc<Semaphore>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    let slot = slots.clone().acquire_owned().await;
+    let holding = move || {
+        let _slot = slot;
+        work()
+    };
+    runtime.spawn_blocking(holding).await
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn work_keeps_its_slot_when_its_caller_has_gone() {
+        let (runtime, slots) = (Handle::current(), Arc::new(Semaphore::new(1)));
+        let (end, ended) = tokio::sync::oneshot::channel::<()>();
+        assert!(run_blocking(&runtime, &slots, || ended.blocking_recv()).now_or_never().is_none());
+        assert_eq!(slots.available_permits(), 0);
+        drop(end);
+        assert_eq!(run_blocking(&runtime, &slots, || 7).await.unwrap(), 7);
     }
 }

@@ -65,6 +65,7 @@ use crate::control::traffic::{Everywhere, Rates};
 use crate::http::{Body, Handler, ProxyError, Request, Response};
 use crate::observe::traffic::Kind as Counted;
 use crate::provider::Providers;
+use crate::task::run_blocking;
 
 /// What the API tells of the startup configuration.
 pub(crate) struct Facts {
@@ -102,14 +103,14 @@ const READS_MAX: usize = 4;
 /// Answers the API's calls.
 pub(crate) struct Api {
     reads: Arc<Reads>,
-    places: Semaphore,
+    places: Arc<Semaphore>,
     /// The calls of docs/API.md.
     more: Option<Arc<dyn Handler>>,
 }
 
 impl Api {
     pub(crate) fn new(reads: Reads, more: Option<Arc<dyn Handler>>) -> Self {
-        Self { reads: Arc::new(reads), places: Semaphore::new(READS_MAX), more }
+        Self { reads: Arc::new(reads), places: Arc::new(Semaphore::new(READS_MAX)), more }
     }
 }
 
@@ -199,17 +200,17 @@ impl Handler for Api {
         }
         let (inside, uri) = (inside.to_owned(), request.uri().clone());
         let reads = self.reads.clone();
+        let rates = {
+            let _place = self.places.acquire().await;
+            reads.rates(&inside, uri.query().unwrap_or_default()).await
+        };
         // There may be a hundred thousand objects: a core that proxies has no time for them.
-        let place = self.places.acquire().await;
-        let rates = reads.rates(&inside, uri.query().unwrap_or_default()).await;
-        let work = self.reads.control.spawn_blocking(move || {
+        let work = run_blocking(&self.reads.control, &self.places, move || {
             let segments: Vec<&str> = inside.split('/').collect();
             let query = list::Query::parse(uri.query().unwrap_or_default());
             reads.read(&segments, &query, &reads.view.load(), rates.as_deref())
         });
-        let answer = work.await;
-        drop(place);
-        let answer = answer.map_err(|error| ProxyError::Internal(error.to_string()))??;
+        let answer = work.await.map_err(|error| ProxyError::Internal(error.to_string()))??;
         // Of the paths that there are, only GET is routed.
         if request.method() != Method::GET {
             let mut refusal = Response::new(Body::Empty);

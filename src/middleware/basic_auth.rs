@@ -18,6 +18,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
@@ -29,6 +30,7 @@ use super::user_field::UserField;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
 use crate::config::value::FileOrContent;
 use crate::http::{Body, ProxyError, Request, Response};
+use crate::task::run_blocking;
 
 /// Options of `basicAuth`.
 #[options]
@@ -82,7 +84,7 @@ impl Build for BasicAuth {
             header_field,
             remove_header: self.remove_header,
             known: Known::new(),
-            slots: Semaphore::new(COMPARISONS_MAX),
+            slots: Arc::new(Semaphore::new(COMPARISONS_MAX)),
         }))
     }
 }
@@ -125,7 +127,7 @@ struct Guard {
     header_field: Option<UserField>,
     remove_header: bool,
     known: Known,
-    slots: Semaphore,
+    slots: Arc<Semaphore>,
 }
 
 #[async_trait]
@@ -159,12 +161,9 @@ impl Guard {
         if user.is_some() && self.known.contains(&key) {
             return true;
         }
-        let Ok(_slot) = self.slots.acquire().await else { return false };
         let (hash, stand_ins) = (user.map(|user| user.hash.clone()), self.stand_ins.clone());
-        let compared = tokio::task::spawn_blocking(move || {
-            fits_one(hash.as_deref(), &stand_ins, |hash| hash.fits(&password))
-        });
-        let fits = compared.await.unwrap_or(false);
+        let compare = move || fits_one(hash.as_deref(), &stand_ins, |hash| hash.fits(&password));
+        let fits = run_blocking(&Handle::current(), &self.slots, compare).await.unwrap_or(false);
         if fits {
             self.known.insert(key);
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 
 use super::*;
+use crate::http::Body;
 use crate::middleware::testing::{built, refused, request, service};
 
 /// Runs a request with `body` against a service that answers from a list and then 200; tells the outcome, and what
