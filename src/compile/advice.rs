@@ -8,6 +8,8 @@ use super::routers::Kept;
 use super::source::INTERNAL;
 use crate::config::reason::{About, Reason};
 use crate::config::text::Text;
+use crate::service::SAME_SITES;
+use crate::tls::VERSIONS;
 
 /// Rules that take every request.
 const CATCH_ALLS: [&str; 5] =
@@ -34,6 +36,7 @@ impl Compiled {
         }
         self.rivals(&mut found);
         self.servers(&mut found);
+        self.unknown_values(&mut found);
         found.sort();
         found.dedup();
         found
@@ -94,6 +97,27 @@ impl Compiled {
         }
     }
 
+    /// Values that count as not set, as in Traefik: `minVersion: TLS13` lets in TLS 1.2.
+    fn unknown_values(&self, found: &mut Vec<Advice>) {
+        for (provider, source) in &self.memory.sources {
+            let mut add = |kind: &'static str, short: &str, reason: Option<Reason>| {
+                if let Some(reason) = reason {
+                    let name = format!("{short}@{provider}").into();
+                    found.push(Advice { is_error: false, kind, name, reason });
+                }
+            };
+            for (name, options) in &source.tls_options {
+                add("tls/options", name, unknown("minVersion", &options.min_version, &VERSIONS));
+                add("tls/options", name, unknown("maxVersion", &options.max_version, &VERSIONS));
+            }
+            for (name, service) in &source.services {
+                if let Some(cookie) = service.sticky_cookie() {
+                    add("http/services", name, unknown("sameSite", &cookie.same_site, &SAME_SITES));
+                }
+            }
+        }
+    }
+
     fn servers(&self, found: &mut Vec<Advice>) {
         for (name, service) in
             self.report.services.iter().filter(|(_, service)| service.object.options.ai.is_some())
@@ -137,6 +161,14 @@ impl Compiled {
             }
         }
     }
+}
+
+/// What to say of an option that is set to none of the `known` values.
+fn unknown(option: &str, value: &str, known: &[&str]) -> Option<Reason> {
+    (!value.is_empty() && !known.contains(&value)).then(|| {
+        let text = format!("{option}: `{value}` is none of {}: it is ignored", known.join(", "));
+        Reason::new(text, About::Value(value.into()))
+    })
 }
 
 /// Names in a rule that no request can have.

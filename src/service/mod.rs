@@ -33,7 +33,7 @@ use crate::upstream;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use options::Cookie;
-pub(crate) use options::{LoadBalancer, Options};
+pub(crate) use options::{LoadBalancer, Options, SAME_SITES};
 pub(crate) use state::{ServerStatus, State};
 #[cfg(any(test, fuzzing))]
 pub(crate) use sticky::Sticky;

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::ai::options::Ai;
 use crate::config::value::Duration;
 
+/// What `sameSite` of a sticky cookie may be.
+pub(crate) const SAME_SITES: [&str; 3] = ["none", "lax", "strict"];
+
 /// An entry of `http.services`: exactly one of the six types is set.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
@@ -38,6 +41,14 @@ impl Options {
     pub(crate) fn through(servers_transport: String) -> Self {
         let balancer = LoadBalancer { servers_transport, ..LoadBalancer::default() };
         Self { load_balancer: Some(balancer), ..Self::default() }
+    }
+
+    /// The cookie that keeps a client with its server, or with its service.
+    pub(crate) fn sticky_cookie(&self) -> Option<&Cookie> {
+        match &self.load_balancer {
+            Some(balancer) => balancer.sticky.as_ref()?.cookie.as_ref(),
+            None => self.weighted.as_ref()?.sticky.as_ref()?.cookie.as_ref(),
+        }
     }
 
     /// The types that are set, as Traefik's API names them (`loadbalancer`).

@@ -134,14 +134,14 @@ pub(crate) fn build(
     Ok(Arc::new(config))
 }
 
+/// What `minVersion` and `maxVersion` may be; the place of a name is its minor version.
+pub(crate) const VERSIONS: [&str; 4] =
+    ["VersionTLS10", "VersionTLS11", "VersionTLS12", "VersionTLS13"];
+
 /// Unknown names are ignored, as Traefik does.
 fn versions(min: &str, max: &str) -> Result<Vec<&'static SupportedProtocolVersion>, Error> {
-    let number = |name: &str, otherwise: u8| match name {
-        "VersionTLS10" => 0,
-        "VersionTLS11" => 1,
-        "VersionTLS12" => 2,
-        "VersionTLS13" => 3,
-        _ => otherwise,
+    let number = |name: &str, otherwise: usize| {
+        VERSIONS.iter().position(|known| *known == name).unwrap_or(otherwise)
     };
     let range = number(min, 2)..=number(max, 3);
     let mut versions = Vec::new();

@@ -258,6 +258,31 @@ tls: {options: {mutual: {}}}
     }
 }
 
+#[test]
+fn values_that_are_ignored_are_warnings_that_name_the_known_ones() {
+    let app = "http:
+  services:
+    a: {loadBalancer: {sticky: {cookie: {sameSite: loose}}, servers: [{url: 'http://127.0.0.1:9'}]}}
+    b: {weighted: {sticky: {cookie: {sameSite: tight}}, services: [{name: a}]}}
+    c: {weighted: {sticky: {cookie: {sameSite: lax}}, services: [{name: a}]}}
+tls:
+  options:
+    default: {minVersion: TLS13}
+    old: {minVersion: VersionTLS12, maxVersion: TLS12}
+";
+    let (code, text) = check(&[("app.yml", app)], &[]);
+    assert_eq!((code, text.matches("is none of").count()), (Some(0), 4), "{text}");
+    for (place, expected) in [
+        ("app.yml:3:", "sameSite: `loose` is none of none, lax, strict"),
+        ("app.yml:4:", "sameSite: `tight`"),
+        ("app.yml:8:", "minVersion: `TLS13` is none of VersionTLS10, VersionTLS11"),
+        ("app.yml:9:", "maxVersion: `TLS12`"),
+    ] {
+        let is_told = text.lines().any(|line| line.contains(place) && line.contains(expected));
+        assert!(is_told, "{place} {expected}: {text}");
+    }
+}
+
 /// The start refused these, or served them wrongly, and `check` had found nothing.
 #[test]
 fn what_cannot_work_is_an_error_and_what_is_odd_a_warning() {

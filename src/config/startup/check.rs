@@ -57,6 +57,10 @@ const DEPRECATED: [(&str, &str); 6] = [
 /// What `log.level` may be.
 const LEVELS: [&str; 7] = ["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "FATAL", "PANIC"];
 
+/// What `keyType` of a certificate resolver may be, in either case.
+const KEY_TYPES: [&str; 8] =
+    ["EC256", "EC384", "P256", "P384", "RSA2048", "RSA3072", "RSA4096", "RSA8192"];
+
 /// Errors for the removed options that a document has.
 pub(super) fn removed(document: &Document) -> Vec<Error> {
     let found = REMOVED.iter().filter_map(|(path, instead)| {
@@ -178,6 +182,18 @@ pub(super) fn vain(startup: &Startup) -> Vec<String> {
             log.level,
             LEVELS.join(", ")
         ));
+    }
+    for (name, resolver) in &startup.certificates_resolvers {
+        if let Some(acme) = &resolver.acme
+            && !acme.key_type.is_empty()
+            && !KEY_TYPES.contains(&acme.key_type.to_ascii_uppercase().as_str())
+        {
+            sentences.push(format!(
+                "certificatesResolvers.{name}.acme.keyType: `{}` is none of {}: RSA4096 is used",
+                acme.key_type,
+                KEY_TYPES.join(", ")
+            ));
+        }
     }
     let has_identity = startup.spiffe.is_some();
     if startup.servers_transport.spiffe.is_some() && !has_identity {

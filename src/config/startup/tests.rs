@@ -495,6 +495,17 @@ fn an_unknown_level_is_named() {
     assert!(warnings("WARNING")[0].starts_with("log.level: `WARNING` is none of TRACE, DEBUG"));
 }
 
+#[test]
+fn an_unknown_key_type_is_named() {
+    let warnings = |kind: &str| {
+        let text = format!("certificatesResolvers: {{le: {{acme: {{keyType: {kind}}}}}}}");
+        yaml(&text).unwrap().warning_lines()
+    };
+    assert_eq!((warnings("ec256"), warnings("RSA4096")), (Vec::new(), Vec::new()));
+    let expected = "certificatesResolvers.le.acme.keyType: `ECDSA` is none of EC256, EC384";
+    assert!(warnings("ECDSA")[0].starts_with(expected));
+}
+
 /// `http3`.
 #[test]
 fn http3_beside_udp_is_named() {
