@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
+use super::objects::Objects;
 use super::references::hashed;
+use super::secrets;
 use crate::config::dynamic::Configuration;
 use crate::config::node::{Document, Node, Source};
 
@@ -88,8 +90,20 @@ impl Draft {
         );
     }
 
-    pub(crate) fn has_certificate(&self, key: &str) -> bool {
-        self.certificates.contains_key(key)
+    /// Adds the certificate of a secret, which is read once however many name it.
+    pub(crate) fn certificate_of(
+        &mut self,
+        objects: &Objects,
+        namespace: &str,
+        secret: &str,
+        stores: &[String],
+    ) -> Result<(), String> {
+        let key = format!("{namespace}/{secret}");
+        if !self.certificates.contains_key(&key) {
+            let (chain, private_key) = secrets::pair(objects, namespace, secret)?;
+            self.certificate(key, &chain, &private_key, stores);
+        }
+        Ok(())
     }
 
     /// Notes what is wrong with an object.

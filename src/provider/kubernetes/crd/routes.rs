@@ -159,7 +159,7 @@ impl Context<'_> {
     fn certificate(&self, meta: &Meta, spec: &RouteSpec, draft: &mut Draft) -> Result<(), String> {
         match &spec.tls {
             Some(tls) if !tls.secret_name.is_empty() && !tls.passthrough => {
-                self.add_certificate(&meta.namespace, &tls.secret_name, &[], draft)
+                draft.certificate_of(self.objects, &meta.namespace, &tls.secret_name, &[])
             }
             _ => Ok(()),
         }

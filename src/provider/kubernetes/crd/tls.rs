@@ -17,22 +17,6 @@ use crate::provider::kubernetes::secrets;
 pub(super) const DEFAULT: &str = "default";
 
 impl Context<'_> {
-    /// Adds the certificate of a secret.
-    pub(super) fn add_certificate(
-        &self,
-        namespace: &str,
-        secret: &str,
-        stores: &[String],
-        draft: &mut Draft,
-    ) -> Result<(), String> {
-        let key = format!("{namespace}/{secret}");
-        if !draft.has_certificate(&key) {
-            let (chain, private_key) = secrets::pair(self.objects, namespace, secret)?;
-            draft.certificate(key, &chain, &private_key, stores);
-        }
-        Ok(())
-    }
-
     /// Those for all who name none: of the namespace that the provider's options name, or the oldest.
     ///
     /// Differs: in Traefik, a second namespace with a `TLSOption` `default` takes the first one's away from everybody.
@@ -121,8 +105,12 @@ impl Context<'_> {
             };
             for certificate in &store.spec.certificates {
                 let stores = [known.clone()];
-                let added =
-                    self.add_certificate(namespace, &certificate.secret_name, &stores, draft);
+                let added = draft.certificate_of(
+                    self.objects,
+                    namespace,
+                    &certificate.secret_name,
+                    &stores,
+                );
                 if let Err(problem) = added {
                     draft.problem("TLSStore", namespace, name, problem);
                 }

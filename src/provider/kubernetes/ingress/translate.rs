@@ -18,7 +18,7 @@ use crate::provider::kubernetes::names::{Age, Bearer, Names};
 use crate::provider::kubernetes::objects::{Object, Objects, Watched};
 use crate::provider::kubernetes::references::{References, hashed};
 use crate::provider::kubernetes::status::Status;
-use crate::provider::kubernetes::{CLASS, NOT_OF_HELM, published, secrets};
+use crate::provider::kubernetes::{CLASS, NOT_OF_HELM, published};
 use crate::provider::labels::normalized;
 
 /// The controller of the classes that are ours.
@@ -153,12 +153,10 @@ impl Context<'_> {
             Err(problem) => return draft.problem("Ingress", namespace, name, problem),
         };
         for tls in ingress.spec.tls.iter().filter(|tls| !tls.secret_name.is_empty()) {
-            let key = format!("{namespace}/{}", tls.secret_name);
-            if !draft.has_certificate(&key) {
-                match secrets::pair(self.objects, namespace, &tls.secret_name) {
-                    Ok((chain, private_key)) => draft.certificate(key, &chain, &private_key, &[]),
-                    Err(problem) => draft.problem("Ingress", namespace, name, problem),
-                }
+            if let Err(problem) =
+                draft.certificate_of(self.objects, namespace, &tls.secret_name, &[])
+            {
+                draft.problem("Ingress", namespace, name, problem);
             }
         }
         if ingress.spec.rules.is_empty()

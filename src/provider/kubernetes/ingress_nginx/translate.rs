@@ -28,7 +28,7 @@ use crate::provider::kubernetes::ingress::resources::{
 use crate::provider::kubernetes::names::{Age, Bearer, Names};
 use crate::provider::kubernetes::objects::{Object, Objects, Watched};
 use crate::provider::kubernetes::status::Status;
-use crate::provider::kubernetes::{CLASS, NOT_OF_HELM, published, secrets};
+use crate::provider::kubernetes::{CLASS, NOT_OF_HELM, published};
 use crate::provider::labels::normalized;
 
 const DEFAULT_BACKEND: &str = "default-backend";
@@ -251,16 +251,10 @@ impl Context<'_> {
             draft.problem("Ingress", namespace, name, problem);
         }
         for tls in ingress.spec.tls.iter().filter(|tls| !tls.secret_name.is_empty()) {
-            match secrets::pair(self.objects, namespace, &tls.secret_name) {
-                Ok((chain, private_key)) => {
-                    draft.certificate(
-                        format!("{namespace}/{}", tls.secret_name),
-                        &chain,
-                        &private_key,
-                        &[],
-                    );
-                }
-                Err(problem) => draft.problem("Ingress", namespace, name, problem),
+            if let Err(problem) =
+                draft.certificate_of(self.objects, namespace, &tls.secret_name, &[])
+            {
+                draft.problem("Ingress", namespace, name, problem);
             }
         }
         if let Some(backend) = &ingress.spec.default_backend {

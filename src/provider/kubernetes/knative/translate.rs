@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Knative, KnativeService};
 use crate::config::quote::quoted;
+use crate::provider::kubernetes::NOT_OF_HELM;
 use crate::provider::kubernetes::access::Access;
 use crate::provider::kubernetes::backends::{Backends, Rules, Wish};
 use crate::provider::kubernetes::core::{PortRef, Secret, Service};
@@ -15,7 +16,6 @@ use crate::provider::kubernetes::follow::{Source, Translate, Translation};
 use crate::provider::kubernetes::names::{Bearer, Names};
 use crate::provider::kubernetes::objects::{Kind, Object, Objects, Resource, Watched};
 use crate::provider::kubernetes::status::{NOW, Status};
-use crate::provider::kubernetes::{NOT_OF_HELM, secrets};
 
 const CLASS: &str = "networking.knative.dev/ingress.class";
 const OURS: &str = "traefik.ingress.networking.knative.dev";
@@ -135,16 +135,10 @@ impl Knative {
             let bearer = Bearer::of("Knative ingress", &ingress.meta);
             let start = names.of(ROUTERS, bearer, usual, &safe);
             for tls in ingress.spec.tls.iter().filter(|tls| tls.secret_namespace == *namespace) {
-                match secrets::pair(objects, namespace, &tls.secret_name) {
-                    Ok((chain, private_key)) => {
-                        draft.certificate(
-                            format!("{namespace}/{}", tls.secret_name),
-                            &chain,
-                            &private_key,
-                            &[],
-                        );
-                    }
-                    Err(problem) => draft.problem("Knative ingress", namespace, name, problem),
+                if let Err(problem) =
+                    draft.certificate_of(objects, namespace, &tls.secret_name, &[])
+                {
+                    draft.problem("Knative ingress", namespace, name, problem);
                 }
             }
             for (number, rule) in ingress.spec.rules.iter().enumerate() {
