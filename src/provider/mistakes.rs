@@ -45,7 +45,8 @@ pub(super) fn settle(
         let users = entries.iter().filter(|(key, bytes)| {
             !key.starts_with(NAMELESS)
                 && !seen.contains(*key)
-                && serde_json::from_slice(bytes).is_ok_and(|object| needs(&object, &needed, &names))
+                && serde_json::from_slice(bytes)
+                    .is_ok_and(|object| needs(key, &object, &needed, &names))
         });
         for key in users.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             let known = entries.get(&key).cloned().unwrap_or_default();
@@ -73,14 +74,27 @@ fn with_mistake(object: &[u8], mistake: &str) -> Vec<u8> {
     object.to_string().into_bytes()
 }
 
-/// Whether an object names the one at the key `needed`, which has these `names`. Entry points may be called alike.
-fn needs(object: &Value, needed: &str, names: &[String]) -> bool {
+/// Whether the object at `key` names the one at the key `needed`, which has these `names`. Objects of different kinds are often
+/// called alike, so a name counts only in the members that refer to that kind.
+fn needs(key: &str, object: &Value, needed: &str, names: &[String]) -> bool {
+    let section = key.split_once('/').map_or("", |(section, _)| section);
     let mut members = object.as_object().into_iter().flatten();
-    let is_router = needed.contains("/routers/");
-    members.any(|(member, value)| match member.as_str() {
-        "parentRefs" => is_router && has_text(value, names),
-        "entryPoints" | "rule" => false,
-        _ => !is_router && has_text(value, names),
+    members.any(|(member, value)| {
+        let place = match member.as_str() {
+            "tls" => ["tls", "options"],
+            "parentRefs" => [section, "routers"],
+            "middlewares" | "chain" | "plugin" => [section, "middlewares"],
+            "loadBalancer" | "ai" => [section, "serversTransports"],
+            "service"
+            | "weighted"
+            | "highestRandomWeight"
+            | "mirroring"
+            | "failover"
+            | "errors"
+            | "tap" => [section, "services"],
+            _ => return false,
+        };
+        needed.split('/').take(2).eq(place) && has_text(value, names)
     })
 }
 
@@ -147,5 +161,22 @@ mod tests {
         assert_eq!(d, "it needs http.middlewares.auth, which has a mistake");
         assert_eq!(mistake(&settled.entries["http/routers/c"]), Some(d), "through `all`");
         assert_eq!(settled.told.len(), 3, "{:?}", settled.told);
+    }
+
+    #[test]
+    fn a_mistake_does_not_concern_users_of_another_kind_with_the_same_name() {
+        let before = read("http: {middlewares: {app: {addPrefix: {prefix: /a}}}}").entries();
+        let now = read(
+            "http:
+  middlewares: {app: {addPrefix: {prefx: /a}}}
+  routers: {a: {rule: x, service: app}, b: {rule: y, middlewares: [app]}}
+tcp:
+  routers: {c: {rule: z, middlewares: [app]}}
+",
+        );
+        let settled = settle(&now, "file", |key| before.get(key).cloned());
+        let routers = ["http/routers/a", "http/routers/b", "tcp/routers/c"];
+        let disabled = routers.map(|key| mistake(&settled.entries[key]).is_some());
+        assert_eq!(disabled, [false, true, false]);
     }
 }
