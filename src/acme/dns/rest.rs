@@ -165,7 +165,10 @@ impl Rest {
             return self.api.json(method.clone(), &path, &[], &body).await;
         }
         let fields = body.split('&').map(|field| match field.split_once('=') {
-            Some((name, text)) => format!("{name}={}", escaped(&filled(text, value, in_json))),
+            Some((name, json)) if json.starts_with('{') => {
+                format!("{name}={}", escaped(&filled(json, value, in_json)))
+            }
+            Some((name, text)) => format!("{name}={}", filled(text, value, escaped)),
             None => filled(field, value, str::to_owned),
         });
         let body = fields.collect::<Vec<_>>().join("&");
@@ -378,6 +381,15 @@ mod tests {
             provider.asked()[1].body.ends_with("&type=TXT&value="),
             "an empty value takes it away"
         );
+    }
+
+    #[tokio::test]
+    async fn a_password_in_a_form_keeps_its_quotes_and_backslashes() {
+        let provider = Provider::start(|_| Some((200, "OK".to_owned()))).await;
+        let v = environment(&[("JOKER_USERNAME", "ann"), ("JOKER_PASSWORD", r#"a"b\c"#)]);
+        change(&Rest::at(&provider.url, &JOKER, &v, &TERMS), true).await.unwrap();
+        let sent = provider.asked().remove(0).body;
+        assert!(sent.starts_with("username=ann&password=a%22b%5Cc&"), "{sent}");
     }
 
     #[tokio::test]
