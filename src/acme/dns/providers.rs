@@ -258,17 +258,11 @@ const ALIASES: &[(&str, &str)] = &[
     ("linodev4", "linode"),
 ];
 
-/// Those that keep one TXT value for a name, and how long others may remember the one before, in seconds.
-const ONE_VALUE: &[(&str, u32)] = &[
-    ("ddnss", 60),
-    ("dode", 60),
-    ("duckdns", 60),
-    ("exec", 60),
-    ("freemyip", 60),
-    ("hurricane", 60),
-    ("rcodezero", 60),
-    ("servercow", 60),
-];
+/// Those that keep one TXT value for a name.
+const ONE_VALUE: &[&str] =
+    &["ddnss", "dode", "duckdns", "exec", "freemyip", "hurricane", "rcodezero", "servercow"];
+/// How long others may remember the value before, unless `PREFIX_SEQUENCE_INTERVAL` says otherwise.
+const PAUSE: Duration = Duration::from_mins(1);
 
 /// lego's other providers.
 #[rustfmt::skip]
@@ -367,7 +361,8 @@ pub(super) fn provider(code: &str, variables: &Variables) -> Result<Provider, Er
         code: code.to_owned(),
         reason: secrets.hide(&reason),
     })?;
-    let one_value = ONE_VALUE.iter().find(|(code, _)| *code == known.code);
+    let one_value =
+        ONE_VALUE.contains(&known.code) || (name == "joker" && special::is_joker_svc(variables));
     Ok(Provider {
         records: Box::new(Discreet { records, secrets }),
         // Only the server itself knows zones that are not delegated to it.
@@ -377,7 +372,7 @@ pub(super) fn provider(code: &str, variables: &Variables) -> Result<Provider, Er
             .and_then(|server| NameServers::new(&[server]).ok()),
         patience: time("PROPAGATION_TIMEOUT").unwrap_or(seconds(patience)),
         interval: time("POLLING_INTERVAL").unwrap_or(seconds(interval)),
-        pause: time("SEQUENCE_INTERVAL").or(one_value.map(|(_, pause)| seconds(*pause))),
+        pause: time("SEQUENCE_INTERVAL").or(one_value.then_some(PAUSE)),
     })
 }
 
@@ -551,5 +546,15 @@ mod tests {
         ];
         let error = refused("rfc2136", &variables);
         assert!(error.contains("DNSUPDATE_TSIG_ALGORITHM is `hmac-md5`"), "{error}");
+    }
+
+    #[test]
+    fn joker_proves_one_name_after_another_where_it_keeps_one_value() {
+        let pause = |mode: &str| {
+            let variables =
+                [("JOKER_API_MODE", mode), ("JOKER_USERNAME", "ann"), ("JOKER_PASSWORD", "x")];
+            provider("joker", &environment(&variables)).unwrap().pause
+        };
+        assert_eq!((pause("SVC"), pause("DMAPI")), (Some(PAUSE), None));
     }
 }

@@ -160,7 +160,7 @@ pub(super) fn inwx(v: &Variables, limit: Limit) -> Result<DnsUpdater> {
 
 /// `JOKER_API_MODE`: `DMAPI`, or `SVC` with the credentials that a domain has for dynamic DNS.
 pub(super) fn joker(v: &Variables, terms: &Terms) -> Made {
-    if v.public("JOKER_API_MODE").is_some_and(|mode| mode.eq_ignore_ascii_case("SVC")) {
+    if is_joker_svc(v) {
         return Ok(rest::records(&described::JOKER, v, terms));
     }
     let credentials = match v.optional("JOKER_USERNAME").zip(v.optional("JOKER_PASSWORD")) {
@@ -170,6 +170,11 @@ pub(super) fn joker(v: &Variables, terms: &Terms) -> Made {
     let updater = DnsUpdater::new_joker(credentials, Some(terms.limit));
     let updater = updater.map_err(|error| error.to_string())?;
     Ok(Box::new(Updates::new(updater, terms.ttl)))
+}
+
+/// Joker's dynamic DNS replaces the value of a name; its other API adds to them.
+pub(super) fn is_joker_svc(v: &Variables) -> bool {
+    v.public("JOKER_API_MODE").is_some_and(|mode| mode.eq_ignore_ascii_case("SVC"))
 }
 
 /// lego's present names, and those before.
