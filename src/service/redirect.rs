@@ -3,17 +3,13 @@
 //! Differs: a server that refuses the connection, or does not answer, costs no request: the next one is asked, whatever
 //! the method, since nothing was sent. Traefik answers 502, or waits for `dialTimeout`.
 
-use std::time::Duration;
-
 use tracing::warn;
 
 use super::balancer::InFlight;
 use super::load_balancer::{Choice, LoadBalancer, Server};
+use super::rest::SECOND_LOOK;
 use crate::http::{ProxyError, Response};
 use crate::upstream::{Outgoing, Over, race};
-
-/// A server without others gets so long before it is asked once more: it may just be starting anew.
-const SECOND_LOOK: Duration = Duration::from_millis(50);
 
 /// The server that was asked last, and what came of it.
 type Redirected<'a> = (Choice<'a>, Option<InFlight>, Result<Response, ProxyError>);

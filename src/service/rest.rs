@@ -10,6 +10,8 @@ use tokio::time::Instant;
 
 /// Long enough to cost hardly any request a second look, short enough for a server that only starts anew.
 const TIME: Duration = Duration::from_secs(2);
+/// A server without others gets so long before it is asked once more: it may just be starting anew.
+pub(crate) const SECOND_LOOK: Duration = Duration::from_millis(50);
 
 /// Whether one server is passed over. Each service keeps its own.
 #[derive(Debug, Default)]

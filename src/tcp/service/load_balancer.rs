@@ -18,7 +18,7 @@ use super::{BuildError, Service, options};
 use crate::config::value;
 use crate::service::balancer::{Balancer as _, Member, Phases, Wrr};
 use crate::service::health::{Checker, Health};
-use crate::service::rest::Rest;
+use crate::service::rest::{Rest, SECOND_LOOK};
 use crate::service::state::Ruling;
 use crate::service::{ServerStatus, State};
 use crate::tcp::proxy_protocol::Version;
@@ -29,9 +29,6 @@ use crate::upstream::{Dial, ServerStream, StreamServer, race};
 
 /// How long a server may take to answer the request for TLS.
 const STARTTLS_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A server without others gets so long before it is asked once more: it may just be starting anew.
-const SECOND_LOOK: Duration = Duration::from_millis(50);
 
 pub(super) struct LoadBalancer {
     servers: Box<[Server]>,
