@@ -3,21 +3,11 @@
 use crate::config::decode::Error;
 use crate::config::node::{Document, Kind, Node, Scalar, Value};
 
-/// Keys by their way from the root; `*` is any name. One that has become an option here is read as that, wherever it stands.
+/// Keys by their way from the root; `*` is any name.
 const KEYS: &[&str] = &[
-    "core.strictTLSOptions",
-    "entryPoints.*.forwardedHeaders.addXForwardedSchemeHeaders",
-    "entryPoints.*.http.aliasHeadersStrategy",
-    "entryPoints.*.http.maxHeaderValueCount",
     "experimental.defaultRuntimeVersion",
     "experimental.localPlugins.*.settings.fileMapping",
     "experimental.plugins.*.settings.fileMapping",
-    "providers.kubernetesCRD.defaultTLSResourcesNamespace",
-    "providers.kubernetesCRD.safeNaming",
-    "providers.kubernetesGateway.gatewayClass",
-    "providers.kubernetesGateway.gateways",
-    "providers.kubernetesIngress.reportNodeInternalIPs",
-    "providers.kubernetesIngressNGINX.disableNonTLSRouters",
     "serversTransport.forwardingTimeouts.readTimeout",
     "serversTransport.forwardingTimeouts.writeTimeout",
 ];
