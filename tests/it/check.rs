@@ -32,6 +32,23 @@ fn a_good_installation_passes() {
 }
 
 #[test]
+fn a_file_with_both_configurations_may_name_itself_by_its_whole_path() {
+    let folder = Running::prepare(STARTUP, &[]);
+    let path = folder.path().canonicalize().unwrap().join("both.yml");
+    let startup = format!(
+        "entryPoints: {{web: {{address: '127.0.0.1:0'}}}}\nproviders: {{file: {{filename: '{}'}}}}\n",
+        path.display()
+    );
+    std::fs::write(&path, startup + "http: {middlewares: {m: {compress: {}}}}\n").unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_pontoon"))
+        .args(["check", "both.yml"])
+        .current_dir(folder.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn an_unknown_key_is_named_with_file_line_and_what_was_meant() {
     let bad = "http:\n  routers:\n    shop:\n      rul: 'Host(`a`)'\n      service: app\n";
     let (code, text) = check(&[("app.yml", bad)], &[]);

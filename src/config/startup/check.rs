@@ -99,7 +99,7 @@ pub(crate) fn unknown(document: &Document) -> Vec<Error> {
 
 /// Errors for dynamic configuration in a startup file, unless the file provider reads that, too.
 pub(super) fn unserved(document: &Document, startup: &Startup, path: &Path) -> Vec<Error> {
-    let plain = |path: &'_ Path| path.strip_prefix(".").unwrap_or(path).to_owned();
+    let plain = |path: &'_ Path| std::path::absolute(path).unwrap_or_default();
     let read = startup.providers.file.as_ref().is_some_and(|file| {
         let (path, folder) = (plain(path), plain(Path::new(&file.directory)));
         plain(Path::new(&file.filename)) == path
