@@ -14,6 +14,8 @@ RUN cargo build --profile dist --locked -p pontoon --bin pontoon && strip target
 FROM ${BASE}
 RUN mkdir -p /data && chown 65532:65532 /data
 COPY --from=build /source/target/dist/pontoon /usr/local/bin/pontoon
+# Clients of DNS providers trust the system's authorities only, and the base has none.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 USER 65532:65532
 EXPOSE 80
 VOLUME /data

@@ -144,6 +144,7 @@ printf '%s\n' '#!/bin/sh' 'mkdir -p target/dist' 'cp pontoon target/dist/' > "$1
 printf '#!/bin/sh\n' > "$1/root/bin/strip"
 chmod +x "$1/root/bin/cargo" "$1/root/bin/strip"
 ln -s busybox "$1/root/bin/cp"
+install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$1/root/etc/ssl/certs/ca-certificates.crt"
 tar -C "$1/root" -cf "$1/builder.tar" .
 strip -o "$1/context/pontoon" "$2"
 "#;

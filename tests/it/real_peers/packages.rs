@@ -33,6 +33,12 @@ fn ending<'a>(packages: &'a [PathBuf], end: &str) -> &'a str {
     found.unwrap_or_else(|| panic!("no {end} in {packages:?}"))
 }
 
+/// `$1`: the image. Prints how many authorities its first layer has.
+const AUTHORITIES: &str = r#"
+layer=$(tar -xOf "$1" manifest.json | sed 's/.*"Layers":\["\([^"]*\)".*/\1/')
+tar -xOf "$1" "$layer" | tar -xzO --wildcards '*etc/ssl/certs/ca-certificates.crt' | grep -c 'BEGIN CERTIFICATE'
+"#;
+
 /// `$1`: the tarball. Its program runs in a network of its own, before a server whose page is `here`.
 const FROM_TARBALL: &str = r#"
 set -e
@@ -65,6 +71,11 @@ async fn packages_are_the_same_each_time_and_the_tarball_runs_where_it_is_unpack
     let parts = materials["components"].as_array().unwrap();
     let tokio = parts.iter().find(|part| part["name"] == "tokio").unwrap();
     assert!(parts.len() > 100 && tokio["purl"].as_str().unwrap().starts_with("pkg:cargo/tokio@1."));
+
+    let mut count = program("sh", "dash");
+    count.args(["-c", AUTHORITIES, "sh", ending(&packages, ".tar")]);
+    let authorities: usize = output(&mut count).await.trim().parse().unwrap();
+    assert!(authorities > 50, "DNS providers cannot be reached from the image");
 
     let mut helm = program("helm", "helm");
     helm.args(["template", "edge", ending(&packages, ".tgz"), "--include-crds"]);
