@@ -49,6 +49,23 @@ fn a_file_with_both_configurations_may_name_itself_by_its_whole_path() {
 }
 
 #[test]
+fn a_dns_provider_on_a_system_without_authorities_is_an_error() {
+    let (folder, empty) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let startup = "certificatesResolvers: {le: {acme: {dnsChallenge: {provider: cloudflare}}}}\n";
+    std::fs::write(folder.path().join("pontoon.yml"), startup).unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_pontoon"))
+        .args(["check", "pontoon.yml"])
+        .env("SSL_CERT_FILE", "/dev/null")
+        .env("SSL_CERT_DIR", empty.path())
+        .current_dir(folder.path())
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(text.contains("this system has no list of authorities"), "{text}");
+}
+
+#[test]
 fn an_unknown_key_is_named_with_file_line_and_what_was_meant() {
     let bad = "http:\n  routers:\n    shop:\n      rul: 'Host(`a`)'\n      service: app\n";
     let (code, text) = check(&[("app.yml", bad)], &[]);

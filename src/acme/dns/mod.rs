@@ -70,6 +70,10 @@ pub(crate) enum Error {
     File { name: String, path: String, source: std::io::Error },
     #[error("dnsChallenge.provider `{code}`: {reason}")]
     Refused { code: String, reason: String },
+    #[error(
+        "dnsChallenge.provider `{code}`: this system has no list of authorities: install ca-certificates, or name one in SSL_CERT_FILE"
+    )]
+    NoAuthorities { code: String },
     #[error("dnsChallenge.resolvers: {0}")]
     Resolvers(String),
 }

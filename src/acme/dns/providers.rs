@@ -1,8 +1,11 @@
 //! The DNS providers, by lego's codes, with lego's environment variables.
 
+use std::panic::catch_unwind;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use dns_update::DnsUpdater;
+use dns_update::http::HttpClientBuilder;
 
 use super::library::{Discreet, Updates};
 use super::programs::{Program, Server};
@@ -17,6 +20,12 @@ use super::{
 const CALL_MAX: Duration = Duration::from_secs(30);
 /// Longest that any time of a variable may be.
 const TIME_MAX: Duration = Duration::from_hours(2);
+
+/// Whether the library can make an HTTP client. It panics where the system has no authorities, and has no call that fails instead.
+static HAS_HTTP_CLIENT: LazyLock<bool> =
+    LazyLock::new(|| catch_unwind(|| HttpClientBuilder::new().build()).is_ok());
+/// Providers that do without that client.
+const WITHOUT_HTTP_CLIENT: [&str; 3] = ["exec", "rfc2136", "route53"];
 
 /// One provider, as configured.
 pub(super) struct Provider {
@@ -324,6 +333,9 @@ pub(super) fn provider(code: &str, variables: &Variables) -> Result<Provider, Er
     let name = of_alias.map_or(code, |(_, name)| name);
     let known = KNOWN.iter().find(|known| known.code == name);
     let known = known.ok_or_else(|| unknown(code))?;
+    if !WITHOUT_HTTP_CLIENT.contains(&known.code) && !*HAS_HTTP_CLIENT {
+        return Err(Error::NoAuthorities { code: code.to_owned() });
+    }
     let prefixed = |name: &str| -> Vec<String> {
         known.prefixes.iter().map(|prefix| format!("{prefix}_{name}")).collect()
     };
