@@ -229,6 +229,10 @@ impl Watch {
     fn failed(&mut self, error: &watcher::Error) -> bool {
         let kind = self.watched.kind;
         let status = status(error);
+        // The API forgets old versions as a matter of course, and the watcher lists anew.
+        if status == Some(410) && matches!(error, watcher::Error::WatchError(_)) {
+            return false;
+        }
         let absent = match status {
             Some(404) => true,
             Some(403) => self.watched.optional,
@@ -382,5 +386,13 @@ mod tests {
         assert!(!complete(Watched::all::<Service>(), 403));
         assert!(complete(Watched::all::<Service>().optional(), 403));
         assert!(!complete(Watched::all::<Service>().optional(), 500));
+    }
+
+    #[test]
+    fn a_watch_that_has_expired_is_no_problem() {
+        let mut watch = watch(Watched::all::<Service>());
+        let status = Status::failure("too old resource version", "Expired").with_code(410);
+        watch.take(Err(watcher::Error::WatchError(status.boxed())), &mut Objects::default());
+        assert_eq!(watch.told, None);
     }
 }
