@@ -168,6 +168,7 @@ fn what_may_keep_somebody_out_closes_the_ingress() {
         ("server-snippet", "deny all;"),
         ("enable-modsecurity", "true"),
         ("auth-tls-match-cn", "CN=ann"),
+        ("auth-tls-secret", "default/missing"),
         ("denylist-source-range", "192.0.2.1"),
         ("auth-url", "https://$http_x_host/check"),
         ("upstream-vhost", "$http_x_host"),

@@ -354,9 +354,7 @@ impl Context<'_> {
             tls: json!({}),
             observability: Value::Null,
             priority: (key == DEFAULT_BACKEND).then_some(LAST),
-            // Routers of one host must ask for the same options of TLS, and those are not known.
-            passes_tls_on: place.annotations.is_true("ssl-passthrough")
-                || place.annotations.text("auth-tls-secret").is_some(),
+            passes_tls_on: place.annotations.is_true("ssl-passthrough"),
         };
         self.router(&alike, Router { name: key, rule: &text, service: &service }, draft);
     }
