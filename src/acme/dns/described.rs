@@ -361,7 +361,7 @@ pub(super) static NJALLA: Description = Description {
         "/api/1/",
         r#"{"jsonrpc":"2.0","id":"1","method":"remove-record","params":{"domain":"<zone>","id":"<id>"}}"#,
     ),
-    good: &[],
+    good: &[("/error/message", "")],
 };
 
 pub(super) static PLESK: Description = Description {
