@@ -66,7 +66,7 @@ impl Error {
 /// A mistake may stand on one line with a key, and what is said of it ends up in logs.
 fn without_credentials(line: &str) -> Box<str> {
     static VALUE: LazyLock<Regex> = LazyLock::new(|| {
-        let pattern = r#"(?i)((?:token|api-?key|signingSecret|password|authorization)["']?\s*[:=]\s*)(?:"[^"]*"|'[^']*'|[^\s,{}][^,}]*)"#;
+        let pattern = r#"(?i)((?:token|api-?key|-key|secret|password|authorization)["']?\s*[:=]\s*)(?:"[^"]*"|'[^']*'|[^\s,{}][^,}]*)"#;
         Regex::new(pattern).expect("it is a constant")
     });
     VALUE.replace_all(line, "$1…").into()

@@ -85,6 +85,16 @@ fn a_value_that_lacks_its_blank_is_not_repeated_as_a_key() {
 }
 
 #[test]
+fn a_line_with_a_mistake_is_quoted_without_its_credentials() {
+    for name in ["secret", "signingSecret", "X-Key", "password"] {
+        let text = format!("tls: {{{name}: hunter2}}");
+        let parsed = Document::parse("a.yml", &text, Format::Yaml).unwrap();
+        let told = document::<Options>(&parsed, Root::Strict).unwrap_err().to_string();
+        assert!(told.contains(&format!("{name}: …")) && !told.contains("hunter2"), "{told}");
+    }
+}
+
+#[test]
 fn unknown_keys_at_a_shared_root_are_ignored_and_below_it_they_are_not() {
     let parsed = |text| Document::parse("a.yml", text, Format::Yaml).unwrap();
     let options: Options = document(&parsed("http: {x: 1}\nrule: x\n"), Root::Shared).unwrap();
