@@ -93,7 +93,8 @@ pub(super) fn client_auth<'a>(place: &Place<'a>) -> Result<Option<ClientAuth<'a>
         }
     };
     let (namespace, name) = reference(place, "auth-tls-secret", secret)?;
-    let authorities = secrets::authorities(place.objects, namespace, name)?;
+    let authorities = secrets::authorities(place.objects, namespace, name)
+        .map_err(|why| format!("annotation `auth-tls-secret`: {why}"))?;
     let options = json!({"clientAuth": {"caFiles": [authorities], "clientAuthType": kind}});
     Ok(Some(((namespace, name), kind, options)))
 }
