@@ -164,11 +164,48 @@ impl Guests {
         if let Some(kept) = tables.running.get(&key).and_then(Weak::upgrade) {
             return Ok(kept);
         }
-        if tables.running.len() == tables.running.capacity() && is_sweep_due(tables.running.len()) {
+        if is_sweep_due(tables.running.len()) {
             tables.running.retain(|_, instances| instances.strong_count() > 0);
         }
         let instances = guest.instantiate(context.name, &key.config);
         tables.running.insert(key, Arc::downgrade(&instances));
         Ok(instances)
+    }
+}
+
+#[cfg(test)]
+#[cfg(feature = "wasm")]
+mod tests {
+    use super::*;
+    use crate::middleware::Build;
+    use crate::middleware::plugin::wasm::compile;
+    use crate::middleware::testing::built;
+
+    const MODULE: &str = r#"(module (memory (export "memory") 1)
+        (func (export "handle_request") (result i64) (i64.const 1))
+        (func (export "handle_response") (param i32 i32)))"#;
+
+    /// A middleware of the plugin `demo`, with one byte of options.
+    struct Demo<'a>(&'a Guests, u8);
+
+    impl Build for Demo<'_> {
+        const SPAN: Option<&'static str> = None;
+
+        fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
+            self.0.build("demo", vec![self.1], context)
+        }
+    }
+
+    #[test]
+    fn options_that_no_plan_holds_are_forgotten() {
+        let guest = compile(&wat::parse_str(MODULE).unwrap(), &PluginSettings::default()).unwrap();
+        let guests = Guests::default();
+        guests.set("demo", Stage::Loaded(guest), OnFailure::Closed);
+        let held = built(&Demo(&guests, 0)).unwrap();
+        for version in 1..100 {
+            drop(built(&Demo(&guests, version)).unwrap());
+        }
+        assert!(guests.lock().running.len() <= 4);
+        assert!(Arc::ptr_eq(&held, &built(&Demo(&guests, 0)).unwrap()));
     }
 }
