@@ -97,6 +97,18 @@ async fn what_detect_proposes_passes_in_block_and_nothing_else() {
 }
 
 #[tokio::test]
+async fn a_proposal_for_the_front_page_says_that_it_covers_the_whole_site() {
+    let guarded = Guarded::start("", json!({"mode": "detect", "directives": [RULE]})).await;
+    for path in ["/?text=forbidden", "/wiki?text=forbidden"] {
+        assert_eq!(guarded.get(path).await.status, 200);
+    }
+    let told = guarded.command(&["proposals"]).await;
+    let wide: Vec<&str> = told.lines().filter(|line| line.contains("the whole site")).collect();
+    let expected = json!([{"rule": 7, "path": "/", "parameter": "ARGS:text"}]);
+    assert_eq!(exclusions(&wide.join("\n")), expected, "{told}");
+}
+
+#[tokio::test]
 async fn bodies_are_looked_at_up_to_the_limit_and_arrive_whole() {
     let directives = ["SecRuleEngine On", "SecRequestBodyAccess On", RULE];
     let options = |over: &str, mark: &str| {

@@ -206,13 +206,16 @@ fn common_folder<'a>(one: &'a str, other: &str) -> &'a str {
     one.get(..length).filter(|folder| !folder.is_empty()).unwrap_or("/")
 }
 
-/// An entry of `exclusions`, in YAML.
+/// An entry of `exclusions`, as a line of YAML.
 fn exclusion(rule: u32, path: &str, variable: &str) -> String {
     let is_parameter = PARAMETERS.iter().any(|collection| variable.starts_with(collection))
         && variable.contains(':');
     let parameter =
         if is_parameter { format!(", parameter: {}", quoted(variable)) } else { String::new() };
-    format!("{{rule: {rule}, path: {}{parameter}}}", quoted(path))
+    // `/` reads like the front page alone.
+    let remark =
+        if path.trim_end_matches('/').is_empty() { "  # covers the whole site" } else { "" };
+    format!("{{rule: {rule}, path: {}{parameter}}}{remark}", quoted(path))
 }
 
 /// A client's text for a file that an operator will paste it into. Files are templates, and Compose expands `$`.
