@@ -109,6 +109,14 @@ async fn a_proposal_for_the_front_page_says_that_it_covers_the_whole_site() {
 }
 
 #[tokio::test]
+async fn a_request_counts_once_for_a_proposal_however_many_of_its_values_match() {
+    let guarded = Guarded::start("", json!({"mode": "detect", "directives": [RULE]})).await;
+    assert_eq!(guarded.get("/wiki?text=forbidden&text=forbidden2").await.status, 200);
+    let told = guarded.command(&["proposals"]).await;
+    assert!(told.contains(": 1 request(s) of 1 client(s)"), "{told}");
+}
+
+#[tokio::test]
 async fn bodies_are_looked_at_up_to_the_limit_and_arrive_whole() {
     let directives = ["SecRuleEngine On", "SecRequestBodyAccess On", RULE];
     let options = |over: &str, mark: &str| {

@@ -2,7 +2,7 @@
 //! refused. Both are bounded, and in memory only.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -151,7 +151,12 @@ impl Incidents {
         let rules: Vec<u32> = findings.iter().map(|finding| finding.rule).collect();
         warn!(id, middleware, %client, path, refused, score, ?rules, "firewall rules matched");
         let mut rings = self.lock();
+        let mut counted = HashSet::new();
         for finding in findings.iter().filter(|_| incident.status.is_some() && !refused) {
+            // Many values may have one name, as all texts of an XML body do.
+            if !counted.insert((finding.rule, finding.variable.clone())) {
+                continue;
+            }
             rings.proposals.add(Proposal {
                 middleware: middleware.clone(),
                 rule: finding.rule,
