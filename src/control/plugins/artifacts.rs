@@ -302,10 +302,11 @@ pub(crate) fn read(path: &Path) -> Result<Bytes, Error> {
 }
 
 pub(super) async fn download(url: &str) -> Result<Bytes, Error> {
+    let shown = without_secrets(url);
     let fetched = async {
         let uri: http::Uri = url.parse()?;
         let server =
-            Server::new(url, false, false, Transport::build(&upstream::Options::default())?)?;
+            Server::new(&shown, false, false, Transport::build(&upstream::Options::default())?)?;
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
         // Some servers call a `.tar.gz` a gzipped tar, which would be unpacked on its way.
         let request =
@@ -316,7 +317,12 @@ pub(super) async fn download(url: &str) -> Result<Bytes, Error> {
         }
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(response.into_body())
     };
-    // A signed URL has its secret in the query.
-    let shown = url.split('?').next().unwrap_or_default();
-    fetched.await.map_err(|source| Error::Download { url: shown.to_owned(), source })
+    fetched.await.map_err(|source| Error::Download { url: shown.clone(), source })
+}
+
+/// A URL as log and API may show it: without a login, and without its query, where a signed one has its secret.
+pub(super) fn without_secrets(url: &str) -> String {
+    let url = url.split('?').next().unwrap_or_default();
+    let authority = url.split('/').nth(2).unwrap_or_default();
+    url.replacen(authority, authority.rsplit('@').next().unwrap_or_default(), 1)
 }

@@ -70,7 +70,8 @@ impl Declared {
             _ => (Some(source.clone()), None),
         };
         if hash.is_empty() {
-            return Err(Error::NoHash(url.or(path).unwrap_or_default()));
+            let shown = url.as_deref().map(artifacts::without_secrets);
+            return Err(Error::NoHash(shown.or(path).unwrap_or_default()));
         }
         let digest = Digest::try_from(hash.clone())?;
         Ok(Location::Artifact(Wanted { digest, path: path.map(PathBuf::from), url }))

@@ -91,6 +91,20 @@ async fn a_broken_plugin_costs_only_its_routers() {
 }
 
 #[tokio::test]
+async fn why_a_plugin_is_missing_is_told_without_the_secrets_of_its_url() {
+    // Nothing is fetched with this scheme.
+    let url = "ftp://ann:sesame@a.test/a.wasm?signature=sesame";
+    let folder = prepare(&json!({
+        "plugins": {"hashed": {"source": url, "hash": sha256(b"any")}, "unhashed": {"source": url}},
+    }));
+    let proxy = start(folder, &[]).await;
+    for name in ["hashed", "unhashed"] {
+        let shown = api(&proxy, &format!("/api/http/middlewares/{name}@file")).await.to_string();
+        assert!(shown.contains("ftp://a.test/a.wasm") && !shown.contains("sesame"), "{shown}");
+    }
+}
+
+#[tokio::test]
 async fn with_abort_on_plugin_failure_nothing_starts() {
     let folder = prepare(
         &json!({"abortOnPluginFailure": true, "localPlugins": {"gone": {"moduleName": "gone"}}}),
