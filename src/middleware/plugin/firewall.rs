@@ -7,7 +7,7 @@ pub(crate) mod incidents;
 mod options;
 mod sample;
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use arc_swap::ArcSwap;
 use pontoon_waf::{Library, Mode, Rules};
@@ -20,7 +20,7 @@ use self::options::Coraza;
 use super::Absent;
 use super::config::typed;
 use super::guests::OnFailure;
-use crate::cores::is_sweep_due;
+use crate::cores::{is_sweep_due, lock};
 use crate::middleware::{BuildContext, BuildError, Shared};
 
 /// As in Traefik Hub.
@@ -101,7 +101,7 @@ impl Firewalls {
             rules,
             incidents: self.incidents.clone(),
         });
-        let mut guards = self.guards.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guards = lock(&self.guards);
         if is_sweep_due(guards.len()) {
             guards.retain(|guard| guard.strong_count() > 0);
         }
@@ -111,7 +111,7 @@ impl Firewalls {
 
     /// Mode and number of rules, by middleware. Of two with one name, the older only ends its requests.
     pub(crate) fn describe(&self) -> Value {
-        let guards = self.guards.lock().unwrap_or_else(PoisonError::into_inner);
+        let guards = lock(&self.guards);
         let row = |guard: Arc<Guard>| {
             (
                 guard.name.clone(),
