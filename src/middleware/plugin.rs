@@ -7,6 +7,7 @@ mod config;
 pub(crate) mod firewall;
 pub(crate) mod guests;
 pub(super) mod hub;
+mod on_failure;
 #[cfg(feature = "wasm")]
 pub(crate) mod wasm;
 
@@ -20,7 +21,8 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use self::firewall::Firewalls;
-use self::guests::{Guests, OnFailure};
+use self::guests::Guests;
+use self::on_failure::OnFailure;
 use super::{
     Build, BuildContext, BuildError, Middleware, Next, Shared, status_response, status_text,
 };

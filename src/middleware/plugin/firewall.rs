@@ -19,7 +19,7 @@ use self::incidents::Incidents;
 use self::options::Coraza;
 use super::Absent;
 use super::config::typed;
-use super::guests::OnFailure;
+use super::on_failure::OnFailure;
 use crate::cores::{is_sweep_due, lock};
 use crate::middleware::{BuildContext, BuildError, Shared};
 

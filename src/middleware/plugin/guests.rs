@@ -7,6 +7,7 @@ use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::on_failure::OnFailure;
 use super::{Absent, firewall};
 use crate::config::decode::nearest_of;
 use crate::config::value::Duration;
@@ -44,17 +45,6 @@ pub(crate) struct PluginSettings {
     /// Our own. Where the plugin traps, is busy or cannot be loaded, `closed` refuses the request, and `open` lets it pass as it
     /// came. Default: closed.
     pub(crate) on_failure: OnFailure,
-}
-
-/// What becomes of a request whose plugin fails.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum OnFailure {
-    /// It is refused.
-    #[default]
-    Closed,
-    /// It passes.
-    Open,
 }
 
 /// A plugin, compiled.

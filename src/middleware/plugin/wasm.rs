@@ -7,7 +7,8 @@ use async_trait::async_trait;
 use pontoon_wasm::{Failure, Limits, LoadError, Module, Mount, Pool, Settings, Verdict};
 use tracing::error;
 
-use super::guests::{Guest, Instances, OnFailure, PluginSettings, Usage};
+use super::guests::{Guest, Instances, PluginSettings, Usage};
+use super::on_failure::OnFailure;
 use super::{answer_with_id, new_id};
 use crate::http::{Body, Exchange, ProxyError, Request, Response};
 use crate::middleware::{Middleware, Next, broken_off, status_response};

@@ -20,7 +20,7 @@ use crate::config::template::Template;
 use crate::config::value::Secret;
 use crate::http::{Exchange, Request, Response};
 use crate::middleware::plugin::config::typed;
-use crate::middleware::plugin::guests::OnFailure;
+use crate::middleware::plugin::on_failure::OnFailure;
 use crate::middleware::{BuildContext, Next, Shared};
 use crate::observe::seldom;
 
