@@ -1,7 +1,6 @@
 //! Whether this peer hears the news of its cluster, and if not, why: told to whoever asks it, and to the other peers.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 
@@ -32,7 +31,7 @@ pub(crate) struct Health {
     lead: Arc<Lead>,
     histories: Arc<Histories>,
     /// Bits of [`Hold`].
-    holds: AtomicU8,
+    holds: Mutex<u8>,
     /// What the user of this package tells of this peer.
     report: watch::Sender<PeerReport>,
     /// See [`Health::tell_news`].
@@ -47,7 +46,7 @@ impl Health {
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
             histories,
-            holds: AtomicU8::new(0),
+            holds: Mutex::new(0),
             report: watch::Sender::default(),
             condition: watch::Sender::default(),
         }
@@ -56,12 +55,10 @@ impl Health {
     /// Has this peer stand for election only while nothing speaks against it.
     pub(crate) fn hold_elections(&self, why: Hold, held: bool) {
         let bit = why as u8;
-        let before = if held {
-            self.holds.fetch_or(bit, Ordering::SeqCst) | bit
-        } else {
-            self.holds.fetch_and(!bit, Ordering::SeqCst) & !bit
-        };
-        self.raft.runtime_config().elect(before == 0);
+        // Locked until Raft is told: of two callers the slower one could else leave elections off for good.
+        let mut holds = crate::lock(&self.holds);
+        *holds = if held { *holds | bit } else { *holds & !bit };
+        self.raft.runtime_config().elect(*holds == 0);
     }
 
     /// Why this peer hears no news.
