@@ -43,8 +43,15 @@ pub(crate) enum FetchError {
     #[error("the body has more than {0} bytes")]
     TooLarge(usize),
     /// A redirect that cannot be followed.
-    #[error("redirect to `{location}`: {problem}")]
+    #[error("redirect to `{}`: {problem}", without_secrets(.location))]
     Redirect { location: String, problem: &'static str },
+}
+
+/// A URL as log and API may show it: without a login, and without its query, where a signed one has its secret.
+pub(crate) fn without_secrets(url: &str) -> String {
+    let url = url.split('?').next().unwrap_or_default();
+    let authority = url.split('/').nth(2).unwrap_or_default();
+    url.replacen(authority, authority.rsplit('@').next().unwrap_or_default(), 1)
 }
 
 impl Server {
@@ -285,6 +292,13 @@ mod tests {
         for location in ["//b.test/c", "http://", "/a b"] {
             assert_eq!(resolve("/a/here", location), None, "{location}");
         }
+    }
+
+    #[test]
+    fn a_refused_redirect_is_told_without_its_secrets() {
+        let location = "https://ann:pw@b.test/c?signature=1".to_owned();
+        let error = FetchError::Redirect { location, problem: "no" };
+        assert_eq!(error.to_string(), "redirect to `https://b.test/c`: no");
     }
 
     #[test]

@@ -302,7 +302,7 @@ pub(crate) fn read(path: &Path) -> Result<Bytes, Error> {
 }
 
 pub(super) async fn download(url: &str) -> Result<Bytes, Error> {
-    let shown = without_secrets(url);
+    let shown = upstream::without_secrets(url);
     let fetched = async {
         let uri: http::Uri = url.parse()?;
         let server =
@@ -318,11 +318,4 @@ pub(super) async fn download(url: &str) -> Result<Bytes, Error> {
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(response.into_body())
     };
     fetched.await.map_err(|source| Error::Download { url: shown.clone(), source })
-}
-
-/// A URL as log and API may show it: without a login, and without its query, where a signed one has its secret.
-pub(super) fn without_secrets(url: &str) -> String {
-    let url = url.split('?').next().unwrap_or_default();
-    let authority = url.split('/').nth(2).unwrap_or_default();
-    url.replacen(authority, authority.rsplit('@').next().unwrap_or_default(), 1)
 }
