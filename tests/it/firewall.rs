@@ -113,7 +113,7 @@ async fn a_request_counts_once_for_a_proposal_however_many_of_its_values_match()
     let guarded = Guarded::start("", json!({"mode": "detect", "directives": [RULE]})).await;
     assert_eq!(guarded.get("/wiki?text=forbidden&text=forbidden2").await.status, 200);
     let told = guarded.command(&["proposals"]).await;
-    assert!(told.contains(": 1 request(s) of 1 client(s)"), "{told}");
+    assert!(told.contains(": 1 request of 1 client"), "{told}");
 }
 
 #[tokio::test]

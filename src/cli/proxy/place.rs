@@ -78,7 +78,7 @@ impl Site {
         }
     }
 
-    /// The same site on `port`, as it is typed.
+    /// This site on `port`, as it is typed.
     pub(super) fn on_port(&self, port: u16) -> String {
         let scheme = if self.secure { "https://" } else { "" };
         let place = match (&self.host, self.address) {
