@@ -142,5 +142,8 @@ pub(super) async fn fill(peer: usize, peers: &mut Peers) -> anyhow::Result<Begun
 
 /// It hears the news again by itself.
 pub(super) fn make_room(peer: usize, peers: &Peers) -> anyhow::Result<()> {
-    std::fs::remove_file(peers.data(peer).join(FILLER)).context("making room on a disk")
+    let data = peers.data(peer);
+    std::fs::remove_file(data.join(FILLER)).context("making room on a disk")?;
+    // The next fault may be one of power, which would bring the file back for good.
+    std::fs::File::open(data)?.sync_all().context("syncing the room on a disk")
 }
