@@ -22,6 +22,7 @@ mod map;
 mod members;
 mod membership;
 mod metrics;
+mod numbering;
 mod peer;
 mod places;
 mod proposals;

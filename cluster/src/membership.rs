@@ -169,9 +169,11 @@ impl Identity {
             let (name, found) = (name.to_owned(), identity.name);
             return Err(Error::OtherName { name, found });
         }
-        // More than a number of starts: with an old copy of the data those would be counted again, and what this peer asks for
-        // would get the answers that it had then.
-        identity.boot = clock::now_ms().max(identity.boot + 1);
+        // Two starts from copies of the same data must differ: by the clock, or by chance where that is behind the last start.
+        let (now, mut step) = (clock::now_ms(), [0; 2]);
+        secret::random(&mut step)?;
+        let step = 1 + u64::from(u16::from_be_bytes(step));
+        identity.boot = if now > identity.boot { now } else { identity.boot + step };
         match identity.save(directory) {
             Ok(()) => Ok((identity, None)),
             Err(Error::Store(error)) if is_known && error.is_for_want_of_room() => {

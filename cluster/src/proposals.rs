@@ -1,6 +1,6 @@
 //! Carrying commands to the leader, and putting them into the log as the leader.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::base::Base;
 use crate::clock::{self, Stamps};
 use crate::codec::{self, proto};
-use crate::command::{COMMAND_BYTES_MAX, Command, Outcome, Proposal, Proposer, Reply, Revision};
+use crate::command::{COMMAND_BYTES_MAX, Command, Outcome, Proposal, Reply, Revision};
 use crate::contacts::Contacts;
 use crate::lead::Lead;
 use crate::metrics::Counters;
+use crate::numbering::Numbering;
 use crate::raft::network::LARGE_BYTES;
 use crate::raft::state_machine::Shared;
 use crate::raft::{Encoded, Raft};
@@ -80,14 +81,13 @@ pub(crate) enum Attempt {
 pub(crate) struct Proposals {
     /// The id of this peer.
     own: u64,
-    boot: u64,
     timing: Timing,
     raft: Raft,
     shared: Arc<Shared>,
     contacts: Arc<Contacts>,
     lead: Arc<Lead>,
     counters: Arc<Counters>,
-    sequence: AtomicU64,
+    numbering: Mutex<Numbering>,
     stamps: Mutex<Stamps>,
     units: Semaphore,
 }
@@ -96,14 +96,13 @@ impl Proposals {
     pub(crate) fn new(base: &Base) -> Self {
         Self {
             own: base.identity.id,
-            boot: base.identity.boot,
             timing: base.timing,
             raft: base.raft.clone(),
             shared: Arc::clone(&base.shared),
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
             counters: Arc::clone(&base.counters),
-            sequence: AtomicU64::new(0),
+            numbering: Mutex::new(Numbering::new(base.identity.id, base.identity.boot)),
             stamps: Mutex::default(),
             units: Semaphore::new(UNITS),
         }
@@ -121,8 +120,7 @@ impl Proposals {
     /// Proposes a command, whatever the level of the cluster.
     pub(crate) async fn carry(&self, command: Command) -> Result<Applied, ProposeError> {
         let start = Instant::now();
-        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
-        let proposer = Proposer { peer: self.own, boot: self.boot, sequence };
+        let proposer = lock(&self.numbering).next(&self.shared.read().state.answers);
         let message =
             codec::proposal_to(&Proposal { command, stamp_ms: 0, wall_ms: None, proposer });
         let bytes = message.encoded_len();

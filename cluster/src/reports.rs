@@ -133,8 +133,10 @@ impl Reports {
         let silent = before
             .as_ref()
             .is_some_and(|before| before.silent && before.report.boot == report.boot);
+        // Starts have no order: one from a copy of the data may have a lower number.
         if let Some(Seen { report: before, .. }) = before
-            && (before.boot, before.number) > (report.boot, report.number)
+            && before.boot == report.boot
+            && before.number > report.number
         {
             report = before;
         }

@@ -380,6 +380,31 @@ fn copy(from: &Path, to: &Path) {
 /// at the leader, which found that the peer had lost entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_with_an_old_copy_of_its_data_writes_and_ends_no_leader() {
+    writes_after_going_back_to_a_copy(&[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_made_after_a_start_in_the_future_loses_no_write() {
+    writes_after_going_back_to_a_copy(&["three", "old"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_has_forgotten_a_start_in_the_future_writes_again() {
+    writes_after_going_back_to_a_copy(&["three"]).await;
+}
+
+/// Leaves what one start with a wrong clock leaves.
+fn has_started_in_the_future(data: &Path) {
+    let file = data.join("identity.json");
+    let mut identity: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    identity["boot"] = (1_u64 << 42).into();
+    identity.as_object_mut().unwrap().remove("checksum");
+    std::fs::write(file, identity.to_string()).unwrap();
+}
+
+/// `ahead`: the data directories that have known a wrong clock; `old` is the copy of `three`.
+async fn writes_after_going_back_to_a_copy(ahead: &[&str]) {
     let peers = Peers::new();
     let mut clusters = peers.start_all().await;
     let revision = stored(&clusters[0], "before", "the copy").await;
@@ -388,6 +413,9 @@ async fn a_peer_with_an_old_copy_of_its_data_writes_and_ends_no_leader() {
     three.shutdown().await;
     let (data, old) = (peers.data_dir("three"), peers.data_dir("old"));
     copy(&data, &old);
+    for name in ahead {
+        has_started_in_the_future(&peers.data_dir(name));
+    }
     let three = peers.start("three").await;
     for number in 0..5 {
         stored(&three, "after", &number.to_string()).await;
@@ -396,6 +424,10 @@ async fn a_peer_with_an_old_copy_of_its_data_writes_and_ends_no_leader() {
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&old, &data).unwrap();
     clusters.push(peers.start("three").await);
+    if !ahead.is_empty() {
+        // Until it has heard what it has forgotten, the outcome of a write may be unknown.
+        reaches(&clusters[2], stored(&clusters[0], "later", "on").await).await;
+    }
     let revision = stored(&clusters[2], "again", "written").await;
     for cluster in &clusters {
         reaches(cluster, revision).await;
