@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::limit::Cashier;
@@ -27,6 +28,7 @@ use crate::middleware::claimed::{Names, claim};
 use crate::middleware::user_field::UserField;
 use crate::middleware::{BuildContext, Next, Shared};
 use crate::replica::limits::budgets::OnNoQuorum;
+use crate::task::run_blocking;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -140,10 +142,8 @@ impl Guard {
             return known;
         }
         let given = if self.is_encoded { STANDARD.decode(given).ok()? } else { given.into_bytes() };
-        let (turn, secrets) =
-            (self.comparisons.clone().acquire_owned().await, self.secrets.clone());
-        let fitting = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+        let (runtime, secrets) = (Handle::current(), self.secrets.clone());
+        let fitting = run_blocking(&runtime, &self.comparisons, move || {
             secrets.iter().find(|(hash, _)| hash.fits(&given)).map(|(_, key)| key.clone())
         });
         let key = fitting.await.ok()??;
