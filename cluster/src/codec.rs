@@ -171,7 +171,7 @@ fn operation_of(operation: proto::command::Operation) -> Result<Operation, Error
 }
 
 pub(crate) fn proposal_to(proposal: &Proposal) -> proto::Proposal {
-    let Proposal { command, stamp_ms, wall_ms, proposer } = proposal;
+    let Proposal { command, stamp_ms, wall_ms, passed_ms, proposer } = proposal;
     proto::Proposal {
         command: Some(proto::Command {
             operation: Some(operation_to(&command.operation)),
@@ -185,6 +185,7 @@ pub(crate) fn proposal_to(proposal: &Proposal) -> proto::Proposal {
         }),
         stamp_ms: *stamp_ms,
         wall_ms: *wall_ms,
+        passed_ms: *passed_ms,
         proposer: Some(proto::Proposer {
             peer: proposer.peer,
             boot: proposer.boot,
@@ -213,6 +214,7 @@ pub(crate) fn proposal_of(bytes: Bytes) -> Result<Proposal, Error> {
         command: Command { operation, author: command.author, idempotency },
         stamp_ms: message.stamp_ms,
         wall_ms: message.wall_ms,
+        passed_ms: message.passed_ms,
         proposer: Proposer {
             peer: proposer.peer,
             boot: proposer.boot,

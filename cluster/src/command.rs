@@ -250,5 +250,7 @@ pub(crate) struct Proposal {
     pub(crate) stamp_ms: u64,
     /// Milliseconds since 1970 as the leader's clock shows them; older releases do not tell.
     pub(crate) wall_ms: Option<u64>,
+    /// See [`crate::clock::Stamp::passed_ms`]; older releases do not tell.
+    pub(crate) passed_ms: Option<u64>,
     pub(crate) proposer: Proposer,
 }

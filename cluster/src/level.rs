@@ -12,7 +12,7 @@ use crate::command::Operation;
 /// |---|---|---|
 /// | 1 | 0.1 | documents |
 /// | 2 | format 1 | levels, joining and leaving, learned sessions |
-/// | 3 | this one | what people wrote has a history of its own, with the time of the wall clock |
+/// | 3 | this one | what people wrote has a history of its own, with the time of the wall clock; idempotency keys outlast a leap of that clock |
 ///
 /// What a release adds has one level, however many things it is; name them here.
 pub(crate) const OWN: u32 = 3;
@@ -20,6 +20,9 @@ pub(crate) const OWN: u32 = 3;
 /// From this level on people's changes and those of providers are remembered apart, each with the time that the leader's wall
 /// clock showed. Before, all peers have to keep what older releases keep.
 pub(crate) const APART: u32 = 3;
+
+/// From this level on idempotency keys age only by time that a leader has seen pass.
+pub(crate) const LEAPS: u32 = 3;
 
 /// The level from which on an operation may be proposed.
 pub(crate) fn needed(operation: &Operation) -> u32 {

@@ -121,8 +121,13 @@ impl Proposals {
     pub(crate) async fn carry(&self, command: Command) -> Result<Applied, ProposeError> {
         let start = Instant::now();
         let proposer = lock(&self.numbering).next(&self.shared.read().state.answers);
-        let message =
-            codec::proposal_to(&Proposal { command, stamp_ms: 0, wall_ms: None, proposer });
+        let message = codec::proposal_to(&Proposal {
+            command,
+            stamp_ms: 0,
+            wall_ms: None,
+            passed_ms: None,
+            proposer,
+        });
         let bytes = message.encoded_len();
         if bytes > COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge(bytes));
@@ -221,7 +226,9 @@ impl Proposals {
         if !self.lead.leads() {
             return Attempt::NoQuorum;
         }
-        message.stamp_ms = self.stamp();
+        let stamp = self.stamp();
+        message.stamp_ms = stamp.ms;
+        message.passed_ms = Some(stamp.passed_ms);
         message.wall_ms = Some(clock::now_ms());
         let proposal = Encoded(Bytes::from(message.encode_to_vec()));
         match timeout(limit, self.raft.client_write(proposal)).await {
@@ -231,7 +238,7 @@ impl Proposals {
     }
 
     /// The leader's clock, made to rise with every command.
-    fn stamp(&self) -> u64 {
+    fn stamp(&self) -> clock::Stamp {
         let applied = self.shared.read().state.stamp_ms;
         lock(&self.stamps).next(clock::now_ms(), Instant::now(), applied)
     }

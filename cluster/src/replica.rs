@@ -146,9 +146,15 @@ impl Alone {
         let mut replicated = self.shared.write();
         let index = replicated.applied.map_or(0, |id| id.index) + 1;
         let wall_ms = clock::now_ms();
-        let stamp_ms = stamps.next(wall_ms, Instant::now(), replicated.state.stamp_ms);
+        let stamp = stamps.next(wall_ms, Instant::now(), replicated.state.stamp_ms);
         let proposer = Proposer { peer: 0, boot: 0, sequence: index };
-        let proposal = Proposal { command, stamp_ms, wall_ms: Some(wall_ms), proposer };
+        let proposal = Proposal {
+            command,
+            stamp_ms: stamp.ms,
+            wall_ms: Some(wall_ms),
+            passed_ms: Some(stamp.passed_ms),
+            proposer,
+        };
         let outcome = replicated.state.apply(Position { index, term: TERM }, &proposal);
         replicated.applied = Some(log_id(TERM, index));
         drop(replicated);

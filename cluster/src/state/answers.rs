@@ -12,6 +12,8 @@ const ANSWERS_MAX: usize = 8192;
 const PEERS_MAX: usize = 64;
 /// How long an idempotency key is kept, in milliseconds of stamps.
 const KEY_MS: u64 = 24 * 60 * 60 * 1000;
+/// A step of the stamps that exceeds the time which has passed by less than this is no leap.
+const LEAP_MS_MIN: u64 = 60 * 1000;
 /// Most idempotency keys kept.
 const KEYS_MAX: usize = 10_000;
 
@@ -102,6 +104,20 @@ impl Answers {
         self.remembered.insert(key, remembered);
         while self.order.len() > KEYS_MAX {
             self.drop_oldest();
+        }
+    }
+
+    /// Keys do not age by a step of the stamps that nobody has seen pass: a repetition may be only seconds behind its request.
+    pub(super) fn skip(&mut self, leap_ms: u64) {
+        if leap_ms < LEAP_MS_MIN {
+            return;
+        }
+        // One less, so that the newest key stays before the stamp of the command that leaps.
+        let later = |stamp_ms: u64| stamp_ms + (leap_ms - 1);
+        let order = std::mem::take(&mut self.order).into_iter();
+        self.order = order.map(|(stamp_ms, key)| (later(stamp_ms), key)).collect();
+        for remembered in self.remembered.values_mut() {
+            remembered.stamp_ms = later(remembered.stamp_ms);
         }
     }
 

@@ -74,7 +74,11 @@ impl State {
     /// Carries out a command. None: it was sent twice, and its answer is no longer known.
     pub(crate) fn apply(&mut self, position: Position, proposal: &Proposal) -> Option<Outcome> {
         let wall_ms = proposal.wall_ms.filter(|_| self.level() >= level::APART);
-        self.stamp_ms = proposal.stamp_ms.max(self.stamp_ms.saturating_add(1));
+        let stamp_ms = proposal.stamp_ms.max(self.stamp_ms.saturating_add(1));
+        if let Some(passed_ms) = proposal.passed_ms.filter(|_| self.level() >= level::LEAPS) {
+            self.answers.skip((stamp_ms - self.stamp_ms).saturating_sub(passed_ms));
+        }
+        self.stamp_ms = stamp_ms;
         self.answers.expire(self.stamp_ms);
         match self.answers.look_up(&proposal.proposer) {
             Known::Answered(outcome) => return Some(outcome),

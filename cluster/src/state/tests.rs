@@ -12,7 +12,7 @@ fn position(index: u64) -> Position {
 
 fn proposal(sequence: u64, command: Command) -> Proposal {
     let proposer = Proposer { peer: 1, boot: 1, sequence };
-    Proposal { command, stamp_ms: 1000, wall_ms: None, proposer }
+    Proposal { command, stamp_ms: 1000, wall_ms: None, passed_ms: None, proposer }
 }
 
 fn entries(list: &[(&str, &str)]) -> Vec<(String, Value)> {
@@ -148,6 +148,30 @@ fn an_idempotency_key_holds_for_a_day_and_one_command() {
     late.stamp_ms += 25 * 60 * 60 * 1000;
     let late = state.apply(position(5), &late).unwrap();
     assert!(matches!(late.reply, Reply::Stored { .. }));
+}
+
+#[test]
+fn idempotency_keys_outlast_a_leap_of_the_clock_but_not_a_quiet_day() {
+    const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+    let keyed = |state: &mut State, index, key, step_ms: u64, passed_ms| {
+        let command = Command {
+            idempotency: Some(idempotency(key, "1")),
+            ..Command::patch(set("a", key, Expected::Any), "t")
+        };
+        let (stamp_ms, passed_ms) = (state.stamp_ms + step_ms, Some(passed_ms));
+        let proposal = Proposal { stamp_ms, passed_ms, ..proposal(index, command) };
+        state.apply(position(index), &proposal).unwrap().revision.0
+    };
+    let mut state = State { level: level::LEAPS, ..State::default() };
+    assert_eq!(keyed(&mut state, 1, "k", 1000, 0), 1);
+    assert_eq!(keyed(&mut state, 2, "l", 3000 * DAY_MS, 0), 2);
+    assert_eq!(keyed(&mut state, 3, "k", 2 * DAY_MS, 500), 1);
+    assert_eq!(state.answers.all_remembered().count(), 2);
+    assert_eq!(keyed(&mut state, 4, "k", DAY_MS, DAY_MS), 4);
+
+    let mut state = State { level: level::LEAPS - 1, ..State::default() };
+    assert_eq!(keyed(&mut state, 1, "k", 1000, 0), 1);
+    assert_eq!(keyed(&mut state, 2, "k", 2 * DAY_MS, 0), 2, "as peers of the release before");
 }
 
 #[test]
@@ -290,7 +314,13 @@ fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
     let one = one.prop_map(|(operation, key, stamp_ms, peer, boot, sequence)| {
         let idempotency = key.map(|key| idempotency(&key, "r"));
         let command = Command { operation, author: "t".into(), idempotency };
-        Proposal { command, stamp_ms, wall_ms: None, proposer: Proposer { peer, boot, sequence } }
+        Proposal {
+            command,
+            stamp_ms,
+            wall_ms: None,
+            passed_ms: None,
+            proposer: Proposer { peer, boot, sequence },
+        }
     });
     prop::collection::vec(one, 0..40)
 }
