@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 use crate::base::Base;
+use crate::codec::proto;
 use crate::contacts::Contacts;
 use crate::histories::Histories;
 use crate::lead::Lead;
@@ -96,8 +97,13 @@ impl Health {
     }
 
     /// Looks at what `leader` wants this peer to take. False: it contradicts what was applied here.
-    pub(crate) fn follows_from(&self, leader: u64, ids: impl Iterator<Item = LogId>) -> bool {
-        let contradicts = self.histories.contradict(ids);
+    pub(crate) fn follows_from(
+        &self,
+        leader: u64,
+        ids: impl IntoIterator<Item = LogId>,
+        openings: &[proto::Opening],
+    ) -> bool {
+        let contradicts = self.histories.contradict(ids, openings);
         if contradicts {
             self.note_history(leader, true);
         }

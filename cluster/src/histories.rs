@@ -29,15 +29,20 @@ impl Histories {
         Self { shared, contacts, strangers: Mutex::default() }
     }
 
-    /// Whether this peer has applied something else than another one that has applied `id`.
-    pub(crate) fn contradicts(&self, id: Option<&proto::LogId>) -> bool {
-        id.is_some_and(|id| self.contradict([codec::log_id_of(id)]))
+    /// Whether this peer has applied something else than another one that reports this.
+    pub(crate) fn contradicts(&self, report: &proto::Report) -> bool {
+        self.contradict(report.applied.as_ref().map(codec::log_id_of), report.opening.as_slice())
     }
 
-    /// Whether one of `ids` contradicts what this peer has applied.
-    pub(crate) fn contradict(&self, ids: impl IntoIterator<Item = LogId>) -> bool {
+    /// Whether one of `ids` or `openings` contradicts what this peer has applied.
+    pub(crate) fn contradict(
+        &self,
+        ids: impl IntoIterator<Item = LogId>,
+        openings: &[proto::Opening],
+    ) -> bool {
         let replicated = self.shared.read();
         ids.into_iter().any(|id| replicated.contradicts(id))
+            || openings.iter().any(|opening| replicated.openings.contradict(opening))
     }
 
     /// Notes whether the history of `peer` contradicts that of this one; says whether that is news.

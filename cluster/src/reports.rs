@@ -99,13 +99,17 @@ impl Reports {
         let number = self.count.fetch_add(1, Ordering::Relaxed) + 1;
         let revision = *self.shared.applied().borrow();
         let report = report_to(&self.health.report().borrow(), &self.release, revision);
-        let applied = self.shared.read().applied;
+        let (applied, opening) = {
+            let replicated = self.shared.read();
+            (replicated.applied, replicated.openings.newest())
+        };
         let trouble = self.health.trouble().unwrap_or_default();
         proto::Report {
             boot: self.identity.boot,
             number,
             ready: report.ready && trouble.is_empty(),
             applied: applied.as_ref().map(codec::log_id_to),
+            opening,
             trouble,
             ..report
         }
@@ -162,8 +166,7 @@ impl Reports {
         match answer {
             Ok(response) => {
                 if let Some(report) = response.report {
-                    let differs =
-                        response.contradicts || self.histories.contradicts(report.applied.as_ref());
+                    let differs = response.contradicts || self.histories.contradicts(&report);
                     self.health.note_history(id, differs);
                     self.saw(id, report);
                 }

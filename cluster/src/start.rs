@@ -158,7 +158,11 @@ async fn run(options: Options, stop: CancellationToken) -> Result<Started, Error
         Acquaintances::open(&identity, Arc::clone(&shared), backend.as_ref(), writer)?;
     let acquaintances = Arc::new(acquaintances);
     let links = Arc::new(Links::new(tls.clone(), Arc::clone(&acquaintances)));
-    let network = Network { links: Arc::clone(&links), heartbeat: options.heartbeat_interval };
+    let network = Network {
+        links: Arc::clone(&links),
+        shared: Arc::clone(&shared),
+        heartbeat: options.heartbeat_interval,
+    };
     log.step_down(identity.id).await.map_err(|error| Error::Raft(error.to_string()))?;
     if stale {
         log.try_disk().await.map_err(|error| Error::Raft(error.to_string()))?;

@@ -166,6 +166,7 @@ pub(crate) fn report_to(report: &PeerReport, release: &str, revision: Revision) 
         level: level::OWN,
         providers: report.providers.iter().cloned().collect(),
         applied: None,
+        opening: None,
         trouble: String::new(),
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod changes;
 pub(crate) mod log;
 pub(crate) mod network;
+pub(crate) mod openings;
 pub(crate) mod recovery;
 pub(crate) mod reigns;
 pub(crate) mod state_machine;

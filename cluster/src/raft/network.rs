@@ -14,6 +14,7 @@ use openraft::raft::{
 };
 use tokio::task::JoinHandle;
 
+use super::state_machine::Shared;
 use super::{Encoded, LogId, Peer, RaftEntry, Types, Vote};
 use crate::codec::{self, proto};
 use crate::transport::client::{Failure, Link, Links, Purpose};
@@ -29,6 +30,7 @@ type Rpc<E = openraft::error::Infallible> = RPCError<u64, Peer, RaftError<u64, E
 
 pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
+    pub(crate) shared: Arc<Shared>,
     pub(crate) heartbeat: Duration,
 }
 
@@ -39,7 +41,8 @@ impl RaftNetworkFactory<Types> for Network {
         // openraft asks for a client at each election and each linearizable read.
         let link = self.links.kept(Purpose::Raft, target, peer);
         let bulk = self.links.kept(Purpose::Bulk, target, peer);
-        Connection { link, bulk, target, heartbeat: self.heartbeat, large: None }
+        let shared = Arc::clone(&self.shared);
+        Connection { link, bulk, shared, target, heartbeat: self.heartbeat, large: None }
     }
 }
 
@@ -67,6 +70,7 @@ pub(crate) struct Connection {
     link: Link,
     /// For what is large.
     bulk: Link,
+    shared: Arc<Shared>,
     target: u64,
     heartbeat: Duration,
     large: Option<Large>,
@@ -83,13 +87,17 @@ fn weight(entry: &RaftEntry) -> usize {
     }
 }
 
-async fn send(link: &Link, request: &AppendEntriesRequest<Types>) -> Appended {
+async fn send(link: &Link, shared: &Shared, request: &AppendEntriesRequest<Types>) -> Appended {
+    let first = request.prev_log_id.or(request.entries.first().map(|entry| entry.log_id));
+    let last = request.entries.last().map(|entry| entry.log_id).or(first);
+    let openings = first.zip(last).map(|(first, last)| shared.read().openings.between(first, last));
     let message = proto::AppendRequest {
         caller: None,
         vote: Some(codec::vote_to(&request.vote)),
         previous: request.prev_log_id.as_ref().map(codec::log_id_to),
         entries: request.entries.iter().map(codec::entry_to).collect(),
         committed: request.leader_commit.as_ref().map(codec::log_id_to),
+        openings: openings.unwrap_or_default(),
     };
     let response = link.append(message, LARGE_TIMEOUT).await?;
     match response.result() {
@@ -113,6 +121,7 @@ impl Connection {
     /// heartbeats beside it keep the follower from calling an election meanwhile.
     async fn append_large(&mut self, request: AppendEntriesRequest<Types>) -> Appended {
         let (link, bulk, heartbeat) = (self.link.clone(), self.bulk.clone(), self.heartbeat);
+        let shared = Arc::clone(&self.shared);
         let begin = |request: AppendEntriesRequest<Types>| {
             let run = async move {
                 let beat = AppendEntriesRequest {
@@ -121,13 +130,13 @@ impl Connection {
                     entries: Vec::new(),
                     leader_commit: None,
                 };
-                let sent = send(&bulk, &request);
+                let sent = send(&bulk, &shared, &request);
                 tokio::pin!(sent);
                 loop {
                     tokio::select! {
                         result = &mut sent => return result,
                         () = tokio::time::sleep(heartbeat) => {
-                            if let Err(error) = send(&link, &beat).await {
+                            if let Err(error) = send(&link, &shared, &beat).await {
                                 tracing::debug!(%error, "heartbeat failed");
                             }
                         }
@@ -172,7 +181,7 @@ impl RaftNetwork<Types> for Connection {
         let result = if request.entries.iter().map(weight).sum::<usize>() > LARGE_BYTES {
             self.append_large(request).await
         } else {
-            send(&self.link, &request).await
+            send(&self.link, &self.shared, &request).await
         };
         result.map_err(|failure| unreachable(&failure))
     }

@@ -2,12 +2,13 @@
 //!
 //! Raft promises that what one peer has applied at an index, all apply there. Where most peers were put back from old copies
 //! of their data they have forgotten what they acknowledged, and agree on something else: that shows here, however far the
-//! logs themselves go back. An entry is known by its index and its leader, since a leader gives an index once.
+//! logs themselves go back. An entry is known by its index and its leader, since a leader gives an index once; where it has
+//! forgotten that it has led, by [`super::openings`].
 
 use super::LogId;
 
 /// Most leaders that are remembered; of older entries nobody can tell.
-const REIGNS_MAX: usize = 1024;
+pub(super) const REIGNS_MAX: usize = 1024;
 
 /// The first entry that each leader has committed, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

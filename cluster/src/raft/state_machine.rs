@@ -14,6 +14,7 @@ use prost::Message as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::openings::Openings;
 use super::reigns::Reigns;
 use super::{LogId, RaftEntry, SnapshotMeta, StorageError, StoredMembership, Types, log};
 use crate::codec::{self, proto};
@@ -33,6 +34,7 @@ pub(crate) struct Replicated {
     pub(crate) membership: StoredMembership,
     pub(crate) state: State,
     pub(crate) reigns: Reigns,
+    pub(crate) openings: Openings,
 }
 
 impl Replicated {
@@ -44,6 +46,7 @@ impl Replicated {
             EntryPayload::Normal(proposal) => {
                 let proposal = codec::proposal_of(proposal.0)?;
                 let position = Position { index: id.index, term: id.leader_id.term };
+                self.openings.note(id, proposal.wall_ms.unwrap_or(proposal.stamp_ms));
                 self.state.apply(position, &proposal)
             }
             EntryPayload::Membership(membership) => {
@@ -140,6 +143,7 @@ fn encode(replicated: &Replicated, id: &str) -> Vec<u8> {
         state: Some(codec::state_to(&replicated.state)),
         id: id.to_owned(),
         reigns: replicated.reigns.all().iter().map(codec::log_id_to).collect(),
+        openings: replicated.openings.all(),
     };
     message.encode_to_vec()
 }
@@ -160,7 +164,8 @@ fn decode(bytes: Vec<u8>) -> Result<(Replicated, SnapshotMeta), codec::Error> {
     if let Some(applied) = applied {
         reigns.note(applied);
     }
-    Ok((Replicated { applied, membership, state, reigns }, meta))
+    let openings = Openings::of(&message.openings);
+    Ok((Replicated { applied, membership, state, reigns, openings }, meta))
 }
 
 fn saving(error: &(impl std::error::Error + 'static)) -> StorageError {

@@ -246,16 +246,18 @@ impl Peers for Service {
         &self,
         request: Request<proto::AppendRequest>,
     ) -> Answer<proto::AppendResponse> {
-        let message = request.into_inner();
+        let mut message = request.into_inner();
         let caller = self.check(message.caller.as_ref()).await?;
         self.check_raft(caller.as_ref())?;
+        let openings = std::mem::take(&mut message.openings);
         let request = append_of(message).map_err(|error| malformed(&error))?;
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         // One that leads no more may send what others have replaced: Raft tells it.
         let leads = self.0.base.log.vote().is_none_or(|known| request.vote >= known);
         let ids = request.prev_log_id.into_iter();
         let ids = ids.chain(request.entries.iter().map(|entry| entry.log_id));
-        if leads && !self.0.health.follows_from(caller.map_or(0, |caller| caller.target), ids) {
+        let leader = caller.map_or(0, |caller| caller.target);
+        if leads && !self.0.health.follows_from(leader, ids, &openings) {
             return Err(other_history());
         }
         let response = self.0.base.raft.append_entries(request).await;
@@ -307,7 +309,7 @@ impl Peers for Service {
             done: message.done,
         };
         let last = request.meta.last_log_id;
-        if !self.0.health.follows_from(caller.map_or(0, |caller| caller.target), last.into_iter()) {
+        if !self.0.health.follows_from(caller.map_or(0, |caller| caller.target), last, &[]) {
             return Err(other_history());
         }
         let arrived = last.filter(|_| request.done);
@@ -370,7 +372,7 @@ impl Peers for Service {
         }
         let mut contradicts = false;
         if let (Some(caller), Some(report)) = (message.caller, message.report) {
-            contradicts = self.0.histories.contradicts(report.applied.as_ref());
+            contradicts = self.0.histories.contradicts(&report);
             if contradicts {
                 self.0.health.note_history(caller.peer, true);
             }

@@ -438,6 +438,58 @@ async fn writes_after_going_back_to_a_copy(ahead: &[&str]) {
     }
 }
 
+/// Both histories have entries of one leader, term and index: only what they hold differs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_that_elect_their_leader_of_that_term_again_are_told_from_the_original() {
+    let peers = Peers::new();
+    let clusters = peers.start_all().await;
+    let revision = stored(&clusters[0], "before", "the copy").await;
+    for cluster in &clusters {
+        reaches(cluster, revision).await;
+    }
+    let term = clusters[0].status().term;
+    // `two` has stood for election in vain: so it has no leader's lease to wait for when `one` asks for its vote.
+    clusters[0].shutdown().await;
+    clusters[2].shutdown().await;
+    clusters[1].shutdown().await;
+    let two = peers.start("two").await;
+    timeout(LIMIT, two.leadership().wait_for(|now| now.term > term + 2)).await.unwrap().unwrap();
+    two.shutdown().await;
+    drop((clusters, two));
+    let patient =
+        async |name| started(Options { election_timeout: 2 * LIMIT, ..peers.options(name) }).await;
+    let old = |name| peers.data_dir(&format!("old-{name}"));
+    for name in ["one", "two"] {
+        copy(&peers.data_dir(name), &old(name));
+    }
+    let (two, one) = (patient("two").await, peers.start("one").await);
+    let revision = stored(&one, "lost", "write").await;
+    let three = patient("three").await;
+    reaches(&three, revision).await;
+    for cluster in [one, two, three] {
+        cluster.shutdown().await;
+    }
+    for name in ["one", "two"] {
+        std::fs::remove_dir_all(peers.data_dir(name)).unwrap();
+        std::fs::rename(old(name), peers.data_dir(name)).unwrap();
+    }
+    let (two, one) = (patient("two").await, peers.start("one").await);
+    for number in 0..3 {
+        stored(&one, "after", &number.to_string()).await;
+    }
+    let three = patient("three").await;
+    let deadline = Instant::now() + LIMIT;
+    while !three.status().peers.iter().any(|peer| peer.name == "three" && peer.trouble.is_some()) {
+        assert_eq!(value(&three, "after"), None, "it has mixed both histories");
+        assert!(Instant::now() < deadline, "it does not notice");
+        sleep(Duration::from_millis(20)).await;
+    }
+    assert_eq!((value(&three, "lost").as_deref(), value(&three, "after")), (Some("write"), None));
+    for cluster in [one, two, three] {
+        cluster.shutdown().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_quorum_refuses_writes_and_keeps_the_rest() {
     let peers = Peers::new();
