@@ -11,13 +11,29 @@ const PARTS_BITS: u32 = 2;
 /// From 128 µs to 134 s, and the one below.
 const BUCKETS: usize = 81;
 
+/// So many durations are kept one by one: most of many routers have few requests.
+const FEW_MAX: usize = 22;
+
 /// Counts of durations. Sums of two are those of all requests of both.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Durations([u32; BUCKETS]);
+#[derive(Debug, Clone)]
+pub(crate) struct Durations(Counts);
+
+#[derive(Debug, Clone)]
+enum Counts {
+    /// How many there are, and the bucket of each.
+    Few(u8, [u8; FEW_MAX]),
+    Many(Box<[u32; BUCKETS]>),
+}
 
 impl Default for Durations {
     fn default() -> Self {
-        Self([0; BUCKETS])
+        Self(Counts::Few(0, [0; FEW_MAX]))
+    }
+}
+
+impl PartialEq for Durations {
+    fn eq(&self, other: &Self) -> bool {
+        self.buckets() == other.buckets()
     }
 }
 
@@ -39,31 +55,75 @@ fn start_ms(bucket: usize) -> f64 {
 }
 
 impl Durations {
-    pub(super) fn note(&mut self, duration: Duration) {
-        if let Some(count) = self.0.get_mut(bucket(duration)) {
-            *count = count.saturating_add(1);
+    fn buckets(&self) -> [u32; BUCKETS] {
+        match &self.0 {
+            Counts::Many(counts) => **counts,
+            Counts::Few(length, few) => {
+                let mut counts = [0; BUCKETS];
+                for bucket in few.iter().take(usize::from(*length)) {
+                    if let Some(count) = counts.get_mut(usize::from(*bucket)) {
+                        *count += 1;
+                    }
+                }
+                counts
+            }
         }
     }
 
+    fn count(&mut self, bucket: usize, more: u32) {
+        if let Counts::Few(length, few) = &mut self.0 {
+            let end = length.saturating_add(u8::try_from(more).unwrap_or(u8::MAX));
+            if let Some(room) = few.get_mut(usize::from(*length)..usize::from(end)) {
+                room.fill(u8::try_from(bucket).unwrap_or(0));
+                *length = end;
+                return;
+            }
+            self.0 = Counts::Many(Box::new(self.buckets()));
+        }
+        if let Counts::Many(counts) = &mut self.0
+            && let Some(sum) = counts.get_mut(bucket)
+        {
+            *sum = sum.saturating_add(more);
+        }
+    }
+
+    /// Buckets that are not known here belong to the slowest.
+    fn add_counts(&mut self, counts: &[u32]) {
+        for (bucket, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+            self.count(bucket.min(BUCKETS - 1), *count);
+        }
+    }
+
+    pub(super) fn note(&mut self, duration: Duration) {
+        self.count(bucket(duration), 1);
+    }
+
     pub(crate) fn add(&mut self, other: &Self) {
-        for (sum, count) in self.0.iter_mut().zip(other.0) {
-            *sum = sum.saturating_add(count);
+        match &other.0 {
+            Counts::Many(counts) => self.add_counts(counts.as_slice()),
+            Counts::Few(length, few) => {
+                for bucket in few.iter().take(usize::from(*length)) {
+                    self.count(usize::from(*bucket), 1);
+                }
+            }
         }
     }
 
     /// Has what was counted before weigh half as much, `times` over.
     pub(super) fn fade(&mut self, times: u32) {
-        for count in &mut self.0 {
-            *count = count.checked_shr(times).unwrap_or(0);
+        if times > 0 {
+            let faded = self.buckets().map(|count| count.checked_shr(times).unwrap_or(0));
+            *self = Self::from_counts(&faded);
         }
     }
 
     /// Milliseconds that the `part` of all requests does not exceed; 0 without requests.
     pub(crate) fn percentile_ms(&self, part: f64) -> f64 {
-        let all: u64 = self.0.iter().copied().map(u64::from).sum();
+        let counts = self.buckets();
+        let all: u64 = counts.iter().copied().map(u64::from).sum();
         let wanted = all as f64 * part;
         let mut below = 0.0;
-        for (bucket, count) in self.0.iter().copied().map(f64::from).enumerate() {
+        for (bucket, count) in counts.into_iter().map(f64::from).enumerate() {
             if count > 0.0 && below + count >= wanted {
                 let (start, end) = (start_ms(bucket), start_ms(bucket + 1));
                 return start + (end - start) * ((wanted - below) / count).clamp(0.0, 1.0);
@@ -75,17 +135,13 @@ impl Durations {
 
     /// As another peer is told.
     pub(super) fn counts(&self) -> Vec<u32> {
-        self.0.to_vec()
+        self.buckets().to_vec()
     }
 
-    /// As another peer tells. Buckets that are not known here belong to the slowest.
+    /// As another peer tells.
     pub(super) fn from_counts(counts: &[u32]) -> Self {
         let mut durations = Self::default();
-        for (place, count) in counts.iter().enumerate() {
-            if let Some(sum) = durations.0.get_mut(place.min(BUCKETS - 1)) {
-                *sum = sum.saturating_add(*count);
-            }
-        }
+        durations.add_counts(counts);
         durations
     }
 }
@@ -97,6 +153,22 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn few_and_many_are_counted_alike(
+            parts in prop::collection::vec(prop::collection::vec(0_u64..9000, 0..30), 0..4),
+        ) {
+            let (mut sum, mut expected) = (Durations::default(), vec![0; BUCKETS]);
+            for part in parts {
+                let mut durations = Durations::default();
+                for duration in part.into_iter().map(Duration::from_micros) {
+                    durations.note(duration);
+                    expected[bucket(duration)] += 1;
+                }
+                sum.add(&durations);
+            }
+            prop_assert_eq!(sum.counts(), expected);
+        }
+
         #[test]
         fn a_duration_lies_in_its_bucket(micros in 128_u64..134_000_000) {
             let found = bucket(Duration::from_micros(micros));

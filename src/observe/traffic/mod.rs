@@ -33,7 +33,7 @@ const WAYS_MAX: usize = 16_384 + KEPT_MAX;
 const KEPT_MAX: usize = 8192;
 /// Seconds without a request after which a way leaves a table.
 const KEPT_SECONDS: u32 = 300;
-/// Names of each kind; beyond, new ones are not counted until others are an hour old. Each has about 1 kB.
+/// Names of each kind; beyond, new ones are not counted until others are an hour old. Each has up to 1 kB.
 const HOURS_MAX: usize = 32_768;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often names without requests are looked for, in seconds.
@@ -169,6 +169,8 @@ impl Traffic {
         for core in spare {
             let rest = std::mem::take(&mut core.rest);
             hours.all.add(now, rest, &std::mem::take(&mut core.rest_durations));
+            // Before it is thinned out, so that a table which fills each second keeps its room.
+            core.ways.shrink_to(core.ways.len() * 3 / 2);
             let mut kept = 0;
             core.ways.retain(|_, passed| {
                 if passed.count.requests > 0 {
