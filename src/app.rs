@@ -107,6 +107,10 @@ fn run_logged(start: Start<'_>, log: observe::log::Handle) -> Result<()> {
         .build()
         .context("starting the control plane's runtime")?;
     let cores = Cores::start().context("starting the data plane's runtimes")?;
+    for core in cores.handles() {
+        // It ends with its core, after the last connection.
+        Group::new(core.clone()).spawn(crate::http::batch::run());
+    }
     let result = control.block_on(serve(start, &cores, log, observers.clone()));
     cores.end();
     observers.shutdown();

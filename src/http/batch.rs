@@ -1,76 +1,192 @@
-//! Batches the writes of a busy core: all requests of one turn of its runtime are prepared first, then all are written.
+//! Write-behind for small messages: a core prepares all of one turn of its runtime, then sends them together.
 //!
-//! Our code and the kernel's TCP stack evict each other from the instruction cache, and a peer that gets several messages in a
-//! row is woken once. Nothing waits for more work to arrive.
+//! Our code and the kernel's TCP stack evict each other from the instruction cache, and each system call has its price. Nothing
+//! waits for more work to arrive. Whoever has queued a message goes on as if it were sent, and is woken only if its socket does
+//! not take all: an ordinary write then waits, or tells what is wrong.
 
-use std::cell::Cell;
+mod send;
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::task::Poll;
+use std::os::fd::AsRawFd as _;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
 
-use crate::cores;
+use self::send::{MESSAGES_MAX, Message, Sender};
+use super::splice::Socket;
+use crate::cores::lock;
 
-/// After a batch of one, so many writes go at once: on a quiet core yielding only costs.
-const BACKOFF_WRITES: u8 = 4;
+/// A batch is sent once it has so many bytes.
+const BYTES_MAX: usize = 64 * 1024;
 
 thread_local! {
-    /// Counts writes that join a batch, and those that leave one.
-    static EVENTS: Cell<u32> = const { Cell::new(0) };
-    static BACKOFF: Cell<u8> = const { Cell::new(0) };
+    static QUEUE: OnceCell<Arc<Mutex<Queue>>> = const { OnceCell::new() };
 }
 
-/// Before a write: lets the tasks that are ready now run first.
-pub(crate) async fn join() {
-    if cores::here().is_none() || BACKOFF.replace(BACKOFF.get().saturating_sub(1)) > 0 {
-        return;
-    }
-    let joined = count_event();
-    let mut has_yielded = false;
-    // tokio's `yield_now` would ask the kernel for more events first.
-    poll_fn(|cx| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
+/// Behind a lock, since a connection may be used or dropped by another thread while its message waits.
+struct Queue {
+    sender: Sender,
+    /// Of all messages, back to back: the copy costs less than a buffer each that has left the cache.
+    bytes: Vec<u8>,
+    messages: Vec<Message>,
+    /// The number of the first of them.
+    first: u64,
+    /// At most one for each connection.
+    unsent: BTreeMap<u64, Unsent>,
+    /// Of [`run`].
+    flusher: Waker,
+}
+
+/// A message of which the socket has not taken all.
+pub(crate) struct Unsent {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) written: usize,
+}
+
+impl Queue {
+    /// Gives whom to wake once the lock is released.
+    fn flush(&mut self) -> Vec<Waker> {
+        self.sender.send(&self.bytes, &mut self.messages);
+        let mut wakers = Vec::new();
+        for Message { range, written, waker, .. } in self.messages.drain(..) {
+            if written < range.len() {
+                let bytes = self.bytes.get(range).unwrap_or_default().to_vec();
+                self.unsent.insert(self.first, Unsent { bytes, written });
+                wakers.push(waker);
+            }
+            self.first += 1;
         }
-        cx.waker().wake_by_ref();
-        Poll::Pending
+        self.bytes.clear();
+        wakers
+    }
+
+    fn waiting(&mut self, number: u64) -> Option<&mut Message> {
+        self.messages.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
+    }
+}
+
+fn flush(queue: &Mutex<Queue>) {
+    let wakers = lock(queue).flush();
+    wakers.into_iter().for_each(Waker::wake);
+}
+
+/// Sends the batches of the calling thread, which runs a current-thread runtime. Without it nothing is queued there.
+pub(crate) async fn run() {
+    run_with(Sender::new()).await;
+}
+
+async fn run_with(sender: Sender) {
+    let flusher = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+    let queue = Queue {
+        sender,
+        bytes: Vec::new(),
+        messages: Vec::new(),
+        first: 0,
+        unsent: BTreeMap::new(),
+        flusher,
+    };
+    let queue = QUEUE.with(|own| own.get_or_init(|| Arc::new(Mutex::new(queue))).clone());
+    poll_fn(|_| {
+        flush(&queue);
+        Poll::<()>::Pending
     })
     .await;
-    if count_event() == joined.wrapping_add(1) {
-        BACKOFF.set(BACKOFF_WRITES);
+}
+
+/// The place of a message in a queue. The message does not outlive it.
+#[derive(Default)]
+struct Ticket(Option<(Arc<Mutex<Queue>>, u64)>);
+
+impl Ticket {
+    fn settle(&mut self) -> Option<Unsent> {
+        let (queue, number) = self.0.take()?;
+        if lock(&queue).waiting(number).is_some() {
+            flush(&queue);
+        }
+        lock(&queue).unsent.remove(&number)
     }
 }
 
-fn count_event() -> u32 {
-    EVENTS.replace(EVENTS.get().wrapping_add(1))
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.settle();
+    }
+}
+
+/// A stream that may have a message in a batch. It stays open as long: the next connection would get its descriptor.
+pub(crate) struct Batched<IO> {
+    /// Dropped before the stream.
+    ticket: Ticket,
+    io: IO,
+}
+
+impl<IO> Batched<IO> {
+    pub(crate) fn new(io: IO) -> Self {
+        Self { ticket: Ticket::default(), io }
+    }
+
+    pub(crate) fn get(&self) -> &IO {
+        &self.io
+    }
+
+    /// Whoever writes to it settles first.
+    pub(crate) fn get_mut(&mut self) -> &mut IO {
+        &mut self.io
+    }
+
+    pub(crate) fn into_inner(self) -> IO {
+        drop(self.ticket);
+        self.io
+    }
+
+    /// Has the message sent now, if it still waits.
+    pub(crate) fn settle(&mut self) -> Option<Unsent> {
+        self.ticket.settle()
+    }
+
+    /// What has come back so far. The task is woken when something does.
+    pub(crate) fn unsent(&mut self, cx: &Context<'_>) -> Option<Unsent> {
+        let (queue, number) = self.ticket.0.as_ref()?;
+        let mut queue = lock(queue);
+        if let Some(message) = queue.waiting(*number) {
+            message.waker.clone_from(cx.waker());
+            return None;
+        }
+        let unsent = queue.unsent.remove(number);
+        drop(queue);
+        self.ticket.0 = None;
+        unsent
+    }
+}
+
+impl<IO: Socket> Batched<IO> {
+    /// Copies a message into this thread's batch. False where it has to be written.
+    pub(crate) fn queue(&mut self, cx: &Context<'_>, parts: &[&[u8]]) -> bool {
+        let (Some(socket), None) = (self.io.plain_tcp(), &self.ticket.0) else { return false };
+        let Some(shared) = QUEUE.with(|own| own.get().cloned()) else { return false };
+        let mut queue = lock(&shared);
+        let before = queue.messages.len();
+        if before == 0 {
+            // That puts it behind all tasks that are ready.
+            queue.flusher.wake_by_ref();
+        }
+        let start = queue.bytes.len();
+        for part in parts {
+            queue.bytes.extend_from_slice(part);
+        }
+        let (range, waker) = (start..queue.bytes.len(), cx.waker().clone());
+        let is_full = before + 1 >= MESSAGES_MAX || range.end >= BYTES_MAX;
+        queue.messages.push(Message { socket: socket.as_raw_fd(), range, written: 0, waker });
+        let number = queue.first + before as u64;
+        drop(queue);
+        if is_full {
+            flush(&shared);
+        }
+        self.ticket.0 = Some((shared, number));
+        true
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::cell::RefCell;
-
-    use futures_util::FutureExt as _;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn all_are_prepared_before_one_is_written() {
-        cores::enter(0);
-        let steps = RefCell::new(Vec::new());
-        let request = async || {
-            steps.borrow_mut().push("prepare");
-            join().await;
-            steps.borrow_mut().push("write");
-        };
-        for _ in 0..2 {
-            futures_util::future::join(request(), request()).await;
-            assert_eq!(steps.take(), ["prepare", "prepare", "write", "write"]);
-        }
-    }
-
-    #[tokio::test]
-    async fn a_quiet_core_seldom_yields() {
-        cores::enter(0);
-        join().await;
-        assert!((0..BACKOFF_WRITES).all(|_| join().now_or_never().is_some()));
-        assert!(join().now_or_never().is_none());
-    }
-}
+pub(crate) mod tests;

@@ -24,7 +24,7 @@ use self::send::Sending;
 use crate::http::h1::{self, Decoder, Limits, ResponseHead, Wire};
 use crate::http::splice::Socket;
 use crate::http::{
-    Body, BodyError, Connection as Client, Informational, Piece, Response, Source, Upgraded, batch,
+    Body, BodyError, Connection as Client, Informational, Piece, Response, Source, Upgraded,
 };
 use crate::timer::Timer;
 
@@ -147,7 +147,9 @@ impl<IO: Socket + Send + 'static> Connection<IO> {
         };
         talk.wire.written = 0;
         talk.sending.put_head(&mut talk.wire, parts, forwarded);
-        match talk.final_head(parts, informational, head_timeout).await {
+        let head = talk.final_head(parts, informational, head_timeout).await;
+        talk.sending.settle(&mut talk.wire);
+        match head {
             Ok(head) => talk.answer(head, parts, give_back),
             Err(error) => {
                 let safe = talk.wire.written == 0 || (repeats && may_be_repeated(parts));
@@ -188,10 +190,6 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
         informational: Option<&Informational>,
         head_timeout: Option<Duration>,
     ) -> Result<ResponseHead, Error> {
-        // Other methods go at once: a client may leave right behind a request whose answer it does not need.
-        if parts.method == Method::GET {
-            batch::join().await;
-        }
         let mut timer = Timer::default();
         let mut stage = Stage::Sending;
         for _ in 0..=INTERIM_MAX {
@@ -315,9 +313,8 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
             if !self.sending.is_sent() {
                 return Err(fail(Error::Head("the protocol changes within the request")));
             }
-            let wire = *self.wire;
-            let upgraded = Upgraded::new(wire.io, wire.read.freeze());
-            return Ok(Answer::Switched(response, upgraded));
+            let (io, read) = self.wire.into_parts();
+            return Ok(Answer::Switched(response, Upgraded::new(io, read)));
         }
         self.sending.stop_if_held();
         let mut receiving = Receiving {

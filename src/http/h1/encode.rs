@@ -42,7 +42,7 @@ impl BodyEncoder {
         wire: &mut Wire<IO>,
         body: &mut Body,
     ) -> Poll<Result<bool, BodyError>> {
-        let splices = matches!(self, Self::Length(_)) && wire.io.plain_tcp().is_some();
+        let splices = matches!(self, Self::Length(_)) && wire.is_plain_tcp();
         match ready!(body.poll_next(cx, splices)).transpose()? {
             Some(Piece::Piped(piped)) if splices => {
                 self.count(piped.len())?;

@@ -154,7 +154,8 @@ where
                 }
                 Ok(After::Upgrade(sender)) => {
                     let Connection { wire, .. } = connection;
-                    sender.give(Upgraded::new(wire.io, wire.read.freeze()));
+                    let (io, read) = wire.into_parts();
+                    sender.give(Upgraded::new(io, read));
                     return Ended::Upgraded;
                 }
                 Err(ended) => return ended,
@@ -247,6 +248,29 @@ impl<IO> Connection<IO> {
 }
 
 impl<IO: Socket> Connection<IO> {
+    /// Writes what the batch has left of the last response, within that response's time and before another request is looked at.
+    fn poll_deferred(&mut self, cx: &mut Context<'_>, drain: &Drain) -> Poll<Result<(), Ended>> {
+        let is_back = if self.wire.read.is_empty() {
+            self.wire.has_come_back(cx)
+        } else {
+            self.wire.settle()
+        };
+        if is_back {
+            self.timer.set(self.write_deadline);
+        }
+        if self.wire.is_written() {
+            return Poll::Ready(Ok(()));
+        }
+        let Poll::Ready(flushed) = self.wire.poll_flush(cx) else {
+            return self.timer.poll(cx).map(|()| Err(Ended::TimedOut));
+        };
+        self.begin_wait();
+        if self.hurried {
+            self.hurry(drain.patience_for_next());
+        }
+        Poll::Ready(flushed.map_err(|_error| Ended::ClientGone))
+    }
+
     /// Waits for the next head.
     fn poll_head(
         &mut self,
@@ -255,6 +279,7 @@ impl<IO: Socket> Connection<IO> {
         mut draining: Pin<&mut impl Future<Output = ()>>,
     ) -> Poll<Result<RequestHead, NoRequest>> {
         loop {
+            ready!(self.poll_deferred(cx, drain)).map_err(NoRequest::Ended)?;
             if !self.wire.read.is_empty() {
                 let limits = self.limits();
                 match head::request(&mut self.wire.read, &mut self.scanned, &limits) {

@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 use tokio_util::io::poll_read_buf;
 
 use super::framing::Decoder;
+use crate::http::batch::{Batched, Unsent};
 use crate::http::splice::{self, Piped, Socket};
 
 /// Room of a thread's own buffer.
@@ -21,6 +22,8 @@ const SCRATCH_BYTES: usize = 16 * 1024;
 const HEAD_READ: usize = 4096;
 /// Bodies up to this size are copied behind their head: cheaper than a second slice.
 pub(super) const COPIED_MAX: usize = 1024;
+/// Messages up to this size are copied into a batch.
+const DEFERRED_MAX: usize = 8 * 1024;
 /// A write buffer that has grown over this is given back when it is empty.
 const FLAT_KEPT_MAX: usize = 16 * 1024;
 
@@ -32,7 +35,7 @@ thread_local! {
 
 /// A connection's bytes, both ways.
 pub(crate) struct Wire<IO> {
-    pub(crate) io: IO,
+    io: Batched<IO>,
     /// Read, not used yet.
     pub(crate) read: BytesMut,
     /// Heads, chunk sizes, small bodies: written first.
@@ -54,7 +57,7 @@ pub(crate) struct Wire<IO> {
 impl<IO> Wire<IO> {
     pub(crate) fn new(io: IO, already_read: Bytes) -> Self {
         Self {
-            io,
+            io: Batched::new(io),
             read: BytesMut::from(already_read),
             flat: Vec::new(),
             flat_written: 0,
@@ -65,6 +68,26 @@ impl<IO> Wire<IO> {
             closes: false,
             written: 0,
         }
+    }
+
+    /// The stream, and what was read ahead.
+    pub(crate) fn into_parts(self) -> (IO, Bytes) {
+        (self.io.into_inner(), self.read.freeze())
+    }
+
+    /// True where a deferred message has come back, and has to be flushed. The task is woken for that.
+    pub(crate) fn has_come_back(&mut self, cx: &Context<'_>) -> bool {
+        self.io.unsent(cx).map(|unsent| self.take_back(unsent)).is_some()
+    }
+
+    /// The same, once its batch is sent, which is now at the latest.
+    pub(crate) fn settle(&mut self) -> bool {
+        self.io.settle().map(|unsent| self.take_back(unsent)).is_some()
+    }
+
+    fn take_back(&mut self, Unsent { mut bytes, written }: Unsent) {
+        bytes.append(&mut self.flat);
+        (self.flat, self.flat_written, self.written) = (bytes, written, written as u64);
     }
 
     /// Gives memory back while nothing happens.
@@ -86,8 +109,12 @@ impl<IO> Wire<IO> {
 
     /// Puts `body`, then `tail`, behind what is already waiting.
     pub(crate) fn push(&mut self, body: Bytes, tail: Bytes) {
-        debug_assert!(self.takes_more(), "one body at a time");
-        if body.len() <= COPIED_MAX {
+        debug_assert!(self.tail.is_empty() && self.piped.is_none(), "one body at a time");
+        if !self.body.is_empty() {
+            // It was hoped for a pipe, so nothing frames it.
+            debug_assert!(tail.is_empty(), "one chunk at a time");
+            self.tail = body;
+        } else if body.len() <= COPIED_MAX {
             self.flat.extend_from_slice(&body);
             self.flat.extend_from_slice(&tail);
         } else {
@@ -98,7 +125,7 @@ impl<IO> Wire<IO> {
 
     /// Puts bytes that wait in a pipe behind what is already waiting.
     pub(super) fn push_piped(&mut self, piped: Piped) {
-        debug_assert!(self.takes_more(), "one body at a time");
+        debug_assert!(self.piped.is_none(), "one pipe at a time");
         self.piped = Some(piped);
     }
 
@@ -147,7 +174,7 @@ impl<IO: AsyncRead + Unpin> Wire<IO> {
         room: usize,
     ) -> Poll<io::Result<usize>> {
         self.read.reserve(room);
-        poll_read_buf(Pin::new(&mut self.io), cx, &mut self.read)
+        poll_read_buf(Pin::new(self.io.get_mut()), cx, &mut self.read)
     }
 
     /// Reads once, without holding memory while nothing comes.
@@ -156,7 +183,7 @@ impl<IO: AsyncRead + Unpin> Wire<IO> {
             return self.poll_fill(cx, HEAD_READ);
         }
         let mut scratch = SCRATCH.take().unwrap_or_else(|| BytesMut::with_capacity(SCRATCH_BYTES));
-        let polled = poll_read_buf(Pin::new(&mut self.io), cx, &mut scratch);
+        let polled = poll_read_buf(Pin::new(self.io.get_mut()), cx, &mut scratch);
         if scratch.len() > HEAD_READ {
             self.read = scratch;
             return polled;
@@ -171,6 +198,33 @@ impl<IO: AsyncRead + Unpin> Wire<IO> {
 }
 
 impl<IO: Socket> Wire<IO> {
+    pub(super) fn is_plain_tcp(&self) -> bool {
+        self.io.get().plain_tcp().is_some()
+    }
+
+    /// True where a head waits with what came in the same, full read: more is likely to be there, and can share its packet.
+    pub(super) fn hopes_for_pipe(&self) -> bool {
+        self.written == 0
+            && (SCRATCH_BYTES / 2..=SCRATCH_BYTES).contains(&self.body.len())
+            && self.tail.is_empty()
+            && self.piped.is_none()
+            && self.is_plain_tcp()
+    }
+
+    /// Leaves a small message that waits whole to the core's batch; from now on it counts as written, unless it
+    /// [comes back](Self::has_come_back). False where it has to be flushed.
+    pub(crate) fn defer(&mut self, cx: &Context<'_>) -> bool {
+        let length = self.flat.len() + self.body.len() + self.tail.len();
+        let is_whole = self.written == 0 && self.flat_written == 0 && self.piped.is_none();
+        let is_deferred = is_whole
+            && length <= DEFERRED_MAX
+            && self.io.queue(cx, &[&self.flat, &self.body, &self.tail]);
+        if is_deferred {
+            self.advance(length);
+        }
+        is_deferred
+    }
+
     /// Takes the next bytes of a body into a pipe, once nothing is left that was read ahead. `None` where they have to be
     /// read: never more than the body has, so the next message stays in the socket.
     pub(crate) fn poll_splice(
@@ -179,7 +233,7 @@ impl<IO: Socket> Wire<IO> {
         decoder: &mut Decoder,
     ) -> Poll<Option<Piped>> {
         let (Some(socket), Some(left @ splice::BYTES_MIN..)) =
-            (self.io.plain_tcp(), decoder.left())
+            (self.io.get().plain_tcp(), decoder.left())
         else {
             return Poll::Ready(None);
         };
@@ -190,18 +244,18 @@ impl<IO: Socket> Wire<IO> {
 
     /// Writes all that waits, and flushes.
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.settle();
         while !self.are_buffers_written() {
             let flat = self.flat.get(self.flat_written..).unwrap_or_default();
-            let count = if self.body.is_empty() && self.tail.is_empty() {
-                let last = self.io.plain_tcp().filter(|_| self.closes);
-                match last.and_then(|socket| send_corked(socket, flat)) {
-                    Some(count) => count,
-                    None => ready!(Pin::new(&mut self.io).poll_write(cx, flat))?,
-                }
-            } else {
-                let all = [IoSlice::new(flat), IoSlice::new(&self.body), IoSlice::new(&self.tail)];
-                let all = if flat.is_empty() { all.get(1..) } else { Some(&all[..]) };
-                ready!(Pin::new(&mut self.io).poll_write_vectored(cx, all.unwrap_or_default()))?
+            let all = [IoSlice::new(flat), IoSlice::new(&self.body), IoSlice::new(&self.tail)];
+            let all = all.get(usize::from(flat.is_empty())..).unwrap_or_default();
+            let is_flat = self.body.is_empty() && self.tail.is_empty();
+            let corks = (self.closes && is_flat) || self.piped.is_some();
+            let corked = self.io.get().plain_tcp().filter(|_| corks);
+            let count = match corked.and_then(|socket| send_corked(socket, all)) {
+                Some(count) => count,
+                None if is_flat => ready!(Pin::new(self.io.get_mut()).poll_write(cx, flat))?,
+                None => ready!(Pin::new(self.io.get_mut()).poll_write_vectored(cx, all))?,
             };
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
@@ -210,11 +264,11 @@ impl<IO: Socket> Wire<IO> {
             self.advance(count);
         }
         while self.piped.is_some() {
-            let socket = self.io.plain_tcp().ok_or(io::ErrorKind::Unsupported)?;
+            let socket = self.io.get().plain_tcp().ok_or(io::ErrorKind::Unsupported)?;
             self.written += ready!(Piped::poll_drain(&mut self.piped, socket, cx))? as u64;
         }
         if self.unflushed {
-            ready!(Pin::new(&mut self.io).poll_flush(cx))?;
+            ready!(Pin::new(self.io.get_mut()).poll_flush(cx))?;
             self.unflushed = false;
         }
         Poll::Ready(Ok(()))
@@ -222,12 +276,12 @@ impl<IO: Socket> Wire<IO> {
 
     /// Ends the writing side.
     pub(crate) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
+        Pin::new(self.io.get_mut()).poll_shutdown(cx)
     }
 }
 
-/// Has the kernel hold the last bytes back for the FIN: one packet and one wake-up of the peer, not two. `None` where an ordinary
-/// write has to wait, or to say what is wrong.
-fn send_corked(socket: &TcpStream, bytes: &[u8]) -> Option<usize> {
-    SockRef::from(socket).send_with_flags(bytes, libc::MSG_MORE | libc::MSG_NOSIGNAL).ok()
+/// Has the kernel hold bytes back for the FIN or the pipe that follows: one packet and one wake-up of the peer, not two. `None`
+/// where an ordinary write has to wait, or to say what is wrong.
+fn send_corked(socket: &TcpStream, bytes: &[IoSlice<'_>]) -> Option<usize> {
+    SockRef::from(socket).send_vectored_with_flags(bytes, libc::MSG_MORE | libc::MSG_NOSIGNAL).ok()
 }

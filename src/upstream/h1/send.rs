@@ -21,7 +21,9 @@ pub(super) struct Sending {
     encoder: BodyEncoder,
     /// Waits for the server's 100.
     held: bool,
-    /// All is written and flushed.
+    /// Nothing was tried yet: a small request that is whole goes with the core's batch.
+    defers: bool,
+    /// All is written and flushed, or deferred.
     sent: bool,
     /// The server takes no more. It may have answered before.
     failed: Option<std::io::Error>,
@@ -52,6 +54,7 @@ impl Sending {
             touched: false,
             encoder,
             held,
+            defers: true,
             sent: false,
             failed: None,
             stopped: false,
@@ -135,6 +138,11 @@ impl Sending {
         }
     }
 
+    /// From here on, what counts as written is so.
+    pub(super) fn settle<IO>(&mut self, wire: &mut Wire<IO>) {
+        self.sent &= !wire.settle();
+    }
+
     /// True where the whole request was written.
     pub(super) fn is_sent(&self) -> bool {
         self.sent && self.failed.is_none()
@@ -162,6 +170,7 @@ impl Sending {
         cx: &mut Context<'_>,
         wire: &mut Wire<IO>,
     ) -> Result<bool, Error> {
+        self.sent &= !wire.has_come_back(cx);
         if self.sent || self.stopped || self.failed.is_some() {
             return Ok(self.sent);
         }
@@ -176,6 +185,14 @@ impl Sending {
                     Poll::Ready(Err(error)) => return Err(Error::RequestBody(error)),
                     Poll::Pending => waits = true,
                 }
+            }
+            if std::mem::take(&mut self.defers)
+                && self.encoder == BodyEncoder::Done
+                && wire.defer(cx)
+            {
+                self.sent = true;
+                wire.park();
+                return Ok(true);
             }
             match wire.poll_flush(cx) {
                 Poll::Ready(Ok(())) if self.encoder == BodyEncoder::Done => {

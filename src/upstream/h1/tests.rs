@@ -8,7 +8,7 @@ use http_body_util::{BodyExt, StreamBody};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::*;
-use crate::http::Spelled;
+use crate::http::{Spelled, batch};
 
 type Returned = Arc<Mutex<Option<Connection<DuplexStream>>>>;
 
@@ -290,4 +290,36 @@ async fn a_response_that_comes_early_is_not_lost() {
     let answer = connection.send(&post("/"), extras(Body::Stream(Box::pin(never))), keep).await;
     assert_eq!(response(answer).status(), 413);
     assert!(returned.lock().unwrap().is_none());
+}
+
+#[tokio::test]
+async fn a_request_that_a_batch_leaves_is_sent_on() {
+    batch::tests::start().await;
+    let (near, mut far) = batch::tests::narrow_pair().await;
+    let mut filled = 0;
+    while let Ok(count) = socket2::SockRef::from(&near).send(&[0; 512]) {
+        filled += count;
+    }
+    let path = format!("/{}", "p".repeat(8000));
+    let (parts, expected) = (get(&path), format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n"));
+    let server = async {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        let mut all = vec![0; filled + expected.len()];
+        far.read_exact(&mut all).await.unwrap();
+        assert_eq!(&all[filled..], expected.as_bytes());
+        far.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok").await.unwrap();
+    };
+    let (answer, ()) = tokio::join!(Connection::new(near).send(&parts, extras(""), drop), server);
+    assert_eq!(text(response(answer)).await, "ok");
+}
+
+#[tokio::test]
+async fn a_post_that_a_batch_could_not_write_may_be_sent_again() {
+    batch::tests::start().await;
+    let (mut near, far) = batch::tests::narrow_pair().await;
+    near.shutdown().await.unwrap();
+    drop(far);
+    let answer = Connection::new(near).send(&post("/"), extras("body"), drop).await;
+    let Err(Failure { unsent: Some(Body::Full(body)), .. }) = answer else { panic!("it is lost") };
+    assert_eq!(body, "body");
 }

@@ -17,8 +17,8 @@ use crate::http::h1::encode::{BodyEncoder, HEAD_WRITE, put_field, put_length, pu
 use crate::http::h1::framing::{Decoder, Framing};
 use crate::http::h1::head::{RequestHead, parse_length};
 use crate::http::h1::incoming::{Fault, Incoming, Interim};
-use crate::http::splice::Socket;
-use crate::http::{Body, Drain, Informational, Piece, Response, batch, date, upgrade};
+use crate::http::splice::{self, Socket};
+use crate::http::{Body, Drain, Informational, Piece, Response, date, upgrade};
 
 /// Room that is made to read a part of a body.
 const BODY_READ: usize = 16 * 1024;
@@ -62,12 +62,16 @@ impl<IO: Socket> Connection<IO> {
         };
         let (mut encoder, keep_alive) = self.put_head(&parts, &body, &meta, drain);
         drop(parts);
-        if keep_alive && matches!(body, Body::Empty | Body::Full(_)) {
-            batch::join().await;
-        }
+        // Nothing else is to be done before the next head is waited for.
+        let mut defers = keep_alive
+            && !self.is_unread()
+            && self.wire.read.is_empty()
+            && !self.cell.lock().is_read;
         self.wire.closes =
             !keep_alive && matches!(body, Body::Empty | Body::Full(_)) && !self.cell.lock().is_read;
-        let written = poll_fn(|cx| self.poll_write(cx, &mut encoder, &mut body)).await;
+        let written =
+            poll_fn(|cx| self.poll_write(cx, &mut encoder, &mut body, std::mem::take(&mut defers)))
+                .await;
         drop(body);
         // Without its last chunk the client sees that the response is not whole, and may have a use for what there is.
         if written == Err(Ended::Aborted) && encoder == BodyEncoder::Chunked {
@@ -322,22 +326,34 @@ impl<IO: Socket> Connection<IO> {
         self.broken || !self.decoder.is_done()
     }
 
-    /// Writes the response: as much at once as is there, and nothing is held back.
+    /// Writes the response: as much at once as is there. With `defers`, a small one goes with the core's batch.
     fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
         encoder: &mut BodyEncoder,
         body: &mut Body,
+        defers: bool,
     ) -> Poll<Result<(), Ended>> {
         loop {
             loop {
                 let mut waits = false;
-                if *encoder != BodyEncoder::Done && self.wire.takes_more() {
+                let hopes = matches!(encoder, BodyEncoder::Length(splice::BYTES_MIN..))
+                    && self.wire.hopes_for_pipe();
+                if *encoder != BodyEncoder::Done && (hopes || self.wire.takes_more()) {
                     match encoder.poll_put(cx, &mut self.wire, body) {
                         Poll::Ready(Ok(_)) => continue,
-                        Poll::Ready(Err(_)) => return Poll::Ready(Err(Ended::Aborted)),
+                        Poll::Ready(Err(_)) => {
+                            if hopes {
+                                // The client gets what there is, as without a look ahead.
+                                drop(self.wire.poll_flush(cx));
+                            }
+                            return Poll::Ready(Err(Ended::Aborted));
+                        }
                         Poll::Pending => waits = true,
                     }
+                }
+                if defers && *encoder == BodyEncoder::Done && self.wire.defer(cx) {
+                    return Poll::Ready(Ok(()));
                 }
                 match self.wire.poll_flush(cx) {
                     Poll::Ready(Ok(())) if *encoder == BodyEncoder::Done => {

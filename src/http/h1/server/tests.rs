@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, StreamBody};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::*;
-use crate::http::{Informational, OnUpgrade};
+use crate::http::{Informational, OnUpgrade, batch};
 use http_body::Frame;
 
 /// What the path says is done.
@@ -595,4 +595,45 @@ proptest::proptest! {
              HTTP/1.1 200 OK\r\nContent-Length: 5\r\nConnection: close\r\n\r\nhello"
         );
     }
+}
+
+/// A client that asks one request after the other and reads nothing, until a response has no room. Gives how many it has asked.
+async fn clogged(
+    settings: Settings,
+) -> (tokio::net::TcpStream, usize, tokio::task::JoinHandle<Ended>) {
+    const REQUESTS: usize = 60;
+    batch::tests::start().await;
+    let (near, mut far) = batch::tests::narrow_pair().await;
+    far.set_nodelay(true).unwrap();
+    let serving =
+        tokio::spawn(serve(near, Bytes::new(), Arc::new(settings), Paths, Drain::default()));
+    for number in 0..REQUESTS {
+        let request =
+            format!("POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 700\r\n\r\n{number:0700}");
+        if far.write_all(request.as_bytes()).await.is_err() {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    (far, REQUESTS, serving)
+}
+
+#[tokio::test]
+async fn responses_that_a_batch_leaves_arrive_whole_and_in_order() {
+    let (mut far, asked, serving) = clogged(settings()).await;
+    far.write_all(b"GET /204 HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.unwrap();
+    let mut all = String::new();
+    far.read_to_string(&mut all).await.unwrap();
+    let bodies = all.split("HTTP/1.1 ").skip(1).map(|one| one.split_once("\r\n\r\n").unwrap().1);
+    let expected = (0..asked).map(|number| format!("{number:0700}")).chain([String::new()]);
+    assert_eq!(bodies.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+    assert_eq!(serving.await.unwrap(), Ended::Closed);
+}
+
+#[tokio::test]
+async fn the_write_timeout_holds_for_what_a_batch_leaves() {
+    let write_timeout = Some(Duration::from_millis(200));
+    let (_far, _, serving) = clogged(Settings { write_timeout, ..settings() }).await;
+    let ended = tokio::time::timeout(Duration::from_secs(30), serving).await;
+    assert_eq!(ended.unwrap().unwrap(), Ended::TimedOut);
 }

@@ -1,0 +1,91 @@
+//! Batches over real sockets, with this machine's sender and with the one that needs no `io_uring`.
+#![expect(clippy::disallowed_methods, reason = "the task ends with the test's runtime")]
+
+use socket2::SockRef;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::*;
+
+/// For a narrow socket, but not for a batch.
+const TOO_MUCH: usize = BYTES_MAX - 1024;
+
+/// Gives the test's thread a queue.
+pub(crate) async fn start() {
+    start_with(Sender::new()).await;
+}
+
+async fn start_with(sender: Sender) {
+    drop(tokio::spawn(run_with(sender)));
+    while QUEUE.with(|own| own.get().is_none()) {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The two ends of a connection; the first takes little at once.
+pub(crate) async fn narrow_pair() -> (TcpStream, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    SockRef::from(&listener).set_recv_buffer_size(4096).unwrap();
+    let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    SockRef::from(&near).set_send_buffer_size(4096).unwrap();
+    (near, listener.accept().await.unwrap().0)
+}
+
+fn queued(socket: TcpStream, bytes: impl AsRef<[u8]>) -> Batched<TcpStream> {
+    let mut batched = Batched::new(socket);
+    assert!(batched.queue(&Context::from_waker(Waker::noop()), &[bytes.as_ref()]));
+    batched
+}
+
+async fn rest_of(mut socket: TcpStream) -> Vec<u8> {
+    let mut all = Vec::new();
+    socket.read_to_end(&mut all).await.unwrap();
+    all
+}
+
+async fn each_socket_gets_its_own_and_what_it_leaves_comes_back(sender: Sender) {
+    start_with(sender).await;
+    let ((full, slow), (shut, _far)) = (narrow_pair().await, narrow_pair().await);
+    SockRef::from(&shut).shutdown(std::net::Shutdown::Write).unwrap();
+    let mut pairs = Vec::new();
+    for _ in 0..MESSAGES_MAX + 10 {
+        pairs.push(narrow_pair().await);
+    }
+    let pairs: Vec<_> =
+        (0_u8..).zip(pairs).map(|(n, (near, far))| (n, queued(near, [n]), far)).collect();
+    let (mut full, mut shut) = (queued(full, vec![7; TOO_MUCH]), queued(shut, "late"));
+    let unsent = poll_fn(|cx| full.unsent(cx).map_or(Poll::Pending, Poll::Ready)).await;
+    assert!((1..TOO_MUCH).contains(&unsent.written) && unsent.bytes.len() == TOO_MUCH);
+    drop(full);
+    assert_eq!(rest_of(slow).await.len(), unsent.written);
+    assert_eq!(shut.settle().unwrap().written, 0);
+    for (number, mut near, mut far) in pairs {
+        assert_eq!(far.read_u8().await.unwrap(), number);
+        assert!(near.settle().is_none());
+        drop(near);
+        assert_eq!(rest_of(far).await, b"");
+    }
+}
+
+#[tokio::test]
+async fn a_batch_is_sent() {
+    each_socket_gets_its_own_and_what_it_leaves_comes_back(Sender::new()).await;
+}
+
+#[tokio::test]
+async fn a_batch_is_sent_without_a_ring() {
+    each_socket_gets_its_own_and_what_it_leaves_comes_back(Sender::default()).await;
+}
+
+#[tokio::test]
+async fn a_message_leaves_before_its_socket_is_closed_by_any_thread() {
+    start().await;
+    let ((one, far), (full, _slow)) = (narrow_pair().await, narrow_pair().await);
+    let both = (queued(one, "last words"), queued(full, vec![7; TOO_MUCH]));
+    std::thread::spawn(|| drop(both)).join().unwrap();
+    QUEUE.with(|own| {
+        let queue = lock(own.get().unwrap());
+        assert_eq!((queue.messages.len(), queue.unsent.len()), (0, 0));
+    });
+    assert_eq!(rest_of(far).await, b"last words");
+}
