@@ -138,6 +138,23 @@ async fn a_route_made_in_the_page_is_served_by_all_peers_and_can_be_taken_back()
 }
 
 #[tokio::test]
+async fn a_resolver_is_taken_out_in_the_change_that_names_servers() {
+    let peers = Peers::serving("").await;
+    let router = r#"{"rule":"Host(`a.test`)","service":"app","tls":{"certResolver":"gone"}}"#;
+    assert_eq!(peers.put(0, "http/routers/shop?wait=all", router).await.status, 201);
+    let mut page = open(&peers, 0).await;
+    page.go("edit/shop%40cluster").await;
+    page.press("main button", "Sign in").await;
+    sign_in(&mut page, &peers.write).await;
+    page.fill("#certResolver", "").await;
+    page.fill("#service", &peers.origin).await;
+    page.press("main button", "Put in force").await;
+    page.shows(".flow", "a.test").await;
+    let stored = peers.call(0, "GET", "/api/config/http/routers/shop").await.text();
+    assert!(stored.contains("\"tls\"") && !stored.contains("gone"), "{stored}");
+}
+
+#[tokio::test]
 async fn a_server_is_drained_and_taken_back_by_buttons() {
     let peers = Peers::serving("").await;
     let mut page = open(&peers, 0).await;

@@ -50,9 +50,12 @@ const router = () => {
 };
 
 const place = () => `http/routers/${path(draft.name || 'new')}`;
-/** A router with its service is one change: both or none. Fields that are gone are taken out by `null`. */
+/** The merge patch (RFC 7396) that makes `after` of `before`: what is gone is taken out by `null`, at any depth. */
+const patch = (before, after) => [before, after].every(value => value?.constructor === Object)
+  ? Object.fromEntries(Object.keys({...before, ...after}).map(key => [key, patch(before[key], after[key]) ?? null])) : after;
+/** A router with its service is one change: both or none. */
 const merge = () => ({http: {
-  routers: {[draft.name || 'new']: {...Object.fromEntries(Object.keys(began.body ?? {}).map(key => [key, null])), ...router()}},
+  routers: {[draft.name || 'new']: patch(began.body, router())},
   services: {[draft.name || 'new']: {loadBalancer: {servers: servers()}}}}});
 const write = (query, tag) => servers() ? send('PATCH', 'config', merge(), query, tag === '*' ? undefined : tag) : send('PUT', `config/${place()}`, router(), query, tag);
 
