@@ -80,7 +80,7 @@ impl<IO> Wire<IO> {
         self.io.unsent(cx).map(|unsent| self.take_back(unsent)).is_some()
     }
 
-    /// The same, once its batch is sent, which is now at the latest.
+    /// Has a deferred message sent now at the latest. True where it has come back, and has to be flushed.
     pub(crate) fn settle(&mut self) -> bool {
         self.io.settle().map(|unsent| self.take_back(unsent)).is_some()
     }

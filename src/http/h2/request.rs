@@ -8,7 +8,7 @@ use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Versio
 use bytes::Bytes;
 
 use super::hpack::Name;
-use crate::http::fields::ADDED_FIELDS;
+use crate::http::fields::{ADDED_FIELDS, is_connection_specific};
 use crate::http::h1;
 
 /// What most requests have.
@@ -92,7 +92,7 @@ impl Fields {
 
     fn add_header(&mut self, name: HeaderName, value: HeaderValue) -> Result<(), &'static str> {
         match name.as_str() {
-            "connection" | "keep-alive" | "proxy-connection" | "transfer-encoding" | "upgrade" => {
+            name if is_connection_specific(name) => {
                 return Err("a header that is about the connection");
             }
             "te" if value != "trailers" => return Err("`te` that is not `trailers`"),

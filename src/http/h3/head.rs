@@ -9,6 +9,7 @@ use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Versio
 use bytes::Bytes;
 
 use super::{frames, qpack, varint};
+use crate::http::fields::is_connection_specific;
 use crate::http::h1;
 
 /// A request's head.
@@ -82,7 +83,7 @@ fn add(headers: &mut HeaderMap, name: &[u8], value: &[u8]) -> Result<(), &'stati
     let name = HeaderName::from_lowercase(name).map_err(|_invalid| "the name of a header")?;
     let value = HeaderValue::from_bytes(value).map_err(|_invalid| "the value of a header")?;
     match name.as_str() {
-        "connection" | "keep-alive" | "proxy-connection" | "transfer-encoding" | "upgrade" => {
+        name if is_connection_specific(name) => {
             return Err("a header that is about the connection");
         }
         "te" if value != "trailers" => return Err("`te` that is not `trailers`"),
