@@ -63,7 +63,7 @@ impl Asked {
         if !map.contains_key(header::HOST)
             && let Some(authority) = uri.authority()
         {
-            let host = authority.as_str().rsplit('@').next().unwrap_or_default();
+            let host = crate::http::url::host_of(authority.as_str());
             let host = HeaderValue::from_str(host).map_err(|error| error.to_string())?;
             map.insert(header::HOST, host);
         }

@@ -112,12 +112,7 @@ fn without_query(text: &str) -> String {
 
 /// A URL without the name and the password in it.
 fn without_login(text: &str) -> String {
-    let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
-    let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-    match rest.get(..end).and_then(|authority| authority.rfind('@')) {
-        Some(at) => format!("{scheme}://{HIDDEN}{}", rest.get(at..).unwrap_or_default()),
-        None => text.to_owned(),
-    }
+    crate::http::url::replace_login(text, &format!("{HIDDEN}@")).into_owned()
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ mod place;
 mod request;
 pub(crate) mod splice;
 pub(crate) mod upgrade;
+pub(crate) mod url;
 mod variables;
 
 use std::borrow::Cow;

@@ -104,9 +104,9 @@ impl Server {
             _ => return Err(bad("the scheme must be http, https or h2c")),
         };
         let full = uri.authority().ok_or_else(|| bad("has no host"))?;
-        let without_user = full.as_str().rsplit('@').next().unwrap_or_default();
-        let authority: Authority =
-            without_user.parse().map_err(|_error| bad("has no usable host"))?;
+        let authority: Authority = crate::http::url::host_of(full.as_str())
+            .parse()
+            .map_err(|_error| bad("has no usable host"))?;
         let in_brackets = authority.host();
         // What stands behind the host is checked here: the parser lets any number pass.
         let port = match authority.as_str().strip_prefix(in_brackets).unwrap_or_default() {

@@ -43,15 +43,8 @@ pub(crate) enum FetchError {
     #[error("the body has more than {0} bytes")]
     TooLarge(usize),
     /// A redirect that cannot be followed.
-    #[error("redirect to `{}`: {problem}", without_secrets(.location))]
+    #[error("redirect to `{}`: {problem}", crate::http::url::without_secrets(.location))]
     Redirect { location: String, problem: &'static str },
-}
-
-/// A URL as log and API may show it: without a login, and without its query, where a signed one has its secret.
-pub(crate) fn without_secrets(url: &str) -> String {
-    let url = url.split('?').next().unwrap_or_default();
-    let authority = url.split('/').nth(2).unwrap_or_default();
-    url.replacen(authority, authority.rsplit('@').next().unwrap_or_default(), 1)
 }
 
 impl Server {

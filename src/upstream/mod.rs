@@ -34,7 +34,7 @@ use std::future::Future;
 
 pub(crate) use connector::Stream as ServerStream;
 pub(crate) use exchange::Server;
-pub(crate) use fetch::{FetchError, OUR_NAME, Trailers, without_secrets};
+pub(crate) use fetch::{FetchError, OUR_NAME, Trailers};
 pub(crate) use options::{Certificate, ForwardingTimeouts, Options, PeerCertSan};
 pub(crate) use outgoing::{Outgoing, Over};
 pub(crate) use outlet::outlet;

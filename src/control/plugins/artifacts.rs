@@ -302,7 +302,7 @@ pub(crate) fn read(path: &Path) -> Result<Bytes, Error> {
 }
 
 pub(super) async fn download(url: &str) -> Result<Bytes, Error> {
-    let shown = upstream::without_secrets(url);
+    let shown = crate::http::url::without_secrets(url);
     let fetched = async {
         let uri: http::Uri = url.parse()?;
         let server =

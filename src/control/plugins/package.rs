@@ -70,7 +70,7 @@ impl Declared {
             _ => (Some(source.clone()), None),
         };
         if hash.is_empty() {
-            let shown = url.as_deref().map(crate::upstream::without_secrets);
+            let shown = url.as_deref().map(crate::http::url::without_secrets);
             return Err(Error::NoHash(shown.or(path).unwrap_or_default()));
         }
         let digest = Digest::try_from(hash.clone())?;

@@ -33,7 +33,7 @@ impl Authenticator {
         let base = Base::new(&uri).ok_or_else(|| wrong("has no host".to_owned()))?;
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
         let authority = uri.authority().map_or("", |authority| authority.as_str());
-        let host = authority.rsplit('@').next().unwrap_or_default();
+        let host = crate::http::url::host_of(authority);
         Ok(Self {
             shown: format!("{}://{host}{target}", uri.scheme_str().unwrap_or_default()),
             server: Server::new(address, false, true, transport)

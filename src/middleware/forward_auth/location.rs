@@ -17,8 +17,7 @@ pub(super) struct Base {
 impl Base {
     /// `None` where the URL has no host.
     pub(super) fn new(url: &Uri) -> Option<Self> {
-        let authority = url.authority()?.as_str();
-        let host = authority.rsplit_once('@').map_or(authority, |(_user, host)| host);
+        let host = crate::http::url::host_of(url.authority()?.as_str());
         Some(Self {
             scheme: url.scheme_str()?.to_owned(),
             authority: host.to_owned(),

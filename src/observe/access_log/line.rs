@@ -11,6 +11,7 @@ use time::UtcOffset;
 use super::fields::{FIELDS, Field, Fields, Mode, Name};
 use super::subject::subject;
 use super::{text, times};
+use crate::http::url::replace_login;
 use crate::observe::otlp::messages::KeyValue;
 use crate::observe::{Summary, otlp};
 
@@ -77,7 +78,7 @@ impl Line<'_> {
         out.push(b' ');
         self.quoted(out, Field::RouterName, self.summary.router_name().as_deref());
         out.push(b' ');
-        let url = self.summary.server_url.map(|url| without_user(url));
+        let url = self.summary.server_url.map(|url| replace_login(url, ""));
         self.quoted(out, Field::ServiceUrl, url.as_deref());
         let kept = self.fields.keeps(Field::Duration);
         out.push(b' ');
@@ -256,7 +257,7 @@ impl Line<'_> {
                 object.text_of(name, summary.service.filter(|_| summary.server_url.is_some()));
             }
             Field::ServiceUrl => {
-                object.text_of(name, summary.server_url.map(|it| without_user(it)));
+                object.text_of(name, summary.server_url.map(|it| replace_login(it, "")));
             }
             Field::StartLocal => object.time(name, self.start(), self.offset),
             Field::StartUtc => object.time(name, self.start(), UtcOffset::UTC),
@@ -470,18 +471,6 @@ fn protocol(version: Version) -> &'static str {
         Version::HTTP_2 => "HTTP/2.0",
         Version::HTTP_3 => "HTTP/3.0",
         _ => "HTTP/1.1",
-    }
-}
-
-/// A server's URL without the name and the password that may stand in it.
-fn without_user(url: &str) -> Cow<'_, str> {
-    let whole = || Some((url.split_once("://")?, url.contains('@')));
-    let Some(((scheme, rest), true)) = whole() else { return url.into() };
-    let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-    let (authority, path) = rest.split_at_checked(end).unwrap_or((rest, ""));
-    match authority.rsplit_once('@') {
-        Some((_, host)) => format!("{scheme}://{host}{path}").into(),
-        None => url.into(),
     }
 }
 
