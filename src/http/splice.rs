@@ -52,7 +52,11 @@ impl Socket for tokio::net::UnixStream {}
 impl Socket for tokio::io::DuplexStream {}
 
 #[cfg(test)]
-impl Socket for TcpStream {}
+impl Socket for TcpStream {
+    fn plain_tcp(&self) -> Option<&TcpStream> {
+        Some(self)
+    }
+}
 
 struct Ends {
     read: OwnedFd,

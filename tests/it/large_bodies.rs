@@ -1,4 +1,4 @@
-//! Large bodies between plain connections are spliced: every byte arrives, at its own client, and is counted.
+//! Between plain connections large bodies are spliced, and small messages sent in batches: every byte arrives, at its own client, and is counted.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -66,10 +66,14 @@ async fn proxy(more: &str, files: usize) -> Running {
     proxy
 }
 
-fn pipes(proxy: &Running) -> usize {
+fn open_files(proxy: &Running) -> impl Iterator<Item = String> {
     let files = std::fs::read_dir(format!("/proc/{}/fd", proxy.pid())).unwrap();
     let files = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
-    files.filter(|file| file.to_string_lossy().starts_with("pipe:")).count()
+    files.map(|file| file.to_string_lossy().into_owned())
+}
+
+fn pipes(proxy: &Running) -> usize {
+    open_files(proxy).filter(|file| file.starts_with("pipe:")).count()
 }
 
 fn post(path: &str, length: usize) -> Vec<u8> {
@@ -152,6 +156,35 @@ async fn a_server_that_breaks_off_ends_the_connection_of_its_client() {
     let got = raw(proxy.address("web"), b"GET /half/2000000 HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let body = &got[got.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4..];
     assert!(body.len() <= 1_000_000 && content(2_000_000).starts_with(body), "{}", body.len());
+}
+
+fn has_ring(proxy: &Running) -> bool {
+    open_files(proxy).any(|file| file.contains("io_uring"))
+}
+
+#[tokio::test]
+async fn small_messages_of_many_clients_reach_their_own_with_a_ring_and_without() {
+    let address = free_address();
+    server(&address).await;
+    let routes = everything_to(&format!("http://{address}"));
+    let ring = io_uring::IoUring::builder().setup_submit_all().build(2);
+    let ring_is_allowed = ring.map(|_: io_uring::IoUring| ()).is_ok();
+    for ring in ["true", "false"] {
+        let folder = Running::prepare(STARTUP, &[("app.yml", &routes)]);
+        let proxy = Running::start_with(folder, &[("PONTOON_IO_URING", ring)]).await;
+        proxy.until("/", |answer| answer.status == 200).await;
+        let web = proxy.address("web");
+        let one = async |number: usize| {
+            let mut client = client(web).await;
+            for round in 0..6 {
+                let length = number * 90 + round;
+                let echo = send(&mut client, &post("/echo", length)).await.unwrap();
+                assert!(echo.body == content(length), "{length} bytes, ring: {ring}");
+            }
+        };
+        join_all((0..100).map(one)).await;
+        assert_eq!(has_ring(&proxy), ring == "true" && ring_is_allowed);
+    }
 }
 
 /// Downloads and uploads of mixed sizes on connections that come and go; says how many requests and bytes.
