@@ -118,6 +118,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "router",
             "middleware",
             "upstream",
+            "http",
             "tls",
             "tcp",
             "replica",
