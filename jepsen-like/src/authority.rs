@@ -1,5 +1,7 @@
 //! pebble, a certificate authority for tests of ACME clients (RFC 8555), with the DNS server that it asks for addresses.
 
+mod serial;
+
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -8,10 +10,12 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 use serde_json::json;
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, Command};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use self::serial::Serial;
 use crate::http::{self, Request};
 
 /// Longest wait until both programs listen, and for an answer of the DNS server.
@@ -37,6 +41,7 @@ pub(crate) struct Authority {
     names: String,
     pebble: Child,
     _names: Child,
+    _serial: JoinSet<()>,
 }
 
 /// An authority of its own for pebble's API, which is HTTPS.
@@ -60,6 +65,7 @@ impl Authority {
     pub(crate) async fn start(tls_port: u16) -> anyhow::Result<Arc<Self>> {
         let folder = tempfile::Builder::new().prefix("pontoon-jepsen-pebble-").tempdir()?;
         write_certificates(folder.path())?;
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
         let mut held = Vec::new();
         let mut free = || {
             let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
@@ -107,8 +113,10 @@ impl Authority {
                 sleep(Duration::from_millis(20)).await;
             }
         }
-        let directory = format!("https://{api}/dir");
-        Ok(Arc::new(Self { folder, directory, names, pebble, _names: dns_server }))
+        let directory = format!("https://{}/dir", listener.local_addr()?);
+        let mut serial = JoinSet::new();
+        serial.spawn(Serial::new(folder.path(), api)?.run(listener));
+        Ok(Arc::new(Self { folder, directory, names, pebble, _names: dns_server, _serial: serial }))
     }
 
     /// The lines of a startup configuration that let a peer ask this authority, as resolver `pebble`.
