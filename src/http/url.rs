@@ -10,10 +10,11 @@ pub(crate) fn host_of(authority: &str) -> &str {
 /// `url` with `stand_in` in the place of its `NAME:PASSWORD@`, where it has one.
 pub(crate) fn replace_login<'a>(url: &'a str, stand_in: &str) -> Cow<'a, str> {
     let replaced = || {
-        let (before, rest) = url.contains('@').then(|| url.split_once("//"))??;
+        let mark = if url.starts_with("//") { "//" } else { "://" };
+        let (before, rest) = url.contains('@').then(|| url.split_once(mark))??;
         let (authority, _) = rest.split_once(['/', '?', '#']).unwrap_or((rest, ""));
         let from_host = rest.get(authority.rfind('@')? + 1..)?;
-        Some(format!("{before}//{stand_in}{from_host}"))
+        Some(format!("{before}{mark}{stand_in}{from_host}"))
     };
     replaced().map_or(url.into(), Cow::Owned)
 }
@@ -34,6 +35,7 @@ mod tests {
             ("//ann:pw@a.test", "//*@a.test"),
             ("https://a.test/@ann", "https://a.test/@ann"),
             ("https://a.test?to=ann@b.test", "https://a.test?to=ann@b.test"),
+            ("/a//b?to=https://ann:pw@a.test", "/a//b?to=https://*@a.test"),
             ("service@file", "service@file"),
         ] {
             assert_eq!(replace_login(url, "*@"), shown);
