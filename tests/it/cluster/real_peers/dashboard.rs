@@ -134,7 +134,8 @@ async fn a_route_made_in_the_page_is_served_by_all_peers_and_can_be_taken_back()
     assert!(button.as_str().unwrap().starts_with("Back to "), "{button}");
     page.press("dialog button", button.as_str().unwrap()).await;
     peers.wait_proxied(1, "/shop").await;
-    assert_eq!(peers.proxied(1, "/mine").await, 404);
+    peers.wait_proxied(0, "/shop").await;
+    assert_eq!(peers.proxied(0, "/mine").await, 404);
 }
 
 #[tokio::test]
