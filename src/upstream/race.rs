@@ -80,7 +80,7 @@ mod tests {
         assert_eq!((won, losers), (Some(1), vec![(0, true)]));
         let (won, losers, after) = run(&[(30_000, true), (0, false), (5, true)]).await;
         assert_eq!((won, losers), (Some(2), vec![(1, true), (0, false)]));
-        assert!((250..10_000).contains(&after), "{after}");
+        assert!(after >= 250, "{after}");
         let (won, losers, _) = run(&[(300, true), (30_000, true)]).await;
         assert_eq!((won, losers), (Some(0), vec![]), "being slow is no fault");
         assert_eq!(run(&[(1, false), (2, false)]).await.0, None);

@@ -590,17 +590,14 @@ async fn clusters_of_ecs_are_looked_at_again() {
     for (options, clusters) in
         [("clusters: [one, two]", &["one", "two"][..]), ("autoDiscoverClusters: true", &["found"])]
     {
-        let started = tokio::time::Instant::now();
         let running =
             running_with(&format!("ecs: {{refreshSeconds: 1, {options}}}"), &environment).await;
         for cluster in clusters {
             let wanted = format!("ListTasks {{\"cluster\":\"{cluster}\"");
-            eventually("the second look", || async {
-                (server.asked(&wanted).len() > 1).then_some(())
-            })
-            .await;
+            // The default interval of 15 s cannot deliver that many before the deadline.
+            eventually("four polls", || async { (server.asked(&wanted).len() > 3).then_some(()) })
+                .await;
         }
-        assert!(started.elapsed().as_secs() < 15, "that is how long it waits otherwise");
         drop(running);
     }
     let head = &server.asked("ListTasks")[0].head;

@@ -1,7 +1,5 @@
 //! Configurations that come over HTTP: polled (`providers.http`), and put to the API (`providers.rest`).
 
-use std::time::Instant;
-
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
@@ -54,7 +52,6 @@ async fn an_endpoint_is_polled_and_its_mistakes_change_nothing() {
     assert!(asked.starts_with("GET /conf?a=b HTTP/1.1\r\n"), "{asked}");
     assert!(asked.to_lowercase().contains("\r\nx-own: secret\r\n"), "{asked}");
     let misspelt = configuration(&server).replacen("rule", "rul", 1);
-    let since = Instant::now();
     for (bad, told) in [
         (answer("500 Oh", ""), "it answered 500"),
         (answer("200 OK", &misspelt), "did you mean `rule`?"),
@@ -65,7 +62,12 @@ async fn an_endpoint_is_polled_and_its_mistakes_change_nothing() {
         eventually(told, || async { running.output().contains(told).then_some(()) }).await;
         assert_eq!(get(running.address("web"), "/").await.unwrap().status, 200);
     }
-    assert!(since.elapsed().as_secs() < 10, "otherwise five seconds are between two polls");
+    // The default interval of 5 s cannot deliver that many before the deadline.
+    endpoint.take();
+    eventually("ten polls", || async {
+        (endpoint.bytes().concat().matches("GET /conf").count() >= 10).then_some(())
+    })
+    .await;
     endpoint.answer_with(answer("200 OK", "{}"));
     running.until("/", |answer| answer.status == 404).await;
     assert!(!running.output().contains("secret"));

@@ -535,14 +535,15 @@ async fn tasks_of_a_swarm_are_looked_at_again() {
     until_shown(&running, &service(&["http://127.2.0.1:80"])).await;
     let both =
         |state| json!([task("t1", "running", "127.2.0.1", 0), task("t2", state, "127.2.0.2", 0)]);
-    let shown = tokio::time::Instant::now();
     engine.has("/tasks", both("starting"));
     let looks = engine.asked("/tasks").len();
-    eventually("the next look", || async { (engine.asked("/tasks").len() > looks).then_some(()) })
-        .await;
+    // The default interval of 15 s cannot deliver that many before the deadline.
+    eventually("three polls", || async {
+        (engine.asked("/tasks").len() > looks + 2).then_some(())
+    })
+    .await;
     engine.has("/tasks", both("running"));
     until_shown(&running, &service(&["http://127.2.0.1:80", "http://127.2.0.2:80"])).await;
-    assert!(shown.elapsed().as_secs() < 10, "otherwise there are 15 seconds between two looks");
     let asked = engine.state.lock().unwrap().asked.clone();
     assert!(asked.iter().all(|(_, sent)| sent == "Basic YW5uOnNlY3JldA=="), "{asked:?}");
 }

@@ -2,7 +2,6 @@
 
 use serde_json::Value;
 use tokio::net::TcpStream;
-use tokio::time::Instant;
 
 use crate::support::backend::{Backend, Record};
 use crate::support::h1::{Reader, joined};
@@ -80,10 +79,12 @@ async fn requests_and_responses_are_told_to_a_service() {
 async fn servers_that_refuse_records_or_are_late_stop_only_what_must_be_recorded() {
     let refused = "service: records, path: /__status/503";
     let late = "service: records, path: /__delay/3000, timeout: 200ms";
+    // A request that waited for this server would outlast the client's deadline.
+    let silent = "service: records, path: /__delay/600000, timeout: 200ms";
     let rejects = "rejectOnRecordError: true";
     let routes = [
         ("refused", format!("request: {{{refused}}}, response: {{{refused}}}")),
-        ("late", format!("request: {{{late}}}")),
+        ("late", format!("request: {{{silent}}}")),
         ("in-refused", format!("request: {{{refused}, {rejects}}}")),
         ("in-late", format!("request: {{{late}, {rejects}}}")),
         ("out-refused", format!("response: {{{refused}, {rejects}}}")),
@@ -99,10 +100,9 @@ async fn servers_that_refuse_records_or_are_late_stop_only_what_must_be_recorded
         ("out-refused", 500, 1),
         ("out-late", 500, 1),
     ] {
-        let (before, started) = (app.count(), Instant::now());
+        let before = app.count();
         let answer = post(&running, &format!("/{name}"), "x").await;
         assert_eq!((answer.status, app.count() - before), (status, reached), "{name}");
-        assert!(started.elapsed().as_secs() < 3, "{name} waits for its time limit only");
     }
     assert!(running.logged("a record was not taken").await.contains("503"));
 }

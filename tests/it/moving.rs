@@ -10,7 +10,7 @@ use http::Request;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::support::full::Full;
@@ -111,14 +111,12 @@ const POST: &[u8] = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc
 async fn a_server_that_refuses_or_is_silent_costs_no_request() {
     let good = Server::start("127.0.0.1:0");
     let silent = Full::start().await;
-    for (bad, most) in
-        [(free_address(), PATIENCE), (silent.address.clone(), Duration::from_secs(5))]
-    {
+    // A request that waited for the dial timeout of 30 s would outlast its client's deadline.
+    for bad in [free_address(), silent.address.clone()] {
         // A bad server would be passed over after the first time: each has a service of its own.
         let document = document(&[&good.address, &bad]);
         let running = Running::start(STARTUP, &[("app.yml", &document)]).await;
         let web = running.address("web");
-        let started = Instant::now();
         for number in 0..10 {
             let stream = TcpStream::connect(web).await.unwrap();
             let answer = send(&mut Reader::new(stream), POST).await.unwrap();
@@ -148,10 +146,10 @@ async fn a_server_that_refuses_or_is_silent_costs_no_request() {
             Client::connect(running.address("secure"), "localhost", &trust).await.unwrap();
         for _ in 0..4 {
             let request = Request::post("https://localhost/").body(()).unwrap();
-            let (answer, _) = client.send(request, Bytes::from("abc"), None).await.unwrap();
+            let sending = client.send(request, Bytes::from("abc"), None);
+            let (answer, _) = timeout(PATIENCE, sending).await.expect("a response").unwrap();
             assert_eq!(answer.status, 200);
         }
-        assert!(started.elapsed() < most, "{:?}", started.elapsed());
         let log = eventually("all lines of the log", || async {
             let log = std::fs::read_to_string(running.path("access.log")).ok()?;
             (log.lines().filter(|line| line.contains("POST")).count() >= 18).then_some(log)

@@ -83,24 +83,16 @@ async fn probes_follow_wait_and_repeat_as_they_are_told() {
         &service("ill", &ill, "path: /__health, interval: 1s, unhealthyInterval: 20ms"),
     ]
     .concat();
-    let started = Instant::now();
     let running = Running::start_in(Running::prepare(STARTUP, &[("app.yml", &document)])).await;
     until(&running, "http/services/slow@file", "DOWN").await;
-    assert!(
-        started.elapsed().as_secs() < 5,
-        "unless told otherwise, a probe may take five seconds"
-    );
     until(&running, "http/services/follows@file", "DOWN").await;
     assert!(followed.lock().unwrap().iter().any(|(start, _)| start.contains("/end")));
     eventually("probes", || async { (stayed.lock().unwrap().len() > 2).then_some(()) }).await;
     until(&running, "http/services/stays@file", "UP").await;
     assert!(stayed.lock().unwrap().iter().all(|(start, _)| start == "GET /start HTTP/1.1"));
-    assert!(slow_backend.count() > 0);
-    // With the interval of a second ten probes would take nine.
-    eventually("the first probe", || async { (ill_backend.count() > 0).then_some(()) }).await;
-    let first = Instant::now();
-    eventually("ten probes", || async { (ill_backend.count() > 9).then_some(()) }).await;
-    assert!(first.elapsed() < PATIENCE / 3, "{:?}", first.elapsed());
+    // Neither the default timeout of 5 s nor the interval of 1 s allows that many before the deadline.
+    eventually("ten timeouts", || async { (slow_backend.count() > 9).then_some(()) }).await;
+    eventually("thirty probes", || async { (ill_backend.count() > 29).then_some(()) }).await;
     ill_backend.set_health(200);
     until(&running, "http/services/ill@file", "UP").await;
 }
@@ -202,18 +194,18 @@ tcp:
     well: {{loadBalancer: {{healthCheck: {{send: \"PING\\n\", interval: 20ms}}, servers: [{{address: '{well}'}}]}}}}
 "
     );
-    let started = Instant::now();
     let running = Running::start_in(Running::prepare(STARTUP, &[("app.yml", &document)])).await;
     until(&running, "tcp/services/silent@file", "DOWN").await;
-    assert!(
-        started.elapsed().as_secs() < 5,
-        "unless told otherwise, a probe may take five seconds"
-    );
+    // Neither the default timeout of 5 s nor the interval of 1 s allows that many before the deadline.
+    let timeouts = async {
+        let mut open = Vec::new();
+        for _ in 0..10 {
+            open.push(silent.accept().await.unwrap());
+        }
+    };
+    tokio::time::timeout(PATIENCE, timeouts).await.expect("ten timeouts");
     eventually("often a probe", || async { (well_backend.count() > 9).then_some(()) }).await;
-    eventually("the first probe", || async { (ill_backend.count() > 0).then_some(()) }).await;
-    let first = Instant::now();
-    eventually("ten probes", || async { (ill_backend.count() > 9).then_some(()) }).await;
-    assert!(first.elapsed() < PATIENCE / 3, "{:?}", first.elapsed());
+    eventually("thirty probes", || async { (ill_backend.count() > 29).then_some(()) }).await;
     until(&running, "tcp/services/ill@file", "DOWN").await;
     drop(silent);
 }

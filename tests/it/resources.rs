@@ -2,11 +2,10 @@
 //! resolve wrongly. docs/SERVICE.md, "When something runs out", says what happens.
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::support::h1::Reader;
 use crate::support::name_server::{self, Reply};
@@ -33,14 +32,14 @@ async fn idle_clients_make_room_where_open_files_are_few() {
     let folder = Running::prepare(&startup, &[("app.yml", &app)]);
     let running = Running::start_after(folder, "ulimit -n 400").await;
     running.until("/", |answer| answer.status == 200).await;
-    let started = Instant::now();
+    let deadline = Instant::now() + 2 * PATIENCE;
     let mut clients = Vec::new();
     // More than three times what 400 files are enough for, each one answered.
     for number in 0..450_u16 {
         let [high, low] = number.to_be_bytes();
-        clients.push(served(&running, [127, 3, high, low.max(1)]).await);
+        let client = timeout_at(deadline, served(&running, [127, 3, high, low.max(1)])).await;
+        clients.push(client.expect("every client is served"));
     }
-    assert!(started.elapsed() < 2 * PATIENCE, "{:?}", started.elapsed());
     assert!(running.output().contains("the oldest end"), "{}", running.output());
     // Who came last has not been told to go.
     let last = clients.last_mut().unwrap();
@@ -68,7 +67,7 @@ async fn ten_thousand_idle_clients_cost_little() {
     }
     let each = running.memory().saturating_sub(before) / count;
     assert!(each < 20_000, "{each} bytes for each of {count} idle clients");
-    let asked = timeout(Duration::from_secs(5), get(running.address("web"), "/")).await;
+    let asked = timeout(PATIENCE, get(running.address("web"), "/")).await;
     assert_eq!(asked.unwrap().unwrap().status, 200);
     assert_eq!(ask(clients.last_mut().unwrap(), "/").await.unwrap().status, 200);
 }
@@ -126,7 +125,9 @@ async fn names_that_resolve_wrongly_harm_nobody_else() {
         );
     }
     let folder = Running::prepare(STARTUP, &[("app.yml", &app)]);
-    std::fs::write(folder.path().join("resolv.conf"), format!("nameserver {server}\n")).unwrap();
+    // A request that waited behind the silent lookups would outlast its client's deadline.
+    let resolver = format!("nameserver {server}\noptions timeout:30\n");
+    std::fs::write(folder.path().join("resolv.conf"), resolver).unwrap();
     let line = "exec unshare --mount /bin/sh -c 'mount --bind resolv.conf /etc/resolv.conf && exec \"$0\" \"$@\"' \"$0\" \"$@\"";
     let running = Running::start_after(folder, line).await;
     running.until("/known", |answer| answer.status == 200).await;
@@ -143,9 +144,7 @@ async fn names_that_resolve_wrongly_harm_nobody_else() {
     let silent = join_all((0..700).map(|_| get(web, "/silent")));
     let others = async {
         for path in ["/known", "/half", "/forgets"] {
-            let started = Instant::now();
             assert_eq!(get(web, path).await.unwrap().status, 200);
-            assert!(started.elapsed() < Duration::from_secs(5), "{path}: {:?}", started.elapsed());
         }
     };
     let (silent, ()) = tokio::join!(silent, others);

@@ -8,7 +8,6 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::sync::Barrier;
-use tokio::time::Instant;
 
 use crate::support::h1::Reader;
 use crate::support::running::{
@@ -72,18 +71,21 @@ async fn clients_that_ask_all_the_time_are_told_before_their_connections_end() {
 #[tokio::test]
 async fn a_second_signal_ends_the_program_at_once() {
     let (backend, address) = echo("app", "http").await;
-    let mut running = Running::before(&format!("http://{address}")).await;
+    let startup = STARTUP.replace(
+        "web: {address: '127.0.0.1:0'}",
+        "web: {address: '127.0.0.1:0', transport: {lifeCycle: {graceTimeOut: 1h}}}",
+    );
+    let app = everything_to(&format!("http://{address}"));
+    let mut running = Running::start(&startup, &[("app.yml", &app)]).await;
     let web = running.address("web");
     let mark = backend.count();
     let in_flight = tokio::spawn(async move { get(web, "/__delay/60000").await });
     eventually("the request", || async { (backend.count() > mark).then_some(()) }).await;
     running.signal("TERM");
     eventually("a refused connection", || async { TcpStream::connect(web).await.err() }).await;
-    assert!(!in_flight.is_finished(), "it has ten seconds");
-    let asked = Instant::now();
+    assert!(!in_flight.is_finished(), "it has an hour");
     running.signal("INT");
     assert_eq!(running.ended().await.code(), Some(0), "{}", running.output());
-    assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
     assert!(in_flight.await.unwrap().is_err());
 }
 
@@ -98,12 +100,11 @@ async fn requests_are_cut_off_after_the_grace_time() {
     let mut running = Running::start(&startup, &[("app.yml", &app)]).await;
     let web = running.address("web");
     let mark = backend.count();
-    let in_flight = tokio::spawn(async move { get(web, "/__delay/60000").await });
+    // This request would complete within the default grace time of 10 s.
+    let in_flight = tokio::spawn(async move { get(web, "/__delay/9000").await });
     eventually("the request", || async { (backend.count() > mark).then_some(()) }).await;
     running.signal("TERM");
-    let asked = Instant::now();
     assert_eq!(running.ended().await.code(), Some(0), "{}", running.output());
-    assert!(asked.elapsed().as_secs() < 9, "unless told otherwise, it is ten seconds");
     assert!(in_flight.await.unwrap().is_err());
 }
 

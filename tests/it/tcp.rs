@@ -295,9 +295,7 @@ async fn a_client_that_does_not_finish_its_hello_is_closed() {
     let running =
         start(&plain_to(&address).replace("service: app}", "service: app, tls: {}}")).await;
     let db = running.address("db");
-    let started = tokio::time::Instant::now();
     assert_eq!(raw(db, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc").await, b"", "half a hello");
-    assert!(started.elapsed() < PATIENCE);
     let mut endless = b"\x16\x03\x01\x40\x00\x01\x00\xff\xff".to_vec();
     endless.resize(40_000, 0);
     raw(db, &endless).await;

@@ -501,11 +501,15 @@ async fn a_leader_without_quorum_refuses_writes_and_keeps_the_rest() {
     for cluster in clusters {
         cluster.shutdown().await;
     }
-    let alone = Instant::now();
-    let mut leadership = last.leadership();
-    timeout(LIMIT, leadership.wait_for(|now| !now.me)).await.expect("in time").unwrap();
-    // The others would not have elected anybody before 800 ms; 200 ms are for a busy machine.
-    assert!(alone.elapsed() < Duration::from_secs(1), "{:?}", alone.elapsed());
+    // The others would not have elected anybody before 800 ms. This counts ticks of the runtime that also runs the leader,
+    // so a stall of the whole process costs one tick, however long it lasts.
+    let leadership = last.leadership();
+    let mut ticks = 0;
+    while leadership.borrow().me {
+        assert!(ticks < 50, "it still leads without a quorum");
+        sleep(Duration::from_millis(20)).await;
+        ticks += 1;
+    }
     let refused = last.propose(set("a", "c", Expected::Any)).await;
     assert!(matches!(refused, Err(ProposeError::NoQuorum { .. })), "{refused:?}");
     assert_eq!(value(&last, "a").unwrap(), "b");

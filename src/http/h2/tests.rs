@@ -409,7 +409,9 @@ async fn a_request_that_is_taken_back_is_dropped() {
     let (response, _) = fixture.client.send_request(request(Method::GET, "/gate"), true).unwrap();
     assert!(fixture.ask(Method::GET, "/", "").await.is_ok());
     drop(response);
+    let deadline = Instant::now() + Duration::from_secs(30);
     while *fixture.shared.dropped.lock().unwrap() == 0 {
+        assert!(Instant::now() < deadline, "the request was not dropped");
         assert!(fixture.ask(Method::GET, "/", "").await.is_ok());
     }
 }

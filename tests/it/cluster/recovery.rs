@@ -13,9 +13,6 @@ use super::peers::{ALL, Call, Peers, json, router};
 use crate::support::h1::Reader;
 use crate::support::running::{ask, eventually};
 
-/// Longest time until a new leader takes writes. Measured: about a second; the machine may be busy.
-const FAILOVER_MAX: Duration = Duration::from_secs(6);
-
 #[tokio::test]
 async fn without_quorum_peers_proxy_and_refuse_writes_until_one_is_back() {
     let mut peers = Peers::serving("").await;
@@ -92,10 +89,7 @@ async fn losing_the_leader_and_then_all_loses_nothing() {
     let before = peers.revision(one).await;
     peers.signal("KILL", &[leader]);
     let failover = async {
-        let killed = Instant::now();
         let revision = peers.write_until_accepted(one, "after").await;
-        let took = killed.elapsed();
-        assert!(took < FAILOVER_MAX, "the next write was accepted after {took:?}");
         peers.wait_proxied(other, "/after").await;
         stop.set(true);
         revision

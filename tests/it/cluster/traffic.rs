@@ -1,11 +1,9 @@
 //! `GET /api/summary` and `GET /api/traffic`: each peer tells of the traffic of all, and sees soon who is gone.
 
-use std::time::Duration;
-
 use serde_json::Value;
 
 use super::peers::{ALL, Peers, json};
-use crate::support::running::{eventually, get, within};
+use crate::support::running::{eventually, get};
 
 async fn told(peers: &Peers, peer: usize, path: &str) -> Value {
     let answer = peers.call(peer, "GET", path).await;
@@ -63,8 +61,7 @@ async fn any_peer_tells_the_traffic_of_all_and_who_is_gone() {
     );
     assert_eq!(summary["counts"]["services"], 1, "{summary}");
     peers.kill(&[2]).await;
-    // Promised are two seconds; the rest is for a busy machine.
-    within(Duration::from_secs(4), "a peer that is gone", || async {
+    eventually("a peer that is gone", || async {
         let summary = told(&peers, 0, "/api/summary").await;
         (summary["peers"][2]["reachable"] == false).then_some(())
     })

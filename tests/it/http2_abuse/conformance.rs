@@ -1,8 +1,6 @@
 //! What RFC 9113 and RFC 7541 want of a server that gets broken frames. Each case is a connection of its own, and names
 //! its section.
 
-use std::time::Duration;
-
 use super::Scene;
 use crate::support::h2::{
     ACK, COMPRESSION_ERROR, CONTINUATION, DATA, END_HEADERS, END_STREAM, Ending,
@@ -10,6 +8,7 @@ use crate::support::h2::{
     PROTOCOL_ERROR, PUSH_PROMISE, Peer, RST_STREAM, SETTINGS, STREAM_CLOSED, WINDOW_UPDATE, block,
     frame, get, post, request, setting,
 };
+use crate::support::running::PATIENCE;
 
 /// What must come of it.
 enum Wanted {
@@ -60,7 +59,7 @@ async fn check(cases: Vec<Case>) {
     for (name, bytes, wanted) in cases {
         let start = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &bytes].concat();
         let mut peer = Peer::starting_with(address, &start).await;
-        let came = peer.within(Duration::from_secs(5), |seen| wanted.is_seen(seen)).await;
+        let came = peer.within(PATIENCE, |seen| wanted.is_seen(seen)).await;
         if !came || !wanted.is_met(&peer.seen) {
             wrong.push(format!("{name}: {:?}", peer.seen));
         }

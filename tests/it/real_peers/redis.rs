@@ -162,22 +162,19 @@ async fn a_rate_limit_does_not_wait_for_its_redis_for_ever() {
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let full = crate::support::full::Full::start().await;
     let (_backend, app) = echo("app", "http").await;
-    for (endpoint, option, seconds_by_default) in [
-        (silent.local_addr().unwrap().to_string(), "readTimeout", 3),
-        (full.address.clone(), "dialTimeout", 5),
+    // Each is longer than its default (3 s, 5 s), so the lower bound shows that the option applies.
+    for (endpoint, option, limit_ms) in [
+        (silent.local_addr().unwrap().to_string(), "readTimeout", 3500),
+        (full.address.clone(), "dialTimeout", 5500),
     ] {
-        let options = format!("average: 1, redis: {{endpoints: ['{endpoint}'], {option}: 300ms}}");
+        let options =
+            format!("average: 1, redis: {{endpoints: ['{endpoint}'], {option}: {limit_ms}ms}}");
         let running = limited(&app, &options).await;
         let started = tokio::time::Instant::now();
         let failed = ask(&running, "ann").await;
         let failure = (failed.status, failed.text());
         assert_eq!(failure, (500, "Could not insert/update bucket\n".to_owned()), "{option}");
-        let (least, most) = (300, seconds_by_default * 1000);
-        assert!(
-            (least..most).contains(&started.elapsed().as_millis()),
-            "{option}: {:?}",
-            started.elapsed()
-        );
+        assert!(started.elapsed().as_millis() >= limit_ms, "{option}: {:?}", started.elapsed());
     }
 }
 

@@ -1,7 +1,6 @@
 //! Metrics at `StatsD`, Datadog, `InfluxDB` 2 and OpenTelemetry collectors.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::common::v1::KeyValue;
@@ -16,7 +15,7 @@ use rustls::server::WebPkiClientVerifier;
 
 use super::{dynamic, startup};
 use crate::support::collector::{Agent, Collector, Message};
-use crate::support::running::{Running, echo};
+use crate::support::running::{Running, echo, eventually, get};
 
 /// `statsD` and `datadog` with address, pushInterval, prefix and the labels of routers.
 #[tokio::test]
@@ -34,8 +33,7 @@ metrics:
     );
     let probed = "loadBalancer: {healthCheck: {path: /__health}, ";
     let app = dynamic(&server).replace("loadBalancer: {", probed);
-    let started = Instant::now();
-    let _running = Running::start(&startup(&options), &[("app.yml", &app)]).await;
+    let running = Running::start(&startup(&options), &[("app.yml", &app)]).await;
     statsd.until(|line| line == "edge.service.request.total:1.000000|c").await;
     for start in ["edge.entrypoint.request.duration:", "edge.service.request.duration:"] {
         let line = statsd.until(|line| line.starts_with(start)).await;
@@ -47,11 +45,25 @@ metrics:
     let start = "own.router.request.duration:";
     let line = datadog.until(|line| line.starts_with(start)).await;
     assert!(line.ends_with(&format!("|h|#{tags}")), "{line}");
-    assert!(started.elapsed().as_secs() < 10, "unless told otherwise, they wait ten seconds");
     assert!(!statsd.lines().iter().any(|line| line.contains("router")), "not asked for");
     let told = statsd.lines();
     let told = told.iter().filter(|line| line.starts_with("edge.service.request.total"));
     assert_eq!(told.count(), 1, "what has changed is told once");
+    for (agent, prefix) in [(&statsd, "edge"), (&datadog, "own")] {
+        let name = format!("{prefix}.service.request.total");
+        let pushes = || agent.lines().iter().filter(|line| line.starts_with(&name)).count();
+        is_pushed_often(&running, pushes).await;
+    }
+}
+
+/// Sends requests until three more pushes have arrived. The default interval of 10 s cannot deliver them before the deadline.
+async fn is_pushed_often(running: &Running, pushes: impl Fn() -> usize) {
+    let before = pushes();
+    eventually("three pushes", || async {
+        get(running.address("web"), "/").await.unwrap();
+        (pushes() >= before + 3).then_some(())
+    })
+    .await;
 }
 
 /// `influxDB2` with token, org, bucket and additionalLabels. The last push comes at the end.
@@ -87,10 +99,9 @@ metrics:
     assert!(text.contains("traefik.entrypoint.request.duration,"), "{text}");
     assert!(text.contains(" p50="), "{text}");
 
-    let (often, started) = (startup(&options.replace("1h", "50ms")), Instant::now());
-    let _running = Running::start(&often, &[("app.yml", &dynamic(&server))]).await;
-    influx.until("another", |all| (all.len() > messages.len()).then_some(())).await;
-    assert!(started.elapsed().as_secs() < 10, "unless told otherwise, it waits ten seconds");
+    let often = startup(&options.replace("1h", "50ms"));
+    let running = Running::start(&often, &[("app.yml", &dynamic(&server))]).await;
+    is_pushed_often(&running, || influx.messages().len()).await;
 }
 
 fn metrics(messages: &[Message]) -> Vec<ExportMetricsServiceRequest> {

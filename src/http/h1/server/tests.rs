@@ -414,9 +414,13 @@ async fn a_drain_ends_busy_connections_with_their_response_and_idle_ones_later()
     let begun = Instant::now();
     drain.begin();
     busy.write_all(b"c").await.unwrap();
+    // Yielding never waits for a timer, so this counts steps instead of time.
+    for _ in 0..1000 {
+        tokio::task::yield_now().await;
+    }
+    assert!(busy_serving.is_finished(), "the busy connection waits for a timer");
     assert!(read_until(&mut busy, "abc").await.contains("Connection: close"));
     assert_eq!(busy_serving.await.unwrap(), Ended::Closed);
-    assert!(begun.elapsed() < Duration::from_millis(100), "{:?}", begun.elapsed());
     assert_eq!(idle_serving.await.unwrap(), Ended::Closed);
     assert!(begun.elapsed() >= Duration::from_secs(1), "{:?}", begun.elapsed());
 }

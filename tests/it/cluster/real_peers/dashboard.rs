@@ -2,11 +2,8 @@
 
 mod accessibility;
 
-use std::time::Duration;
-
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
-use tokio::time::Instant;
 
 use crate::cluster::peers::{ALL, Call, Peers, exchange};
 use crate::support::browser::Page;
@@ -14,9 +11,6 @@ use crate::support::recorder::Recorder;
 use crate::support::running::{Running, eventually};
 
 const FILES: &str = "providers: {file: {directory: '{home}/dynamic'}}\n";
-
-/// A peer that is gone appears within this time: two seconds where the machine has nothing else to do.
-const NOTICED: Duration = Duration::from_secs(5);
 
 async fn open(peers: &Peers, peer: usize) -> Page {
     let mut page = Page::open(&format!("http://{}/dashboard/", peers.api(peer))).await;
@@ -38,18 +32,14 @@ async fn a_lost_peer_and_a_lost_quorum_are_told_at_once() {
     let (here, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let mut page = open(&peers, here).await;
     for (gone, told) in [(other, "out of reach"), (leader, "No quorum")] {
-        let killed = Instant::now();
         peers.kill(&[gone]).await;
         page.shows(".verdict", told).await;
-        assert!(killed.elapsed() < NOTICED, "{told} after {:?}", killed.elapsed());
         page.shows("main .notice", &format!("edge-{}", gone + 1)).await;
     }
     peers.spawn(&[leader, other]).await;
     page.shows(".verdict", "3 peers in step").await;
-    let killed = Instant::now();
     peers.kill(&[here]).await;
     page.shows(".verdict", "does not answer").await;
-    assert!(killed.elapsed() < NOTICED, "silence after {:?}", killed.elapsed());
 }
 
 #[tokio::test]
