@@ -1,15 +1,12 @@
 //! The firewall before a server: modes, ids, exclusions, bodies. The package `pontoon-waf` has the tests of the rules themselves.
 
-use std::io::Write as _;
-use std::path::PathBuf;
-
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use crate::commands::{run, text};
 use crate::support::backend::Backend;
 use crate::support::h1::Reader;
-use crate::support::running::{Answer, Running, echo, get, send};
+use crate::support::running::{Answer, Running, echo, get, input, send};
 
 const STARTUP: &str = "
 entryPoints:
@@ -157,17 +154,9 @@ async fn without_its_rules_a_firewall_that_blocks_lets_nothing_pass() {
 }
 
 #[tokio::test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 async fn a_refusal_by_the_core_rule_set_is_explained_and_its_line_lets_it_pass() {
-    let beside = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../shared/crs");
-    let rules = std::env::var_os("PONTOON_TEST_CRS").map_or(beside, PathBuf::from);
-    if !rules.is_dir() {
-        writeln!(
-            std::io::stderr(),
-            "LEFT OUT: the firewall with the Core Rule Set; PONTOON_TEST_CRS names its folder"
-        )
-        .unwrap();
-        return;
-    }
+    let rules = input("PONTOON_TEST_CRS");
     let guarded =
         Guarded::start(&format!("waf: {{rules: '{}'}}", rules.display()), json!({"mode": "block"}))
             .await;

@@ -93,6 +93,7 @@ async fn large_bodies_need_no_memory_of_their_size() {
 /// A name server that lies, is silent, and forgets: only those who need its names feel it. Needs root, to give the program a
 /// `resolv.conf` of its own.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn names_that_resolve_wrongly_harm_nobody_else() {
     let (_backend, address) = echo("app", "http").await;
     let port = address.rsplit_once(':').unwrap().1.to_owned();

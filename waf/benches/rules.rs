@@ -38,7 +38,7 @@ fn measure<T>(name: &str, times: u32, work: impl Fn() -> T) -> T {
 }
 
 fn main() -> Result<(), pontoon_waf::Error> {
-    let Some(path) = location::core_rule_set() else { return Ok(()) };
+    let path = location::core_rule_set();
     let library = Library::read(&path)?;
     let options = |mode| Options { crs_enabled: true, mode: Some(mode), ..Options::default() };
     let rules = measure("first compilation", 1, || library.compile(&options(Mode::Block)))?;

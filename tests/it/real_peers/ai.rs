@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use super::{kept, output_within, program, python};
+use crate::support::running::input;
 
 fn script(name: &str) -> Command {
     let sdks = kept().join("sdks");
@@ -64,9 +65,9 @@ async fn tokens_and_money_are_seen() {
 }
 
 #[tokio::test]
+#[ignore = "needs PONTOON_TEST_MODEL"]
 async fn a_real_model_answers_in_all_formats() {
-    let (server, model) = (program("llama-server", "llama.cpp"), kept().join("model.gguf"));
-    assert!(model.is_file(), "{} is missing: tests/run downloads it", model.display());
+    let (server, model) = (program("llama-server", "llama.cpp"), input("PONTOON_TEST_MODEL"));
     passes(
         script("real_model").env("LLAMA_SERVER", server.as_std().get_program()).env("MODEL", model),
     )

@@ -1,28 +1,21 @@
 //! The official tests of the Gateway API, at a real API server.
 //!
-//! They and the server stand in the folder `../shared/kube` beside the checkout. Where that is not there, they are left out, and the
-//! output says so.
+//! `PONTOON_TEST_GATEWAY_API` names the directory that holds the suite and the server (docs/CONTRIBUTING.md).
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use super::{PYTHON, output_within, program};
+use crate::support::running::input;
 
 /// Time for all tests, of which many wait for something to stay as it is.
 const TIME_MAX: Duration = Duration::from_mins(15);
 
-fn folder() -> Option<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../shared/kube");
-    folder.join("cluster.py").is_file().then_some(folder)
-}
-
 /// Each feature that the `GatewayClass` claims is one that the tests find.
 #[tokio::test]
+#[ignore = "needs PONTOON_TEST_GATEWAY_API"]
 async fn what_a_gateway_class_claims_works() {
-    let Some(folder) = folder() else {
-        eprintln!("LEFT OUT: the official tests of the Gateway API are not there: ../shared/kube");
-        return;
-    };
+    let folder = input("PONTOON_TEST_GATEWAY_API");
     for (name, package) in [("etcd", "etcd-server"), ("ip", "iproute2"), ("unshare", "util-linux")]
     {
         program(name, package);

@@ -50,9 +50,11 @@ const PYTHON: &str = "/usr/bin/python3";
 const PACKAGES: [&str; 6] =
     ["consul", "nomad", "traefik", "kubernetes-helm", "kubernetes-server", "llama.cpp"];
 
-/// What `tests/run` keeps beside the build cache, because no Debian package has it.
+/// Where `tests/peers` installs the programs that Debian does not have.
 pub(crate) fn kept() -> PathBuf {
-    PathBuf::from(env!("CARGO_BIN_EXE_pontoon")).ancestors().nth(3).unwrap().join("peers")
+    let cache = std::env::var_os("XDG_CACHE_HOME").filter(|path| !path.is_empty());
+    let default = || std::env::home_dir().unwrap().join(".cache");
+    cache.map_or_else(default, PathBuf::from).join("pontoon/peers")
 }
 
 /// A command of the Debian package `package`.

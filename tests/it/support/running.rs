@@ -73,6 +73,15 @@ pub(crate) fn free_port() -> u16 {
     }
 }
 
+/// The path in `variable`. A test that calls this has `#[ignore = "needs VARIABLE"]`; `tests/run` runs it if the variable is set.
+pub(crate) fn input(variable: &str) -> PathBuf {
+    let Some(path) = std::env::var_os(variable).map(PathBuf::from) else {
+        panic!("{variable} is not set: see `tests/run --help`");
+    };
+    assert!(path.exists(), "{variable}: {} does not exist", path.display());
+    path
+}
+
 /// An address that nobody has, for programs that cannot choose one themselves.
 pub(crate) fn free_address() -> String {
     format!("127.0.0.1:{}", free_port())
@@ -130,7 +139,14 @@ impl Drop for LastWords {
             eprintln!("last lines of {}:\n{}", log.display(), last.join("\n"));
         }
         if let Some(name) = std::thread::current().name() {
-            eprintln!("this test alone: cargo test -p pontoon --test it -- --exact {name}");
+            let stage = if name.contains("real_peers::upgrade::") {
+                "upgrade"
+            } else if name.contains("real_peers::") {
+                "peers"
+            } else {
+                "it"
+            };
+            eprintln!("to run only this test: tests/run {stage} {name}");
         }
     }
 }

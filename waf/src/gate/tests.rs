@@ -78,8 +78,9 @@ fn a_value_must_meet_every_clause() {
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn what_the_core_rule_set_matches_is_admitted() {
-    let Some(path) = location::core_rule_set() else { return };
+    let path = location::core_rule_set();
     let library = Library::read(&path).unwrap();
     let mut expressions = Vec::new();
     for statement in library.find("*.conf").into_iter().flat_map(|file| file.statements().unwrap())

@@ -67,14 +67,13 @@ fn examples() -> Vec<(u32, Exchange)> {
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn every_chain_scores() {
-    let Some(rules) = stock(|options| {
+    let rules = stock(|options| {
         options.paranoia_level = Some(4);
         options.inbound_threshold = Some(1000);
         options.directives = vec![LIMITS.into()];
-    }) else {
-        return;
-    };
+    });
     for (id, exchange) in examples() {
         let report = exchange.report(&rules);
         assert!(
@@ -90,8 +89,9 @@ fn every_chain_scores() {
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn no_chain_lacks_an_example() {
-    let Some(path) = location::core_rule_set() else { return };
+    let path = location::core_rule_set();
     let mut chains = BTreeSet::<u32>::new();
     for file in std::fs::read_dir(path.join("rules")).unwrap() {
         for rule in std::fs::read_to_string(file.unwrap().path()).unwrap().split("\n    \"id:") {

@@ -44,10 +44,11 @@ fn classes() -> Vec<(u32, Exchange)> {
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn all_rules_load_and_each_level_adds_some() {
     let mut counts = Vec::new();
     for level in 1..=4 {
-        let Some(rules) = stock(|options| options.paranoia_level = Some(level)) else { return };
+        let rules = stock(|options| options.paranoia_level = Some(level));
         assert_eq!(rules.warnings(), [""; 0]);
         counts.push(rules.count());
     }
@@ -55,15 +56,13 @@ fn all_rules_load_and_each_level_adds_some() {
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn each_class_is_refused_at_levels_1_and_2() {
     for (level, mode, status) in
         [(1, Mode::Block, 403), (2, Mode::Block, 403), (1, Mode::Detect, 200)]
     {
-        let Some(rules) =
-            stock(|options| (options.paranoia_level, options.mode) = (Some(level), Some(mode)))
-        else {
-            return;
-        };
+        let rules =
+            stock(|options| (options.paranoia_level, options.mode) = (Some(level), Some(mode)));
         assert_eq!(get("/").report(&rules).matches, []);
         for (class, exchange) in classes() {
             let report = exchange.report(&rules);
@@ -79,8 +78,9 @@ fn each_class_is_refused_at_levels_1_and_2() {
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn a_report_names_the_exclusions_that_let_its_request_pass() {
-    let Some(rules) = stock(|_| {}) else { return };
+    let rules = stock(|_| {});
     let odd_names =
         ["", "a%0Ab", &"n".repeat(300)].map(|name| (0, get(&format!("/?{name}={}", encode(SQL)))));
     for (_, exchange) in classes().into_iter().chain(odd_names).chain([(0, post(JSON, "{"))]) {
@@ -90,12 +90,13 @@ fn a_report_names_the_exclusions_that_let_its_request_pass() {
             path: Some(exchange.head.uri.path().into()),
             parameter: Some(found.variable),
         });
-        let eased = stock(|options| options.exclusions.extend(exclusions)).unwrap();
+        let eased = stock(|options| options.exclusions.extend(exclusions));
         assert_eq!(exchange.report(&eased).matches, []);
     }
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn an_exclusion_holds_only_where_all_its_fields_do() {
     let exclusion = Exclusion {
         rule: None,
@@ -103,7 +104,7 @@ fn an_exclusion_holds_only_where_all_its_fields_do() {
         path: Some("/submit".into()),
         parameter: Some("q".into()),
     };
-    let Some(rules) = stock(|options| options.exclusions.push(exclusion)) else { return };
+    let rules = stock(|options| options.exclusions.push(exclusion));
     let status = |start, value| get(&format!("{start}={}", encode(value))).status(&rules);
     assert_eq!(status("/submit/a?q", SQL), 200);
     assert_eq!(post(JSON, &format!(r#"{{"q":"{SQL}"}}"#)).status(&rules), 200);
@@ -114,8 +115,9 @@ fn an_exclusion_holds_only_where_all_its_fields_do() {
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn plain_options_win_and_directives_stand_where_they_work() {
-    let Some(rules) = stock(|options| {
+    let rules = stock(|options| {
         options.allowed_methods = vec!["get".into()];
         options.inbound_threshold = Some(5);
         options.directives = [
@@ -124,9 +126,7 @@ fn plain_options_win_and_directives_stand_where_they_work() {
             "SecAction id:1,phase:1,nolog,setvar:tx.inbound_anomaly_score_threshold=99",
             "SecRule REQUEST_FILENAME ^/strict id:2,phase:1,nolog,setvar:tx.blocking_paranoia_level=2",
         ].map(String::from).into();
-    }) else {
-        return;
-    };
+    });
     for (exchange, status) in [
         (query(SQL), 403),
         (query("<script>"), 200),
@@ -139,21 +139,19 @@ fn plain_options_win_and_directives_stand_where_they_work() {
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn includes_work_as_in_hub() {
     let hub = |text: &str| {
         stock(|options| {
             (options.mode, options.directives) = (None, text.lines().map(String::from).collect());
         })
     };
-    let Some(some) = hub(r#"SecRuleEngine On
+    let some = hub(r#"SecRuleEngine On
         SecDefaultAction "phase:1,log,auditlog,deny,status:403"
         SecAction "id:900110, phase:1, pass, t:none, nolog, setvar:tx.inbound_anomaly_score_threshold=5"
         SecAction "id:900200, phase:1, pass, t:none, nolog, setvar:'tx.allowed_methods=GET'"
         Include @owasp_crs/REQUEST-911-METHOD-ENFORCEMENT.conf
-        Include @owasp_crs/REQUEST-949-BLOCKING-EVALUATION.conf"#)
-    else {
-        return;
-    };
+        Include @owasp_crs/REQUEST-949-BLOCKING-EVALUATION.conf"#);
     assert_eq!(
         (some.count(), query(SQL).status(&some), post(FORM, "a").status(&some)),
         (1, 200, 403)
@@ -161,8 +159,7 @@ fn includes_work_as_in_hub() {
     let all = hub("Include @coraza.conf-recommended
         Include @crs-setup.conf.example
         Include @owasp_crs/*.conf
-        SecRuleEngine On")
-    .unwrap();
+        SecRuleEngine On");
     assert_eq!(
         [get("/"), post(FORM, SCRIPT), get("/").method("PUT")]
             .map(|exchange| exchange.status(&all)),
@@ -171,8 +168,9 @@ fn includes_work_as_in_hub() {
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn what_cannot_be_inspected_is_refused() {
-    let Some(rules) = stock(|_| {}) else { return };
+    let rules = stock(|_| {});
     for (exchange, status, rule) in [
         (post(JSON, "{]"), 400, 200_002),
         (upload("a", "b\r\n------FormBoundary7--", "c"), 400, 200_003),
@@ -189,12 +187,11 @@ fn what_cannot_be_inspected_is_refused() {
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn the_beginning_of_a_long_body_is_inspected_wherever_it_is_cut() {
-    let Some(rules) = stock(|options| {
+    let rules = stock(|options| {
         (options.body_limit, options.over_limit) = (Some(200), Some(OverLimit::Pass));
-    }) else {
-        return;
-    };
+    });
     for start in (0..9).map(|count| "a".repeat(count)).chain([SCRIPT.into()]) {
         let text = format!("{start}{}", "語".repeat(100));
         for exchange in [

@@ -15,9 +15,9 @@ use std::sync::OnceLock;
 use pontoon_waf::{Library, Mode, Options, Rules};
 
 /// The Core Rule Set in blocking mode, as `change` alters its options.
-fn stock(change: impl FnOnce(&mut Options)) -> Option<Rules> {
+fn stock(change: impl FnOnce(&mut Options)) -> Rules {
     static LIBRARY: OnceLock<Library> = OnceLock::new();
-    let path = location::core_rule_set()?;
+    let path = location::core_rule_set();
     let mut options = Options {
         crs_enabled: true,
         response_check: true,
@@ -25,5 +25,5 @@ fn stock(change: impl FnOnce(&mut Options)) -> Option<Rules> {
         ..Options::default()
     };
     change(&mut options);
-    Some(LIBRARY.get_or_init(|| Library::read(&path).unwrap()).compile(&options).unwrap())
+    LIBRARY.get_or_init(|| Library::read(&path).unwrap()).compile(&options).unwrap()
 }

@@ -84,8 +84,9 @@ fn exchanges(name: &str, product: &str, message: &str) -> Vec<Exchange> {
 }
 
 #[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
 fn ordinary_requests_in_twelve_languages_pass() {
-    let Some(rules) = stock(|_| {}) else { return };
+    let rules = stock(|_| {});
     let all: Vec<_> = PEOPLE
         .iter()
         .flat_map(|[name, product, message]| exchanges(name, product, message))

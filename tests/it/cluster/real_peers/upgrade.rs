@@ -1,29 +1,12 @@
-//! The previous release as a peer: its program is built from the history of this repository.
-
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::time::Duration;
-
-use tokio::process::Command;
+//! The previous release as a peer: `tests/previous` builds its binary from the history of this repository.
 
 use crate::cluster::peers::{ALL, Peers};
-use crate::support::running::eventually;
-
-const BUILD_LIMIT: Duration = Duration::from_mins(30);
-
-/// Its program; `tests/run` has built it before, so that the build does not slow other tests down.
-async fn previous_release() -> PathBuf {
-    let cache = Path::new(env!("CARGO_BIN_EXE_pontoon")).ancestors().nth(2).unwrap();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/previous");
-    let built = Command::new(script).arg(cache).stdin(Stdio::null()).kill_on_drop(true).output();
-    let built = tokio::time::timeout(BUILD_LIMIT, built).await.expect("it is built").unwrap();
-    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-    String::from_utf8(built.stdout).unwrap().trim().into()
-}
+use crate::support::running::{eventually, input};
 
 #[tokio::test]
+#[ignore = "needs PONTOON_TEST_PREVIOUS"]
 async fn a_cluster_is_updated_peer_by_peer_without_losing_anything() {
-    let previous = previous_release().await;
+    let previous = input("PONTOON_TEST_PREVIOUS");
     let mut peers = Peers::prepare("").await;
     let new = std::mem::replace(&mut peers.all[0].program, previous.clone());
     peers.all[1].program.clone_from(&previous);
