@@ -1,20 +1,16 @@
 //! A real Kubernetes API server, with the rights that `deploy/kubernetes/rbac.yaml` gives.
 //!
-//! No controllers run: the tests write what those would, such as endpoint slices. The server is of a release that knows
-//! these in a beta version only, so that it serves v1 of them as a custom resource.
+//! No controllers run: the tests write what those would, such as endpoint slices. The built-in kind rejects loopback
+//! addresses, which the test backends have, so it is disabled and served as a custom resource instead.
 
-use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::Value;
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 
-use super::{kept, output, program};
+use super::{output, program};
 use crate::support::running::{Running, echo, eventually, free_address, get, within};
-
-/// The time that building the server may take where it is not there yet.
-const BUILD_MAX: Duration = Duration::from_mins(20);
 
 const ADMIN: &str = "admin-token";
 /// That of our service account.
@@ -51,17 +47,6 @@ struct Api {
     server: Child,
 }
 
-/// The server's program. It is built where it is missing.
-async fn built() -> PathBuf {
-    let folder = kept();
-    let script = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/kubernetes/apiserver");
-    let mut command = Command::new(script);
-    let built = tokio::time::timeout(BUILD_MAX, command.arg(&folder).output());
-    let built = built.await.expect("the server is not built in time").unwrap();
-    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-    folder.join("kube-apiserver")
-}
-
 impl Api {
     async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
@@ -87,18 +72,18 @@ impl Api {
         );
         std::fs::write(path("tokens"), tokens).unwrap();
         let address = free_address();
-        let server = Self::server(&folder, &address, &store).await;
+        let server = Self::server(&folder, &address, &store);
         let mut api = Self { folder, address, store, _etcd: etcd, server };
         api.ready().await;
         api.set_up().await;
         api
     }
 
-    async fn server(folder: &tempfile::TempDir, address: &str, store: &str) -> Child {
+    fn server(folder: &tempfile::TempDir, address: &str, store: &str) -> Child {
         let path = |name: &str| folder.path().join(name).display().to_string();
         let log = std::fs::File::create(path("server.out")).unwrap();
         let (host, port) = address.rsplit_once(':').unwrap();
-        Command::new(built().await)
+        program("kube-apiserver", "kubernetes-server")
             .arg(format!("--etcd-servers=http://{store}"))
             .arg(format!("--bind-address={host}"))
             .arg(format!("--advertise-address={host}"))
@@ -109,18 +94,20 @@ impl Api {
             .arg("--service-account-issuer=https://kubernetes.default.svc")
             .arg(format!("--token-auth-file={}", path("tokens")))
             .args(["--authorization-mode=RBAC", "--service-cluster-ip-range=10.96.0.0/24"])
-            .arg("--disable-admission-plugins=ServiceAccount")
-            .arg("--runtime-config=discovery.k8s.io/v1beta1=false")
+            .args(["--endpoint-reconciler-type=none", "--disable-admission-plugins=ServiceAccount"])
+            .arg("--runtime-config=discovery.k8s.io/v1=false")
             .stdout(log.try_clone().unwrap())
             .stderr(log)
-            .kill_on_drop(true)
             .spawn()
             .unwrap()
     }
 
     async fn ready(&mut self) {
+        // The server's own informer of endpoint slices cannot sync before `set_up` has defined them.
         within(Duration::from_mins(2), "the API server", || async {
-            self.ask("GET", "/readyz", "").await.filter(|answer| answer == "ok")
+            self.ask("GET", "/readyz?exclude=informer-sync", "")
+                .await
+                .filter(|answer| answer == "ok")
         })
         .await;
     }
@@ -131,7 +118,7 @@ impl Api {
     }
 
     async fn start_again(&mut self) {
-        self.server = Self::server(&self.folder, &self.address, &self.store).await;
+        self.server = Self::server(&self.folder, &self.address, &self.store);
         self.ready().await;
     }
 
