@@ -14,7 +14,7 @@ pub(crate) enum Side {
     Ourselves,
 }
 
-/// Why a request got no answer from a server. Traefik's status codes: http.md, "Proxy behaviour".
+/// Why a request got no answer from a server. The status codes are Traefik's.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProxyError {
     /// No router takes the request. 404, body as Go's `http.NotFound`.

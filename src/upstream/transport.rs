@@ -205,7 +205,7 @@ mod tests {
         assert!(!transport.settings.offers_http2);
     }
 
-    /// http.md, `serversTransports.spiffe`: exclusive with TLS fields, and not without a Workload API.
+    /// `serversTransports.spiffe`: exclusive with TLS fields, and not without a Workload API.
     #[test]
     fn spiffe_needs_an_identity_and_excludes_other_tls() {
         let options = Options { spiffe: Some(Spiffe::default()), ..Options::default() };

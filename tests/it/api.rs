@@ -1,4 +1,4 @@
-//! Traefik's read calls, as a client sees them (api.md).
+//! Traefik's read calls, as a client sees them.
 
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;

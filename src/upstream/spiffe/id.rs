@@ -136,7 +136,7 @@ mod tests {
         }
     }
 
-    /// http.md, `serversTransports.spiffe`: ids, else the trust domain, else any.
+    /// `serversTransports.spiffe`: ids, else the trust domain, else any.
     #[test]
     fn ids_win_over_the_trust_domain_and_nothing_permits_any() {
         let allowed = |ids: &[&str], trust_domain: &str| {

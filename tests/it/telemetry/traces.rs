@@ -171,7 +171,7 @@ async fn line(running: &Running, path: &str) -> serde_json::Value {
 }
 
 /// `otlp.http`, serviceName, safeQueryParams, capturedRequestHeaders, capturedResponseHeaders; W3C contexts
-/// in and out; §7: `TraceId`, `SpanId`.
+/// in and out; `TraceId` and `SpanId` in the access log.
 #[tokio::test]
 async fn a_trace_goes_on_from_the_client_to_the_server() {
     let (backend, server) = echo("one", "http").await;
