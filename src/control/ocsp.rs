@@ -72,7 +72,7 @@ pub(crate) struct Stapler {
     overrides: BTreeMap<String, String>,
     transport: Arc<Transport>,
     known: HashMap<Key, Known>,
-    /// Leafs that nothing can be asked about: each is told once.
+    /// Leaf certificates that nothing can be asked about: each is told once.
     told: HashMap<Key, Error>,
 }
 

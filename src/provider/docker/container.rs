@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn the_network_may_be_anothers() {
+    fn the_network_may_be_that_of_another_container() {
         let mode = |text| read(json!({"HostConfig": {"NetworkMode": text}})).mode;
         assert_eq!(mode("host"), Mode::Host);
         assert_eq!(mode("container:ab"), Mode::Container("ab".to_owned()));
