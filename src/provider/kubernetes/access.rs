@@ -1,21 +1,18 @@
 //! How the API of a cluster is reached.
 
 use std::error::Error;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
 
 use ::http::Uri;
-use kube::client::ClientBuilder;
-use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
-use kube::{Client, Config};
-use serde_json::json;
-use tower::util::MapRequestLayer;
 
-use super::token::TokenFile;
+use super::client::Client;
+use super::connection::{Config, Connection};
+use super::credentials::{self, Credentials};
+use super::kubeconfig;
 use crate::config::value::FileOrContent;
 
-/// A connection on which nothing comes for so long is broken: a watch says something each minute.
-const SILENCE_MAX: Duration = Duration::from_secs(295);
+/// Where Kubernetes mounts the credentials of a pod.
+const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// What options say of the API. Without any, it is that of the cluster in which we run, or the one that the file in the
 /// variable `KUBECONFIG` names.
@@ -30,38 +27,30 @@ pub(crate) struct Access {
 impl Access {
     /// A client. It does not connect yet, and must be made within the runtime that uses it.
     pub(crate) async fn client(&self) -> Result<Client, String> {
-        let mut config = self.config().await?;
-        config.read_timeout = Some(SILENCE_MAX);
-        let credentials = &mut config.auth_info;
-        let has_others = credentials.token.is_some() || credentials.username.is_some();
-        let token = credentials.token_file.take_if(|_file| !has_others);
-        let token = token.map(|file| TokenFile::new(file.into())).transpose()?;
-        let client = ClientBuilder::try_from(config).map_err(|error| causes(&error))?;
-        Ok(match token {
-            None => client.build(),
-            Some(token) => {
-                let show = MapRequestLayer::new(move |request| token.show(request));
-                client.with_layer(&show).build()
-            }
-        })
+        let connection = Connection::new(self.config()?).await;
+        Ok(Client::new(connection.map_err(|error| error.to_string())?))
     }
 
-    async fn config(&self) -> Result<Config, String> {
-        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        if is_set("KUBERNETES_SERVICE_HOST") && is_set("KUBERNETES_SERVICE_PORT") {
-            let mut config = Config::incluster().map_err(|error| error.to_string())?;
-            if !self.endpoint.is_empty() {
-                config.cluster_url = with_scheme(&self.endpoint, true)?;
-            }
-            return Ok(config);
+    fn config(&self) -> Result<Config, String> {
+        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+        let service = variable("KUBERNETES_SERVICE_HOST").zip(variable("KUBERNETES_SERVICE_PORT"));
+        if let Some((host, port)) = service {
+            let address = service_address(&host.to_string_lossy(), &port.to_string_lossy());
+            let address = if self.endpoint.is_empty() { &address } else { &self.endpoint };
+            let account = Path::new(SERVICE_ACCOUNT);
+            let token = Credentials::file(account.join("token"));
+            return Ok(Config {
+                url: with_scheme(address, true)?,
+                authorities_file: Some(account.join("ca.crt")),
+                credentials: token.map_err(|error| error.to_string())?,
+                ..Config::default()
+            });
         }
-        if let Some(file) = std::env::var_os("KUBECONFIG").filter(|file| !file.is_empty()) {
+        if let Some(file) = variable("KUBECONFIG") {
             let bad = |error| format!("KUBECONFIG {}: {error}", file.display());
-            let read = Kubeconfig::read_from(&file).map_err(bad)?;
-            let options = KubeConfigOptions::default();
-            let mut config = Config::from_custom_kubeconfig(read, &options).await.map_err(bad)?;
-            let over_tls = config.root_cert.is_some() || config.accept_invalid_certs;
-            config.cluster_url = with_scheme(&config.cluster_url.to_string(), over_tls)?;
+            let mut config = kubeconfig::load(Path::new(&file)).map_err(bad)?;
+            let over_tls = !config.tls.root_cas.is_empty() || config.tls.insecure_skip_verify;
+            config.url = with_scheme(&config.url.to_string(), over_tls)?;
             return Ok(config);
         }
         if self.endpoint.is_empty() {
@@ -71,26 +60,31 @@ impl Access {
             );
         }
         let over_tls = !(self.authorities.is_empty() && self.token.is_empty());
-        let mut config = Config::new(with_scheme(&self.endpoint, over_tls)?);
-        if !self.authorities.is_empty() {
-            config.root_cert_file = Some(PathBuf::from(&self.authorities));
-        }
-        config.auth_info = self.credentials()?;
-        Ok(config)
+        Ok(Config {
+            url: with_scheme(&self.endpoint, over_tls)?,
+            authorities_file: (!self.authorities.is_empty())
+                .then(|| PathBuf::from(&self.authorities)),
+            credentials: self.credentials().map_err(|error| error.to_string())?,
+            ..Config::default()
+        })
     }
 
     /// A token in a file is read again from time to time.
-    fn credentials(&self) -> Result<AuthInfo, String> {
-        let token = self.token.as_str();
-        let credentials = match token {
-            "" => json!({}),
-            path if self.token.is_path() && std::path::Path::new(path).is_file() => {
-                json!({"tokenFile": path})
+    fn credentials(&self) -> Result<Credentials, credentials::Error> {
+        match self.token.as_str() {
+            "" => Ok(Credentials::Anonymous),
+            path if self.token.is_path() && Path::new(path).is_file() => {
+                Credentials::file(path.into())
             }
-            token => json!({"token": token.trim()}),
-        };
-        serde_json::from_value(credentials).map_err(|error| format!("token: {error}"))
+            token => Credentials::bearer(token.trim()),
+        }
     }
+}
+
+/// Kubernetes gives an IPv6 host without brackets.
+fn service_address(host: &str, port: &str) -> String {
+    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    if port == "443" { host } else { format!("{host}:{port}") }
 }
 
 /// The address of an API, which may have no scheme. Then it is `https` where there is something to show or to check.
@@ -126,6 +120,12 @@ pub(crate) fn causes(error: &dyn Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_service_address_may_be_ipv6() {
+        assert_eq!(service_address("10.0.0.1", "443"), "10.0.0.1");
+        assert_eq!(service_address("fd00::1", "6443"), "[fd00::1]:6443");
+    }
 
     /// The client ended its thread on an address without a scheme.
     #[test]

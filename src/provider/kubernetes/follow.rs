@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kube::Client;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::access::Access;
+use super::client::Client;
 use super::draft::Draft;
 use super::objects::{Objects, Watched};
 use super::status::{self, Pace, Status};

@@ -17,13 +17,23 @@ pub(crate) mod knative;
 #[cfg(feature = "kubernetes")]
 mod access;
 #[cfg(feature = "kubernetes")]
+mod api;
+#[cfg(feature = "kubernetes")]
 mod backends;
 #[cfg(feature = "kubernetes")]
+mod client;
+#[cfg(feature = "kubernetes")]
+mod connection;
+#[cfg(feature = "kubernetes")]
 mod core;
+#[cfg(feature = "kubernetes")]
+mod credentials;
 #[cfg(feature = "kubernetes")]
 mod draft;
 #[cfg(feature = "kubernetes")]
 mod follow;
+#[cfg(feature = "kubernetes")]
+mod kubeconfig;
 #[cfg(feature = "kubernetes")]
 mod names;
 #[cfg(feature = "kubernetes")]
@@ -43,6 +53,8 @@ mod status;
 mod testing;
 #[cfg(feature = "kubernetes")]
 mod token;
+#[cfg(feature = "kubernetes")]
+mod watcher;
 #[cfg(feature = "kubernetes")]
 mod watches;
 

@@ -8,11 +8,6 @@ mod shared;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kube::api::{
-    DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions, TypeMeta,
-};
-use kube::core::DynamicObject;
-use kube::{Api, Client};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -21,6 +16,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, error, warn};
 
 use super::access::causes;
+use super::api::{Api, DynamicObject};
+use super::client::{self, Client};
 use super::objects::{Kind, Meta, key};
 pub(crate) use shared::List;
 
@@ -178,10 +175,9 @@ enum Failure {
     Unreached(String),
 }
 
-impl From<kube::Error> for Failure {
-    fn from(error: kube::Error) -> Self {
-        let answered = matches!(error, kube::Error::Api(_) | kube::Error::SerdeError(_));
-        (if answered { Self::Refused } else { Self::Unreached })(causes(&error))
+impl From<client::Error> for Failure {
+    fn from(error: client::Error) -> Self {
+        (if error.has_response() { Self::Refused } else { Self::Unreached })(causes(&error))
     }
 }
 
@@ -270,21 +266,21 @@ impl Writer {
 
     /// False: there was nothing to write.
     async fn put(&mut self, status: &Status) -> Result<bool, Failure> {
-        let api = status.kind.api(self.client.clone(), &status.namespace);
+        let api = Api::new(self.client.clone(), status.kind, &status.namespace);
         if status.part != Part::Status {
             return self.put_object(&api, status).await;
         }
         for _ in 0..TRIES {
             let Some(mut object) = self.newest(&api, status).await? else { return Ok(false) };
-            let is_another = object.metadata.uid.as_ref().is_some_and(|uid| *uid != status.uid);
+            let is_another = object.metadata["uid"].as_str().is_some_and(|uid| uid != status.uid);
             if is_another || !status.tell(&mut object, &now()) {
                 return Ok(false);
             }
             match self.replace(&api, &status.name, &object).await {
                 Ok(()) => return Ok(true),
-                Err(kube::Error::Api(answer)) if answer.code == 409 => {}
+                Err(client::Error::Api(answer)) if answer.code == 409 => {}
                 // It is gone, or it was never meant to have a status.
-                Err(kube::Error::Api(answer)) if answer.code == 404 => return Ok(false),
+                Err(client::Error::Api(answer)) if answer.code == 404 => return Ok(false),
                 Err(error) => return Err(error.into()),
             }
         }
@@ -292,67 +288,50 @@ impl Writer {
     }
 
     /// Makes, changes or removes an object of ours.
-    async fn put_object(
-        &mut self,
-        api: &Api<DynamicObject>,
-        status: &Status,
-    ) -> Result<bool, Failure> {
+    async fn put_object(&mut self, api: &Api, status: &Status) -> Result<bool, Failure> {
         self.turn().await;
         let done = if status.part == Part::Whole {
-            let as_us = PatchParams::apply(MANAGER).force();
-            let patch = Patch::Apply(&status.value);
-            in_time(api.patch(&status.name, &as_us, &patch)).await.map(drop)
+            in_time(api.apply(&status.name, MANAGER, &status.value)).await
         } else {
-            let this = Preconditions { uid: Some(status.uid.clone()), resource_version: None };
-            let this = DeleteParams { preconditions: Some(this), ..DeleteParams::default() };
-            in_time(api.delete(&status.name, &this)).await.map(drop)
+            in_time(api.delete(&status.name, &status.uid)).await
         };
         match done {
             Ok(()) => Ok(true),
-            Err(kube::Error::Api(answer)) if answer.code == 404 => Ok(false),
+            Err(client::Error::Api(answer)) if answer.code == 404 => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// The object as it is now. It is listed, since providers need that right anyway.
+    /// The object as it is now.
     async fn newest(
         &mut self,
-        api: &Api<DynamicObject>,
+        api: &Api,
         status: &Status,
-    ) -> Result<Option<DynamicObject>, kube::Error> {
+    ) -> Result<Option<DynamicObject>, client::Error> {
         self.turn().await;
-        let this = ListParams::default().fields(&format!("metadata.name={}", status.name));
-        let found = in_time(api.list(&this)).await?;
-        // Entries of a list do not always say what they are.
-        let types = Some(TypeMeta {
-            api_version: status.kind.api_version(),
-            kind: status.kind.name.to_owned(),
-        });
-        Ok(found.items.into_iter().next().map(|object| DynamicObject { types, ..object }))
+        in_time(api.find(&status.name)).await
     }
 
     /// Fails where the object has changed since it was read.
     async fn replace(
         &mut self,
-        api: &Api<DynamicObject>,
+        api: &Api,
         name: &str,
         object: &DynamicObject,
-    ) -> Result<(), kube::Error> {
+    ) -> Result<(), client::Error> {
         self.turn().await;
-        let refused = match in_time(api.replace_status(name, &PostParams::default(), object)).await
-        {
-            Err(kube::Error::Api(answer)) if answer.code == 403 => kube::Error::Api(answer),
-            other => return other.map(drop),
+        let refused = match in_time(api.replace_status(name, object)).await {
+            Err(client::Error::Api(answer)) if answer.code == 403 => client::Error::Api(answer),
+            other => return other,
         };
         // There are roles that allow `patch` in the place of `update`.
         self.turn().await;
-        let version = &object.metadata.resource_version;
+        let version = &object.metadata["resourceVersion"];
         let patch =
             json!({"metadata": {"resourceVersion": version}, "status": object.data["status"]});
-        let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
-        match in_time(api.patch_status(name, &params, &patch)).await {
-            Err(kube::Error::Api(answer)) if answer.code == 403 => Err(refused),
-            other => other.map(drop),
+        match in_time(api.patch_status(name, &patch)).await {
+            Err(client::Error::Api(answer)) if answer.code == 403 => Err(refused),
+            other => other,
         }
     }
 
@@ -366,8 +345,10 @@ impl Writer {
     }
 }
 
-async fn in_time<T>(call: impl Future<Output = Result<T, kube::Error>>) -> Result<T, kube::Error> {
-    let late = || kube::Error::Service(format!("no answer within {CALL_MAX:?}").into());
+async fn in_time<T>(
+    call: impl Future<Output = Result<T, client::Error>>,
+) -> Result<T, client::Error> {
+    let late = || client::Error::transport(format!("no answer within {CALL_MAX:?}"));
     timeout(CALL_MAX, call).await.unwrap_or_else(|_elapsed| Err(late()))
 }
 

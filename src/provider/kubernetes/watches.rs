@@ -5,17 +5,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use futures_util::stream::{BoxStream, SelectAll};
-use kube::core::ApiResource;
-use kube::runtime::WatchStreamExt as _;
-use kube::runtime::utils::Backoff;
-use kube::runtime::watcher::{self, Event, watcher};
-use kube::{Api, Client, core::DynamicObject};
-use tokio::time::Instant;
+use futures_util::stream::{self, BoxStream, SelectAll};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
 use super::access::causes;
-use super::objects::{Kind, Meta, Objects, Watched, key};
+use super::api::{Api, DynamicObject};
+use super::client::{self, Client};
+use super::objects::{Meta, Objects, Watched, key};
+use super::watcher::{self, Event, Watcher};
 
 /// Waits between tries to go on with a watch.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -23,7 +22,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 /// A watch that has gone on for so long works.
 const WORKS: Duration = Duration::from_mins(1);
 
-type Seen = (usize, Result<Event<DynamicObject>, watcher::Error>);
+type Seen = (usize, Result<Event, watcher::Error>);
 
 /// The watches of a provider.
 pub(crate) struct Watches {
@@ -49,26 +48,6 @@ struct Watch {
     is_elsewhere: bool,
 }
 
-impl Kind {
-    fn resource(&self) -> ApiResource {
-        ApiResource {
-            group: self.group.to_owned(),
-            version: self.version.to_owned(),
-            api_version: self.api_version(),
-            kind: self.name.to_owned(),
-            plural: self.plural.to_owned(),
-        }
-    }
-
-    /// The objects of this kind in a namespace, or in all where it is empty.
-    pub(crate) fn api(&self, client: Client, namespace: &str) -> Api<DynamicObject> {
-        if self.cluster_wide || namespace.is_empty() {
-            return Api::all_with(client, &self.resource());
-        }
-        Api::namespaced_with(client, namespace, &self.resource())
-    }
-}
-
 /// Longer each time, until a watch works again.
 struct Pauses {
     next: Duration,
@@ -92,17 +71,18 @@ impl Pauses {
     }
 }
 
-impl Iterator for Pauses {
-    type Item = Duration;
-
-    fn next(&mut self) -> Option<Duration> {
-        Some(self.after(Instant::now()))
-    }
-}
-
-impl Backoff for Pauses {
-    /// Comes with each event, also with that a list is about to be asked for: which says nothing.
-    fn reset(&mut self) {}
+/// The events of watch `number`, with a pause after each error.
+fn events(number: usize, watcher: Watcher) -> BoxStream<'static, Seen> {
+    let start = (watcher, Pauses::default(), None);
+    let events = stream::unfold(start, move |(mut watcher, mut pauses, pause)| async move {
+        if let Some(pause) = pause {
+            sleep(pause).await;
+        }
+        let event = watcher.next().await;
+        let pause = event.is_err().then(|| pauses.after(Instant::now()));
+        Some(((number, event), (watcher, pauses, pause)))
+    });
+    events.boxed()
 }
 
 impl Watches {
@@ -122,12 +102,8 @@ impl Watches {
             }));
         }
         let streams = watches.iter().enumerate().map(|(number, watch)| {
-            let api = watch.watched.kind.api(client.clone(), &watch.namespace);
-            let mut config = watcher::Config::default();
-            if !watch.watched.selector.is_empty() {
-                config = config.labels(&watch.watched.selector);
-            }
-            watcher(api, config).backoff(Pauses::default()).map(move |seen| (number, seen)).boxed()
+            let api = Api::new(client.clone(), watch.watched.kind, &watch.namespace);
+            events(number, Watcher::new(api, watch.watched.selector.clone()))
         });
         Self { streams: streams.collect(), kinds: watches, away: None }
     }
@@ -184,11 +160,7 @@ impl Watches {
 }
 
 impl Watch {
-    fn take(
-        &mut self,
-        seen: Result<Event<DynamicObject>, watcher::Error>,
-        objects: &mut Objects,
-    ) -> bool {
+    fn take(&mut self, seen: Result<Event, watcher::Error>, objects: &mut Objects) -> bool {
         let event = match seen {
             Ok(event) => event,
             Err(error) => return self.failed(&error),
@@ -230,7 +202,7 @@ impl Watch {
         let kind = self.watched.kind;
         let status = status(error);
         // The API forgets old versions as a matter of course, and the watcher lists anew.
-        if status == Some(410) && matches!(error, watcher::Error::WatchError(_)) {
+        if status == Some(410) && matches!(error, watcher::Error::Reported(_)) {
             return false;
         }
         let absent = match status {
@@ -263,53 +235,51 @@ impl Watch {
 
 /// Why the API has not answered; `None` where it has, if only to refuse.
 fn unreached(error: &watcher::Error) -> Option<String> {
-    let (watcher::Error::InitialListFailed(error)
-    | watcher::Error::WatchStartFailed(error)
-    | watcher::Error::WatchFailed(error)) = error
-    else {
-        return None;
-    };
-    (!matches!(error, kube::Error::Api(_) | kube::Error::SerdeError(_))).then(|| causes(error))
+    let (watcher::Error::List(error) | watcher::Error::Watch(error)) = error else { return None };
+    (!error.has_response()).then(|| causes(error))
 }
 
 fn status(error: &watcher::Error) -> Option<u16> {
     match error {
-        watcher::Error::InitialListFailed(kube::Error::Api(status))
-        | watcher::Error::WatchStartFailed(kube::Error::Api(status))
-        | watcher::Error::WatchFailed(kube::Error::Api(status))
-        | watcher::Error::WatchError(status) => Some(status.code),
+        watcher::Error::List(client::Error::Api(status))
+        | watcher::Error::Watch(client::Error::Api(status))
+        | watcher::Error::Reported(status) => Some(status.code),
         _ => None,
     }
 }
 
-fn parts(object: DynamicObject) -> (Meta, serde_json::Value) {
-    let meta = object.metadata;
-    let meta = Meta {
-        namespace: meta.namespace.unwrap_or_default(),
-        name: meta.name.unwrap_or_default(),
-        uid: meta.uid.unwrap_or_default(),
-        labels: meta.labels.unwrap_or_default(),
-        annotations: meta.annotations.unwrap_or_default(),
-        generation: meta.generation.unwrap_or_default(),
-        created: meta.creation_timestamp.map(|time| time.0.to_string()).unwrap_or_default(),
+fn parts(object: DynamicObject) -> (Meta, Value) {
+    let DynamicObject { metadata, data } = object;
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let texts = |value: &Value| {
+        let members = value.as_object().into_iter().flatten();
+        members.map(|(name, value)| (name.clone(), text(value))).collect()
     };
-    (meta, object.data)
+    let meta = Meta {
+        namespace: text(&metadata["namespace"]),
+        name: text(&metadata["name"]),
+        uid: text(&metadata["uid"]),
+        labels: texts(&metadata["labels"]),
+        annotations: texts(&metadata["annotations"]),
+        generation: metadata["generation"].as_i64().unwrap_or_default(),
+        created: text(&metadata["creationTimestamp"]),
+    };
+    (meta, data)
 }
 
 #[cfg(test)]
 mod tests {
-    use kube::core::Status;
+    use serde_json::json;
 
     use super::*;
+    use crate::provider::kubernetes::client::ApiStatus;
     use crate::provider::kubernetes::core::Service;
-    use crate::provider::kubernetes::objects::Resource as _;
 
     #[test]
     fn pauses_grow_until_a_watch_works() {
         let (mut pauses, now) = (Pauses::default(), Instant::now());
         let first: Vec<_> = (0..7).map(|_| pauses.after(now).as_millis()).collect();
         assert_eq!(first, [250, 500, 1000, 2000, 4000, 8000, 15000]);
-        pauses.reset();
         assert_eq!(pauses.after(now), LONGEST_PAUSE);
         assert_eq!(pauses.after(now + WORKS * 2), FIRST_PAUSE);
     }
@@ -321,8 +291,7 @@ mod tests {
     }
 
     fn service(name: &str) -> DynamicObject {
-        let object = DynamicObject::new(name, &Service::KIND.resource()).within("a");
-        object.data(serde_json::json!({}))
+        DynamicObject { metadata: json!({"name": name, "namespace": "a"}), data: json!({}) }
     }
 
     /// A closed port and a certificate of somebody else read the same.
@@ -330,14 +299,14 @@ mod tests {
     fn the_cause_of_a_failure_is_told() {
         let refused = std::io::Error::other("connection refused");
         let connecting = std::io::Error::other(refused);
-        let error = watcher::Error::InitialListFailed(kube::Error::Service(connecting.into()));
+        let error = watcher::Error::List(client::Error::transport(connecting));
         assert_eq!(unreached(&error).unwrap(), "connection refused");
         assert_eq!(unreached(&self::refused(503)), None);
     }
 
     fn refused(code: u16) -> watcher::Error {
-        let status = Status::failure("no", "No").with_code(code);
-        watcher::Error::InitialListFailed(kube::Error::Api(status.boxed()))
+        let status = ApiStatus { code, ..ApiStatus::default() };
+        watcher::Error::List(client::Error::Api(status))
     }
 
     fn names(objects: &Objects) -> Vec<&str> {
@@ -391,8 +360,8 @@ mod tests {
     #[test]
     fn a_watch_that_has_expired_is_no_problem() {
         let mut watch = watch(Watched::all::<Service>());
-        let status = Status::failure("too old resource version", "Expired").with_code(410);
-        watch.take(Err(watcher::Error::WatchError(status.boxed())), &mut Objects::default());
+        let status = ApiStatus { code: 410, ..ApiStatus::default() };
+        watch.take(Err(watcher::Error::Reported(status)), &mut Objects::default());
         assert_eq!(watch.told, None);
     }
 }

@@ -2,9 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use ::http::{Method, Request, Response};
-use http_body_util::BodyExt as _;
-use kube::client::Body;
+use ::http::Method;
 
 use super::*;
 use crate::provider::kubernetes::core::Service;
@@ -19,7 +17,7 @@ fn entry(controller: &str, place: &str, says: &str) -> Value {
 
 fn object(status: &Value) -> DynamicObject {
     let data = json!({"spec": {"size": 1}, "status": status});
-    DynamicObject { types: None, metadata: kube::api::ObjectMeta::default(), data }
+    DynamicObject { metadata: Value::Null, data }
 }
 
 #[test]
@@ -54,37 +52,30 @@ fn a_status_that_is_not_there_yet_is_made() {
 /// An API with one object, where somebody else writes before our first write comes. It refuses `update` or `patch`.
 fn api(object: &Arc<Mutex<Value>>, refused: &'static Method) -> Client {
     let object = object.clone();
-    let answer = move |request: Request<Body>| {
-        let object = object.clone();
-        async move {
-            let (parts, body) = request.into_parts();
-            let sent = body.collect().await?.to_bytes();
-            let mut object = object.lock().unwrap();
-            let fails =
-                |code: u16| (code, json!({"kind": "Status", "code": code, "message": "no"}));
-            let (code, answer) = if parts.method == Method::GET {
-                (200, json!({"metadata": {}, "items": [object.clone()]}))
-            } else if parts.method == refused {
-                fails(403)
+    Client::mock(move |request| {
+        let (parts, sent) = request.into_parts();
+        let mut object = object.lock().unwrap();
+        let fails = |code: u16| (code, json!({"kind": "Status", "code": code, "message": "no"}));
+        let (code, answer) = if parts.method == Method::GET {
+            (200, json!({"metadata": {}, "items": [object.clone()]}))
+        } else if parts.method == refused {
+            fails(403)
+        } else {
+            let sent: Value = serde_json::from_slice(&sent).unwrap();
+            let theirs = object["status"]["parents"].as_array_mut().unwrap();
+            if theirs.is_empty() {
+                theirs.push(entry("theirs", "a", "x"));
+                object["metadata"]["resourceVersion"] = "2".into();
+            }
+            if sent["metadata"]["resourceVersion"] == object["metadata"]["resourceVersion"] {
+                object["status"] = sent["status"].clone();
+                (200, object.clone())
             } else {
-                let sent: Value = serde_json::from_slice(&sent)?;
-                let theirs = object["status"]["parents"].as_array_mut().unwrap();
-                if theirs.is_empty() {
-                    theirs.push(entry("theirs", "a", "x"));
-                    object["metadata"]["resourceVersion"] = "2".into();
-                }
-                if sent["metadata"]["resourceVersion"] == object["metadata"]["resourceVersion"] {
-                    object["status"] = sent["status"].clone();
-                    (200, object.clone())
-                } else {
-                    fails(409)
-                }
-            };
-            let response = Response::builder().status(code);
-            Ok::<_, tower::BoxError>(response.body(Body::from(serde_json::to_vec(&answer)?))?)
-        }
-    };
-    Client::new(tower::service_fn(answer), "default")
+                fails(409)
+            }
+        };
+        (code, answer.to_string())
+    })
 }
 
 /// A writer, and the object that its API has.

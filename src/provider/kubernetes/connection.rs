@@ -1,0 +1,122 @@
+//! Sends requests to the API server with the current credentials and certificate authorities.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ::http::{HeaderMap, Request, Response, Uri};
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::client::{self, READ_TIMEOUT};
+use super::credentials::{self, Credentials};
+use crate::config::value::FileOrContent;
+use crate::http::Body;
+use crate::upstream::{self, BuildError, Server, Transport};
+
+/// The file of authorities is read again after this time, since clusters rotate them.
+const RELOAD_INTERVAL: Duration = Duration::from_mins(1);
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("failed to read a certificate bundle `{}`: {source}", .path.display())]
+    Authorities { path: PathBuf, source: std::io::Error },
+    #[error(transparent)]
+    Transport(#[from] BuildError),
+    #[error(transparent)]
+    Credentials(#[from] credentials::Error),
+}
+
+/// Where the API server is and how to authenticate to it.
+#[derive(Default)]
+pub(super) struct Config {
+    /// Its path is a prefix of all requests.
+    pub(super) url: Uri,
+    pub(super) tls: upstream::Options,
+    /// Replaces the authorities of `tls`.
+    pub(super) authorities_file: Option<PathBuf>,
+    pub(super) credentials: Credentials,
+    /// Sent with each request.
+    pub(super) headers: HeaderMap,
+}
+
+pub(super) struct Connection(Mutex<State>);
+
+struct State {
+    config: Config,
+    server: Server,
+    authorities_read: Instant,
+}
+
+impl Connection {
+    /// Reads files and runs the credential plugin, but does not connect.
+    pub(super) async fn new(mut config: Config) -> Result<Self, Error> {
+        // With a connection for each watch, one that breaks does not stall the others.
+        config.tls.disable_http2 = true;
+        config.tls = config.with_current_authorities()?;
+        if let Some(certificate) = config.credentials.refresh().await? {
+            config.tls.certificates = vec![certificate];
+        }
+        let server = server(&config.url, &config.tls)?;
+        Ok(Self(Mutex::new(State { config, server, authorities_read: Instant::now() })))
+    }
+}
+
+#[async_trait]
+impl client::Transport for Connection {
+    async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Body>, client::Error> {
+        let server = {
+            // Held while a plugin runs, so that it runs once for all waiting requests.
+            let mut state = self.0.lock().await;
+            state.refresh().await.map_err(client::Error::transport)?;
+            let Config { url, credentials, headers, .. } = &state.config;
+            let target = format!("{}{}", url.path().trim_end_matches('/'), request.uri());
+            *request.uri_mut() = target.parse::<Uri>().map_err(client::Error::transport)?;
+            request.headers_mut().extend(headers.clone());
+            request = credentials.authorize(request);
+            state.server.clone()
+        };
+        server.open(request, READ_TIMEOUT).await.map_err(client::Error::transport)
+    }
+}
+
+impl State {
+    async fn refresh(&mut self) -> Result<(), Error> {
+        if self.authorities_read.elapsed() >= RELOAD_INTERVAL {
+            self.authorities_read = Instant::now();
+            let reloaded = self.config.with_current_authorities().and_then(|tls| self.set_tls(tls));
+            if let Err(error) = reloaded {
+                warn!(%error, "cannot reload the authorities of the API server; keeping the old ones");
+            }
+        }
+        let Some(certificate) = self.config.credentials.refresh().await? else { return Ok(()) };
+        let certificates = vec![certificate];
+        self.set_tls(upstream::Options { certificates, ..self.config.tls.clone() })
+    }
+
+    fn set_tls(&mut self, tls: upstream::Options) -> Result<(), Error> {
+        if tls != self.config.tls {
+            self.server = server(&self.config.url, &tls)?;
+            self.config.tls = tls;
+        }
+        Ok(())
+    }
+}
+
+impl Config {
+    fn with_current_authorities(&self) -> Result<upstream::Options, Error> {
+        let mut tls = self.tls.clone();
+        if let Some(path) = &self.authorities_file {
+            let pem = std::fs::read(path);
+            let pem = pem.map_err(|source| Error::Authorities { path: path.clone(), source })?;
+            tls.root_cas = vec![FileOrContent(String::from_utf8_lossy(&pem).into_owned())];
+        }
+        Ok(tls)
+    }
+}
+
+fn server(url: &Uri, tls: &upstream::Options) -> Result<Server, BuildError> {
+    Server::new(&url.to_string(), false, true, Transport::build(tls)?)
+}
