@@ -23,7 +23,7 @@ use crate::state::{
 };
 use crate::value::Value;
 
-/// Messages as prost makes them.
+/// Messages as prost makes them; `tests/generated.rs` regenerates the file.
 #[expect(
     clippy::pedantic,
     clippy::allow_attributes,
@@ -33,7 +33,7 @@ use crate::value::Value;
     reason = "generated code"
 )]
 pub(crate) mod proto {
-    include!(concat!(env!("OUT_DIR"), "/pontoon.cluster.v1.rs"));
+    include!("../proto/generated/pontoon.cluster.v1.rs");
 }
 
 /// Bytes that are not what they should be.
