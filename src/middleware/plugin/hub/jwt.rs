@@ -78,10 +78,10 @@ fn keys(options: &Options) -> Result<Vec<Key>, &'static str> {
             return Err("`signingSecret` names a secret that Kubernetes has not given");
         }
         secret if options.signing_secret_base64_encoded => {
-            let secret = STANDARD.decode(secret.trim()).ok().filter(|secret| !secret.is_empty());
-            keys.push(Key::secret(secret.ok_or("`signingSecret` is not in Base64")?));
+            let key = STANDARD.decode(secret.trim()).ok().and_then(|secret| Key::secret(&secret));
+            keys.push(key.ok_or("`signingSecret` is not in Base64")?);
         }
-        secret => keys.push(Key::secret(secret.into())),
+        secret => keys.extend(Key::secret(secret.as_bytes())),
     }
     Ok(keys)
 }
