@@ -2,7 +2,9 @@
 
 pub(crate) mod file;
 pub(crate) mod http;
+#[cfg(feature = "kubernetes")]
 pub(crate) mod kubernetes;
+pub(crate) mod kubernetes_options;
 pub(crate) mod rest;
 
 // What several kinds of providers stand on.

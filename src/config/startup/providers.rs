@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::config::value::Duration;
 
 use crate::provider::file::options::File;
-use crate::provider::{consul_catalog, docker, ecs, http, kubernetes, kv, nomad, rest, swarm};
+use crate::provider::{
+    consul_catalog, docker, ecs, http, kubernetes_options, kv, nomad, rest, swarm,
+};
 
 /// Providers by precedence, first wins.
 pub(crate) const PRECEDENCE: [&str; 17] = [
@@ -85,17 +87,17 @@ providers! {
     /// Files.
     "File" => file: File;
     /// Kubernetes ingresses.
-    "KubernetesIngress" in "kubernetes" => kubernetes_ingress: kubernetes::ingress::KubernetesIngress;
+    "KubernetesIngress" in "kubernetes" => kubernetes_ingress: kubernetes_options::ingress::KubernetesIngress;
     /// Kubernetes ingresses with the annotations of ingress-nginx.
     #[serde(rename = "kubernetesIngressNGINX")]
-    "KubernetesIngressNGINX" in "kubernetes" => kubernetes_ingress_nginx: kubernetes::ingress_nginx::KubernetesIngressNginx;
+    "KubernetesIngressNGINX" in "kubernetes" => kubernetes_ingress_nginx: kubernetes_options::ingress_nginx::KubernetesIngressNginx;
     /// Custom resources of Kubernetes.
     #[serde(rename = "kubernetesCRD")]
-    "KubernetesCRD" in "kubernetes" => kubernetes_crd: kubernetes::crd::KubernetesCrd;
+    "KubernetesCRD" in "kubernetes" => kubernetes_crd: kubernetes_options::crd::KubernetesCrd;
     /// Kubernetes Gateway API.
-    "KubernetesGateway" in "kubernetes" => kubernetes_gateway: kubernetes::gateway::KubernetesGateway;
+    "KubernetesGateway" in "kubernetes" => kubernetes_gateway: kubernetes_options::gateway::KubernetesGateway;
     /// Knative.
-    "Knative" in "kubernetes" => knative: kubernetes::knative::Knative;
+    "Knative" in "kubernetes" => knative: kubernetes_options::knative::Knative;
     /// Configurations put to the API.
     "Rest" => rest: rest::Rest;
     /// Tags of services in Consul.

@@ -17,6 +17,7 @@ use super::objects::{Objects, Watched};
 use super::status::{self, Pace, Status};
 use super::watches::Watches;
 use crate::config::dynamic::Configuration;
+use crate::provider::kubernetes_options::CommonOptions;
 use crate::provider::retry::Retry;
 use crate::provider::{Entries, Provider, ProviderError, Sent, Updates, entries_after, troubles};
 
@@ -49,6 +50,14 @@ pub(crate) struct Source {
     /// Shortest time between two documents.
     pub(crate) throttle: Duration,
     pub(crate) pace: Pace,
+}
+
+impl Source {
+    pub(crate) fn new(options: CommonOptions, namespaces: Vec<String>) -> Self {
+        let CommonOptions { endpoint, token, cert_auth_file_path, throttle_duration } = options;
+        let access = Access { endpoint, token, authorities: cert_auth_file_path };
+        Self { access, namespaces, throttle: throttle_duration.into(), pace: Pace::default() }
+    }
 }
 
 /// What has become of the objects.

@@ -5,7 +5,6 @@ use super::resources::{
     IngressRoute, IngressRouteTcp, IngressRouteUdp, Middleware, MiddlewareTcp, RouteSpec,
     ServersTransport, ServersTransportTcp, TlsOption, TlsStore, TraefikService,
 };
-use crate::provider::kubernetes::access::Access;
 use crate::provider::kubernetes::backends::{Backends, Rules};
 use crate::provider::kubernetes::core::{ConfigMap, EndpointSlice, Node, Secret, Service};
 use crate::provider::kubernetes::draft::Draft;
@@ -31,16 +30,7 @@ impl Translate for KubernetesCrd {
     }
 
     fn source(&self) -> Source {
-        Source {
-            access: Access {
-                endpoint: self.endpoint.clone(),
-                token: self.token.clone(),
-                authorities: self.cert_auth_file_path.clone(),
-            },
-            namespaces: self.namespaces.clone(),
-            throttle: self.throttle_duration.into(),
-            ..Source::default()
-        }
+        Source::new(self.common(), self.namespaces.clone())
     }
 
     fn watched(&self) -> Vec<Watched> {
@@ -72,54 +62,52 @@ impl Translate for KubernetesCrd {
 
     fn translate(&self, objects: &Objects) -> Translation {
         let names = Names::safe(self.safe_naming);
-        let (mut draft, told) = names.settled(|names| self.draft(objects, names));
+        let (mut draft, told) = names.settled(|names| draft(self, objects, names));
         draft.problems.extend(told);
         Translation::of(draft)
     }
 }
 
-impl KubernetesCrd {
-    fn draft(&self, objects: &Objects, names: &Names) -> Draft {
-        let mut context = Context {
+fn draft(options: &KubernetesCrd, objects: &Objects, names: &Names) -> Draft {
+    let mut context = Context {
+        objects,
+        names,
+        default_namespace: &options.default_tls_resources_namespace,
+        backends: Backends::new(
             objects,
-            names,
-            default_namespace: &self.default_tls_resources_namespace,
-            backends: Backends::new(
-                objects,
-                Rules {
-                    external_names: self.allow_external_name_services,
-                    native: self.native_lb_by_default,
-                    empty: self.allow_empty_services,
-                    no_nodes: self.disable_cluster_scope_resources,
-                },
-            ),
-            references: References {
-                cross_namespace: self.allow_cross_namespace,
-                cross_provider: self.cross_provider_namespaces.clone(),
+            Rules {
+                external_names: options.allow_external_name_services,
+                native: options.native_lb_by_default,
+                empty: options.allow_empty_services,
+                no_nodes: options.disable_cluster_scope_resources,
             },
-        };
-        let mut draft = Draft::pruned();
-        context.all_tls_stores(&mut draft);
-        context.all_tls_options(&mut draft);
-        let ours = |meta: &Meta, spec: &RouteSpec| is_ours(&self.ingress_class, meta, spec);
-        for route in objects.all::<IngressRoute>().filter(|one| ours(&one.meta, &one.spec)) {
-            context.http(route, &mut draft);
-        }
-        for route in objects.all::<IngressRouteTcp>().filter(|one| ours(&one.meta, &one.spec)) {
-            context.tcp(route, &mut draft);
-        }
-        for route in objects.all::<IngressRouteUdp>().filter(|one| ours(&one.meta, &one.spec)) {
-            context.udp(route, &mut draft);
-        }
-        // `nativeLBByDefault` is about the services that routes name themselves.
-        context.backends.rules.native = false;
-        objects.all::<Middleware>().for_each(|one| context.middleware(one, &mut draft));
-        objects.all::<MiddlewareTcp>().for_each(|one| context.tcp_middleware(one, &mut draft));
-        objects.all::<TraefikService>().for_each(|one| context.traefik_service(one, &mut draft));
-        objects.all::<ServersTransport>().for_each(|one| context.transport(one, &mut draft));
-        objects.all::<ServersTransportTcp>().for_each(|one| context.tcp_transport(one, &mut draft));
-        draft
+        ),
+        references: References {
+            cross_namespace: options.allow_cross_namespace,
+            cross_provider: options.cross_provider_namespaces.clone(),
+        },
+    };
+    let mut draft = Draft::pruned();
+    context.all_tls_stores(&mut draft);
+    context.all_tls_options(&mut draft);
+    let ours = |meta: &Meta, spec: &RouteSpec| is_ours(&options.ingress_class, meta, spec);
+    for route in objects.all::<IngressRoute>().filter(|one| ours(&one.meta, &one.spec)) {
+        context.http(route, &mut draft);
     }
+    for route in objects.all::<IngressRouteTcp>().filter(|one| ours(&one.meta, &one.spec)) {
+        context.tcp(route, &mut draft);
+    }
+    for route in objects.all::<IngressRouteUdp>().filter(|one| ours(&one.meta, &one.spec)) {
+        context.udp(route, &mut draft);
+    }
+    // `nativeLBByDefault` is about the services that routes name themselves.
+    context.backends.rules.native = false;
+    objects.all::<Middleware>().for_each(|one| context.middleware(one, &mut draft));
+    objects.all::<MiddlewareTcp>().for_each(|one| context.tcp_middleware(one, &mut draft));
+    objects.all::<TraefikService>().for_each(|one| context.traefik_service(one, &mut draft));
+    objects.all::<ServersTransport>().for_each(|one| context.transport(one, &mut draft));
+    objects.all::<ServersTransportTcp>().for_each(|one| context.tcp_transport(one, &mut draft));
+    draft
 }
 
 /// Whether a route is for us, by its class: that of the options, and without one in the options `traefik` or none.

@@ -3,13 +3,13 @@
 use serde_json::Value;
 
 use super::{EntryPoint, Gateways, KubernetesGateway, StatusAddress};
-use crate::provider::kubernetes::crd::KubernetesCrd;
 use crate::provider::kubernetes::follow::{Translate as _, Translation};
 use crate::provider::kubernetes::objects::of_yaml;
 use crate::provider::kubernetes::references::hash;
 use crate::provider::kubernetes::testing::{
     SOURCE, STRANGE, assert_configuration, assert_source, options, pods, urls,
 };
+use crate::provider::kubernetes_options::crd::KubernetesCrd;
 
 const GATEWAY: &str = r"
 apiVersion: gateway.networking.k8s.io/v1

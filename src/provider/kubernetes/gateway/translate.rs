@@ -17,12 +17,10 @@ use super::routes::Any;
 use super::sites::Site;
 use super::statuses::set_statuses;
 use super::{EntryPoint, KubernetesGateway, infrastructure, leftovers, policies};
-use crate::provider::kubernetes::access::Access;
 use crate::provider::kubernetes::backends::{Backends, Rules};
 use crate::provider::kubernetes::core::{
     ConfigMap, EndpointSlice, Namespace, Outside, Secret, Service,
 };
-use crate::provider::kubernetes::crd::KubernetesCrd;
 use crate::provider::kubernetes::crd::resources::{Middleware, TraefikService};
 use crate::provider::kubernetes::draft::{Draft, MIDDLEWARES, SERVICES};
 use crate::provider::kubernetes::follow::{Source, Translate, Translation};
@@ -31,6 +29,7 @@ use crate::provider::kubernetes::objects::{Meta, Object, Objects, Resource, Watc
 use crate::provider::kubernetes::references::References;
 use crate::provider::kubernetes::status::{Pace, Status};
 use crate::provider::kubernetes::{NOT_OF_HELM, published};
+use crate::provider::kubernetes_options::crd::KubernetesCrd;
 
 /// What we do beyond the core of the Gateway API, by its names.
 const FEATURES: [&str; 48] = [
@@ -103,18 +102,10 @@ impl Translate for Gateways {
 
     fn source(&self) -> Source {
         let options = &self.options;
+        let burst = u32::try_from(options.burst).unwrap_or_default();
         Source {
-            access: Access {
-                endpoint: options.endpoint.clone(),
-                token: options.token.clone(),
-                authorities: options.cert_auth_file_path.clone(),
-            },
-            namespaces: options.namespaces.clone(),
-            throttle: options.throttle_duration.into(),
-            pace: Pace {
-                per_second: options.qps,
-                burst: u32::try_from(options.burst).unwrap_or_default(),
-            },
+            pace: Pace { per_second: options.qps, burst },
+            ..Source::new(options.common(), options.namespaces.clone())
         }
     }
 

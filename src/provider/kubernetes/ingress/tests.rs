@@ -2,12 +2,13 @@
 
 use serde_json::json;
 
-use super::{IngressEndpoint, Ingresses, KubernetesIngress};
+use super::{Ingresses, KubernetesIngress};
 use crate::provider::kubernetes::follow::{Translate as _, Translation};
 use crate::provider::kubernetes::objects::of_yaml;
 use crate::provider::kubernetes::testing::{
     SOURCE, STRANGE, assert_configuration, assert_source, options, pods, urls,
 };
+use crate::provider::kubernetes_options::ingress::IngressEndpoint;
 
 fn ingresses(options: &KubernetesIngress) -> Ingresses {
     Ingresses { options: options.clone(), rule_syntax: "v3".to_owned() }

@@ -8,7 +8,6 @@ use super::KubernetesIngress;
 use super::annotations::{OfRouter, OfService};
 use super::resources::{Backend, HttpPath, Ingress, IngressClass, status};
 use crate::config::quote::quoted;
-use crate::provider::kubernetes::access::Access;
 use crate::provider::kubernetes::backends::{Backends, Rules, Wish};
 use crate::provider::kubernetes::core::{EndpointSlice, Node, Outside, Secret, Service};
 use crate::provider::kubernetes::crd::services::servers;
@@ -50,17 +49,7 @@ impl Translate for Ingresses {
     }
 
     fn source(&self) -> Source {
-        let options = &self.options;
-        Source {
-            access: Access {
-                endpoint: options.endpoint.clone(),
-                token: options.token.clone(),
-                authorities: options.cert_auth_file_path.clone(),
-            },
-            namespaces: options.namespaces.clone(),
-            throttle: options.throttle_duration.into(),
-            ..Source::default()
-        }
+        Source::new(self.options.common(), self.options.namespaces.clone())
     }
 
     fn watched(&self) -> Vec<Watched> {
@@ -73,7 +62,7 @@ impl Translate for Ingresses {
         if !self.options.disable_cluster_scope_resources {
             watched.push(Watched::all::<Node>().optional());
         }
-        if self.options.knows_classes() {
+        if knows_classes(&self.options) {
             watched.push(Watched::all::<IngressClass>());
         }
         watched
@@ -122,10 +111,8 @@ impl Ingresses {
     }
 }
 
-impl KubernetesIngress {
-    fn knows_classes(&self) -> bool {
-        !self.disable_ingress_class_lookup && !self.disable_cluster_scope_resources
-    }
+fn knows_classes(options: &KubernetesIngress) -> bool {
+    !options.disable_ingress_class_lookup && !options.disable_cluster_scope_resources
 }
 
 impl Context<'_> {
@@ -133,7 +120,7 @@ impl Context<'_> {
     fn is_ours(&self, ingress: &Object<Ingress>) -> bool {
         let wanted = self.options.ingress_class.as_str();
         match &ingress.spec.ingress_class_name {
-            Some(class) if self.options.knows_classes() => {
+            Some(class) if knows_classes(self.options) => {
                 let found = self.objects.get::<IngressClass>("", class);
                 let ours = found.is_some_and(|found| found.spec.controller == CONTROLLER);
                 ours && (wanted.is_empty() || class == wanted)

@@ -10,7 +10,6 @@ use super::canaries::{Canaries, Canary, spot};
 use super::middlewares::{self, Named, Place, reference};
 use super::transports;
 use crate::config::quote::quoted;
-use crate::provider::kubernetes::access::Access;
 use crate::provider::kubernetes::backends::{Backends, Found, Rules, Wish};
 use crate::provider::kubernetes::core::{
     ConfigMap, EndpointSlice, Namespace, Outside, PortRef, Secret, Service,
@@ -63,18 +62,8 @@ impl Translate for NginxIngresses {
     }
 
     fn source(&self) -> Source {
-        let options = &self.options;
-        let namespace = Some(options.watch_namespace.clone());
-        Source {
-            access: Access {
-                endpoint: options.endpoint.clone(),
-                token: options.token.clone(),
-                authorities: options.cert_auth_file_path.clone(),
-            },
-            namespaces: namespace.into_iter().filter(|name| !name.is_empty()).collect(),
-            throttle: options.throttle_duration.into(),
-            ..Source::default()
-        }
+        let namespace = Some(self.options.watch_namespace.clone()).filter(|name| !name.is_empty());
+        Source::new(self.options.common(), namespace.into_iter().collect())
     }
 
     fn watched(&self) -> Vec<Watched> {

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use super::{Knative, KnativeService};
 use crate::config::quote::quoted;
 use crate::provider::kubernetes::NOT_OF_HELM;
-use crate::provider::kubernetes::access::Access;
 use crate::provider::kubernetes::backends::{Backends, Rules, Wish};
 use crate::provider::kubernetes::core::{PortRef, Secret, Service};
 use crate::provider::kubernetes::draft::{Draft, MIDDLEWARES, ROUTERS, SERVICES, object};
@@ -92,16 +91,7 @@ impl Translate for Knative {
     }
 
     fn source(&self) -> Source {
-        Source {
-            access: Access {
-                endpoint: self.endpoint.clone(),
-                token: self.token.clone(),
-                authorities: self.cert_auth_file_path.clone(),
-            },
-            namespaces: self.namespaces.clone(),
-            throttle: self.throttle_duration.into(),
-            ..Source::default()
-        }
+        Source::new(self.common(), self.namespaces.clone())
     }
 
     fn watched(&self) -> Vec<Watched> {
@@ -114,53 +104,48 @@ impl Translate for Knative {
 
     fn translate(&self, objects: &Objects) -> Translation {
         let names = Names::default();
-        let ((mut draft, statuses), told) = names.settled(|names| self.draft(objects, names));
+        let ((mut draft, statuses), told) = names.settled(|names| draft(self, objects, names));
         draft.problems.extend(told);
         Translation { statuses, ..Translation::of(draft) }
     }
 }
 
-impl Knative {
-    fn draft(&self, objects: &Objects, names: &Names) -> (Draft, Vec<Status>) {
-        // Knative's own services balance, and hold requests while nothing runs. So nobody needs to see their endpoints.
-        let backends = Backends::new(objects, Rules { native: true, ..Rules::default() });
-        let mut draft = Draft::default();
-        let mut statuses = Vec::new();
-        let ours = |one: &&Object<Ingress>| {
-            one.meta.annotations.get(CLASS).is_some_and(|class| class == OURS)
-        };
-        for ingress in objects.all::<Ingress>().filter(ours) {
-            let (namespace, name) = (&ingress.meta.namespace, &ingress.meta.name);
-            let (usual, safe) = (format!("{namespace}-{name}"), format!("{namespace}_{name}"));
-            let bearer = Bearer::of("Knative ingress", &ingress.meta);
-            let start = names.of(ROUTERS, bearer, usual, &safe);
-            for tls in ingress.spec.tls.iter().filter(|tls| tls.secret_namespace == *namespace) {
-                if let Err(problem) =
-                    draft.certificate_of(objects, namespace, &tls.secret_name, &[])
-                {
+fn draft(options: &Knative, objects: &Objects, names: &Names) -> (Draft, Vec<Status>) {
+    // Knative's own services balance, and hold requests while nothing runs. So nobody needs to see their endpoints.
+    let backends = Backends::new(objects, Rules { native: true, ..Rules::default() });
+    let mut draft = Draft::default();
+    let mut statuses = Vec::new();
+    let ours =
+        |one: &&Object<Ingress>| one.meta.annotations.get(CLASS).is_some_and(|class| class == OURS);
+    for ingress in objects.all::<Ingress>().filter(ours) {
+        let (namespace, name) = (&ingress.meta.namespace, &ingress.meta.name);
+        let (usual, safe) = (format!("{namespace}-{name}"), format!("{namespace}_{name}"));
+        let bearer = Bearer::of("Knative ingress", &ingress.meta);
+        let start = names.of(ROUTERS, bearer, usual, &safe);
+        for tls in ingress.spec.tls.iter().filter(|tls| tls.secret_namespace == *namespace) {
+            if let Err(problem) = draft.certificate_of(objects, namespace, &tls.secret_name, &[]) {
+                draft.problem("Knative ingress", namespace, name, problem);
+            }
+        }
+        for (number, rule) in ingress.spec.rules.iter().enumerate() {
+            let entry_points = match rule.visibility.as_str() {
+                // Without entry points of its own it would be open to everybody.
+                "ClusterLocal" if options.private_entrypoints.is_empty() => continue,
+                "ClusterLocal" => &options.private_entrypoints,
+                _ => &options.public_entrypoints,
+            };
+            for (at, path) in rule.http.paths.iter().enumerate() {
+                let key = format!("{start}-rule-{number}-path-{at}");
+                let tls = !ingress.spec.tls.is_empty();
+                let route = Route { key: &key, entry_points, tls, hosts: &rule.hosts, path };
+                if let Err(problem) = add_route(&backends, route, &mut draft) {
                     draft.problem("Knative ingress", namespace, name, problem);
                 }
             }
-            for (number, rule) in ingress.spec.rules.iter().enumerate() {
-                let entry_points = match rule.visibility.as_str() {
-                    // Without entry points of its own it would be open to everybody.
-                    "ClusterLocal" if self.private_entrypoints.is_empty() => continue,
-                    "ClusterLocal" => &self.private_entrypoints,
-                    _ => &self.public_entrypoints,
-                };
-                for (at, path) in rule.http.paths.iter().enumerate() {
-                    let key = format!("{start}-rule-{number}-path-{at}");
-                    let tls = !ingress.spec.tls.is_empty();
-                    let route = Route { key: &key, entry_points, tls, hosts: &rule.hosts, path };
-                    if let Err(problem) = add_route(&backends, route, &mut draft) {
-                        draft.problem("Knative ingress", namespace, name, problem);
-                    }
-                }
-            }
-            statuses.extend(self.status(ingress));
         }
-        (draft, statuses)
+        statuses.extend(status(options, ingress));
     }
+    (draft, statuses)
 }
 
 /// A path of a rule, and where it is served.
@@ -240,30 +225,26 @@ fn headers(key: &str, headers: &BTreeMap<String, String>, draft: &mut Draft) -> 
     vec![name]
 }
 
-impl Knative {
-    /// Tells Knative that the ingress is served, once for each of its generations.
-    fn status(&self, ingress: &Object<Ingress>) -> Option<Status> {
-        let generation = ingress.meta.generation;
-        if ingress.status["observedGeneration"] == generation {
-            return None;
-        }
-        let condition =
-            |kind: &str| json!({"type": kind, "status": "True", "lastTransitionTime": NOW});
-        let place = |service: &Option<KnativeService>| {
-            let inside =
-                service.iter().filter(|one| !one.name.is_empty() && !one.namespace.is_empty());
-            let inside = inside.map(|one| {
+/// Tells Knative that the ingress is served, once for each of its generations.
+fn status(options: &Knative, ingress: &Object<Ingress>) -> Option<Status> {
+    let generation = ingress.meta.generation;
+    if ingress.status["observedGeneration"] == generation {
+        return None;
+    }
+    let condition = |kind: &str| json!({"type": kind, "status": "True", "lastTransitionTime": NOW});
+    let place = |service: &Option<KnativeService>| {
+        let inside = service.iter().filter(|one| !one.name.is_empty() && !one.namespace.is_empty());
+        let inside = inside.map(|one| {
                 json!({"domainInternal": format!("{}.{}.svc.cluster.local", one.name, one.namespace)})
             });
-            json!({"ingress": inside.collect::<Value>()})
-        };
-        let kinds = ["LoadBalancerReady", "NetworkConfigured", "Ready"];
-        let value = json!({
-            "observedGeneration": generation,
-            "conditions": kinds.map(condition),
-            "publicLoadBalancer": place(&self.public_service),
-            "privateLoadBalancer": place(&self.private_service),
-        });
-        Some(Status::of(Ingress::KIND, &ingress.meta, value))
-    }
+        json!({"ingress": inside.collect::<Value>()})
+    };
+    let kinds = ["LoadBalancerReady", "NetworkConfigured", "Ready"];
+    let value = json!({
+        "observedGeneration": generation,
+        "conditions": kinds.map(condition),
+        "publicLoadBalancer": place(&options.public_service),
+        "privateLoadBalancer": place(&options.private_service),
+    });
+    Some(Status::of(Ingress::KIND, &ingress.meta, value))
 }

@@ -1,0 +1,71 @@
+//! Options of the five Kubernetes providers. The startup configuration knows them in every build, also in one without the
+//! providers themselves.
+//!
+//! Macros declare the fields that the providers share: `#[serde(flatten)]` would hide them from the decoder, which needs the
+//! list of fields to match keys in any case and to report unknown ones.
+
+use crate::config::value::{Duration, FileOrContent};
+
+/// Declares a provider's options: first those that say how to reach the API, then the given ones, among which must be
+/// `throttle_duration`.
+macro_rules! with_api_options {
+    ($(#[$($attribute:tt)*])* $visibility:vis struct $name:ident { $($fields:tt)* }) => {
+        #[options]
+        $(#[$($attribute)*])*
+        #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+        #[serde(rename_all = "camelCase", default)]
+        $visibility struct $name {
+            /// Address of the Kubernetes API. Default: that of the cluster we run in.
+            pub(crate) endpoint: String,
+            /// Token to show: a path or the token. Default: that of our service account.
+            pub(crate) token: FileOrContent,
+            /// Authority that signs the API's certificate. Default: that of our service account.
+            pub(crate) cert_auth_file_path: String,
+            $($fields)*
+        }
+
+        impl $name {
+            /// The options that every Kubernetes provider has.
+            pub(crate) fn common(&self) -> super::CommonOptions {
+                super::CommonOptions {
+                    endpoint: self.endpoint.clone(),
+                    token: self.token.clone(),
+                    cert_auth_file_path: self.cert_auth_file_path.clone(),
+                    throttle_duration: self.throttle_duration,
+                }
+            }
+        }
+    };
+}
+
+/// Like `with_api_options`, followed by the options that select which objects are watched.
+macro_rules! with_api_and_watch_options {
+    ($(#[$($attribute:tt)*])* $visibility:vis struct $name:ident { $($fields:tt)* }) => {
+        with_api_options! {
+            $(#[$($attribute)*])*
+            $visibility struct $name {
+                /// Namespaces to look at. Default: all.
+                pub(crate) namespaces: Vec<String>,
+                /// Which objects are used. Default: all.
+                pub(crate) label_selector: String,
+                /// Time between two updates. Default: 0.
+                pub(crate) throttle_duration: Duration,
+                $($fields)*
+            }
+        }
+    };
+}
+
+pub(crate) mod crd;
+pub(crate) mod gateway;
+pub(crate) mod ingress;
+pub(crate) mod ingress_nginx;
+pub(crate) mod knative;
+
+/// The options that every Kubernetes provider has.
+pub(crate) struct CommonOptions {
+    pub(crate) endpoint: String,
+    pub(crate) token: FileOrContent,
+    pub(crate) cert_auth_file_path: String,
+    pub(crate) throttle_duration: Duration,
+}
