@@ -12,6 +12,7 @@ mod error;
 mod exchange;
 pub(crate) mod fields;
 pub(crate) mod forwarded;
+pub(crate) mod grpc;
 pub(crate) mod h1;
 pub(crate) mod h2;
 pub(crate) mod h3;

@@ -5,7 +5,7 @@
 use ::http::HeaderMap;
 use ::http::header::{ACCEPT, CONTENT_TYPE, UPGRADE};
 
-const GRPC_STATUS: &str = "grpc-status";
+use crate::http::grpc::STATUS as GRPC_STATUS;
 
 /// What is spoken over HTTP. Where the headers speak of several, the later one here counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -15,7 +15,7 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::header::{CONTENT_ENCODING, CONTENT_TYPE, TE, USER_AGENT};
+use ::http::header::{CONTENT_ENCODING, CONTENT_TYPE, USER_AGENT};
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 use bytes::Bytes;
 use flate2::Compression;
@@ -25,7 +25,7 @@ use tracing::warn;
 use super::options::{OtlpGrpc, OtlpHttp};
 use super::outlet::{Connect, Outlet, Reply};
 use super::seldom;
-use crate::http::retry_after;
+use crate::http::{grpc, retry_after};
 
 use messages::InstrumentationScope;
 
@@ -142,8 +142,7 @@ impl Exporter {
         }
         let scheme = if options.insecure { "h2c" } else { "https" };
         let mut headers = headers(&options.headers)?;
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        headers.insert(TE, HeaderValue::from_static("trailers"));
+        grpc::set_request_headers(&mut headers);
         headers.insert("grpc-encoding", HeaderValue::from_static("gzip"));
         Ok(Self {
             outlet: connect(&format!("{scheme}://{endpoint}"), options.tls.as_ref())?,
@@ -158,12 +157,7 @@ impl Exporter {
         let internal =
             |error: std::io::Error| Failure { reason: error.to_string(), again: Again::Never };
         let packed = packed(message).map_err(internal)?;
-        let body = if self.grpc {
-            let length = u32::try_from(packed.len()).unwrap_or(u32::MAX);
-            [&[1][..], &length.to_be_bytes(), &packed].concat()
-        } else {
-            packed
-        };
+        let body = if self.grpc { grpc::frame(&packed, true) } else { packed };
         let mut request = Request::new(Bytes::from(body));
         *request.method_mut() = Method::POST;
         request.uri_mut().clone_from(&self.uri);
@@ -228,23 +222,23 @@ fn http_result(reply: &Reply) -> Result<&[u8], Failure> {
 
 /// What a collector says to a call over gRPC.
 fn grpc_result(reply: &Reply) -> Result<&[u8], Failure> {
-    /// A flag and the length of the message.
-    const FRAME_HEAD_BYTES: usize = 5;
     if reply.status != StatusCode::OK {
         let reason = format!("the collector answers {}", reply.status);
         return Err(Failure { reason, again: again(reply) });
     }
-    let either = |name: &str| reply.trailers.get(name).or_else(|| reply.headers.get(name));
-    let text = |name: &str| either(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    match text("grpc-status") {
-        "0" => Ok(reply.body.get(FRAME_HEAD_BYTES..).unwrap_or_default()),
+    let status = grpc::Status::new(&reply.headers, Some(&reply.trailers));
+    match header_text(status.code()) {
+        "0" => Ok(grpc::unary_message(&reply.body)),
         "" => {
             let reason = "the collector speaks no gRPC".to_owned();
             Err(Failure { reason, again: Again::Never })
         }
         code => Err(Failure {
-            reason: format!("the collector answers gRPC status {code}: {}", text("grpc-message")),
-            again: match (code, partial::delay(text("grpc-status-details-bin"))) {
+            reason: format!(
+                "the collector answers gRPC status {code}: {}",
+                header_text(status.message())
+            ),
+            again: match (code, partial::delay(header_text(status.details()))) {
                 // Cancelled, deadline exceeded, resource exhausted, aborted, out of range, unavailable, data loss.
                 ("1" | "4" | "8" | "10" | "11" | "14" | "15", Some(delay)) => Again::After(delay),
                 // Resources that are exhausted come back only if the collector says so.
@@ -253,6 +247,10 @@ fn grpc_result(reply: &Reply) -> Result<&[u8], Failure> {
             },
         }),
     }
+}
+
+fn header_text(value: Option<&HeaderValue>) -> &str {
+    value.and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
 pub(super) fn scope() -> InstrumentationScope {

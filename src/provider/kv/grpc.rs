@@ -2,21 +2,18 @@
 
 use std::time::Duration;
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use http::header::{CONTENT_TYPE, TE};
+use bytes::{Bytes, BytesMut};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, Version};
 use http_body_util::BodyExt as _;
 use prost::Message;
 
 use super::BYTES_MAX;
-use crate::http::Body;
+use crate::http::{Body, grpc};
 use crate::upstream::{FetchError, Server, Trailers};
 
 /// Longest wait for an answer, and for the beginning of a stream.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// A flag and the length of the message.
-const FRAME_HEAD_BYTES: usize = 5;
 
 /// Why a call did not give what was asked for.
 #[derive(Debug, thiserror::Error)]
@@ -74,8 +71,7 @@ impl Caller<'_> {
         *request.uri_mut() = Uri::from(PathAndQuery::from_static(call));
         *request.version_mut() = Version::HTTP_2;
         let headers = request.headers_mut();
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        headers.insert(TE, HeaderValue::from_static("trailers"));
+        grpc::set_request_headers(headers);
         if let Some(token) = &self.token {
             headers.insert(HeaderName::from_static("token"), token.clone());
         }
@@ -120,25 +116,14 @@ fn check(call: &'static str, status: StatusCode, headers: &HeaderMap) -> Result<
     if status != StatusCode::OK {
         return Err(Error::Status { call, status });
     }
-    let text = |name: &str| {
-        headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
-    };
-    match text("grpc-status") {
-        Some(code) if code != "0" => {
-            let message = text("grpc-message").unwrap_or_default();
-            Err(Error::Refused { call, code, message })
-        }
-        _ => Ok(()),
+    match grpc::Status::new(headers, None).failure() {
+        Some(grpc::Failure { code, message }) => Err(Error::Refused { call, code, message }),
+        None => Ok(()),
     }
 }
 
 fn framed(message: &impl Message) -> Bytes {
-    let length = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(FRAME_HEAD_BYTES + length);
-    frame.put_u8(0);
-    frame.put_u32(u32::try_from(length).expect("what we ask is short"));
-    message.encode(&mut frame).expect("there is room for it");
-    frame.freeze()
+    grpc::frame(&message.encode_to_vec(), false).into()
 }
 
 /// Takes a whole message off what was received.
@@ -147,22 +132,9 @@ fn take<A: Message + Default>(
     received: &mut BytesMut,
 ) -> Result<Option<A>, Error> {
     let wrong = |problem: String| Error::Answer { call, problem };
-    let Some([compressed, length @ ..]) = received.first_chunk::<FRAME_HEAD_BYTES>() else {
-        return Ok(None);
-    };
-    if *compressed != 0 {
-        return Err(wrong("it is compressed, which nobody has asked for".to_owned()));
-    }
-    let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-    if length > BYTES_MAX {
-        return Err(wrong(format!("it has {length} bytes")));
-    }
-    if received.len() < FRAME_HEAD_BYTES + length {
-        return Ok(None);
-    }
-    received.advance(FRAME_HEAD_BYTES);
-    let message = received.split_to(length).freeze();
-    A::decode(message).map(Some).map_err(|error| wrong(error.to_string()))
+    let message =
+        grpc::take_message(received, BYTES_MAX).map_err(|error| wrong(error.to_string()))?;
+    message.map(A::decode).transpose().map_err(|error| wrong(error.to_string()))
 }
 
 #[cfg(test)]

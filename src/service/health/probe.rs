@@ -14,14 +14,13 @@ use bytes::Bytes;
 use super::super::BuildError;
 use super::super::options::HealthCheck;
 use super::checker::Probe;
+use crate::http::grpc;
 use crate::http::path::without_dots;
 use crate::upstream::{self, Server, Trailers};
 
 /// Longest answer of a gRPC server.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// `grpc.health.v1.HealthCheckRequest` without a service, framed: not compressed, no bytes.
-const GRPC_REQUEST: &[u8] = &[0; 5];
 /// `grpc.health.v1.HealthCheckResponse` with status `SERVING`: field 1, varint 1.
 const GRPC_SERVING: &[u8] = &[0x08, 0x01];
 
@@ -103,7 +102,8 @@ impl HttpProbe {
     fn request(&self) -> Request<Bytes> {
         let body = match self.mode {
             Mode::Http(_) => Bytes::new(),
-            Mode::Grpc => Bytes::from_static(GRPC_REQUEST),
+            // `grpc.health.v1.HealthCheckRequest` without a service.
+            Mode::Grpc => Bytes::from_static(grpc::EMPTY_FRAME),
         };
         let mut request = Request::new(body);
         request.method_mut().clone_from(&self.method);
@@ -136,17 +136,12 @@ fn judge(mode: Mode, answer: &Response<Bytes>) -> Result<(), String> {
         Mode::Http(_) => Err(format!("received status {status}")),
         Mode::Grpc => {
             let trailers = answer.extensions().get::<Trailers>().map(|trailers| &trailers.0);
-            let code = trailers
-                .and_then(|trailers| trailers.get("grpc-status"))
-                .or_else(|| answer.headers().get("grpc-status"));
-            if status != 200 || code.is_some_and(|code| code != "0") {
-                return Err(format!("received status {status}, gRPC status {code:?}"));
+            let call = grpc::Status::new(answer.headers(), trailers);
+            if status != 200 || call.failure().is_some() {
+                return Err(format!("received status {status}, gRPC status {:?}", call.code()));
             }
-            // Five bytes of framing: a flag and the length.
-            match answer.body().get(5..) {
-                Some(message) if message.starts_with(GRPC_SERVING) => Ok(()),
-                _ => Err("not serving".to_owned()),
-            }
+            let is_serving = grpc::unary_message(answer.body()).starts_with(GRPC_SERVING);
+            if is_serving { Ok(()) } else { Err("not serving".to_owned()) }
         }
     }
 }
@@ -200,8 +195,7 @@ fn headers(options: &HealthCheck, mode: Mode) -> Result<HeaderMap, BuildError> {
         headers.insert(name, value(text)?);
     }
     if mode == Mode::Grpc {
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        grpc::set_request_headers(&mut headers);
     }
     Ok(headers)
 }

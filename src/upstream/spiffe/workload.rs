@@ -10,9 +10,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::header::{CONTENT_TYPE, TE};
 use ::http::{HeaderMap, Request, StatusCode};
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use rustls::RootCertStore;
 use rustls::sign::CertifiedKey;
@@ -22,6 +21,7 @@ use tokio::net::{TcpStream, UnixStream};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{Svid, id};
+use crate::http::grpc::{self, FrameError};
 use crate::tls::certificate::provider;
 
 /// Longest wait for the connection and for the first answer; later ones come when they come.
@@ -30,8 +30,6 @@ const CONNECT_MAX: Duration = Duration::from_secs(10);
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Trust domains whose authorities are kept.
 const BUNDLES_MAX: usize = 1024;
-/// gRPC's frame: a flag and the length of the message.
-const FRAME_HEAD_BYTES: usize = 5;
 const CALL: &str = "http://localhost/SpiffeWorkloadAPI/FetchX509SVID";
 
 /// `X509SVIDResponse`
@@ -141,15 +139,14 @@ async fn converse(
     mut delivered: impl FnMut(Svid, &str),
 ) -> Result<(), Error> {
     let mut sender = sender.ready().await?;
-    let request = Request::post(CALL)
-        .header(CONTENT_TYPE, "application/grpc")
-        .header(TE, "trailers")
+    let mut request = Request::post(CALL)
         // Without it the API answers nobody: a browser cannot be made to send it.
         .header("workload.spiffe.io", "true")
         .body(())
         .map_err(|error| Error::Message(error.to_string()))?;
+    grpc::set_request_headers(request.headers_mut());
     let (response, mut body) = sender.send_request(request, false)?;
-    body.send_data(Bytes::from_static(&[0; FRAME_HEAD_BYTES]), true)?;
+    body.send_data(Bytes::from_static(grpc::EMPTY_FRAME), true)?;
     let response = tokio::time::timeout(CONNECT_MAX, response).await;
     let (head, mut body) = response.map_err(|_elapsed| Error::Timeout)??.into_parts();
     if head.status != StatusCode::OK {
@@ -174,34 +171,18 @@ async fn converse(
 
 /// An error where gRPC's status is one.
 fn refusal(headers: &HeaderMap) -> Result<(), Error> {
-    let text = |name: &str| {
-        headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
-    };
-    match text("grpc-status") {
-        Some(code) if code != "0" => {
-            Err(Error::Refused { code, message: text("grpc-message").unwrap_or_default() })
-        }
-        _ => Ok(()),
+    match grpc::Status::new(headers, None).failure() {
+        Some(grpc::Failure { code, message }) => Err(Error::Refused { code, message }),
+        None => Ok(()),
     }
 }
 
 /// Takes a whole message off what was received.
 fn message(received: &mut BytesMut) -> Result<Option<Bytes>, Error> {
-    let Some([compressed, length @ ..]) = received.first_chunk::<FRAME_HEAD_BYTES>() else {
-        return Ok(None);
-    };
-    if *compressed != 0 {
-        return Err(Error::Message("it is compressed, which nobody has asked for".to_owned()));
-    }
-    let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-    if length > MESSAGE_BYTES_MAX {
-        return Err(Error::TooLarge(length));
-    }
-    if received.len() < FRAME_HEAD_BYTES + length {
-        return Ok(None);
-    }
-    received.advance(FRAME_HEAD_BYTES);
-    Ok(Some(received.split_to(length).freeze()))
+    grpc::take_message(received, MESSAGE_BYTES_MAX).map_err(|error| match error {
+        FrameError::Compressed => Error::Message(error.to_string()),
+        FrameError::TooLarge(length) => Error::TooLarge(length),
+    })
 }
 
 /// The first identity of a message, which is the default one, and its id.
