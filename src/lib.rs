@@ -14,6 +14,7 @@
 )]
 
 mod alive;
+mod backoff;
 mod clock;
 mod cores;
 mod hashed;

@@ -1,11 +1,13 @@
 //! What is to be ordered, renewed and given up, and when to look again. Pure: time is an argument.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
 use super::leaf::Leaf;
 use super::state::{Place, Record, State, WAIT_MAX, id};
+use crate::backoff::Backoff;
 
 /// Exponential backoff after failures: the first pause, in seconds.
 const PAUSE: u64 = 60;
@@ -276,9 +278,12 @@ fn abandoned(
 /// How long to wait after so many failures: a minute, doubling, a day at most; longer where the authority wants it. What
 /// lives for a day only, as `life` says of the certificate that is there, must not end between two tries.
 pub(crate) fn pause(failures: u32, after: Option<u64>, life: Option<u64>) -> u64 {
-    let doubled = PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(20));
     let longest = life.map_or(PAUSE_MAX, |life| (life / 24).clamp(PAUSE, PAUSE_MAX));
-    doubled.min(longest).max(after.unwrap_or_default().min(WAIT_MAX))
+    let backoff = Backoff::new(Duration::from_secs(PAUSE), Duration::from_secs(longest));
+    backoff
+        .base_delay(failures.saturating_sub(1))
+        .as_secs()
+        .max(after.unwrap_or_default().min(WAIT_MAX))
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use super::follow::View;
+use crate::backoff::Backoff;
 use crate::clock;
 use crate::tls::Pair;
 use crate::tls::ocsp::{Error, Good, Question};
@@ -195,7 +196,7 @@ impl Stapler {
                 known.present();
             }
             Outcome::Failed => {
-                known.due = now + WAIT_MIN.saturating_mul(1 << known.failures.min(6)).min(WAIT_MAX);
+                known.due = now + Backoff::new(WAIT_MIN, WAIT_MAX).delay(known.failures);
                 known.failures = known.failures.saturating_add(1);
             }
         }

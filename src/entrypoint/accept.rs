@@ -20,6 +20,7 @@ use super::exchange::Ends;
 use super::places::{Intake, Places};
 use super::stream::Open;
 use super::tcp::{canonical, connection};
+use crate::backoff::Backoff;
 use crate::task::Group;
 
 /// First and longest pause when the process or the system has no descriptor or memory left for a connection.
@@ -111,14 +112,13 @@ impl Acceptor {
     }
 
     async fn accept_all(&self) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             match self.admit_one().await {
-                Ok(()) => pause = PAUSE_MIN,
+                Ok(()) => backoff.reset(),
                 Err(error) if is_exhaustion(&error) => {
                     warn!(%error, entry_point = %self.own.entry.name, "cannot accept; pausing");
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    tokio::time::sleep(backoff.next_delay()).await;
                 }
                 Err(error) => debug!(%error, "a connection broke before it was accepted"),
             }

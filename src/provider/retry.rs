@@ -6,6 +6,7 @@ use std::time::Duration;
 use tracing::{error, info};
 
 use super::troubles;
+use crate::backoff::Backoff;
 
 const FIRST: Duration = Duration::from_millis(250);
 const LONGEST: Duration = Duration::from_secs(15);
@@ -13,19 +14,19 @@ const LONGEST: Duration = Duration::from_secs(15);
 /// The state of tries to reach one source.
 pub(crate) struct Retry {
     provider: &'static str,
-    pause: Duration,
+    backoff: Backoff,
     /// What was logged last.
     told: Option<String>,
 }
 
 impl Retry {
     pub(crate) fn new(provider: &'static str) -> Self {
-        Self { provider, pause: FIRST, told: None }
+        Self { provider, backoff: Backoff::new(FIRST, LONGEST), told: None }
     }
 
     /// The source answers.
     pub(crate) fn works(&mut self) {
-        self.pause = FIRST;
+        self.backoff.reset();
         if self.told.take().is_some() {
             troubles::note(self.provider, &[]);
             info!(provider = self.provider, "the source answers again");
@@ -45,13 +46,12 @@ impl Retry {
 
     /// Waits until the next try is due.
     pub(crate) async fn wait(&mut self) {
-        tokio::time::sleep(self.next()).await;
+        let delay = self.next();
+        tokio::time::sleep(self.backoff.jittered(delay)).await;
     }
 
     fn next(&mut self) -> Duration {
-        let pause = self.pause;
-        self.pause = (pause * 2).min(LONGEST);
-        pause
+        self.backoff.next_base_delay()
     }
 }
 

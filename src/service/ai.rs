@@ -19,6 +19,7 @@ use super::{BuildError, Lookup, Service};
 use crate::ai::body;
 use crate::ai::gateway::Gateway;
 use crate::ai::report::Origin;
+use crate::backoff::Backoff;
 use crate::http::{Answering, Handler, Request, Response, pinned};
 
 const RETRIES_MAX: u8 = 10;
@@ -114,7 +115,8 @@ impl Ai {
     async fn ask(&self, request: &Origin<'_>, call: &Call) -> Result<Response, Failure> {
         let (mut targets, mut last) = (self.order(&call.model), None::<Box<Setback>>);
         for round in 0..=self.retries {
-            let (mut again, mut pause) = (Vec::new(), (BACKOFF * (1 << round)).min(WAIT_MAX));
+            let (mut again, mut pause) =
+                (Vec::new(), Backoff::new(BACKOFF, WAIT_MAX).base_delay(round.into()));
             for target in targets {
                 if last.is_some() {
                     request.exchange.record().retry_attempts += 1;
@@ -143,6 +145,7 @@ impl Ai {
                 break;
             }
             targets = again;
+            // This jitter lengthens the delay, which may be a `Retry-After` that must not be undercut.
             let pause = pause.mul_f64(rand::random_range(1.0..1.25));
             tokio::time::sleep(pause).await;
         }

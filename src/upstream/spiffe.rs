@@ -25,6 +25,7 @@ use tracing::{info, warn};
 
 pub(super) use self::id::Allowed;
 use self::workload::Endpoint;
+use crate::backoff::Backoff;
 use crate::tls::certificate::provider;
 
 /// Exponential backoff after failures of the Workload API: the first wait, up to [`WAIT_MAX`].
@@ -59,7 +60,7 @@ impl Identity {
                 return;
             }
         };
-        let mut wait = WAIT_MIN;
+        let mut backoff = Backoff::new(WAIT_MIN, WAIT_MAX);
         loop {
             let mut delivered = false;
             let stream = workload::follow(&endpoint, |svid, id| {
@@ -69,15 +70,14 @@ impl Identity {
             });
             let Some(ended) = stop.run_until_cancelled(stream).await else { return };
             if delivered {
-                wait = WAIT_MIN;
+                backoff.reset();
             }
             if let Err(error) = ended {
                 warn!(%error, address, "the SPIFFE Workload API is not to be had; what it said last stays");
             }
-            if stop.run_until_cancelled(tokio::time::sleep(wait)).await.is_none() {
+            if stop.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await.is_none() {
                 return;
             }
-            wait = (wait * 2).min(WAIT_MAX);
         }
     }
 }

@@ -18,6 +18,7 @@ use tracing::{error, info};
 use self::artifacts::{Artifacts, Digest};
 use self::package::{Declared, Location};
 use super::documents::Store;
+use crate::backoff::Backoff;
 use crate::config::startup::Startup;
 use crate::middleware::plugin::Registry;
 use crate::middleware::plugin::guests::{Guest, Stage};
@@ -176,9 +177,8 @@ async fn trim(registry: Arc<Registry>) {
 
 /// Exponential backoff, from a second to five minutes: each try may download megabytes.
 fn backoff() -> impl Iterator<Item = Duration> {
-    std::iter::successors(Some(Duration::from_secs(1)), |&pause| {
-        Some((2 * pause).min(Duration::from_mins(5)))
-    })
+    let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(5));
+    std::iter::repeat_with(move || backoff.next_delay())
 }
 
 async fn blocking<T: Send + 'static>(

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{Again, Exporter, Failure};
+use crate::backoff::Backoff;
 use crate::observe::delivery::Delivery;
 
 /// A batch that a collector cannot take now is tried again so often.
@@ -184,7 +185,7 @@ impl<T: Send + 'static> Batches<T> {
 
     /// Tries again where that may help, unless the program ends.
     async fn deliver(&mut self, message: &[u8], stop: &CancellationToken) -> Result<(), String> {
-        let mut pause = PAUSE;
+        let backoff = Backoff::new(PAUSE, PAUSE_MAX).with_jitter(0.5);
         for number in 1..=TRIES {
             let mut again = Again::Never;
             let sent = async {
@@ -197,15 +198,13 @@ impl<T: Send + 'static> Batches<T> {
             let wait = match again {
                 _ if result.is_ok() || number == TRIES => return result,
                 Again::Never => return result,
-                // By chance, so that not all who were refused together come back together.
-                Again::Later => pause.mul_f64(0.5 + rand::random::<f64>() / 2.0),
+                Again::Later => backoff.delay(number - 1),
                 Again::After(wait) => wait.min(PAUSE_MAX),
             };
             self.delivery.note(&result);
             if stop.run_until_cancelled(tokio::time::sleep(wait)).await.is_none() {
                 return result;
             }
-            pause *= 2;
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use time::OffsetDateTime;
 
 use super::{FetchError, Server, Transport};
+use crate::backoff::Backoff;
 use crate::clock;
 use crate::config::value::ClientTls;
 pub(crate) use credentials::{Credentials, region};
@@ -21,8 +22,9 @@ use sign::{Scope, sign_call};
 
 /// As often as AWS's own clients try a call.
 const TRIES: u32 = 3;
-/// Exponential backoff with full jitter: the longest pause before the second try.
-const PAUSE: Duration = Duration::from_secs(1);
+/// With full jitter, and the limit of AWS's own clients.
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_secs(1), Duration::from_secs(20)).with_jitter(1.0);
 /// Longest wait for an answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -175,8 +177,7 @@ async fn patiently(
         if !may_pass || tried >= TRIES {
             return answer;
         }
-        // By chance, so that not all who were refused together come back together.
-        tokio::time::sleep(PAUSE.mul_f64(rand::random::<f64>()) * 2_u32.pow(tried - 1)).await;
+        tokio::time::sleep(BACKOFF.delay(tried - 1)).await;
     }
 }
 

@@ -1,0 +1,93 @@
+//! Exponential backoff with jitter, for everything that retries.
+//!
+//! Jitter keeps clients that failed together from retrying together. It only shortens a delay, so a documented maximum holds.
+
+use std::time::Duration;
+
+/// The share of a delay that jitter may remove, unless a caller chooses another.
+const DEFAULT_JITTER: f64 = 0.25;
+
+/// A delay that doubles with each retry, up to a maximum.
+#[derive(Debug, Clone)]
+pub(crate) struct Backoff {
+    initial: Duration,
+    max: Duration,
+    jitter: f64,
+    retries: u32,
+}
+
+impl Backoff {
+    pub(crate) const fn new(initial: Duration, max: Duration) -> Self {
+        Self { initial, max, jitter: DEFAULT_JITTER, retries: 0 }
+    }
+
+    /// Lets jitter remove up to this share of a delay, from 0 to 1: 0.5 is "equal jitter", 1 is "full jitter".
+    #[must_use]
+    pub(crate) const fn with_jitter(self, jitter: f64) -> Self {
+        Self { jitter, ..self }
+    }
+
+    /// The delay after `retries` earlier retries, without jitter.
+    pub(crate) fn base_delay(&self, retries: u32) -> Duration {
+        self.initial.saturating_mul(2_u32.saturating_pow(retries)).min(self.max)
+    }
+
+    /// The delay after `retries` earlier retries, for callers that count them.
+    pub(crate) fn delay(&self, retries: u32) -> Duration {
+        self.jittered(self.base_delay(retries))
+    }
+
+    /// Counts a retry and returns its delay, without jitter.
+    pub(crate) fn next_base_delay(&mut self) -> Duration {
+        let delay = self.base_delay(self.retries);
+        self.retries = self.retries.saturating_add(1);
+        delay
+    }
+
+    /// Counts a retry and returns its delay.
+    pub(crate) fn next_delay(&mut self) -> Duration {
+        let delay = self.next_base_delay();
+        self.jittered(delay)
+    }
+
+    /// Applies jitter to a base delay.
+    pub(crate) fn jittered(&self, delay: Duration) -> Duration {
+        self.shortened(delay, rand::random())
+    }
+
+    /// Starts again at the initial delay, after a success.
+    pub(crate) fn reset(&mut self) {
+        self.retries = 0;
+    }
+
+    /// `random` is between 0 and 1.
+    fn shortened(&self, delay: Duration, random: f64) -> Duration {
+        delay.saturating_sub(delay.mul_f64(self.jitter * random))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn delays_double_up_to_the_maximum_until_a_reset() {
+        let mut backoff = Backoff::new(SECOND, SECOND * 5);
+        let delays: Vec<u64> = (0..5).map(|_| backoff.next_base_delay().as_secs()).collect();
+        assert_eq!(delays, [1, 2, 4, 5, 5]);
+        assert_eq!(backoff.base_delay(u32::MAX), SECOND * 5);
+        backoff.reset();
+        assert_eq!(backoff.next_base_delay(), SECOND);
+    }
+
+    #[test]
+    fn jitter_only_shortens_a_delay() {
+        let backoff = Backoff::new(SECOND, SECOND);
+        assert_eq!(backoff.shortened(SECOND, 0.0), SECOND);
+        assert_eq!(backoff.shortened(SECOND, 1.0), SECOND * 3 / 4);
+        assert!((SECOND * 3 / 4..=SECOND).contains(&backoff.delay(9)));
+        assert_eq!(backoff.with_jitter(1.0).shortened(SECOND, 1.0), Duration::ZERO);
+    }
+}
