@@ -1,17 +1,35 @@
 //! Fields of heads and of trailers.
 
+use ::http::header::{CONNECTION, TE, TRANSFER_ENCODING, UPGRADE};
 use ::http::{HeaderMap, HeaderName};
 
 /// A request gets so many fields on its way to a server: the map would grow again and again for them.
 pub(crate) const ADDED_FIELDS: usize = 8;
 
 /// Whether a field belongs to HTTP/1 alone: no request of a later version may have it (RFC 9113, 8.2.2; RFC 9114, 4.2).
-pub(crate) fn is_connection_specific(name: &str) -> bool {
+#[inline]
+pub(super) fn is_connection_specific(name: &str) -> bool {
     matches!(
         name,
         "connection" | "keep-alive" | "proxy-connection" | "transfer-encoding" | "upgrade"
     )
 }
+
+/// Whether a field is one of [`HTTP1_RESPONSE_FIELDS`].
+#[inline]
+pub(super) fn is_http1_response_field(name: &str) -> bool {
+    name == "te" || is_connection_specific(name)
+}
+
+/// The fields that no HTTP/2 or HTTP/3 response may have, as parsed names: removing those is cheaper than removing strings.
+pub(super) const HTTP1_RESPONSE_FIELDS: [HeaderName; 6] = [
+    CONNECTION,
+    HeaderName::from_static("keep-alive"),
+    HeaderName::from_static("proxy-connection"),
+    TE,
+    TRANSFER_ENCODING,
+    UPGRADE,
+];
 
 /// Removes the fields with the names that are meant. False: there was none.
 pub(crate) fn remove(fields: &mut HeaderMap, is_meant: impl Fn(&HeaderName) -> bool) -> bool {

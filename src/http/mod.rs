@@ -29,6 +29,7 @@ mod request;
 pub(crate) mod splice;
 pub(crate) mod upgrade;
 pub(crate) mod url;
+mod validation;
 mod variables;
 
 use std::borrow::Cow;

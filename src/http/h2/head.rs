@@ -1,14 +1,9 @@
 //! The head of a response as HTTP/2 and HTTP/3 want it.
 
-use ::http::header::{
-    CONNECTION, CONTENT_LENGTH, DATE, HeaderMap, HeaderName, HeaderValue, TE, TRANSFER_ENCODING,
-    UPGRADE,
-};
+use ::http::header::{CONNECTION, CONTENT_LENGTH, DATE, HeaderMap, HeaderName, HeaderValue};
 
 use crate::http::date;
-
-const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
-const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
+use crate::http::fields::{HTTP1_RESPONSE_FIELDS, is_http1_response_field};
 
 /// What the head of a response has already.
 #[derive(Debug, Clone, Copy, Default)]
@@ -24,8 +19,7 @@ pub(super) fn survey(headers: &mut HeaderMap) -> Known {
         match name.as_str() {
             "date" => known.is_dated = true,
             "content-length" => known.is_measured = true,
-            "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding"
-            | "upgrade" => has_foreign = true,
+            name if is_http1_response_field(name) => has_foreign = true,
             _ => {}
         }
     }
@@ -57,8 +51,7 @@ pub(in crate::http) fn remove_foreign(headers: &mut HeaderMap) {
         .filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok())
         .filter(|name| name != CONTENT_LENGTH)
         .collect();
-    let always = [CONNECTION, KEEP_ALIVE, PROXY_CONNECTION, TE, TRANSFER_ENCODING, UPGRADE];
-    for name in listed.into_iter().chain(always) {
+    for name in listed.into_iter().chain(HTTP1_RESPONSE_FIELDS) {
         headers.remove(name);
     }
 }

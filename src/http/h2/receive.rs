@@ -15,10 +15,11 @@ use super::connection::{Connection, Error, SHUTDOWN_PING, Unfinished};
 use super::flow::Allowance;
 use super::frame::{self, Code, Fault, HEAD_BYTES, Head, WINDOW_MAX};
 use super::guard::Flood;
-use super::hpack::{Malformed, Name};
+use super::hpack::Malformed;
 use super::request::{Fields, Refusal, Request};
 use super::stream::Stream;
 use super::upload::Upload;
+use crate::http::validation::Name;
 use crate::http::{Body, Informational, Response, h1, pinned, plain_text, reason};
 use crate::timer::Timer;
 

@@ -7,9 +7,9 @@ use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version};
 use bytes::Bytes;
 
-use super::hpack::Name;
-use crate::http::fields::{ADDED_FIELDS, is_connection_specific};
+use crate::http::fields::ADDED_FIELDS;
 use crate::http::h1;
+use crate::http::validation::{self, HeaderKind, Malformed, Name};
 
 /// What most requests have.
 const USUAL_FIELDS: usize = 16;
@@ -30,6 +30,12 @@ impl Refusal {
         status: StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
         reason: "the head is too large",
     };
+}
+
+impl From<Malformed> for Refusal {
+    fn from(malformed: Malformed) -> Self {
+        Self::bad(malformed.reason(Version::HTTP_2))
+    }
 }
 
 /// A request's head.
@@ -65,50 +71,47 @@ impl Fields {
     /// Takes a field; one without a value has bytes that none may have.
     pub(super) fn take(&mut self, name: Name, value: Option<HeaderValue>) {
         if self.problem.is_none()
-            && let Err(reason) = self.add(name, value)
+            && let Err(malformed) = self.add(name, value)
         {
-            self.problem = Some(Refusal::bad(reason));
+            self.problem = Some(malformed.into());
         }
     }
 
-    fn add(&mut self, name: Name, value: Option<HeaderValue>) -> Result<(), &'static str> {
-        let value = value.ok_or("the value of a header")?;
+    fn add(&mut self, name: Name, value: Option<HeaderValue>) -> Result<(), Malformed> {
+        let value = value.ok_or(Malformed::InvalidValue)?;
         let slot = match name {
             Name::Header(name) => return self.add_header(name, value),
-            Name::Invalid => return Err("the name of a header"),
-            // `:protocol` among them: extended CONNECT is not offered.
-            Name::UnknownPseudo => return Err("an unknown pseudo-header field"),
-            _ if !self.headers.is_empty() => return Err("a pseudo-header field behind others"),
+            Name::Invalid => return Err(Malformed::InvalidName),
+            Name::UnknownPseudo => return Err(Malformed::UnknownPseudo),
             Name::Method => {
-                let method = Method::from_bytes(value.as_bytes()).map_err(|_error| "the method")?;
-                return once(self.method.replace(method).is_none());
+                validation::check_pseudo_position(&self.headers)?;
+                let method = validation::parse_method(value.as_bytes())?;
+                return validation::set_pseudo(&mut self.method, method);
             }
             Name::Authority => &mut self.authority,
             Name::Path => &mut self.path,
             Name::Scheme => &mut self.scheme,
         };
-        once(slot.replace(value).is_none())
+        validation::check_pseudo_position(&self.headers)?;
+        validation::set_pseudo(slot, value)
     }
 
-    fn add_header(&mut self, name: HeaderName, value: HeaderValue) -> Result<(), &'static str> {
-        match name.as_str() {
-            name if is_connection_specific(name) => {
-                return Err("a header that is about the connection");
-            }
-            "te" if value != "trailers" => return Err("`te` that is not `trailers`"),
-            "content-length" => {
-                let length =
-                    h1::parse_length(&value).ok_or("`content-length` that is no length")?;
-                once(self.length.replace(length).is_none())?;
+    fn add_header(&mut self, name: HeaderName, value: HeaderValue) -> Result<(), Malformed> {
+        match validation::check_header(&name, &value)? {
+            HeaderKind::ContentLength => {
+                let length = validation::parse_content_length(&value)?;
+                if self.length.replace(length).is_some() {
+                    return Err(Malformed::DuplicateHeader);
+                }
             }
             // As in Go, the server is not told: the 100 does not come from there.
-            "expect" if value.as_bytes().eq_ignore_ascii_case(b"100-continue") => {
+            HeaderKind::Expect if value.as_bytes().eq_ignore_ascii_case(b"100-continue") => {
                 self.expects = true;
                 return Ok(());
             }
-            _ => {}
+            HeaderKind::Expect | HeaderKind::Host | HeaderKind::Other => {}
         }
-        self.headers.try_append(name, value).map_err(|_full| "too many headers")?;
+        self.headers.try_append(name, value).map_err(|_full| Malformed::TooManyHeaders)?;
         Ok(())
     }
 
@@ -120,21 +123,18 @@ impl Fields {
         if values(&self.headers) > values_max {
             return Err(Refusal { reason: "too many headers", ..Refusal::TOO_LARGE });
         }
-        let bad = Refusal::bad;
-        let method = self.method.ok_or(bad("no `:method`"))?;
+        let method = self.method.ok_or(Malformed::NoMethod)?;
         if method == Method::CONNECT {
             // As Traefik, which knows of no tunnels: a router without a path would open one past all others.
             let status = StatusCode::NOT_IMPLEMENTED;
             return Err(Refusal { status, reason: "CONNECT" });
         }
-        let scheme = self.scheme.ok_or(bad("no `:scheme`"))?;
-        if scheme != "https" && scheme != "http" {
-            return Err(bad("a scheme that is neither `http` nor `https`"));
-        }
+        let scheme = self.scheme.ok_or(Malformed::NoScheme)?;
+        validation::check_scheme(scheme.as_bytes())?;
         if !has_body && self.length.is_some_and(|length| length > 0) {
-            return Err(bad("`content-length` without a body"));
+            return Err(Refusal::bad("`content-length` without a body"));
         }
-        let path = self.path.ok_or(bad("no `:path`"))?;
+        let path = self.path.ok_or(Malformed::NoPath)?;
         let target = target(path.as_bytes(), &method)?;
         let mut headers = self.headers;
         // It wins over `Host`, as in Go.
@@ -150,16 +150,13 @@ impl Fields {
     }
 }
 
-fn once(is_first: bool) -> Result<(), &'static str> {
-    if is_first { Ok(()) } else { Err("a field that may be there only once") }
-}
-
-fn target(path: &[u8], method: &Method) -> Result<Uri, Refusal> {
-    if path == b"*" && *method == Method::OPTIONS {
+fn target(path: &[u8], method: &Method) -> Result<Uri, Malformed> {
+    if path == b"*" {
+        validation::check_asterisk(method)?;
         return Ok(Uri::from_static("*"));
     }
     let path = h1::origin_form(&Bytes::copy_from_slice(path));
-    path.map(Uri::from).ok_or(Refusal::bad("`:path` that is no path"))
+    path.map(Uri::from).ok_or(Malformed::InvalidPath)
 }
 
 /// Lines of headers. Clients send one `Cookie` in several (RFC 9113, 8.2.3).

@@ -9,8 +9,8 @@ use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Versio
 use bytes::Bytes;
 
 use super::{frames, qpack, varint};
-use crate::http::fields::is_connection_specific;
 use crate::http::h1;
+use crate::http::validation::{self, HeaderKind, Malformed, Name, set_pseudo};
 
 /// A request's head.
 #[derive(Debug)]
@@ -32,10 +32,13 @@ struct Pseudo {
 pub(super) fn request(section: &[u8], bytes_max: u64) -> Result<Request, qpack::Error> {
     let mut pseudo = Pseudo::default();
     let mut headers = HeaderMap::new();
-    qpack::decode(section, bytes_max, |name, value| match name.strip_prefix(b":") {
-        Some(_) if !headers.is_empty() => Err("a pseudo-header field behind others"),
-        Some(name) => pseudo.take(name, value),
-        None => add(&mut headers, name, value),
+    qpack::decode(section, bytes_max, |name, value| {
+        let added = if name.starts_with(b":") {
+            validation::check_pseudo_position(&headers).and_then(|()| pseudo.take(name, value))
+        } else {
+            add(&mut headers, name, value)
+        };
+        added.map_err(reason)
     })?;
     build(pseudo, headers).map_err(qpack::Error::Refused)
 }
@@ -47,71 +50,62 @@ pub(super) fn trailers(section: &[u8], bytes_max: u64) -> Result<HeaderMap, qpac
         if name.starts_with(b":") {
             return Err("a pseudo-header field in trailers");
         }
-        add(&mut trailers, name, value)
+        add(&mut trailers, name, value).map_err(reason)
     })?;
     Ok(trailers)
 }
 
 impl Pseudo {
-    fn take(&mut self, name: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        match name {
-            b"method" => set(&mut self.method, parsed(value)),
-            b"scheme" => set(&mut self.scheme, parsed(value)),
-            b"authority" => set(&mut self.authority, parsed(value)),
-            b"path" if value == b"*" => set(&mut self.path, parsed(value)),
-            b"path" => set(&mut self.path, h1::origin_form(&Bytes::copy_from_slice(value))),
-            // `:protocol` among them: extended CONNECT is not offered.
-            _ => Err("an unknown pseudo-header field"),
+    fn take(&mut self, name: &[u8], value: &[u8]) -> Result<(), Malformed> {
+        match Name::new(name) {
+            Name::Method => set_pseudo(&mut self.method, validation::parse_method(value)?),
+            Name::Scheme => set_pseudo(&mut self.scheme, parsed(value)?),
+            Name::Authority => set_pseudo(&mut self.authority, parsed(value)?),
+            Name::Path if value == b"*" => set_pseudo(&mut self.path, parsed(value)?),
+            Name::Path => {
+                let path = h1::origin_form(&Bytes::copy_from_slice(value));
+                set_pseudo(&mut self.path, path.ok_or(Malformed::InvalidPath)?)
+            }
+            Name::UnknownPseudo | Name::Header(_) | Name::Invalid => Err(Malformed::UnknownPseudo),
         }
     }
 }
 
-fn set<T>(slot: &mut Option<T>, value: Option<T>) -> Result<(), &'static str> {
-    let value = value.ok_or("a pseudo-header field with an invalid value")?;
-    match slot.replace(value) {
-        None => Ok(()),
-        Some(_) => Err("a pseudo-header field that is there twice"),
-    }
+fn reason(malformed: Malformed) -> &'static str {
+    malformed.reason(Version::HTTP_3)
 }
 
-fn parsed<T: FromStr>(value: &[u8]) -> Option<T> {
-    std::str::from_utf8(value).ok().filter(|value| !value.is_empty())?.parse().ok()
+fn parsed<T: FromStr>(value: &[u8]) -> Result<T, Malformed> {
+    let text = std::str::from_utf8(value).ok().filter(|text| !text.is_empty());
+    text.and_then(|text| text.parse().ok()).ok_or(Malformed::InvalidPseudoValue)
 }
 
-fn add(headers: &mut HeaderMap, name: &[u8], value: &[u8]) -> Result<(), &'static str> {
+fn add(headers: &mut HeaderMap, name: &[u8], value: &[u8]) -> Result<(), Malformed> {
     // Refuses capital letters.
-    let name = HeaderName::from_lowercase(name).map_err(|_invalid| "the name of a header")?;
-    let value = HeaderValue::from_bytes(value).map_err(|_invalid| "the value of a header")?;
-    match name.as_str() {
-        name if is_connection_specific(name) => {
-            return Err("a header that is about the connection");
-        }
-        "te" if value != "trailers" => return Err("`te` that is not `trailers`"),
-        "content-length" | "host" if headers.contains_key(&name) => {
-            return Err("a header that may be there only once");
-        }
-        _ => {}
+    let name = HeaderName::from_lowercase(name).map_err(|_invalid| Malformed::InvalidName)?;
+    let value = HeaderValue::from_bytes(value).map_err(|_invalid| Malformed::InvalidValue)?;
+    let kind = validation::check_header(&name, &value)?;
+    if matches!(kind, HeaderKind::ContentLength | HeaderKind::Host) && headers.contains_key(&name) {
+        return Err(Malformed::DuplicateHeader);
     }
-    headers.try_append(name, value).map_err(|_full| "too many headers")?;
+    headers.try_append(name, value).map_err(|_full| Malformed::TooManyHeaders)?;
     Ok(())
 }
 
 fn build(pseudo: Pseudo, headers: HeaderMap) -> Result<Request, &'static str> {
     let Pseudo { method, scheme, authority, path } = pseudo;
-    let method = method.ok_or("no `:method`")?;
+    let method = method.ok_or_else(|| reason(Malformed::NoMethod))?;
     let uri = if method == Method::CONNECT {
         if scheme.is_some() || path.is_some() {
             return Err("CONNECT with `:scheme` or `:path`");
         }
         Uri::from(authority.ok_or("no `:authority`")?)
     } else {
-        let scheme = scheme.ok_or("no `:scheme`")?;
-        if scheme != Scheme::HTTPS && scheme != Scheme::HTTP {
-            return Err("a scheme that is not `https`");
-        }
-        let path = path.ok_or("no `:path`")?;
-        if path == "*" && method != Method::OPTIONS {
-            return Err("`*` is for OPTIONS");
+        let scheme = scheme.ok_or_else(|| reason(Malformed::NoScheme))?;
+        validation::check_scheme(scheme.as_str().as_bytes()).map_err(reason)?;
+        let path = path.ok_or_else(|| reason(Malformed::NoPath))?;
+        if path == "*" {
+            validation::check_asterisk(&method).map_err(reason)?;
         }
         match (authority, headers.get(HOST)) {
             (None, None) => return Err("neither `:authority` nor `host`"),
@@ -130,7 +124,7 @@ fn build(pseudo: Pseudo, headers: HeaderMap) -> Result<Request, &'static str> {
         }
     };
     let length = match headers.get(CONTENT_LENGTH) {
-        Some(value) => Some(h1::parse_length(value).ok_or("`content-length` that is no length")?),
+        Some(value) => Some(validation::parse_content_length(value).map_err(reason)?),
         None => None,
     };
     let mut parts = ::http::Request::new(()).into_parts().0;

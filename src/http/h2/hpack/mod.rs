@@ -12,11 +12,12 @@ mod tests;
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 
-use ::http::{HeaderName, HeaderValue};
+use ::http::HeaderValue;
 use bytes::{Bytes, BytesMut};
 
 pub(super) use self::encode::{NO_TABLE, put_field, put_status};
 use crate::http::huffman;
+use crate::http::validation::Name;
 
 /// What a field counts besides its name and its value (RFC 7541, 4.1).
 const FIELD_BYTES: usize = 32;
@@ -26,34 +27,6 @@ pub(super) const TABLE_BYTES: usize = 4096;
 /// Bytes that are no block of fields. What follows on the connection cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Malformed;
-
-/// The name of a field.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Name {
-    Authority,
-    Method,
-    Path,
-    Scheme,
-    /// It begins with a colon and means nothing in a request.
-    UnknownPseudo,
-    Header(HeaderName),
-    /// No header can be called so (RFC 9113, 8.2.1); capitals among them.
-    Invalid,
-}
-
-impl Name {
-    fn new(name: &[u8]) -> Self {
-        match name {
-            b":authority" => Self::Authority,
-            b":method" => Self::Method,
-            b":path" => Self::Path,
-            b":scheme" => Self::Scheme,
-            [b':', ..] => Self::UnknownPseudo,
-            // Refuses capitals.
-            name => HeaderName::from_lowercase(name).map_or(Self::Invalid, Self::Header),
-        }
-    }
-}
 
 /// A field of a table.
 #[derive(Debug, Clone, PartialEq, Eq)]

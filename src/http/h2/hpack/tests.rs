@@ -1,5 +1,6 @@
 //! The examples of RFC 7541, and what must hold for any bytes.
 
+use ::http::HeaderName;
 use proptest::prelude::*;
 
 use super::*;
