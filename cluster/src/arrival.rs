@@ -339,7 +339,7 @@ impl Arrival {
                         format!("{address} runs an older release, which adds no peers: update it");
                 }
                 Err(error @ Failure::Refused(_)) => reason = format!("{address}: {error}"),
-                Err(Failure::Connect(why)) if why.contains("certificate") => {
+                Err(Failure::Untrusted(why)) => {
                     reason = format!("{address} has another secret: {why}");
                 }
                 Err(_) => {}

@@ -356,7 +356,9 @@ impl Changes {
         let Some(link) = self.contacts.link(leader) else { return Tried::NotLeader };
         match link.change(change_to(change, dry), CHANGE_TIMEOUT).await {
             Ok(response) => tried_of(&response),
-            Err(Failure::Connect(_) | Failure::Stranger(_)) => Tried::NotLeader,
+            Err(Failure::Connect(_) | Failure::Untrusted(_) | Failure::Stranger(_)) => {
+                Tried::NotLeader
+            }
             Err(error) if error.is_unimplemented() => {
                 Tried::Refused("the leader runs an older release: update it first".to_owned())
             }

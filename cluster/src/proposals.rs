@@ -200,7 +200,9 @@ impl Proposals {
             proto::ProposeRequest { caller: None, proposal: Some(message.clone()), timeout_ms };
         let response = match link.propose(request, left).await {
             Ok(response) => response,
-            Err(Failure::Connect(_) | Failure::Stranger(_)) => return Attempt::NotLeader,
+            Err(Failure::Connect(_) | Failure::Untrusted(_) | Failure::Stranger(_)) => {
+                return Attempt::NotLeader;
+            }
             Err(Failure::Refused(_) | Failure::Timeout | Failure::Malformed(_)) => {
                 return Attempt::Unknown;
             }

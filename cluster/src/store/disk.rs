@@ -5,7 +5,7 @@
 //! a `sync_data` of the database file after each batch.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -109,16 +109,36 @@ fn open_database(folder: &Path) -> Result<(sled::Db, u64), Error> {
         .flush_every_ms(None)
         .use_compression(false);
     let damaged = || Error::Damaged { path: folder.to_owned() };
+    // Probed before and after sled tries: the holder may let go, or arrive, in between.
+    let was_locked = is_locked(folder);
     let database = catch_unwind(AssertUnwindSafe(|| config.open()))
         .map_err(|_panic| damaged())?
         .map_err(|source| match source {
             sled::Error::Corruption { .. } => damaged(),
+            sled::Error::Io(error) if was_locked || is_locked(folder) => {
+                let source = io::Error::new(io::ErrorKind::WouldBlock, error).into();
+                Error::Database { action: "open", path: folder.to_owned(), source }
+            }
             source => Error::Database { action: "open", path: folder.to_owned(), source },
         })?;
     let batches = catch_unwind(AssertUnwindSafe(|| newest_batch(&database)))
         .map_err(|_panic| damaged())?
         .ok_or_else(damaged)?;
     Ok((database, batches))
+}
+
+/// Whether the database in `folder` is open elsewhere. sled reports that only in the text of an error.
+fn is_locked(folder: &Path) -> bool {
+    let Ok(file) = File::open(folder.join("db")) else { return false };
+    match file.try_lock_shared() {
+        Ok(()) => {
+            // Closing is not enough while a child process that is being started shares the descriptor.
+            drop(file.unlock());
+            false
+        }
+        Err(TryLockError::WouldBlock) => true,
+        Err(TryLockError::Error(_)) => false,
+    }
 }
 
 impl Open {
@@ -549,6 +569,15 @@ mod tests {
 
     fn append(index: u64, record: &[u8]) -> Step {
         Step::Append { index, record: record.to_vec() }
+    }
+
+    #[test]
+    fn only_a_held_lock_means_a_second_process() {
+        let directory = tempfile::tempdir().unwrap();
+        let _first = open_database(directory.path()).unwrap();
+        assert!(open_database(directory.path()).is_err_and(|error| error.is_locked()));
+        let source = io::Error::other("bad block").into();
+        assert!(!Error::Database { action: "open", path: PathBuf::new(), source }.is_locked());
     }
 
     #[test]

@@ -113,7 +113,7 @@ impl Error {
     /// Another process has the database open.
     pub(crate) fn is_locked(&self) -> bool {
         let Self::Database { source: sled::Error::Io(error), .. } = self else { return false };
-        error.kind() == std::io::ErrorKind::WouldBlock || error.to_string().contains("lock")
+        error.kind() == std::io::ErrorKind::WouldBlock
     }
 
     /// The disk did not take it, as when it is full: tried again, it may.

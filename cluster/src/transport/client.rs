@@ -35,6 +35,9 @@ pub(crate) enum Failure {
     /// Not even connected: the peer has not seen the call.
     #[error("cannot connect: {0}")]
     Connect(String),
+    /// Not connected either: the peer's certificate is not signed with any of our secrets.
+    #[error("cannot connect: {0}")]
+    Untrusted(String),
     #[error("the peer refused: {}", .0.message())]
     Refused(Status),
     #[error(transparent)]
@@ -59,12 +62,25 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
+/// Whether a handshake failed because we rejected the peer's certificate.
+fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |error| error.source())
+        // `source` skips the error that an `io::Error` wraps.
+        .filter_map(|error| error.downcast_ref::<std::io::Error>()?.get_ref())
+        .any(|inner| matches!(inner.downcast_ref(), Some(rustls::Error::InvalidCertificate(_))))
+}
+
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         let mut source = std::error::Error::source(&status);
         while let Some(error) = source {
             if error.is::<tonic::ConnectError>() {
-                return Self::Connect(chain(error));
+                let reason = chain(error);
+                return if is_untrusted(error) {
+                    Self::Untrusted(reason)
+                } else {
+                    Self::Connect(reason)
+                };
             }
             source = error.source();
         }
@@ -245,5 +261,24 @@ impl Link {
         let mut client = self.client.clone();
         let answer = tokio::time::timeout(timeout, client.arrive(request)).await;
         Ok(answer.map_err(|_elapsed| Failure::Timeout)??.into_inner())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn only_a_rejected_certificate_means_another_secret() {
+        let failure = |error: io::Error| {
+            Failure::from(Status::from_error(Box::new(tonic::ConnectError(Box::new(error)))))
+        };
+        let rejected = rustls::Error::from(rustls::CertificateError::UnknownIssuer);
+        let rejected = failure(io::Error::new(io::ErrorKind::InvalidData, rejected));
+        assert!(matches!(rejected, Failure::Untrusted(_)), "{rejected:?}");
+        let unresolved = failure(io::Error::other("cannot resolve certificate.test"));
+        assert!(matches!(unresolved, Failure::Connect(_)), "{unresolved:?}");
     }
 }
