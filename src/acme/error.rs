@@ -50,9 +50,14 @@ pub(crate) enum Error {
 impl Error {
     /// The last part of the problem's type, such as `rateLimited` (RFC 8555 §6.7).
     pub(crate) fn kind(&self) -> &str {
+        self.refusal().map_or("", |refusal| &refusal.kind)
+    }
+
+    /// The problem document that the CA sent, if any.
+    pub(crate) fn refusal(&self) -> Option<&Refusal> {
         match self {
-            Self::Refused { why, .. } | Self::GivenUp(why) => &why.kind,
-            Self::Before(error) => error.kind(),
+            Self::Refused { why, .. } | Self::GivenUp(why) => Some(why),
+            Self::Before(error) => error.refusal(),
             Self::Url { .. }
             | Self::Fetch { .. }
             | Self::Status { .. }
@@ -60,7 +65,7 @@ impl Error {
             | Self::Late(_)
             | Self::Profile { .. }
             | Self::Key(_)
-            | Self::Client(_) => "",
+            | Self::Client(_) => None,
         }
     }
 
@@ -152,7 +157,8 @@ impl From<instant_acme::Error> for Error {
 pub(crate) struct Refusal {
     /// The last part of its type.
     pub(crate) kind: String,
-    text: String,
+    /// The details, in the words of the CA.
+    pub(crate) text: String,
 }
 
 impl Refusal {

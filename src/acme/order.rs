@@ -89,10 +89,12 @@ impl Failure {
     /// The authority wants fewer orders, whatever they are for. Where a limit is about names, it says so: one of them or a
     /// parent stands in its text, or that they are the same as before.
     pub(crate) fn is_about_account(&self, names: &[String]) -> bool {
-        if self.kind() != "rateLimited" {
+        // A failed challenge is always about its name.
+        let Self::Authority(error) = self else { return false };
+        let Some(refusal) = error.refusal().filter(|refusal| refusal.kind == "rateLimited") else {
             return false;
-        }
-        let text = self.to_string().to_ascii_lowercase();
+        };
+        let text = refusal.text.to_ascii_lowercase();
         let mut parents = names.iter().flat_map(|name| {
             let name = name.trim_start_matches("*.");
             let dots = name.match_indices('.').filter_map(|(at, _)| name.get(at + 1..));

@@ -1,5 +1,7 @@
 //! Request errors, and the one place where they become responses.
 
+use std::io;
+
 use ::http::{HeaderValue, StatusCode, header};
 use tracing::{debug, error};
 
@@ -43,7 +45,7 @@ pub(crate) enum ProxyError {
     NoServer,
     /// No connection could be made: nothing was sent, a retry is safe. 502.
     #[error("connecting to {server}: {reason}")]
-    Connect { server: String, reason: String },
+    Connect { server: String, reason: ConnectReason },
     /// No connection within the dial timeout: nothing was sent, a retry is safe. 504.
     #[error("connecting to {server}: no answer in time")]
     ConnectTimeout { server: String },
@@ -65,6 +67,33 @@ pub(crate) enum ProxyError {
     /// Our own fault. 500.
     #[error("{0}")]
     Internal(String),
+}
+
+/// Why a connection could not be made.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct ConnectReason {
+    /// `Other` unless the operating system reported the error.
+    pub(crate) kind: io::ErrorKind,
+    message: Box<str>,
+}
+
+impl From<io::Error> for ConnectReason {
+    fn from(error: io::Error) -> Self {
+        Self { kind: error.kind(), message: error.to_string().into() }
+    }
+}
+
+impl From<String> for ConnectReason {
+    fn from(message: String) -> Self {
+        Self { kind: io::ErrorKind::Other, message: message.into() }
+    }
+}
+
+impl From<&str> for ConnectReason {
+    fn from(message: &str) -> Self {
+        message.to_owned().into()
+    }
 }
 
 /// Among the extensions of a response that stands for an error with which no byte had reached a server: a middleware

@@ -44,7 +44,7 @@ pub(crate) use connection::{Connection, Noted, TlsSession};
 pub(crate) use date::{retry_after, text as date_text};
 pub(crate) use drain::{Closing, Drain};
 pub(crate) use edited::Edited;
-pub(crate) use error::{NothingSent, ProxyError, Side, plain_text, reason};
+pub(crate) use error::{ConnectReason, NothingSent, ProxyError, Side, plain_text, reason};
 pub(crate) use exchange::{Exchange, Record, Translated};
 pub(crate) use informational::{Deadline, Deadlines, Informational};
 pub(crate) use limited::Limited;

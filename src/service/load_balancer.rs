@@ -204,7 +204,7 @@ impl LoadBalancer {
     fn nobody(&self) -> ProxyError {
         match &self.unusable {
             Some((url, problem)) if self.servers.is_empty() => {
-                ProxyError::Connect { server: url.clone(), reason: problem.clone() }
+                ProxyError::Connect { server: url.clone(), reason: problem.as_str().into() }
             }
             _ => ProxyError::NoServer,
         }

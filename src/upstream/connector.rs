@@ -19,8 +19,8 @@ use super::lookup::Lookup;
 use super::records::Records;
 use super::silence::Limited;
 use super::tls::Configs;
-use crate::http::ProxyError;
 use crate::http::splice::Socket;
+use crate::http::{ConnectReason, ProxyError};
 
 /// As in Traefik, not an option.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ const ADDRESS_TIME_MIN: Duration = Duration::from_secs(2);
 /// Why there is no connection. Nothing was sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ConnectError {
-    Refused(String),
+    Refused(ConnectReason),
     Timeout,
     /// The server's certificate was not accepted.
     Certificate(String),
@@ -123,7 +123,7 @@ impl Target {
         if let Some(path) = &self.socket {
             let connected = timeout(SOCKET_TIMEOUT, UnixStream::connect(path)).await;
             let connected = connected.map_err(|_elapsed| ConnectError::Timeout)?;
-            let refused = |error: io::Error| ConnectError::Refused(error.to_string());
+            let refused = |error: io::Error| ConnectError::Refused(error.into());
             return Ok((Stream::Unix(connected.map_err(refused)?), Protocol::Http1));
         }
         let tcp = match dial {
@@ -134,9 +134,9 @@ impl Target {
         };
         let tcp = tcp.map_err(|error| match error.kind() {
             io::ErrorKind::TimedOut => ConnectError::Timeout,
-            _ => ConnectError::Refused(error.to_string()),
+            _ => ConnectError::Refused(error.into()),
         })?;
-        prepare(&tcp).map_err(|error| ConnectError::Refused(error.to_string()))?;
+        prepare(&tcp).map_err(|error| ConnectError::Refused(error.into()))?;
         let Some(name) = &self.server_name else {
             let is_h2 = self.scheme == Scheme::H2c && !http1_only;
             let protocol = if is_h2 { Protocol::Http2 } else { Protocol::Http1 };
@@ -242,7 +242,7 @@ async fn handshake(
                 Some(rustls::Error::InvalidCertificate(_)) => {
                     ConnectError::Certificate(error.to_string())
                 }
-                _ => ConnectError::Refused(format!("TLS handshake: {error}")),
+                _ => ConnectError::Refused(format!("TLS handshake: {error}").into()),
             }
         })?;
     let protocol = match stream.get_ref().1.alpn_protocol() {

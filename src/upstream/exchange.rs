@@ -496,7 +496,7 @@ impl Server {
 
     /// There is no connection: nothing was sent.
     fn unconnected(&self, reason: String) -> ProxyError {
-        ProxyError::Connect { server: self.address.to_string(), reason }
+        ProxyError::Connect { server: self.address.to_string(), reason: reason.into() }
     }
 
     fn broken(&self, reason: String) -> ProxyError {

@@ -16,7 +16,7 @@ use http_body_util::BodyExt as _;
 
 use super::exchange::Way;
 use super::{Server, gzip, headers};
-use crate::http::{Body, Connection as Client, Exchange, ProxyError};
+use crate::http::{Body, ConnectReason, Connection as Client, Exchange, ProxyError};
 
 /// As many as Go's client follows.
 const REDIRECTS_MAX: usize = 10;
@@ -32,7 +32,7 @@ pub(crate) struct Trailers(pub(crate) HeaderMap);
 pub(crate) enum FetchError {
     /// No connection could be made.
     #[error("connecting to {server}: {reason}")]
-    Connect { server: String, reason: String },
+    Connect { server: String, reason: ConnectReason },
     /// Not all of it came within the time limit.
     #[error("no whole response within {0:?}")]
     Timeout(Duration),
@@ -215,11 +215,12 @@ impl Server {
 
 fn from_proxy_error(error: ProxyError) -> FetchError {
     match error {
-        ProxyError::Connect { server, reason } | ProxyError::Certificate { server, reason } => {
-            FetchError::Connect { server, reason }
+        ProxyError::Connect { server, reason } => FetchError::Connect { server, reason },
+        ProxyError::Certificate { server, reason } => {
+            FetchError::Connect { server, reason: reason.into() }
         }
         ProxyError::ConnectTimeout { server } => {
-            FetchError::Connect { server, reason: "no answer in time".to_owned() }
+            FetchError::Connect { server, reason: "no answer in time".into() }
         }
         ProxyError::UpstreamTimeout { server } => {
             FetchError::Broken { server, reason: "no answer in time".to_owned() }

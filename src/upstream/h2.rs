@@ -87,7 +87,7 @@ impl Multiplexed {
         let (sender, mut connection) = builder
             .handshake(TokioIo::new(Gathering::new(stream)))
             .await
-            .map_err(|error| ConnectError::Refused(describe(&error)))?;
+            .map_err(|error| ConnectError::Refused(describe(&error).into()))?;
         let streams_max = Arc::new(AtomicUsize::new(STREAMS_AT_FIRST));
         let told = streams_max.clone();
         spawn(async move {

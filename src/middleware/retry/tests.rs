@@ -48,7 +48,7 @@ async fn tried(
 }
 
 fn refused_connection() -> Result<u16, ProxyError> {
-    Err(ProxyError::Connect { server: "a".to_owned(), reason: "refused".to_owned() })
+    Err(ProxyError::Connect { server: "a".to_owned(), reason: "refused".into() })
 }
 
 fn get() -> Request {

@@ -3,6 +3,7 @@
 //! Paths name no version of the API: the engine answers with its own, and what is read here has been the same in all.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -49,7 +50,7 @@ impl From<FetchError> for Error {
 
 fn hint(error: &FetchError) -> &'static str {
     match error {
-        FetchError::Connect { reason, .. } if reason.contains("Permission denied") => {
+        FetchError::Connect { reason, .. } if reason.kind == io::ErrorKind::PermissionDenied => {
             ": let our user read the socket (group `docker`), or put a proxy before it that allows GET"
         }
         _ => "",
@@ -340,5 +341,14 @@ mod tests {
         assert_eq!(events.next().await.unwrap().actor.attributes["container"], "2");
         let error = events.next().await.unwrap_err().to_string();
         assert_eq!(error, "the stream of events ended: the engine has closed it");
+    }
+
+    #[test]
+    fn only_a_denied_socket_gets_the_hint_about_permissions() {
+        let hinted = |error: io::Error| {
+            !hint(&FetchError::Connect { server: String::new(), reason: error.into() }).is_empty()
+        };
+        assert!(hinted(io::ErrorKind::PermissionDenied.into()));
+        assert!(!hinted(io::Error::other("Permission denied")));
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Line {
 impl Line {
     /// Connects to `address` and says who asks. The endpoints of `options` do not matter here, nor do sizes of pools.
     pub(crate) async fn connect(address: &str, options: &RedisOptions<'_>) -> Result<Self, Error> {
-        let error = |reason: String| Error { server: address.to_owned(), reason };
+        let error = |reason: String| Error::transport(address, reason);
         let built = |built: BuildError| error(built.to_string());
         let (over_tls, tls) = (options.tls.is_some(), options.tls.clone().unwrap_or_default());
         let transport = StreamTransport::build(Some(options.dial_timeout), Some(KEEP_ALIVE), &tls);
@@ -79,13 +79,13 @@ impl Line {
     async fn answer(&mut self) -> Result<Reply, Error> {
         let limit = self.timeout;
         match timeout(limit, self.next()).await {
-            Ok(Ok(Reply::Error(text))) => Err(self.error(text)),
+            Ok(Ok(Reply::Error(text))) => Err(self.error(text).into_reply()),
             Ok(reply) => reply,
             Err(_elapsed) => Err(self.error("it does not answer")),
         }
     }
 
     fn error(&self, reason: impl Into<String>) -> Error {
-        Error { server: self.address.clone(), reason: reason.into() }
+        Error::transport(&self.address, reason)
     }
 }

@@ -38,12 +38,24 @@ const KEEP_ALIVE: Duration = Duration::from_mins(5);
 pub(crate) struct Error {
     server: String,
     reason: String,
+    /// The reason is an error reply of the server.
+    is_reply: bool,
 }
 
 impl Error {
+    /// The server could not be reached, or did not reply.
+    fn transport(server: &str, reason: impl Into<String>) -> Self {
+        Self { server: server.to_owned(), reason: reason.into(), is_reply: false }
+    }
+
+    /// Marks the reason as the text of an error reply.
+    fn into_reply(self) -> Self {
+        Self { is_reply: true, ..self }
+    }
+
     /// What the server calls its reason to refuse, such as `NOPERM`; `None`: it has not answered.
     pub(crate) fn code(&self) -> Option<&str> {
-        let code = self.reason.split(' ').next()?;
+        let code = self.reason.split(' ').next().filter(|_| self.is_reply)?;
         code.bytes().all(|letter| letter.is_ascii_uppercase()).then_some(code)
     }
 }
@@ -171,14 +183,16 @@ impl Redis {
             };
             let Reply::Error(text) = &reply else { return Ok(reply) };
             let Some(redirect) = Redirect::of(text).filter(|_| moved < REDIRECTS_MAX) else {
-                return Err(node.error(text.clone()));
+                return Err(node.error(text.clone()).into_reply());
             };
             moved += 1;
             let (address, lasting) = match redirect {
                 Redirect::Moved(address) => (address, true),
                 Redirect::Ask(address) => (address, false),
             };
-            let next = self.node_at(address, &node).ok_or_else(|| node.error(text.clone()))?;
+            let next = self
+                .node_at(address, &node)
+                .ok_or_else(|| node.error(text.clone()).into_reply())?;
             asking = !lasting;
             if lasting {
                 self.learn(slot, &next);
@@ -404,5 +418,11 @@ mod tests {
             refused(&RedisOptions { username: "ann", ..options(&two) }),
             "option `username`: needs a password"
         );
+    }
+
+    #[test]
+    fn only_a_reply_has_a_code() {
+        assert_eq!(Error::transport("a", "TLS handshake: closed").code(), None);
+        assert_eq!(Error::transport("a", "NOPERM no access").into_reply().code(), Some("NOPERM"));
     }
 }

@@ -150,7 +150,7 @@ impl Node {
         for command in &self.settings.introduction {
             let reply = self.exchange(&mut connection, command, 1).await?;
             if let Reply::Error(text) = reply {
-                return Err(self.error(text));
+                return Err(self.error(text).into_reply());
             }
         }
         Ok(connection)
@@ -183,7 +183,7 @@ impl Node {
     }
 
     pub(super) fn error(&self, reason: impl Into<String>) -> Error {
-        Error { server: self.address.clone(), reason: reason.into() }
+        Error::transport(&self.address, reason)
     }
 
     fn local(&self) -> &Arc<Cell> {
