@@ -235,7 +235,7 @@ fn told(
     let more = names.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let what = if names.len() == 1 { what.trim_end_matches('s') } else { &what };
-    let line = format!("{what} {shown}{more}: {reason}");
+    let line = format!("{what} {shown}{more}: {}", reason.brief());
     let hint = result.and_then(|result| result.hint(reason)).map(Into::into);
     // The mistake of a middleware stands there.
     let middleware = reason.middlewares().last().and_then(|(name, _)| name.strip_suffix("@file"));

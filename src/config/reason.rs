@@ -47,6 +47,8 @@ pub(crate) struct Reason(Arc<Parts>);
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Parts {
     text: Box<str>,
+    /// A shorter form of the text.
+    brief: Option<Box<str>>,
     about: Option<About>,
     /// The HTTP middleware that the text names as the one with the mistake, and what is wrong there.
     middleware: Option<(Box<str>, Reason)>,
@@ -54,7 +56,12 @@ struct Parts {
 
 impl Reason {
     pub(crate) fn new(text: impl Into<Box<str>>, about: About) -> Self {
-        Self(Arc::new(Parts { text: text.into(), about: Some(about), middleware: None }))
+        Self(Arc::new(Parts {
+            text: text.into(),
+            brief: None,
+            about: Some(about),
+            middleware: None,
+        }))
     }
 
     /// `name` leads nowhere.
@@ -64,13 +71,23 @@ impl Reason {
 
     /// This reason in other words.
     pub(crate) fn reworded(&self, text: impl Into<Box<str>>) -> Self {
-        Self(Arc::new(Parts { text: text.into(), ..Parts::clone(&self.0) }))
+        Self(Arc::new(Parts { text: text.into(), brief: None, ..Parts::clone(&self.0) }))
+    }
+
+    /// Adds a shorter form of a text that has to be as long as Traefik's.
+    pub(crate) fn with_brief(&self, brief: impl Into<Box<str>>) -> Self {
+        Self(Arc::new(Parts { brief: Some(brief.into()), ..Parts::clone(&self.0) }))
+    }
+
+    /// The shorter form of the text if there is one, else the text.
+    pub(crate) fn brief(&self) -> &str {
+        self.0.brief.as_deref().unwrap_or(&self.0.text)
     }
 
     /// The reason of the middleware `name`, which stands in the text already.
     pub(crate) fn naming(self, name: &str) -> Self {
         let (text, about) = (self.0.text.clone(), self.0.about.clone());
-        Self(Arc::new(Parts { text, about, middleware: Some((name.into(), self)) }))
+        Self(Arc::new(Parts { text, brief: None, about, middleware: Some((name.into(), self)) }))
     }
 
     /// The reason for those who use the middleware `name`: the text names it.
@@ -131,7 +148,7 @@ impl Reason {
 
 impl From<Box<str>> for Reason {
     fn from(text: Box<str>) -> Self {
-        Self(Arc::new(Parts { text, about: None, middleware: None }))
+        Self(Arc::new(Parts { text, brief: None, about: None, middleware: None }))
     }
 }
 

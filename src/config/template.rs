@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::clock;
+use crate::config::decode;
 use functions::{Context, Dialect};
 use value::Value;
 
@@ -79,12 +80,12 @@ impl Template {
 
 /// Renders `text` of `file`. A text without actions is returned as it is. Errors name the file and mostly the line. `now`
 /// is what time it is for the template, since the epoch.
-pub(crate) fn render(file: &str, text: String, now: Duration) -> Result<String, String> {
+pub(crate) fn render(file: &str, text: String, now: Duration) -> Result<String, decode::Error> {
     if !text.contains("{{") {
         return Ok(text);
     }
     let rendered = parse::parse(&text).and_then(|templates| {
         execute::execute(&templates, &NOTHING, Context::new(Dialect::File, now))
     });
-    rendered.map_err(|error| format!("{file}: template: {error}"))
+    rendered.map_err(|error| decode::Error::of_file(file, format!("template: {error}")))
 }

@@ -7,6 +7,7 @@ use super::SHOWN_MAX;
 use crate::api::certificates::instant;
 use crate::api::items::Kind;
 use crate::compile::Compiled;
+use crate::config::decode;
 use crate::provider::{Place, Providers};
 
 /// How bad it is.
@@ -163,11 +164,8 @@ impl Findings {
 
 /// The place at the start of a message such as `app.yml:3:7: unknown key`.
 pub(super) fn place_in(message: &str) -> Option<Place> {
-    let (place, _) = message.split_once(": ")?;
-    let mut parts = place.rsplitn(3, ':');
-    let (column, line, file) = (parts.next()?, parts.next()?, parts.next()?);
-    column.parse::<u32>().ok()?;
-    Some(Place { file: file.to_owned(), line: Some(line.parse().ok()?) })
+    let (file, line) = decode::Error::parse_location(message)?;
+    Some(Place { file: file.to_owned(), line: Some(line) })
 }
 
 #[cfg(test)]

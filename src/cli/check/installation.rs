@@ -43,7 +43,7 @@ impl Installation {
         if let Some(file) = all.loaded.as_ref().and_then(|it| it.startup.providers.file.clone()) {
             for path in all.list(&file) {
                 if all.is_new(&path) {
-                    all.files.add(&path.display().to_string(), read_file(&path), &mut all.findings);
+                    all.files.add(read_file(&path), &mut all.findings);
                 }
             }
         }
@@ -86,7 +86,7 @@ impl Installation {
             Ok(input) => {
                 self.read_startup(&input);
                 let looked = read_as_file(&input.name, input.text, input.format);
-                self.files.add(&input.name, looked, &mut self.findings);
+                self.files.add(looked, &mut self.findings);
             }
             Err(error) => self.findings.errors.push(error),
         }

@@ -4,7 +4,7 @@ use super::findings::{Findings, add};
 use crate::config::decode::Error;
 use crate::config::dynamic::Configuration;
 use crate::config::node::{Document, Entry, Node, Position, Value};
-use crate::provider::file::{Looked, Problem};
+use crate::provider::file::Looked;
 
 /// What files say together; of two objects with the same name, the first counts.
 #[derive(Default)]
@@ -14,26 +14,14 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    /// Adds what was read of `file`.
-    pub(super) fn add(
-        &mut self,
-        file: &str,
-        looked: Result<Looked, Vec<Problem>>,
-        findings: &mut Findings,
-    ) {
-        let placed = |problem| match problem {
-            Problem::Decode(error) => error,
-            Problem::Other(text) => {
-                let text = text.strip_prefix(&format!("{file}: ")).unwrap_or(&text);
-                Error { file: file.into(), ..Error::unplaced(text.to_owned()) }
-            }
-        };
+    /// Adds what was read of a file.
+    pub(super) fn add(&mut self, looked: Result<Looked, Vec<Error>>, findings: &mut Findings) {
         let looked = match looked {
             Ok(looked) => looked,
-            Err(problems) => return add(&mut findings.errors, problems.into_iter().map(placed)),
+            Err(problems) => return add(&mut findings.errors, problems),
         };
-        add(&mut findings.errors, looked.mistakes.into_iter().map(placed));
-        add(&mut findings.warnings, looked.warnings.into_iter().map(placed));
+        add(&mut findings.errors, looked.mistakes);
+        add(&mut findings.warnings, looked.warnings);
         for key in self.configuration.merge(looked.configuration) {
             let mut parts = key.splitn(3, '.');
             let kind = [parts.next(), parts.next()].map(Option::unwrap_or_default).join("/");
@@ -64,20 +52,8 @@ impl Files {
             all.find_map(|document| Some((document, find(document.root.get("http")?, word?)?)))
         };
         let (document, position) = within.or_else(elsewhere).unwrap_or((document, entry.position));
-        at(document, position, with_rule_once(message, &entry.node))
+        at(document, position, message)
     }
-}
-
-/// Errors of rules are worded as Traefik's API has them, where each layer repeats the rule.
-fn with_rule_once(message: &str, router: &Node) -> String {
-    let Some(Node { value: Value::Scalar(rule), .. }) = router.get("rule") else {
-        return message.to_owned();
-    };
-    let rule = &rule.text;
-    message
-        .replace(&format!(": parsing rule {rule}:"), ":")
-        .replace(&format!(": adding rule {rule}:"), ":")
-        .replace(&format!("invalid rule {rule}, error: "), "")
 }
 
 /// A sentence about the startup configuration, at the option that it begins with: `entryPoints.web.address: …`.

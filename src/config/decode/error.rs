@@ -32,6 +32,11 @@ impl Error {
         Self { message, ..Self::default() }
     }
 
+    /// An error about a file as a whole.
+    pub(crate) fn of_file(file: &str, message: impl Into<String>) -> Self {
+        Self { file: file.into(), ..Self::unplaced(message.into()) }
+    }
+
     /// An error of a place in a source.
     pub(crate) fn of_source(source: &Source, at: Position, message: impl Into<String>) -> Self {
         Self {
@@ -53,6 +58,15 @@ impl Error {
             (file, 0) => format!("{file}: {}", self.sentence()),
             (file, line) => format!("{file}:{line}:{}: {}", self.column, self.sentence()),
         }
+    }
+
+    /// The file and line number in a text that [`Self::line`] wrote. Errors are replicated and sent between peers as that text.
+    pub(crate) fn parse_location(line: &str) -> Option<(&str, u32)> {
+        let (location, _) = line.split_once(": ")?;
+        let mut parts = location.rsplitn(3, ':');
+        let (column, number, file) = (parts.next()?, parts.next()?, parts.next()?);
+        column.parse::<u32>().ok()?;
+        Some((file, number.parse().ok()?))
     }
 
     /// As one sentence, without the place.
@@ -220,4 +234,17 @@ fn distance(a: &str, b: &str) -> usize {
         before = std::mem::replace(&mut last, row);
     }
     last.last().copied().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_location_survives_formatting() {
+        let error = Error::of_file("dynamic/app.yml", "a:1:2: b");
+        assert_eq!(Error::parse_location(&error.line()), None);
+        let line = Error { line: 3, column: 7, ..error }.line();
+        assert_eq!(Error::parse_location(&line), Some(("dynamic/app.yml", 3)));
+    }
 }

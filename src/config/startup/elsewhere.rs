@@ -12,19 +12,26 @@ const KEYS: &[&str] = &[
     "serversTransport.forwardingTimeouts.writeTimeout",
 ];
 
-/// Takes the option that `error` complains of out of the document, if Traefik has it; what to say of it.
+/// Removes an option that only Traefik has from the object in which decoding failed, and returns the warning about it.
 pub(super) fn take_out(document: &mut Document, error: &Error) -> Option<String> {
-    let unknown = error.message.strip_prefix("field not found, node: ")?;
-    let way: Vec<&str> = error.path.split('.').filter(|key| !key.is_empty()).collect();
-    let way: Vec<&str> = way.into_iter().chain([unknown]).collect();
-    let is_same = |known: &&&str| {
+    let parent: Vec<&str> = error.path.split('.').filter(|key| !key.is_empty()).collect();
+    let object = parent.iter().try_fold(&document.root, |node, key| {
+        let entry = node.entries()?.iter().find(|entry| entry.key.eq_ignore_ascii_case(key))?;
+        Some(&entry.node)
+    })?;
+    let mut keys = object.entries()?.iter().map(|entry| &*entry.key);
+    let key = keys.find(|key| is_only_in_traefik(&[&parent[..], &[*key]].concat()))?.to_owned();
+    let path = [&parent[..], &[key.as_str()]].concat();
+    let removed = remove(&mut document.root, &path);
+    removed.then(|| format!("`{}` is an option of Traefik that has no effect here", path.join(".")))
+}
+
+fn is_only_in_traefik(path: &[&str]) -> bool {
+    KEYS.iter().any(|known| {
         let keys = known.split('.');
-        keys.clone().count() == way.len()
-            && keys.zip(&way).all(|(known, key)| known == "*" || known.eq_ignore_ascii_case(key))
-    };
-    KEYS.iter().find(is_same)?;
-    let removed = remove(&mut document.root, &way);
-    removed.then(|| format!("`{}` is an option of Traefik that has no effect here", way.join(".")))
+        keys.clone().count() == path.len()
+            && keys.zip(path).all(|(known, key)| known == "*" || known.eq_ignore_ascii_case(key))
+    })
 }
 
 fn remove(node: &mut Node, way: &[&str]) -> bool {

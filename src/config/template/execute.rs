@@ -33,9 +33,35 @@ pub(super) fn execute(
         is_in_string: false,
     };
     if let Some(nodes) = templates.get("") {
-        run.nodes(nodes, dot)?;
+        run.nodes(nodes, dot).map_err(Error::into_message)?;
     }
     Ok(run.out)
+}
+
+/// Why a template failed.
+struct Error {
+    /// Of the innermost pipeline that failed.
+    line: Option<usize>,
+    message: String,
+}
+
+impl Error {
+    fn at(line: usize, message: impl Into<String>) -> Self {
+        Self { line: Some(line), message: message.into() }
+    }
+
+    fn into_message(self) -> String {
+        match self.line {
+            Some(line) => format!("line {line}: {}", self.message),
+            None => self.message,
+        }
+    }
+}
+
+impl From<String> for Error {
+    fn from(message: String) -> Self {
+        Self { line: None, message }
+    }
 }
 
 struct Run<'a> {
@@ -62,7 +88,7 @@ enum Flow {
 
 impl Run<'_> {
     /// A block: its variables end with it.
-    fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<Flow, String> {
+    fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<Flow, Error> {
         self.enter()?;
         let outside = self.variables.len();
         let mut flow = Flow::Next;
@@ -78,11 +104,11 @@ impl Run<'_> {
         Ok(flow)
     }
 
-    fn node(&mut self, node: &Node, dot: &Value) -> Result<Flow, String> {
+    fn node(&mut self, node: &Node, dot: &Value) -> Result<Flow, Error> {
         match node {
             Node::Text(text) => {
                 if self.out.len() + text.len() > OUTPUT_BYTES_MAX {
-                    return Err(format!("more than {OUTPUT_BYTES_MAX} bytes of output"));
+                    return Err(format!("more than {OUTPUT_BYTES_MAX} bytes of output").into());
                 }
                 self.out.push_str(text);
                 if self.context.dialect == (Dialect::Body { is_json: true }) {
@@ -138,7 +164,7 @@ impl Run<'_> {
         each: &[Node],
         otherwise: &[Node],
         dot: &Value,
-    ) -> Result<Flow, String> {
+    ) -> Result<Flow, Error> {
         let value = self.commands(over, dot)?;
         let members: Box<dyn Iterator<Item = (Value, Value)>> = match &value {
             Value::List(list) => {
@@ -154,7 +180,7 @@ impl Run<'_> {
                 Box::new((0..*count).map(|number| (Value::Int(number), Value::Int(number))))
             }
             Value::Nil => Box::new(std::iter::empty()),
-            _ => return Err(format!("line {}: cannot range over a {}", over.line, value.kind())),
+            _ => return Err(Error::at(over.line, format!("cannot range over a {}", value.kind()))),
         };
         let outside = self.variables.len();
         let mut any = false;
@@ -184,12 +210,12 @@ impl Run<'_> {
         argument: Option<&Pipeline>,
         line: usize,
         dot: &Value,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let templates = self.templates;
         let nodes = templates
             .get(name)
             .filter(|_| !name.is_empty())
-            .ok_or_else(|| format!("line {line}: template `{name}` is not defined"))?;
+            .ok_or_else(|| Error::at(line, format!("template `{name}` is not defined")))?;
         let argument = match argument {
             Some(pipeline) => self.pipeline(pipeline, dot)?,
             None => Value::Nil,
@@ -202,42 +228,38 @@ impl Run<'_> {
         result.map(|_flow| ())
     }
 
-    fn pipeline(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, String> {
+    fn pipeline(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, Error> {
         let value = self.commands(pipeline, dot)?;
         match pipeline.variables.as_slice() {
             [] => {}
             [name] => self.set(name, value.clone(), pipeline)?,
-            _ => return Err(format!("line {}: only `range` gives two variables", pipeline.line)),
+            _ => return Err(Error::at(pipeline.line, "only `range` gives two variables")),
         }
         Ok(value)
     }
 
     /// The value of a pipeline, without its variables.
-    fn commands(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, String> {
+    fn commands(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, Error> {
         self.enter()?;
         let mut last = None;
         for command in &pipeline.commands {
-            let value = self.command(command, last, dot).map_err(|error| {
-                if error.starts_with("line ") {
-                    error
-                } else {
-                    format!("line {}: {error}", pipeline.line)
-                }
-            })?;
+            let value = self
+                .command(command, last, dot)
+                .map_err(|error| Error { line: error.line.or(Some(pipeline.line)), ..error })?;
             last = Some(value);
         }
         self.depth -= 1;
         Ok(last.unwrap_or(Value::Nil))
     }
 
-    fn set(&mut self, name: &str, value: Value, pipeline: &Pipeline) -> Result<(), String> {
+    fn set(&mut self, name: &str, value: Value, pipeline: &Pipeline) -> Result<(), Error> {
         if !pipeline.assigns {
             self.variables.push((name.to_owned(), value));
             return Ok(());
         }
         let known = self.variables.iter_mut().rev().find(|(known, _)| known == name);
-        let (_, place) =
-            known.ok_or_else(|| format!("line {}: undefined variable `${name}`", pipeline.line))?;
+        let (_, place) = known
+            .ok_or_else(|| Error::at(pipeline.line, format!("undefined variable `${name}`")))?;
         *place = value;
         Ok(())
     }
@@ -247,7 +269,7 @@ impl Run<'_> {
         command: &[Operand],
         last: Option<Value>,
         dot: &Value,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, Error> {
         let Some((first, arguments)) = command.split_first() else { return Ok(Value::Nil) };
         let name = match (&first.base, first.fields.split_last()) {
             _ if arguments.is_empty() && last.is_none() => return self.operand(first, dot),
@@ -259,9 +281,9 @@ impl Run<'_> {
                     values.push(self.operand(argument, dot)?);
                 }
                 values.extend(last);
-                return functions::method(method, &values);
+                return Ok(functions::method(method, &values)?);
             }
-            _ => return Err("arguments for something that is not a function".to_owned()),
+            _ => return Err("arguments for something that is not a function".to_owned().into()),
         };
         let stops_at = match name.as_str() {
             "and" => Some(false),
@@ -293,11 +315,11 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn operand(&mut self, operand: &Operand, dot: &Value) -> Result<Value, String> {
-        fields(self.base(&operand.base, dot)?, &operand.fields)
+    fn operand(&mut self, operand: &Operand, dot: &Value) -> Result<Value, Error> {
+        Ok(fields(self.base(&operand.base, dot)?, &operand.fields)?)
     }
 
-    fn base(&mut self, base: &Base, dot: &Value) -> Result<Value, String> {
+    fn base(&mut self, base: &Base, dot: &Value) -> Result<Value, Error> {
         self.step()?;
         Ok(match base {
             Base::Dot => dot.clone(),

@@ -14,7 +14,7 @@ fn rendered(text: &str) -> String {
 }
 
 fn error(text: &str) -> String {
-    render("dynamic.yml", text.to_owned(), NOW).unwrap_err()
+    render("dynamic.yml", text.to_owned(), NOW).unwrap_err().to_string()
 }
 
 #[test]

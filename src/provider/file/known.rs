@@ -12,10 +12,10 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::read::Problem;
 use super::stand_in::StandIn;
 use super::{Place, Source, places, read};
 use crate::clock;
+use crate::config::decode;
 use crate::config::dynamic::mistake;
 use crate::provider::Entries;
 use crate::provider::mistakes::{self, shown};
@@ -271,7 +271,7 @@ impl Known {
             Ok(read) => {
                 let mut file = File { good: true, text, template: seen, ..File::default() };
                 let found = read.warnings.iter().chain(&read.mistakes);
-                file.problems = found.map(Problem::line).collect();
+                file.problems = found.map(decode::Error::line).collect();
                 file.mark = mark.filter(|_| read.stands_alone);
                 let (mut entries, mut certificates) = (Vec::new(), Vec::new());
                 let known = self.files.get(path);

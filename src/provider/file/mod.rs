@@ -34,7 +34,7 @@ use tracing::error;
 use super::{Entries, Place, Provider, ProviderError, Updates, troubles};
 
 use known::{EMPTY_SETTLE, Found, Known};
-pub(crate) use read::{Looked, Problem, entries_of, read_as_file, read_file};
+pub(crate) use read::{Looked, entries_of, read_as_file, read_file};
 
 /// The file provider.
 pub(crate) struct FileProvider {

@@ -1,6 +1,5 @@
 //! One file to a configuration: templated, decoded, with the contents of the files that it names.
 
-use std::fmt;
 use std::fs;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
@@ -19,32 +18,6 @@ use crate::provider::Entries;
 /// Folders below the one that is read; links in circles end here.
 const DEPTH_MAX: usize = 16;
 const FILES_MAX: usize = 10_000;
-
-/// What is wrong with a file.
-#[derive(Debug)]
-pub(crate) enum Problem {
-    Decode(decode::Error),
-    Other(String),
-}
-
-impl Problem {
-    /// One line, for the log.
-    pub(super) fn line(&self) -> String {
-        match self {
-            Self::Decode(error) => error.line(),
-            Self::Other(text) => text.clone(),
-        }
-    }
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Decode(error) => error.fmt(f),
-            Self::Other(text) => f.write_str(text),
-        }
-    }
-}
 
 /// The files of a source.
 #[derive(Default)]
@@ -104,9 +77,9 @@ fn walk(folder: &Path, depth: usize, files: &mut Files) -> Result<(), String> {
 pub(super) struct Read {
     pub(super) configuration: Configuration,
     /// For what was left out of it.
-    pub(super) warnings: Vec<Problem>,
+    pub(super) warnings: Vec<decode::Error>,
     /// Of objects that cannot be used; the others can.
-    pub(super) mistakes: Vec<Problem>,
+    pub(super) mistakes: Vec<decode::Error>,
     /// It says the same as long as it does not change: no template, no content of another file.
     pub(super) stands_alone: bool,
     /// Files that it names and that cannot be read.
@@ -119,14 +92,14 @@ pub(super) struct Read {
 pub(crate) struct Looked {
     pub(crate) configuration: Configuration,
     /// For what was left out of it.
-    pub(crate) warnings: Vec<Problem>,
+    pub(crate) warnings: Vec<decode::Error>,
     /// Of objects that cannot be used; the others can.
-    pub(crate) mistakes: Vec<Problem>,
+    pub(crate) mistakes: Vec<decode::Error>,
     pub(crate) document: Document,
 }
 
 /// Reads a file.
-pub(crate) fn read_file(path: &Path) -> Result<Looked, Vec<Problem>> {
+pub(crate) fn read_file(path: &Path) -> Result<Looked, Vec<decode::Error>> {
     read(path, |_| clock::now(), |_, _| {}).map(Looked::from)
 }
 
@@ -135,7 +108,7 @@ pub(crate) fn read_as_file(
     name: &str,
     text: String,
     format: Format,
-) -> Result<Looked, Vec<Problem>> {
+) -> Result<Looked, Vec<decode::Error>> {
     understand(name, text, format, |_| clock::now(), |_, _| {}).map(Looked::from)
 }
 
@@ -164,21 +137,20 @@ pub(super) fn read(
     path: &Path,
     now: impl FnOnce(&str) -> Duration,
     rendered: impl FnOnce(&str, &str),
-) -> Result<Read, Vec<Problem>> {
-    let other = |text: String| vec![Problem::Other(text)];
+) -> Result<Read, Vec<decode::Error>> {
     let shown = path.display().to_string();
-    let format =
-        Format::of(path).ok_or_else(|| other(format!("{shown}: unsupported file extension")))?;
-    let facts = fs::metadata(path).map_err(|error| other(format!("{shown}: {error}")))?;
+    let other = |message: String| vec![decode::Error::of_file(&shown, message)];
+    let format = Format::of(path).ok_or_else(|| other("unsupported file extension".to_owned()))?;
+    let facts = fs::metadata(path).map_err(|error| other(error.to_string()))?;
     if facts.file_type().is_fifo() {
         // It would be waited for.
-        return Err(other(format!("{shown}: is a pipe")));
+        return Err(other("is a pipe".to_owned()));
     }
     let size = facts.len();
     if size > SIZE_MAX as u64 {
-        return Err(other(format!("{shown}: {size} bytes, {SIZE_MAX} at most")));
+        return Err(other(format!("{size} bytes, {SIZE_MAX} at most")));
     }
-    let text = read_text(path).map_err(|error| other(format!("{shown}: {error}")))?;
+    let text = read_text(path).map_err(|error| other(error.to_string()))?;
     understand(&shown, text, format, now, rendered)
 }
 
@@ -189,20 +161,18 @@ fn understand(
     format: Format,
     now: impl FnOnce(&str) -> Duration,
     rendered: impl FnOnce(&str, &str),
-) -> Result<Read, Vec<Problem>> {
-    let other = |text: String| vec![Problem::Other(text)];
+) -> Result<Read, Vec<decode::Error>> {
     let templated = text.contains("{{");
     let text = if templated {
-        let result = template::render(shown, text.clone(), now(&text)).map_err(other)?;
+        let result =
+            template::render(shown, text.clone(), now(&text)).map_err(|error| vec![error])?;
         rendered(&text, &result);
         result
     } else {
         rendered(&text, &text);
         text
     };
-    let document = Document::parse(shown, &text, format)
-        .map_err(|error| vec![Problem::Decode(error)])?
-        .handmade();
+    let document = Document::parse(shown, &text, format).map_err(|error| vec![error])?.handmade();
     let decoded = decode::document_and_warnings(&document, Root::Shared);
     let ((mut configuration, passed_over), mistakes) = match decoded {
         Ok(decoded) => (decoded, Vec::new()),
@@ -213,9 +183,8 @@ fn understand(
     };
     let mut inlined = inline::contents(&mut configuration);
     credentials::resolve(&mut configuration, &mut inlined);
-    let left_out =
-        inlined.problems.into_iter().map(|text| Problem::Other(format!("{shown}: {text}")));
-    let unknown = startup::unknown(&document).into_iter().chain(passed_over).map(Problem::Decode);
+    let left_out = inlined.problems.into_iter().map(|text| decode::Error::of_file(shown, text));
+    let unknown = startup::unknown(&document).into_iter().chain(passed_over);
     let warnings = unknown.chain(left_out);
     Ok(Read {
         configuration,
@@ -232,12 +201,11 @@ fn understand(
 fn sound(
     document: &Document,
     first: decode::Error,
-) -> Result<(Configuration, Vec<Problem>), Vec<Problem>> {
+) -> Result<(Configuration, Vec<decode::Error>), Vec<decode::Error>> {
     let (configuration, mut mistakes) = Configuration::decode_each(document);
     if mistakes.is_empty() {
         mistakes.push(first);
     }
     let in_objects = mistakes.iter().all(|mistake| mistake.in_object);
-    let mistakes = mistakes.into_iter().map(Problem::Decode).collect();
     if in_objects { Ok((configuration, mistakes)) } else { Err(mistakes) }
 }

@@ -80,7 +80,7 @@ pub(crate) enum RuleError {
 impl RuleError {
     /// The words for the rule of an HTTP router.
     pub(crate) fn of_requests(&self) -> Reason {
-        self.reason(Kind::Matcher, self.to_string())
+        self.reason(Kind::Matcher, self.to_string()).with_brief(self.brief())
     }
 
     /// What Traefik says of the rule's names where its router has TLS: a mistake in its syntax.
@@ -90,7 +90,7 @@ impl RuleError {
                 let text = format!(
                     "invalid rule {rule}, error: error while parsing rule {rule}: {source}"
                 );
-                Some(self.reason(Kind::Matcher, text))
+                Some(self.reason(Kind::Matcher, text).with_brief(self.brief()))
             }
             Self::Matcher { .. } | Self::TooLong { .. } => None,
         }
@@ -106,6 +106,19 @@ impl RuleError {
             Self::TooLong { .. } => self.to_string(),
         };
         self.reason(Kind::TcpMatcher, text)
+    }
+
+    /// The message with the rule only once; in Traefik's, each layer repeats it.
+    fn brief(&self) -> String {
+        match self {
+            Self::Parse { rule, source } => format!("error while parsing rule {rule}: {source}"),
+            Self::Matcher { rule, matcher, source } => {
+                format!(
+                    "error while parsing rule {rule}: error while adding rule {matcher}: {source}"
+                )
+            }
+            Self::TooLong { .. } => self.to_string(),
+        }
     }
 
     /// The error in the words of `text`. A matcher that does not exist would be of the kind `matcher`.

@@ -92,13 +92,20 @@ impl Arguments<'_> {
 
 /// Whether there is a function of this name. Without arguments, those that there are complain of something else.
 pub(super) fn knows(name: &str) -> bool {
-    call(name, &[], &Context::new(Dialect::File, Duration::ZERO))
-        .err()
-        .is_none_or(|error| error != UNKNOWN)
+    !matches!(call_if_known(name, &[], &Context::new(Dialect::File, Duration::ZERO)), Ok(None))
 }
 
 /// Runs a function.
 pub(super) fn call(name: &str, arguments: &[Value], context: &Context) -> Result<Value, String> {
+    call_if_known(name, arguments, context)?.ok_or_else(|| UNKNOWN.to_owned())
+}
+
+/// Runs a function; `None` if there is none of this name.
+fn call_if_known(
+    name: &str,
+    arguments: &[Value],
+    context: &Context,
+) -> Result<Option<Value>, String> {
     let arguments = Arguments(arguments, context);
     let name = plain_name(name);
     match (name, context.dialect) {
@@ -106,9 +113,11 @@ pub(super) fn call(name: &str, arguments: &[Value], context: &Context) -> Result
             return Err("it is not for templates of middlewares".to_owned());
         }
         ("split", Dialect::Rule | Dialect::Body { .. }) => {
-            return text::numbered(text::parts(&arguments.text(1)?, &arguments.text(0)?));
+            return text::numbered(text::parts(&arguments.text(1)?, &arguments.text(0)?)).map(Some);
         }
-        ("getHostByName", _) => return paths::address(&arguments.text(0)?, context.dialect),
+        ("getHostByName", _) => {
+            return paths::address(&arguments.text(0)?, context.dialect).map(Some);
+        }
         _ => {}
     }
     for group in [
@@ -128,10 +137,10 @@ pub(super) fn call(name: &str, arguments: &[Value], context: &Context) -> Result
         versions::call,
     ] {
         if let Some(value) = group(name, &arguments)? {
-            return Ok(value);
+            return Ok(Some(value));
         }
     }
-    Err(UNKNOWN.to_owned())
+    Ok(None)
 }
 
 /// Whether a function changes its first argument, which is a map.
