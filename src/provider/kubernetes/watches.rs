@@ -15,6 +15,7 @@ use super::api::{Api, DynamicObject};
 use super::client::{self, Client};
 use super::objects::{Meta, Objects, Watched, key};
 use super::watcher::{self, Event, Watcher};
+use crate::backoff::Backoff;
 
 /// Waits between tries to go on with a watch.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -50,24 +51,22 @@ struct Watch {
 
 /// Longer each time, until a watch works again.
 struct Pauses {
-    next: Duration,
+    backoff: Backoff,
     last: Option<Instant>,
 }
 
 impl Default for Pauses {
     fn default() -> Self {
-        Self { next: FIRST_PAUSE, last: None }
+        Self { backoff: Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), last: None }
     }
 }
 
 impl Pauses {
     fn after(&mut self, now: Instant) -> Duration {
         if self.last.replace(now).is_some_and(|last| now - last > WORKS) {
-            self.next = FIRST_PAUSE;
+            self.backoff.reset();
         }
-        let pause = self.next;
-        self.next = (pause * 2).min(LONGEST_PAUSE);
-        pause
+        self.backoff.next_base_delay()
     }
 }
 
@@ -76,7 +75,7 @@ fn events(number: usize, watcher: Watcher) -> BoxStream<'static, Seen> {
     let start = (watcher, Pauses::default(), None);
     let events = stream::unfold(start, move |(mut watcher, mut pauses, pause)| async move {
         if let Some(pause) = pause {
-            sleep(pause).await;
+            sleep(pauses.backoff.jittered(pause)).await;
         }
         let event = watcher.next().await;
         let pause = event.is_err().then(|| pauses.after(Instant::now()));
