@@ -1,6 +1,7 @@
 //! Wiring: builds each part, hands out handles, start and shutdown order.
 
 mod ending;
+mod extensions;
 mod ports;
 mod services;
 mod settings;
@@ -48,6 +49,7 @@ use crate::systemd::Manager;
 use crate::task::Group;
 use crate::upstream::{self, Transport};
 use ending::{Told, leave, serve_until, watch_signals};
+use extensions::Extensions;
 use ports::Ports;
 pub(crate) use services::names_of_internal_services;
 use services::{api_of_commands, calls, internal_services, rest};
@@ -145,17 +147,20 @@ async fn serve(
     let providers = Providers::default();
     let traffic = observers.traffic().unwrap_or_default();
     let traffic = Arc::new(Everywhere::new(traffic, store.cluster().cloned()));
-    let plugins = Box::pin(plugins::Loader::start(&startup, &store, &tasks)).await?;
-    let plane = ControlPlane { store: store.clone(), providers, readiness, traffic, plugins };
+    let extensions = Extensions::new(&startup);
+    let plugins = Box::pin(extensions.start(&startup, &store, &tasks)).await?;
+    let gateway = extensions.gateway.clone();
+    let plane =
+        ControlPlane { store: store.clone(), providers, readiness, traffic, plugins, gateway };
     let more = calls(&startup, &plane, settled.clone(), leaving.clone())?;
     let mut services = internal_services(&startup, &plane, more);
     let commands = api_of_commands(&startup, &plane, &services, settled.clone());
     services.extend(observers.exposition().map(|it| ("prometheus@internal".to_owned(), it)));
     services.extend(rest(&startup, &store, &view).map(|it| ("rest@internal".to_owned(), it)));
     let challenges = challenges(&startup, &mut services);
-    let settings = settings::settings_with(&startup, services, plane.plugins.registry.clone())?;
+    let settings = settings::settings_with(&startup, services, &extensions)?;
     let settings = Arc::new(Settings { limits, ..settings });
-    connect(&observers, &view, &store, &settings, resolvers.as_ref());
+    connect(&observers, &plane, &settings, resolvers.as_ref());
     start_observers(&observers, log, &view, &tasks);
     settled.get_or_init(|| Arc::downgrade(&settings));
     follow_identity(&startup, &settings, &tasks);
@@ -164,6 +169,7 @@ async fn serve(
         (!observers.is_empty()).then(|| observers.clone() as Arc<dyn Observer>),
         observers.tracer(),
     )
+    .with_model_reader(settings.model_reader)
     .with_host_resolver(host_resolver(&startup, &tasks))
     .with_proofs(has_tls_challenge(&startup).then(|| challenges.proofs.clone()));
     let bound = bind(&startup, &shared)?;
@@ -487,16 +493,16 @@ async fn share_sessions(startup: &Startup, store: &Store, sessions: &Sessions, t
 /// Shows the observers where to read what is counted elsewhere.
 fn connect(
     observers: &Observers,
-    view: &follow::View,
-    store: &Store,
+    plane: &ControlPlane,
     settings: &Settings,
     resolvers: Option<&Arc<Resolvers>>,
 ) {
+    let gateway = plane.gateway.clone();
     observers.connect(Arc::new(Numbers {
-        view: view.clone(),
-        store: store.clone(),
+        view: plane.readiness.view.clone(),
+        store: plane.store.clone(),
         limits: settings.limits.clone(),
-        gateway: settings.plugins.gateway.clone(),
+        families: Box::new(move || gateway.statistics.families()),
         sessions: settings.sessions.clone(),
         orders: resolvers.map(|resolvers| resolvers.counts.clone()),
         dropped_lines: observers.dropped_lines(),

@@ -23,6 +23,7 @@ mod memory;
 mod systemd;
 mod task;
 mod timer;
+mod wildcard;
 
 mod ai;
 mod entrypoint;

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Guard};
 use async_trait::async_trait;
 
-use crate::ai::body;
 use crate::config::value::IngressMetadata;
 use crate::http::names::Depths;
 use crate::http::{Handler, ProxyError, Request, Response, SharedHandler};
 use crate::observe::trace::Traces;
-use crate::router::{self, Late, Table, Target};
+use crate::router::{self, Late, ModelReader, Table, Target};
 use crate::{tcp, tls, udp};
 
 /// The compiled result of all documents.
@@ -163,12 +162,18 @@ pub(crate) struct Below {
     entries: Vec<Arc<Routed>>,
     table: Table<Route>,
     depth: usize,
+    model_reader: ModelReader,
 }
 
 impl Below {
     /// `depth` counts the layers from here on.
-    pub(crate) fn new(parent: Arc<str>, entries: Vec<Arc<Routed>>, depth: usize) -> Self {
-        Self { parent, table: Table::new(&entries), entries, depth }
+    pub(crate) fn new(
+        parent: Arc<str>,
+        entries: Vec<Arc<Routed>>,
+        depth: usize,
+        model_reader: ModelReader,
+    ) -> Self {
+        Self { parent, table: Table::new(&entries), entries, depth, model_reader }
     }
 
     pub(crate) fn depth(&self) -> usize {
@@ -211,7 +216,7 @@ impl Handler for Below {
             if let Some(router) = self.find(&request, model.as_deref())? {
                 break router;
             }
-            model = Some(Box::pin(body::model(&mut request)).await?);
+            model = Some(self.model_reader.read(&mut request).await?);
         };
         let route = &router.value;
         request.exchange().record().descend(

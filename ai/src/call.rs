@@ -190,15 +190,3 @@ fn input_estimate(body: &[u8]) -> u64 {
     }
     estimate(bytes) + media
 }
-
-/// True if `model` is `pattern`, in which `*` stands for any text.
-pub fn model_matches(pattern: &str, model: &str) -> bool {
-    let Some((first, rest)) = pattern.split_once('*') else { return pattern == model };
-    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inside = model.strip_prefix(first).and_then(|model| model.strip_suffix(last));
-    inside
-        .and_then(|inside| {
-            middle.split('*').try_fold(inside, |left, part| Some(left.split_once(part)?.1))
-        })
-        .is_some()
-}

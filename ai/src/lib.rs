@@ -24,7 +24,7 @@ mod usage;
 mod writer;
 
 pub use answer::Answer;
-pub use call::{Call, model_matches};
+pub use call::Call;
 pub use failure::{Cause, Failure};
 pub use format::Format;
 pub use reader::{Progress, Stop};

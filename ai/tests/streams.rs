@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pontoon_ai::guard::{Entity, Mask, Rule, Rules, Window};
 use pontoon_ai::sse::Splitter;
-use pontoon_ai::{Answer, Call, Format, Relay, Stop, model_matches, question, translate};
+use pontoon_ai::{Answer, Call, Format, Relay, Stop, question, translate};
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
@@ -122,20 +122,6 @@ fn entities_are_found_to_the_letter_and_their_look_alikes_are_not() {
             masked(&masking(&[name]), &format!("{other}, {found} 12 more")),
             format!("{other}, {stars} 12 more")
         );
-    }
-}
-
-#[test]
-fn a_star_in_a_model_stands_for_any_text() {
-    for (pattern, expected) in [
-        ("*", true),
-        ("gpt-*", true),
-        ("g*4*mini", true),
-        ("gpt-4o", false),
-        ("gpt-4o-mini*i", false),
-        ("*5*", false),
-    ] {
-        assert_eq!(model_matches(pattern, "gpt-4o-mini"), expected, "{pattern}");
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::http::{Body, BodyError, ProxyError, Reason, Request, Response};
 use crate::observe::Protocol;
+use crate::router::ModelReader;
 
 /// What providers take, pictures included.
 pub(crate) const REQUEST_BYTES: usize = 32 << 20;
@@ -146,8 +147,11 @@ pub(crate) async fn may_have_object(request: &mut Request) -> Result<bool, Proxy
     Ok(may)
 }
 
-/// What the matcher `Model` compares; empty where the request names none.
-pub(crate) async fn model(request: &mut Request) -> Result<String, ProxyError> {
+/// Gives routing what the matcher `Model` compares.
+pub(crate) const MODEL_READER: ModelReader = ModelReader::new(|request| Box::pin(model(request)));
+
+/// Empty if the request names no model.
+async fn model(request: &mut Request) -> Result<String, ProxyError> {
     if !may_have_object(request).await? {
         return Ok(String::new());
     }

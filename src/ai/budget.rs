@@ -12,10 +12,12 @@ use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::meter::Meter;
-use super::price::{PARTS, Price, whole};
+use super::price::{self, PARTS, whole};
 use crate::config::value;
-use crate::replica::limits::budgets::{Account, Budgets, OnNoQuorum, Refusal, Reservation};
+use crate::replica::limits::OnNoQuorum;
+use crate::replica::limits::budgets::{Account, Budgets, Refusal, Reservation};
 use crate::replica::limits::ledger::Budget;
+use crate::service::ai::options::Price;
 
 /// Tokens that a stream reserves at a time, at least.
 const STREAM_TOKENS: u64 = 16;
@@ -62,7 +64,7 @@ impl Measure {
             Self::Input => usage.input,
             Self::Output => usage.output,
             Self::Total => usage.total(),
-            Self::Cost => price.of(usage),
+            Self::Cost => price::cost(&price, usage),
         }
     }
 

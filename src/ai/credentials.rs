@@ -5,36 +5,11 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use crate::hex;
+use crate::middleware::plugin::hub_names;
 
-/// The middlewares of the gateway, under their names in `plugin`.
-pub(crate) const PLUGINS: [&str; 18] = [
-    "ai-quota",
-    "ai-rate-limit",
-    "api-key",
-    "apiKey",
-    "chat-completion",
-    "chat-completion-content-guard",
-    "chat-completion-llm-guard",
-    "chat-completion-llm-guard-custom",
-    "chat-completion-semantic-cache",
-    "content-guard",
-    "jwt",
-    "llm-guard",
-    "llm-guard-custom",
-    "mcp",
-    "messages-api",
-    "parallel-llm-guard",
-    "responses-api",
-    "semantic-cache",
-];
 const SECRETS: [&str; 7] =
     ["token", "apiKey", "headers", "signingSecret", "secretValues", "password", "jwksFile"];
 const PLACEHOLDER: &str = "hidden:";
-
-/// Labels may have lost the case of a name.
-pub(crate) fn plugin(name: &str) -> Option<&'static str> {
-    PLUGINS.into_iter().find(|known| known.eq_ignore_ascii_case(name))
-}
 
 /// False for what may be the key itself, written where the name of its file or variable belongs.
 fn is_name(text: &str) -> bool {
@@ -97,7 +72,9 @@ pub(crate) fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut V
     match (kind, options) {
         ("ai", options) => walk(options, false, visit),
         ("plugin", Value::Object(plugins)) => {
-            for (_, options) in plugins.iter_mut().filter(|(name, _)| plugin(name).is_some()) {
+            for (_, options) in
+                plugins.iter_mut().filter(|(name, _)| hub_names::find(name).is_some())
+            {
                 // A line `token:sk-1`, without a blank, is a text in the place of all options.
                 let is_secret = json::text(options).contains([':', '=']);
                 walk(options, is_secret, visit);

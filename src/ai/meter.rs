@@ -10,9 +10,9 @@ use http_body::{Body as HttpBody, Frame};
 use pontoon_ai::{Answer, Call, Failure, Format, Progress, Relay, Stop, Usage};
 
 use super::body;
-use super::price::Price;
 use crate::clock;
 use crate::http::{Body, BodyError, Response};
+use crate::service::ai::options::Price;
 use crate::timer::Timer;
 
 /// Events without output that are held back, so that another target can still take over.

@@ -7,70 +7,44 @@ use ::http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use bytes::Bytes;
 use pontoon_ai::{Failure, Format};
-use serde::{Deserialize, Serialize};
 
 use super::body::JSON;
 use crate::config::value::Secret;
+use crate::service::ai::options::Provider;
 use crate::upstream::{Server, Transport};
 
 pub(crate) const ANTHROPIC_VERSION: &str = "2023-06-01";
 
-/// Who runs a model.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema,
-)]
-#[serde(rename_all = "lowercase")]
-#[schemars(rename = "AIProvider")]
-pub(crate) enum Provider {
-    #[default]
-    Compatible,
-    OpenAi,
-    Azure,
-    Anthropic,
-    Gemini,
-    Mistral,
-    Groq,
-    DeepSeek,
-    OpenRouter,
-    Cohere,
-    Vllm,
-    Ollama,
-    #[serde(rename = "llama.cpp")]
-    LlamaCpp,
+/// Its name in OpenTelemetry's conventions, its usual origin, and the path of its API.
+fn facts(provider: Provider) -> [&'static str; 3] {
+    match provider {
+        Provider::Compatible => ["compatible", "", "/v1"],
+        Provider::OpenAi => ["openai", "https://api.openai.com", "/v1"],
+        Provider::Azure => ["azure.ai.openai", "", "/openai/v1"],
+        Provider::Anthropic => ["anthropic", "https://api.anthropic.com", "/v1"],
+        Provider::Gemini => ["gcp.gemini", "https://generativelanguage.googleapis.com", "/v1beta"],
+        Provider::Mistral => ["mistral_ai", "https://api.mistral.ai", "/v1"],
+        Provider::Groq => ["groq", "https://api.groq.com", "/openai/v1"],
+        Provider::DeepSeek => ["deepseek", "https://api.deepseek.com", "/v1"],
+        Provider::OpenRouter => ["openrouter", "https://openrouter.ai", "/api/v1"],
+        Provider::Cohere => ["cohere", "https://api.cohere.ai", "/compatibility/v1"],
+        Provider::Vllm => ["vllm", "", "/v1"],
+        Provider::Ollama => ["ollama", "http://127.0.0.1:11434", "/v1"],
+        Provider::LlamaCpp => ["llama.cpp", "", "/v1"],
+    }
 }
 
-impl Provider {
-    /// Its name in OpenTelemetry's conventions, its usual origin, and the path of its API.
-    fn facts(self) -> [&'static str; 3] {
-        match self {
-            Self::Compatible => ["compatible", "", "/v1"],
-            Self::OpenAi => ["openai", "https://api.openai.com", "/v1"],
-            Self::Azure => ["azure.ai.openai", "", "/openai/v1"],
-            Self::Anthropic => ["anthropic", "https://api.anthropic.com", "/v1"],
-            Self::Gemini => ["gcp.gemini", "https://generativelanguage.googleapis.com", "/v1beta"],
-            Self::Mistral => ["mistral_ai", "https://api.mistral.ai", "/v1"],
-            Self::Groq => ["groq", "https://api.groq.com", "/openai/v1"],
-            Self::DeepSeek => ["deepseek", "https://api.deepseek.com", "/v1"],
-            Self::OpenRouter => ["openrouter", "https://openrouter.ai", "/api/v1"],
-            Self::Cohere => ["cohere", "https://api.cohere.ai", "/compatibility/v1"],
-            Self::Vllm => ["vllm", "", "/v1"],
-            Self::Ollama => ["ollama", "http://127.0.0.1:11434", "/v1"],
-            Self::LlamaCpp => ["llama.cpp", "", "/v1"],
-        }
-    }
+pub(crate) fn conventional_name(provider: Provider) -> &'static str {
+    facts(provider)[0]
+}
 
-    pub(crate) fn name(self) -> &'static str {
-        self.facts()[0]
-    }
-
-    /// The format in which it is asked what a client asks in `client`.
-    pub(crate) fn format(self, client: Format) -> Format {
-        match (self, client) {
-            (Self::Anthropic, _) => Format::Messages,
-            (Self::Gemini, _) => Format::Gemini,
-            (_, Format::Embeddings) | (Self::OpenAi | Self::Azure, Format::Responses) => client,
-            _ => Format::Chat,
-        }
+/// The format in which it is asked what a client asks in `client`.
+pub(crate) fn server_format(provider: Provider, client: Format) -> Format {
+    match (provider, client) {
+        (Provider::Anthropic, _) => Format::Messages,
+        (Provider::Gemini, _) => Format::Gemini,
+        (_, Format::Embeddings) | (Provider::OpenAi | Provider::Azure, Format::Responses) => client,
+        _ => Format::Chat,
     }
 }
 
@@ -121,7 +95,7 @@ impl Endpoint {
         mut headers: HeaderMap,
         transport: Arc<Transport>,
     ) -> Result<Self, String> {
-        let [_, origin, usual_path] = provider.facts();
+        let [_, origin, usual_path] = facts(provider);
         let url = Some(base_url.trim()).filter(|url| !url.is_empty()).unwrap_or(origin);
         let wrong = || {
             "`baseUrl` must be a URL such as `http://10.0.0.5:8000/v1`, without a login".to_owned()

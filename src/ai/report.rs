@@ -8,11 +8,12 @@ use tokio::time::Instant;
 use super::caller::Caller;
 use super::gateway::Gateway;
 use super::meter::Meter;
-use super::price::Price;
+use super::price;
 use super::statistics::{Labels, Sample, server};
 use super::targets::Profile;
 use crate::http::{Exchange, Request};
 use crate::observe::trace::{Context, Kind, Span};
+use crate::service::ai::options::Price;
 
 /// The request that a call is made for, without its body.
 pub(crate) struct Origin<'a> {
@@ -85,7 +86,7 @@ impl Meter for Report {
         }
         if progress.failure.is_none() || progress.has_output() {
             self.sample.usage = Some(progress.usage());
-            self.sample.cost = self.price.map_or(0, |price| price.of(progress.usage()));
+            self.sample.cost = self.price.map_or(0, |price| price::cost(&price, progress.usage()));
         }
         if let Some(labels) = &mut self.labels {
             labels.response_model.clone_from(&progress.model);

@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use pontoon_ai::model_matches;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::price::Price;
+use super::price;
 use crate::cores::{is_sweep_due, lock};
+use crate::service::ai::options::Price;
+use crate::wildcard;
 
 /// However long a provider asks to be left alone.
 const REST_MAX: Duration = Duration::from_mins(10);
@@ -58,8 +59,8 @@ impl Targets {
         let prices = self
             .all()
             .into_iter()
-            .filter_map(|target| target.price.filter(|_| model_matches(&target.model, model)));
-        Price::highest(prices)
+            .filter_map(|target| target.price.filter(|_| wildcard::matches(&target.model, model)));
+        price::highest(prices)
     }
 
     /// True where the target did not rest before.

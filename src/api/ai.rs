@@ -36,7 +36,7 @@ fn filter(query: &Query) -> Filter {
 
 impl Inner {
     fn gateway(&self) -> &Gateway {
-        &self.parts.plugins.registry.gateway
+        &self.parts.gateway
     }
 
     pub(super) async fn ai(&self) -> Response {

@@ -57,6 +57,7 @@ use items::{Item, Kind};
 use ping::Readiness;
 
 use crate::acme::state::State;
+use crate::ai::gateway::Gateway;
 use crate::compile::Report;
 use crate::control::documents::Store;
 use crate::control::follow::{InForce, View};
@@ -91,6 +92,7 @@ pub(crate) struct Facts {
 #[derive(Clone)]
 pub(crate) struct ControlPlane {
     pub(crate) plugins: Arc<Loader>,
+    pub(crate) gateway: Arc<Gateway>,
     pub(crate) store: Store,
     pub(crate) providers: Providers,
     pub(crate) readiness: Readiness,

@@ -21,6 +21,7 @@ use super::ping::Readiness;
 use super::problem::{Mistake, Problem};
 use super::summary::cache::Shared;
 use super::tokens::{Role, Tokens};
+use crate::ai::gateway::Gateway;
 use crate::compile::Settings;
 use crate::compile::verdict::Verdict;
 use crate::control::documents::Store;
@@ -39,6 +40,7 @@ pub(crate) struct Parts {
     /// What this peer is called.
     pub(crate) name: String,
     pub(crate) plugins: Arc<Loader>,
+    pub(crate) gateway: Arc<Gateway>,
     pub(crate) traffic: Arc<Everywhere>,
     /// Those that the plan is made with, so that a compilation without effect finds everything as it was left.
     pub(crate) settings: SettledLater,

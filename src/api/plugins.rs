@@ -17,7 +17,7 @@ impl Inner {
 
     pub(super) async fn firewalls(&self) -> Response {
         let (incidents, proposals) = self.parts.plugins.latest().await;
-        let firewalls = &self.parts.plugins.registry.firewalls;
+        let firewalls = &self.parts.plugins.loaded.firewalls;
         let rule_set = match &**firewalls.rule_set.load() {
             Ok(set) => set.describe(),
             Err(reason) => json!({ "missing": reason }),

@@ -159,6 +159,7 @@ pub(super) fn calls(
         name: own_name(&plane.store),
         traffic: plane.traffic.clone(),
         plugins: plane.plugins.clone(),
+        gateway: plane.gateway.clone(),
         settings,
         readiness: plane.readiness.clone(),
         control: tokio::runtime::Handle::current(),

@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 
+use super::extensions::Extensions;
 use super::{api_base_path, base_path, http_challenges};
 use crate::compile::Settings;
 use crate::config::startup::{self, Startup};
 use crate::config::value::FileOrContent;
 use crate::control::internal::{self, Wanted};
-use crate::control::plugins;
 use crate::http::SharedHandler;
-use crate::middleware::plugin::Registry;
 use crate::replica::limits::Limits;
 use crate::replica::sessions::Sessions;
 use crate::router::Syntax;
@@ -24,14 +23,14 @@ pub(crate) fn settings(
     startup: &Startup,
     internal_services: HashMap<String, SharedHandler>,
 ) -> Result<Settings> {
-    settings_with(startup, internal_services, plugins::registry(startup))
+    settings_with(startup, internal_services, &Extensions::new(startup))
 }
 
 /// As [`settings`], with the plugins that a running peer has loaded.
 pub(super) fn settings_with(
     startup: &Startup,
     internal_services: HashMap<String, SharedHandler>,
-    plugins: Arc<Registry>,
+    extensions: &Extensions,
 ) -> Result<Settings> {
     let default_transport = default_transport(&startup.servers_transport);
     let identity = startup.spiffe.as_ref().map(|_| Identity::default());
@@ -66,7 +65,9 @@ pub(super) fn settings_with(
         internal_services,
         traced: startup.tracing.is_some(),
         limits: Limits::alone(),
-        plugins,
+        plugins: extensions.registry(),
+        ai: Some(extensions.ai_services()),
+        model_reader: Extensions::MODEL_READER,
         resolvers: startup.certificates_resolvers.keys().cloned().collect(),
         sessions: Sessions::default(),
         default_transport: Transport::of_services(

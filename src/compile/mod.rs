@@ -82,6 +82,10 @@ pub(crate) struct Settings {
     pub(crate) limits: Arc<Limits>,
     /// What `plugin` middlewares can name.
     pub(crate) plugins: Arc<Registry>,
+    /// Builds services of the type `ai`.
+    pub(crate) ai: Option<Arc<dyn crate::service::ai::options::Builder>>,
+    /// Reads what the matcher `Model` compares, for nested routers.
+    pub(crate) model_reader: router::ModelReader,
     /// Names of the certificate resolvers that can order.
     pub(crate) resolvers: BTreeSet<String>,
     /// Learned sessions, which outlive plans.

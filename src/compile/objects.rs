@@ -10,7 +10,6 @@ use std::sync::Arc;
 use super::Settings;
 use super::change::{Key, Kind};
 use super::source::{Source, Sources, qualify, split};
-use crate::ai::gateway::Gateway;
 use crate::config::reason::{self, Reason};
 use crate::http::SharedHandler;
 use crate::middleware::{self, Chain, Link, Lookup as MiddlewareLookup, Shared};
@@ -257,8 +256,8 @@ impl ServiceLookup for Recorder<'_, '_> {
         self.objects.transport(&name).map_err(service::BuildError::Other)
     }
 
-    fn gateway(&self) -> Arc<Gateway> {
-        self.objects.settings.plugins.gateway.clone()
+    fn ai(&self) -> Option<&dyn service::ai::options::Builder> {
+        self.objects.settings.ai.as_deref()
     }
 
     fn sessions(&self) -> Sessions {

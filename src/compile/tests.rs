@@ -25,6 +25,8 @@ pub(crate) fn settings() -> Settings {
         internal: Arc::default(),
         internal_services: HashMap::new(),
         plugins: Arc::default(),
+        ai: None,
+        model_reader: crate::router::ModelReader::default(),
         default_transport: Transport::build(&crate::upstream::Options::default()).unwrap(),
         identity: None,
         default_tcp_transport: tcp::Transport::build(
@@ -302,7 +304,7 @@ fn a_router_is_internal_by_its_service() {
     let mut configuration = example();
     configuration["http"]["routers"]["a"]["service"] = json!("noop@internal");
     let mut settings = settings();
-    let noop: SharedHandler = Arc::new(Below::new("x".into(), Vec::new(), 0));
+    let noop: SharedHandler = Arc::new(Below::new("x".into(), Vec::new(), 0, Default::default()));
     settings.internal_services.insert("noop@internal".to_owned(), noop);
     let compiled = compile(&sources(&configuration), &settings, &Compiled::default());
     let table = &compiled.plan.entry_points["web"].plain;

@@ -8,7 +8,6 @@ use pontoon_cluster::{Cluster, Histogram};
 use super::documents::Store;
 use super::follow::View;
 use crate::acme::worker::Counts;
-use crate::ai::gateway::Gateway;
 use crate::observe::family::Family;
 use crate::observe::{Certificate, Kind, Number, ServerUp, Source, errors};
 use crate::replica::limits::Limits;
@@ -21,7 +20,8 @@ pub(crate) struct Numbers {
     pub(crate) view: View,
     pub(crate) store: Store,
     pub(crate) limits: Arc<Limits>,
-    pub(crate) gateway: Arc<Gateway>,
+    /// Metrics of features outside the core, such as the AI gateway.
+    pub(crate) families: Box<dyn Fn() -> Vec<Family> + Send + Sync>,
     /// Certificate orders, where there are resolvers.
     pub(crate) orders: Option<Arc<Counts>>,
     pub(crate) sessions: Sessions,
@@ -63,7 +63,7 @@ impl Source for Numbers {
     }
 
     fn families(&self) -> Vec<Family> {
-        self.gateway.statistics.families()
+        (self.families)()
     }
 
     fn has_router(&self, name: &str) -> bool {

@@ -19,7 +19,6 @@ use tracing::debug;
 use super::Entry;
 use super::host_resolver::Flat;
 use super::observation::Observation;
-use crate::ai::body;
 use crate::http::{
     Body, Connection, Exchange, Informational, Noted, ProxyError, Request, Response, TlsSession,
     h1, plain_text,
@@ -198,7 +197,7 @@ impl Requests {
         }
         let route = match self.find(&mut request, None) {
             Some(route) => route,
-            None => body::model(&mut request).await.and_then(|model| {
+            None => self.entry.model_reader.read(&mut request).await.and_then(|model| {
                 self.find(&mut request, Some(&model)).ok_or(ProxyError::NotFound)?
             }),
         };

@@ -57,6 +57,7 @@ use crate::http::{Closing, h1, h2, h3};
 use crate::observe::Observer;
 use crate::observe::trace::{Tracer, Traces};
 use crate::plan::{self, Observed, Streams};
+use crate::router::ModelReader;
 use crate::task::Group;
 use crate::tls;
 use crate::tls::proof::Proofs;
@@ -119,6 +120,7 @@ pub(crate) struct Shared {
     plan: plan::Handle,
     observer: Option<Arc<dyn Observer>>,
     host_resolver: Option<HostResolver>,
+    model_reader: ModelReader,
     proofs: Option<Arc<Proofs>>,
     tracer: Option<Arc<Tracer>>,
     /// One per core: how many connections of clients it may hold.
@@ -138,13 +140,27 @@ impl Shared {
         let connections = descriptors::connections_max(cores).min(Semaphore::MAX_PERMITS);
         let limits = (0..cores).map(|_| Arc::new(Places::new(connections))).collect();
         let (host_resolver, proofs) = (None, None);
-        Self { plan, observer, tracer, host_resolver, proofs, limits, connections_max: connections }
+        Self {
+            plan,
+            observer,
+            tracer,
+            host_resolver,
+            model_reader: ModelReader::default(),
+            proofs,
+            limits,
+            connections_max: connections,
+        }
     }
 
     /// Authorities that look for a name by TLS-ALPN-01 get their answer here, but where `allowACMEByPass` leaves it to
     /// routers.
     pub(crate) fn with_proofs(self, proofs: Option<Arc<Proofs>>) -> Self {
         Self { proofs, ..self }
+    }
+
+    /// Without it, the matcher `Model` matches no request.
+    pub(crate) fn with_model_reader(self, model_reader: ModelReader) -> Self {
+        Self { model_reader, ..self }
     }
 
     /// Hosts that are aliases are matched by the names behind them, too.
@@ -159,6 +175,7 @@ struct Entry {
     plan: plan::Handle,
     observer: Option<Arc<dyn Observer>>,
     host_resolver: Option<HostResolver>,
+    model_reader: ModelReader,
     /// Names that are being proved.
     proofs: Option<Arc<Proofs>>,
     tracer: Option<Arc<Tracer>>,
@@ -198,6 +215,7 @@ impl Entry {
             plan: shared.plan.clone(),
             observer: shared.observer.clone(),
             host_resolver: shared.host_resolver.clone(),
+            model_reader: shared.model_reader,
             proofs: shared.proofs.clone().filter(|_| !options.allow_acme_by_pass),
             tracer: shared.tracer.clone(),
             observed: Observed {

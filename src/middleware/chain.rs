@@ -85,9 +85,9 @@ enum Last<'a> {
 }
 
 impl Next<'_> {
-    /// That of the first middleware which has one.
-    pub(super) fn protected_resource(&self) -> Option<&super::Resource> {
-        self.rest.iter().find_map(|middleware| middleware.protected_resource())
+    /// The first annotation of type `T` among the middlewares that follow.
+    pub(crate) fn annotation<T: 'static>(&self) -> Option<&T> {
+        self.rest.iter().find_map(|middleware| middleware.annotation()?.downcast_ref())
     }
 
     pub(crate) async fn run(self, mut request: Request) -> Result<Response, ProxyError> {

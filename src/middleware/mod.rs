@@ -45,6 +45,7 @@ mod traced;
 mod url_rewrite;
 mod user_field;
 
+use std::any::Any;
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -61,7 +62,6 @@ use crate::http::{
 use crate::replica::limits::{Flights, Identity, Limits, Rate, Rates};
 
 pub(crate) use chain::{Chain, Next};
-use plugin::hub::resource::Resource;
 use rate_limit::Scope;
 pub(crate) use traced::Link;
 
@@ -75,8 +75,8 @@ pub(crate) trait Middleware: Send + Sync {
         None
     }
 
-    /// What a middleware in front of this one tells a client that has no token.
-    fn protected_resource(&self) -> Option<&Resource> {
+    /// A value that middlewares in front of this one can read with [`Next::annotation`].
+    fn annotation(&self) -> Option<&dyn Any> {
         None
     }
 }
@@ -121,7 +121,7 @@ pub(crate) struct BuildContext<'a> {
 impl BuildContext<'_> {
     /// Notes a mistake in the options of a middleware that is built: a guard that can let nobody in must refuse
     /// everybody, since a router that is disabled leaves its requests to others. Shown with the middleware.
-    fn warn(&self, problem: impl Into<String>) {
+    pub(crate) fn warn(&self, problem: impl Into<String>) {
         self.warnings.borrow_mut().push(problem.into());
     }
 
@@ -323,20 +323,20 @@ impl Options {
 }
 
 /// A response's body has ended early, before the client has got anything of the response.
-fn broken_off(exchange: &Exchange, error: &BodyError) -> ProxyError {
+pub(crate) fn broken_off(exchange: &Exchange, error: &BodyError) -> ProxyError {
     let server = exchange.record().server_address.as_deref().unwrap_or("the service").to_owned();
     ProxyError::Upstream { server, reason: error.to_string() }
 }
 
 /// An answer of our own: the status and its text, without a content type, as Traefik writes it.
-fn status_response(status: StatusCode) -> Response {
+pub(crate) fn status_response(status: StatusCode) -> Response {
     let mut response = Response::new(Body::from(status_text(status)));
     *response.status_mut() = status;
     response
 }
 
 /// `response` with the message that the middleware's span gets.
-fn because(reason: impl Into<Cow<'static, str>>, mut response: Response) -> Response {
+pub(crate) fn because(reason: impl Into<Cow<'static, str>>, mut response: Response) -> Response {
     response.extensions_mut().insert(Reason(reason.into()));
     response
 }
@@ -357,7 +357,7 @@ fn in_a_header(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-fn status_text(status: StatusCode) -> &'static str {
+pub(crate) fn status_text(status: StatusCode) -> &'static str {
     crate::http::reason(status).unwrap_or_default()
 }
 

@@ -1,12 +1,13 @@
-//! `plugin`: a middleware by its name in the registry. The firewall comes first, then loaded ones, then those of the AI gateway.
+//! `plugin`: a middleware by its name in the registry. What the names stand for is registered at startup.
 //!
 //! Traefik v3: plugins. Differs: plugins in Go source (Yaegi) do not run. A plugin that cannot be loaded costs only the routers
 //! that use it, and they answer 503: a disabled router would leave its requests to one without that guard.
 
-mod config;
+pub(crate) mod config;
 pub(crate) mod firewall;
 pub(crate) mod guests;
-pub(super) mod hub;
+pub(crate) mod hub;
+pub(crate) mod hub_names;
 mod on_failure;
 #[cfg(feature = "wasm")]
 pub(crate) mod wasm;
@@ -20,33 +21,54 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use self::firewall::Firewalls;
-use self::guests::Guests;
-use self::on_failure::OnFailure;
 use super::{
     Build, BuildContext, BuildError, Middleware, Next, Shared, status_response, status_text,
 };
-use crate::ai::credentials;
-use crate::ai::gateway::Gateway;
+use crate::config::decode::nearest_of;
 use crate::http::{ProxyError, Request, Response, plain_text};
 
 pub(crate) use config::SECRETS;
+pub(crate) use on_failure::OnFailure;
 
 /// Options of `plugin`: those of the plugin under its name, exactly one.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
 pub(crate) struct Plugin(pub(crate) BTreeMap<String, Value>);
 
+/// Builds the middlewares of one family of plugins, such as the firewall.
+pub(crate) trait Builder: Send + Sync {
+    /// The names that it builds, for suggestions after a typo.
+    fn names(&self) -> Vec<String>;
+
+    /// Returns `None` if `name` belongs to another builder.
+    fn build(
+        &self,
+        name: &str,
+        options: &Value,
+        context: &BuildContext<'_>,
+    ) -> Option<Result<Shared, BuildError>>;
+}
+
 /// What `plugin` can name. The control plane fills it; compiling only reads it.
 #[derive(Default)]
 pub(crate) struct Registry {
-    pub(crate) firewalls: Firewalls,
-    pub(crate) gateway: Arc<Gateway>,
-    pub(crate) guests: Guests,
+    builders: Vec<Arc<dyn Builder>>,
     generation: watch::Sender<u64>,
 }
 
 impl Registry {
+    /// If two builders know a name, the earlier one builds it.
+    pub(crate) fn new(builders: Vec<Arc<dyn Builder>>) -> Self {
+        Self { builders, generation: watch::Sender::default() }
+    }
+
+    fn unknown(&self, name: &str) -> BuildError {
+        let known: Vec<_> = self.builders.iter().flat_map(|builder| builder.names()).collect();
+        let nearest = nearest_of(name, known.iter().map(String::as_str));
+        let hint = nearest.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
+        BuildError::Other(format!("plugin: unknown plugin type: {name}{hint}"))
+    }
+
     /// Has all `plugin` middlewares built anew: something was loaded, or cannot be.
     pub(crate) fn note_change(&self) {
         self.generation.send_modify(|generation| *generation += 1);
@@ -63,7 +85,7 @@ impl Registry {
 
 impl Plugin {
     /// Its one plugin, and the options of that with their secrets.
-    fn only(&self) -> Result<(&String, Value), BuildError> {
+    pub(crate) fn only(&self) -> Result<(&String, Value), BuildError> {
         let mut named = self.named();
         let (Some((name, options)), None) = (named.next(), named.next()) else {
             let text =
@@ -88,26 +110,17 @@ impl Build for Plugin {
 
     fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
         let (name, options) = self.only()?;
-        if let Some(name) = credentials::plugin(name).filter(|_| !context.plugins.guests.has(name))
-        {
-            return hub::build(name, &options, context);
-        }
-        match name.as_str() {
-            firewall::NAME => context.plugins.firewalls.build(&options, context),
-            _ => context.plugins.guests.build(
-                name,
-                config::for_guest(options, context.name),
-                context,
-            ),
-        }
+        let mut builders = context.plugins.builders.iter();
+        let built = builders.find_map(|builder| builder.build(name, &options, context));
+        built.unwrap_or_else(|| Err(context.plugins.unknown(name)))
     }
 }
 
 /// Stands where a plugin or a rule set is not there, or is switched off.
-struct Absent(OnFailure);
+pub(crate) struct Absent(OnFailure);
 
 impl Absent {
-    fn shared(on_failure: OnFailure) -> Shared {
+    pub(crate) fn shared(on_failure: OnFailure) -> Shared {
         Arc::new(Self(on_failure))
     }
 }
@@ -123,12 +136,12 @@ impl Middleware for Absent {
 }
 
 /// What a client can quote, and an operator look up.
-fn new_id() -> String {
+pub(crate) fn new_id() -> String {
     format!("{:016x}", rand::random::<u64>())
 }
 
 /// An answer that says no more than its status and its id.
-fn answer_with_id(status: StatusCode, id: &str) -> Response {
+pub(crate) fn answer_with_id(status: StatusCode, id: &str) -> Response {
     let mut response = plain_text(status, format!("{}\nid: {id}\n", status_text(status)));
     if let Ok(id) = id.parse() {
         response.headers_mut().insert("pontoon-id", id);

@@ -22,7 +22,7 @@ use super::source::{Source, SourceCriterion};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, status_response};
 use crate::config::value::{ClientTls, Duration};
 use crate::http::{ProxyError, Request, Response, plain_text};
-use crate::replica::limits::budgets::OnNoQuorum;
+use crate::replica::limits::OnNoQuorum;
 use crate::replica::limits::{Limits, Rate, Rates, Tally};
 
 /// Options of `rateLimit`.

@@ -1,5 +1,6 @@
 //! A span around a middleware, for requests that are recorded in detail.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -36,8 +37,8 @@ struct Traced {
 
 #[async_trait]
 impl Middleware for Traced {
-    fn protected_resource(&self) -> Option<&super::Resource> {
-        self.inner.protected_resource()
+    fn annotation(&self) -> Option<&dyn Any> {
+        self.inner.annotation()
     }
 
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {

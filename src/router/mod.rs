@@ -1,6 +1,7 @@
 //! Routing: rules, matchers, and the tables that find the route of a request or of a TCP connection.
 
 mod matcher;
+mod model_reader;
 pub(crate) mod options;
 mod rule;
 mod table;
@@ -8,6 +9,7 @@ mod target;
 pub(crate) mod tcp;
 mod timeouts;
 
+pub(crate) use model_reader::ModelReader;
 pub(crate) use options::Options;
 pub(crate) use rule::{Rule, Syntax};
 pub(crate) use table::{Entry, Table};

@@ -1,6 +1,6 @@
 //! `ai`: many models behind one address. Targets are asked in turn until one begins to answer, and none after that.
 
-pub(super) mod options;
+pub(crate) mod options;
 mod target;
 
 use std::any::Any;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ::http::Method;
 use percent_encoding::percent_decode_str;
-use pontoon_ai::{Call, Cause, Failure, Format, model_matches};
+use pontoon_ai::{Call, Cause, Failure, Format};
 use serde_json::{Value, json};
 
 use self::options::Fallback;
@@ -21,6 +21,7 @@ use crate::ai::gateway::Gateway;
 use crate::ai::report::Origin;
 use crate::backoff::Backoff;
 use crate::http::{Answering, Handler, Request, Response, pinned};
+use crate::wildcard;
 
 const RETRIES_MAX: u8 = 10;
 /// Before the first further round; it doubles.
@@ -28,7 +29,21 @@ const BACKOFF: Duration = Duration::from_millis(200);
 /// A provider that asks for more patience is not waited for: the client gets its `Retry-After`.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-pub(super) struct Ai {
+/// Builds the services of one gateway.
+pub(crate) struct Services(pub(crate) Arc<Gateway>);
+
+impl options::Builder for Services {
+    fn build(
+        &self,
+        options: &options::Ai,
+        name: &str,
+        lookup: &dyn Lookup,
+    ) -> Result<Arc<dyn Service>, BuildError> {
+        Ok(Arc::new(Ai::new(options, name, lookup, self.0.clone())?))
+    }
+}
+
+struct Ai {
     name: Arc<str>,
     targets: Vec<Arc<Target>>,
     retries: u8,
@@ -39,16 +54,16 @@ pub(super) struct Ai {
 
 impl Ai {
     /// A target with a mistake is left out, with a warning.
-    pub(super) fn new(
+    fn new(
         options: &options::Ai,
         name: &str,
         lookup: &dyn Lookup,
+        gateway: Arc<Gateway>,
     ) -> Result<Self, BuildError> {
         if options.retries > RETRIES_MAX {
             return Err(BuildError::option("ai.retries", format!("is {RETRIES_MAX} at most")));
         }
-        let (transport, gateway) =
-            (lookup.transport(&options.servers_transport)?, lookup.gateway());
+        let transport = lookup.transport(&options.servers_transport)?;
         let (mut targets, mut warnings, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
         for (place, mut target) in (1..).zip(options.targets.iter().cloned()) {
             if target.name.is_empty() {
@@ -84,7 +99,7 @@ impl Ai {
     /// The targets of a model in the order in which they are asked. Those that rest come last: they are better than none.
     fn order(&self, model: &str) -> Vec<&Arc<Target>> {
         let serves = |target: &&Arc<Target>| {
-            target.options.weight != Some(0) && model_matches(&target.profile.model, model)
+            target.options.weight != Some(0) && wildcard::matches(&target.profile.model, model)
         };
         let mut targets: Vec<_> = self.targets.iter().filter(serves).collect();
         for equals in targets

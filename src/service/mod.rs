@@ -3,7 +3,7 @@
 //! Traefik v3: HTTP services. A service is built once per plan; what it knows of its servers (health, requests in
 //! flight, turns) is handed over from the service of the same name in the plan before.
 
-mod ai;
+pub(crate) mod ai;
 pub(crate) mod balancer;
 mod buffer;
 mod failover;
@@ -25,7 +25,6 @@ mod wrapped;
 use std::any::Any;
 use std::sync::Arc;
 
-use crate::ai::gateway::Gateway;
 use crate::config::reason::{About, Reason};
 use crate::http::Handler;
 use crate::replica::sessions::Sessions;
@@ -85,8 +84,10 @@ pub(crate) trait Lookup {
     fn transport(&self, name: &str) -> Result<Arc<upstream::Transport>, BuildError>;
     /// What is known of sessions.
     fn sessions(&self) -> Sessions;
-    /// What services of AI targets share.
-    fn gateway(&self) -> Arc<Gateway>;
+    /// What builds services of the type `ai`, if anything does.
+    fn ai(&self) -> Option<&dyn ai::options::Builder> {
+        None
+    }
 }
 
 /// Why a service cannot be built. The routers that use it are disabled. Texts are Traefik's where it has one.
@@ -118,7 +119,7 @@ pub(crate) enum BuildError {
 }
 
 impl BuildError {
-    fn option(option: &'static str, problem: impl Into<String>) -> Self {
+    pub(crate) fn option(option: &'static str, problem: impl Into<String>) -> Self {
         Self::Option { option, problem: problem.into() }
     }
 
@@ -188,7 +189,8 @@ pub(crate) fn build(
         return Ok(Arc::new(failover::Failover::new(options, name, lookup)?));
     }
     if let Some(options) = &options.ai {
-        return Ok(Arc::new(ai::Ai::new(options, name, lookup)?));
+        let absent = || BuildError::option("ai", "this program has no AI gateway");
+        return lookup.ai().ok_or_else(absent)?.build(options, name, lookup);
     }
     Err(BuildError::NoType(name.to_owned()))
 }

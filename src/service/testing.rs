@@ -106,10 +106,6 @@ impl Lookup for Services {
         }
     }
 
-    fn gateway(&self) -> Arc<crate::ai::gateway::Gateway> {
-        Arc::default()
-    }
-
     fn sessions(&self) -> Sessions {
         Sessions::default()
     }

@@ -16,8 +16,8 @@ use crate::middleware::router_span::Traced;
 use crate::middleware::{Chain, Link};
 use crate::observe::trace::Traces;
 use crate::plan::{Below, Observed, Route};
-use crate::router::Entry;
 use crate::router::options::Observability;
+use crate::router::{Entry, ModelReader};
 
 /// Routers as the plan has them, those below before those above.
 pub(super) fn finish_all(
@@ -183,7 +183,7 @@ fn parts(
     let last = match &*options.service {
         _ if !below.is_empty() => {
             let old = previous.get(&draft.name).and_then(|old| old.parts.as_ref()?.below.clone());
-            layer(&draft.name, below, old).map(|below| {
+            layer(&draft.name, below, old, context.settings.model_reader).map(|below| {
                 let handler: SharedHandler = below.clone();
                 (handler, Some(below))
             })
@@ -214,6 +214,7 @@ fn layer(
     name: &Arc<str>,
     below: &[Arc<Kept>],
     old: Option<Arc<Below>>,
+    model_reader: ModelReader,
 ) -> Result<Arc<Below>, Reason> {
     let sound = below.iter().filter(|child| child.withheld || child.report.errors.is_empty());
     let mut sound: Vec<&Arc<Kept>> = sound.filter(|child| child.entry.is_some()).collect();
@@ -231,6 +232,6 @@ fn layer(
     let entries: Vec<_> = sound.iter().filter_map(|child| child.entry.clone()).collect();
     Ok(match old {
         Some(old) if old.is_of(&entries) => old,
-        _ => Arc::new(Below::new(name.clone(), entries, depth)),
+        _ => Arc::new(Below::new(name.clone(), entries, depth, model_reader)),
     })
 }

@@ -27,8 +27,8 @@ pub(crate) use cluster::Cluster;
 pub(crate) use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
 pub(crate) use not_built::not_built;
 pub(crate) use options::{
-    Api, Core, Experimental, Global, Hub, Ocsp, Ping, Plugin, ServersTransport, Spiffe,
-    TcpServersTransport, Waf,
+    Api, Core, Experimental, Global, Hub, Ocsp, Ping, Plugin, PluginSettings, ServersTransport,
+    Spiffe, TcpServersTransport, Waf,
 };
 pub(crate) use providers::{PRECEDENCE, Providers};
 

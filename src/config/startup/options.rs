@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::config::value::{Duration, FileOrContent};
-use crate::middleware::plugin::guests::PluginSettings;
+use crate::middleware::plugin::OnFailure;
 use crate::tls::options::Spiffe as SpiffeServers;
 
 /// `global`.
@@ -228,6 +228,39 @@ pub(crate) struct Plugin {
     /// What the plugin may use.
     #[shown]
     pub(crate) settings: PluginSettings,
+}
+
+/// `settings` of a plugin. Limits hold for each middleware that uses it, on each peer.
+#[options]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct PluginSettings {
+    /// Environment variables that it sees. Default: none.
+    pub(crate) envs: Vec<String>,
+    /// Folders that it sees, each as `FOLDER[:AS][:ro]`. Default: none.
+    pub(crate) mounts: Vec<String>,
+    /// Allows unsafe code. Default: false.
+    ///
+    /// Differs: it is for plugins in Go source, which do not run.
+    pub(crate) use_unsafe: bool,
+    /// Our own. How long one call of the plugin may run; waiting for a body does not count. Default: 1 s.
+    #[default(Duration::from_secs(1))]
+    pub(crate) timeout: Duration,
+    /// Our own. Memory of one instance. Default: 128 MiB.
+    #[default(128 << 20)]
+    pub(crate) max_memory_bytes: usize,
+    /// Our own. Instances; each serves one request, until the head of its response. Default: 256.
+    #[default(256)]
+    pub(crate) max_instances: usize,
+    /// Our own. Requests that wait for an instance, for at most `timeout`; further ones get 503. Default: 256.
+    #[default(256)]
+    pub(crate) max_queue: usize,
+    /// Our own. Largest body that is kept for the plugin, or that it writes. Default: 16 MiB.
+    #[default(16 << 20)]
+    pub(crate) max_body_bytes: usize,
+    /// Our own. Where the plugin traps, is busy or cannot be loaded, `closed` refuses the request, and `open` lets it pass as it
+    /// came. Default: closed.
+    pub(crate) on_failure: OnFailure,
 }
 
 /// `waf`: what all firewalls (`plugin.coraza`) share.

@@ -20,8 +20,9 @@ use self::package::{Declared, Location};
 use super::documents::Store;
 use crate::backoff::Backoff;
 use crate::config::startup::Startup;
-use crate::middleware::plugin::Registry;
-use crate::middleware::plugin::guests::{Guest, Stage};
+use crate::middleware::plugin::firewall::Firewalls;
+use crate::middleware::plugin::guests::{Guest, Guests, Stage};
+use crate::middleware::plugin::{Builder, Registry};
 use crate::task::Group;
 
 pub(crate) use error::Error;
@@ -29,17 +30,30 @@ pub(crate) use error::Error;
 /// Instances that were not used for so long are dropped.
 const TRIM_INTERVAL: Duration = Duration::from_mins(1);
 
-/// A registry that knows the names of all plugins, and has the rule set of `waf.rules`.
-pub(crate) fn registry(startup: &Startup) -> Arc<Registry> {
-    let registry = Registry::default();
-    for plugin in package::declared(startup) {
-        registry.guests.set(&plugin.name, Stage::Declared, plugin.options.settings.on_failure);
+/// Loaded plugins and firewalls, and the registry through which `plugin` middlewares find them.
+#[derive(Clone)]
+pub(crate) struct Plugins {
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) firewalls: Arc<Firewalls>,
+    guests: Arc<Guests>,
+}
+
+impl Plugins {
+    /// Knows the names of all plugins, and has the rule set of `waf.rules`. A declared plugin replaces one of `built_in`
+    /// that has the same name.
+    pub(crate) fn new(startup: &Startup, built_in: Vec<Arc<dyn Builder>>) -> Self {
+        let (guests, firewalls) = (Arc::<Guests>::default(), Arc::<Firewalls>::default());
+        for plugin in package::declared(startup) {
+            guests.set(&plugin.name, Stage::Declared, plugin.options.settings.on_failure);
+        }
+        if let Some(folder) = rule_set::folder(startup) {
+            let read = rule_set::read(folder).map_err(|error| format!("waf.rules: {error}"));
+            firewalls.rule_set.store(Arc::new(read));
+        }
+        let mut builders: Vec<Arc<dyn Builder>> = vec![guests.clone(), firewalls.clone()];
+        builders.extend(built_in);
+        Self { registry: Arc::new(Registry::new(builders)), firewalls, guests }
     }
-    if let Some(folder) = rule_set::folder(startup) {
-        let read = rule_set::read(folder).map_err(|error| format!("waf.rules: {error}"));
-        registry.firewalls.rule_set.store(Arc::new(read));
-    }
-    Arc::new(registry)
 }
 
 /// What is wrong with plugins and `waf.rules`, as far as can be told without a network or another peer.
@@ -66,7 +80,7 @@ pub(crate) fn problems(startup: &Startup) -> Vec<String> {
 
 /// Keeps the registry of a running peer filled.
 pub(crate) struct Loader {
-    pub(crate) registry: Arc<Registry>,
+    pub(crate) loaded: Plugins,
     store: Store,
     artifacts: Artifacts,
     plugins: Vec<Declared>,
@@ -79,6 +93,7 @@ pub(crate) struct Loader {
 impl Loader {
     /// Tries to load everything once, so that the first plan has it. What may come later is tried again in `tasks`.
     pub(crate) async fn start(
+        loaded: Plugins,
         startup: &Startup,
         store: &Store,
         tasks: &Group,
@@ -86,7 +101,7 @@ impl Loader {
         let folder =
             startup.cluster.as_ref().map(|cluster| Path::new(&cluster.data_dir).join("artifacts"));
         let loader = Arc::new(Self {
-            registry: registry(startup),
+            loaded,
             store: store.clone(),
             artifacts: Artifacts::new(store.cluster().cloned(), folder),
             plugins: package::declared(startup),
@@ -94,7 +109,6 @@ impl Loader {
             installing: tokio::sync::Mutex::default(),
         });
         loader.answer_surveys();
-        super::ai::start(&loader.registry.gateway, startup, store, tasks);
         let first = join_all(loader.plugins.iter().map(|plugin| loader.load(plugin)));
         let (results, ()) = tokio::join!(first, loader.start_rule_set(tasks));
         let aborts = startup.experimental.as_ref().is_some_and(|all| all.abort_on_plugin_failure);
@@ -113,7 +127,7 @@ impl Loader {
             }
         }
         if !loader.plugins.is_empty() {
-            tasks.spawn_until_stopped(trim(loader.registry.clone()));
+            tasks.spawn_until_stopped(trim(loader.loaded.guests.clone()));
         }
         Ok(loader)
     }
@@ -132,8 +146,8 @@ impl Loader {
                 Stage::Missing(error.to_string())
             }
         };
-        self.registry.guests.set(&plugin.name, stage, plugin.options.settings.on_failure);
-        self.registry.note_change();
+        self.loaded.guests.set(&plugin.name, stage, plugin.options.settings.on_failure);
+        self.loaded.registry.note_change();
         result.map(drop)
     }
 
@@ -166,10 +180,10 @@ impl Loader {
     }
 }
 
-async fn trim(registry: Arc<Registry>) {
+async fn trim(guests: Arc<Guests>) {
     loop {
         sleep(TRIM_INTERVAL).await;
-        for instances in registry.guests.running() {
+        for instances in guests.running() {
             instances.trim();
         }
     }

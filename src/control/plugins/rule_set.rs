@@ -73,7 +73,7 @@ impl Loader {
         {
             return Err(PublishError::Refused(reason).into());
         }
-        let mut changes = self.registry.watch();
+        let mut changes = self.loaded.registry.watch();
         drop(
             timeout(IN_FORCE_WAIT_MAX, changes.wait_for(|_| self.has_rule_set(&rule_set.origin)))
                 .await,
@@ -82,7 +82,7 @@ impl Loader {
     }
 
     pub(crate) fn has_rule_set(&self, origin: &str) -> bool {
-        matches!(&**self.registry.firewalls.rule_set.load(), Ok(set) if set.origin == origin)
+        matches!(&**self.loaded.firewalls.rule_set.load(), Ok(set) if set.origin == origin)
     }
 
     fn installed(&self) -> Option<Installed> {
@@ -136,7 +136,7 @@ impl Loader {
         let Some(Installed { sha256, url }) = installed else { return true };
         let result = self.artifacts.load(&Wanted { digest: sha256, path: None, url }, unpack).await;
         let is_settled = !result.as_ref().is_err_and(Error::may_pass);
-        let slot = &self.registry.firewalls.rule_set;
+        let slot = &self.loaded.firewalls.rule_set;
         match result {
             Err(error) if slot.load().is_ok() => {
                 error!(%error, "the new rule set cannot be loaded; the one before stays");
@@ -144,14 +144,14 @@ impl Loader {
             result => {
                 slot.store(Arc::new(result.map_err(|error| error.to_string())));
                 self.log_rule_set();
-                self.registry.note_change();
+                self.loaded.registry.note_change();
             }
         }
         is_settled
     }
 
     fn log_rule_set(&self) {
-        match &**self.registry.firewalls.rule_set.load() {
+        match &**self.loaded.firewalls.rule_set.load() {
             Ok(set) => info!(set = %set.describe(), "rule set of the firewall loaded"),
             Err(error) => error!(%error, "the firewall has no rule set"),
         }

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Loader;
-use crate::middleware::plugin::Registry;
+use super::{Loader, Plugins};
 use crate::middleware::plugin::firewall::incidents::{Incident, Proposal, Proposals};
 use crate::middleware::plugin::guests::Usage;
 
@@ -34,11 +33,11 @@ struct Answer {
     proposals: Vec<Proposal>,
 }
 
-fn answer(registry: &Registry, question: &Question) -> Answer {
-    let (known, mut answer) = (&registry.firewalls.incidents, Answer::default());
+fn answer(plugins: &Plugins, question: &Question) -> Answer {
+    let (known, mut answer) = (&plugins.firewalls.incidents, Answer::default());
     match question {
         Question::Usage => {
-            answer.usage.extend(registry.guests.running().iter().map(|one| one.usage()));
+            answer.usage.extend(plugins.guests.running().iter().map(|one| one.usage()));
         }
         Question::Latest => {
             (answer.incidents, answer.proposals) =
@@ -52,21 +51,18 @@ fn answer(registry: &Registry, question: &Question) -> Answer {
 impl Loader {
     pub(super) fn answer_surveys(&self) {
         let Some(cluster) = self.store.cluster() else { return };
-        let registry = self.registry.clone();
+        let plugins = self.loaded.clone();
         cluster.answer_others(
             TOPIC,
             Arc::new(move |question| {
-                serde_json::to_vec(&answer(
-                    &registry,
-                    &serde_json::from_slice(question.bytes).ok()?,
-                ))
-                .ok()
+                serde_json::to_vec(&answer(&plugins, &serde_json::from_slice(question.bytes).ok()?))
+                    .ok()
             }),
         );
     }
 
     async fn survey(&self, question: &Question) -> Answer {
-        let mut all = answer(&self.registry, question);
+        let mut all = answer(&self.loaded, question);
         let Some(cluster) = self.store.cluster() else { return all };
         let question = serde_json::to_vec(question).unwrap_or_default();
         for (_peer, told) in cluster.ask_others(TOPIC, question, ANSWER_TIMEOUT).await {

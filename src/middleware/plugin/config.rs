@@ -26,7 +26,7 @@ pub(super) fn reveal(options: &mut Value, secrets: &Value) {
 }
 
 /// The options of a plugin that is built in.
-pub(super) fn typed<T: DeserializeOwned + Default>(options: &Value) -> Result<T, String> {
+pub(crate) fn typed<T: DeserializeOwned + Default>(options: &Value) -> Result<T, String> {
     match options {
         // A label that says no more than `true`.
         Value::Null | Value::Bool(true) => Ok(T::default()),
@@ -36,7 +36,7 @@ pub(super) fn typed<T: DeserializeOwned + Default>(options: &Value) -> Result<T,
 }
 
 /// What `get_config` gives for the middleware of this qualified name: compact JSON with sorted keys.
-pub(super) fn for_guest(options: Value, middleware: &str) -> Vec<u8> {
+pub(crate) fn for_guest(options: Value, middleware: &str) -> Vec<u8> {
     let keeps_types = middleware.ends_with("@rest") || middleware.ends_with("@kubernetescrd");
     let mut options = match options {
         Value::Object(members) if members.is_empty() || keeps_types => Value::Object(members),

@@ -17,9 +17,8 @@ use tracing::info;
 use self::guard::Guard;
 use self::incidents::Incidents;
 use self::options::Coraza;
-use super::Absent;
 use super::config::typed;
-use super::on_failure::OnFailure;
+use super::{Absent, Builder, OnFailure};
 use crate::cores::{is_sweep_due, lock};
 use crate::middleware::{BuildContext, BuildError, Shared};
 
@@ -67,8 +66,23 @@ impl Default for Firewalls {
     }
 }
 
+impl Builder for Firewalls {
+    fn names(&self) -> Vec<String> {
+        vec![NAME.to_owned()]
+    }
+
+    fn build(
+        &self,
+        name: &str,
+        options: &Value,
+        context: &BuildContext<'_>,
+    ) -> Option<Result<Shared, BuildError>> {
+        (name == NAME).then(|| self.build_guard(options, context))
+    }
+}
+
 impl Firewalls {
-    pub(super) fn build(
+    fn build_guard(
         &self,
         options: &Value,
         context: &BuildContext<'_>,

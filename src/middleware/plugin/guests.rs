@@ -3,49 +3,12 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use pontoon_options::options;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::on_failure::OnFailure;
-use super::{Absent, firewall};
-use crate::config::decode::nearest_of;
-use crate::config::value::Duration;
+use super::{Absent, Builder, OnFailure, config};
 use crate::cores::is_sweep_due;
 use crate::middleware::{BuildContext, BuildError, Middleware, Shared};
-
-/// `settings` of a plugin. Limits hold for each middleware that uses it, on each peer.
-#[options]
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct PluginSettings {
-    /// Environment variables that it sees. Default: none.
-    pub(crate) envs: Vec<String>,
-    /// Folders that it sees, each as `FOLDER[:AS][:ro]`. Default: none.
-    pub(crate) mounts: Vec<String>,
-    /// Allows unsafe code. Default: false.
-    ///
-    /// Differs: it is for plugins in Go source, which do not run.
-    pub(crate) use_unsafe: bool,
-    /// Our own. How long one call of the plugin may run; waiting for a body does not count. Default: 1 s.
-    #[default(Duration::from_secs(1))]
-    pub(crate) timeout: Duration,
-    /// Our own. Memory of one instance. Default: 128 MiB.
-    #[default(128 << 20)]
-    pub(crate) max_memory_bytes: usize,
-    /// Our own. Instances; each serves one request, until the head of its response. Default: 256.
-    #[default(256)]
-    pub(crate) max_instances: usize,
-    /// Our own. Requests that wait for an instance, for at most `timeout`; further ones get 503. Default: 256.
-    #[default(256)]
-    pub(crate) max_queue: usize,
-    /// Our own. Largest body that is kept for the plugin, or that it writes. Default: 16 MiB.
-    #[default(16 << 20)]
-    pub(crate) max_body_bytes: usize,
-    /// Our own. Where the plugin traps, is busy or cannot be loaded, `closed` refuses the request, and `open` lets it pass as it
-    /// came. Default: closed.
-    pub(crate) on_failure: OnFailure,
-}
 
 /// A plugin, compiled.
 pub(crate) trait Guest: Send + Sync {
@@ -115,51 +78,44 @@ impl Guests {
     pub(crate) fn running(&self) -> Vec<Arc<dyn Instances>> {
         self.lock().running.values().filter_map(Weak::upgrade).collect()
     }
+}
 
-    pub(super) fn has(&self, name: &str) -> bool {
-        self.lock().plugins.contains_key(name)
+impl Builder for Guests {
+    fn names(&self) -> Vec<String> {
+        self.lock().plugins.keys().cloned().collect()
     }
 
-    pub(super) fn build(
+    fn build(
         &self,
         name: &str,
-        config: Vec<u8>,
+        options: &Value,
         context: &BuildContext<'_>,
-    ) -> Result<Shared, BuildError> {
+    ) -> Option<Result<Shared, BuildError>> {
         let mut tables = self.lock();
-        let Some((stage, on_failure)) = tables.plugins.get(name).cloned() else {
-            let known = tables
-                .plugins
-                .keys()
-                .map(String::as_str)
-                .chain([firewall::NAME])
-                .chain(crate::ai::credentials::PLUGINS);
-            let hint = nearest_of(name, known).map(|known| format!("; did you mean `{known}`?"));
-            let hint = hint.unwrap_or_default();
-            return Err(BuildError::Other(format!("plugin: unknown plugin type: {name}{hint}")));
-        };
+        let (stage, on_failure) = tables.plugins.get(name).cloned()?;
         let guest = match stage {
             Stage::Loaded(guest) => guest,
-            Stage::Declared => return Ok(Absent::shared(on_failure)),
+            Stage::Declared => return Some(Ok(Absent::shared(on_failure))),
             Stage::Missing(reason) => {
                 let outcome =
                     if on_failure == OnFailure::Open { "pass without it" } else { "get 503" };
                 context.warn(format!(
                     "plugin `{name}` is not loaded, and requests {outcome}: {reason}"
                 ));
-                return Ok(Absent::shared(on_failure));
+                return Some(Ok(Absent::shared(on_failure)));
             }
         };
+        let config = config::for_guest(options.clone(), context.name);
         let key = Key { plugin: name.to_owned(), middleware: context.name.to_owned(), config };
         if let Some(kept) = tables.running.get(&key).and_then(Weak::upgrade) {
-            return Ok(kept);
+            return Some(Ok(kept));
         }
         if is_sweep_due(tables.running.len()) {
             tables.running.retain(|_, instances| instances.strong_count() > 0);
         }
         let instances = guest.instantiate(context.name, &key.config);
         tables.running.insert(key, Arc::downgrade(&instances));
-        Ok(instances)
+        Some(Ok(instances))
     }
 }
 
@@ -167,6 +123,7 @@ impl Guests {
 #[cfg(feature = "wasm")]
 mod tests {
     use super::*;
+    use crate::config::startup::PluginSettings;
     use crate::middleware::Build;
     use crate::middleware::plugin::wasm::compile;
     use crate::middleware::testing::built;
@@ -175,14 +132,14 @@ mod tests {
         (func (export "handle_request") (result i64) (i64.const 1))
         (func (export "handle_response") (param i32 i32)))"#;
 
-    /// A middleware of the plugin `demo`, with one byte of options.
+    /// A middleware of the plugin `demo`, with one option.
     struct Demo<'a>(&'a Guests, u8);
 
     impl Build for Demo<'_> {
         const SPAN: Option<&'static str> = None;
 
         fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
-            self.0.build("demo", vec![self.1], context)
+            self.0.build("demo", &serde_json::json!({"version": self.1}), context).unwrap()
         }
     }
 

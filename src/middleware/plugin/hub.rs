@@ -11,22 +11,41 @@ mod limit;
 mod llm_guard;
 mod mcp;
 mod predicate;
-pub(crate) mod resource;
+mod resource;
 mod sent;
 mod step;
 
+use std::sync::Arc;
+
+use pontoon_ai::Format;
 use serde_json::Value;
 
+use self::step::Context;
 use super::config::typed;
+use super::{Builder, hub_names};
+use crate::ai::gateway::Gateway;
 use crate::middleware::{BuildContext, BuildError, Shared};
-use pontoon_ai::Format;
 
-/// `name` is one of [`crate::ai::credentials::PLUGINS`].
-pub(super) fn build(
-    name: &str,
-    options: &Value,
-    context: &BuildContext<'_>,
-) -> Result<Shared, BuildError> {
+/// Builds the middlewares of one gateway.
+pub(crate) struct Middlewares(pub(crate) Arc<Gateway>);
+
+impl Builder for Middlewares {
+    fn names(&self) -> Vec<String> {
+        hub_names::ALL.map(str::to_owned).into()
+    }
+
+    fn build(
+        &self,
+        name: &str,
+        options: &Value,
+        context: &BuildContext<'_>,
+    ) -> Option<Result<Shared, BuildError>> {
+        Some(build(hub_names::find(name)?, options, &Context { core: context, gateway: &self.0 }))
+    }
+}
+
+/// `name` is one of [`hub_names::ALL`].
+fn build(name: &str, options: &Value, context: &Context<'_>) -> Result<Shared, BuildError> {
     let built = || match name.trim_start_matches("chat-completion-") {
         "ai-quota" => limit::build(typed(options)?, false, context),
         "ai-rate-limit" => limit::build(typed(options)?, true, context),

@@ -7,9 +7,9 @@ use async_trait::async_trait;
 use pontoon_wasm::{Failure, Limits, LoadError, Module, Mount, Pool, Settings, Verdict};
 use tracing::error;
 
-use super::guests::{Guest, Instances, PluginSettings, Usage};
-use super::on_failure::OnFailure;
-use super::{answer_with_id, new_id};
+use super::guests::{Guest, Instances, Usage};
+use super::{OnFailure, answer_with_id, new_id};
+use crate::config::startup::PluginSettings;
 use crate::http::{Body, Exchange, ProxyError, Request, Response};
 use crate::middleware::{Middleware, Next, broken_off, status_response};
 

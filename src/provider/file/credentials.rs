@@ -6,9 +6,9 @@
 use serde_json::Value;
 
 use super::inline::{Inlined, content};
-use crate::ai::credentials::plugin;
 use crate::config::dynamic::Configuration;
 use crate::config::value::FileOrContent;
+use crate::middleware::plugin::hub_names;
 
 /// What cannot be read stays a name, and its object says so.
 pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) {
@@ -33,7 +33,7 @@ pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) 
         .values_mut()
         .filter_map(|middleware| middleware.plugin.as_mut())
         .flat_map(|plugin| &mut plugin.0);
-    for (_, options) in plugins.filter(|(name, _)| plugin(name).is_some()) {
+    for (_, options) in plugins.filter(|(name, _)| hub_names::find(name).is_some()) {
         walk(options, inlined);
     }
 }

@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::OnNoQuorum;
 use super::ledger::{Budget, Ledger};
-use super::lock;
+use crate::cores::lock;
 
 const ACCOUNTS_MAX: usize = 100_000;
 /// Longest wait of a request for a lease.
@@ -26,21 +27,6 @@ const RESERVED_WAIT: Duration = Duration::from_secs(20);
 const TRIES: u32 = 5;
 /// A lease that nobody draws on goes back after this time; one that is in use is told again.
 const LEASE_IDLE: Duration = Duration::from_secs(2);
-
-/// What a peer admits that reaches no majority.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema,
-)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum OnNoQuorum {
-    /// The peer's even share passes.
-    #[default]
-    Share,
-    /// All pass.
-    Allow,
-    /// None pass.
-    Deny,
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refusal {

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -36,6 +37,21 @@ use crate::cores::{is_sweep_due, lock};
 
 /// The share of a peer that has no requests of a busy source, as a part of the even share: enough for its first ones.
 pub(crate) const SPARE: f64 = 1.0 / 16.0;
+
+/// What a peer admits that reaches no majority.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema,
+)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum OnNoQuorum {
+    /// The peer's even share passes.
+    #[default]
+    Share,
+    /// All pass.
+    Allow,
+    /// None pass.
+    Deny,
+}
 
 /// How long what peers say to each other counts. All peers must have the same.
 #[derive(Debug, Clone, Copy, PartialEq)]

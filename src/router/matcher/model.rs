@@ -5,6 +5,7 @@
 use super::{Arguments, Matcher, MatcherError, any_of};
 use crate::router::Target;
 use crate::router::rule::Tree;
+use crate::wildcard;
 
 #[derive(Debug)]
 pub(crate) struct Model(Box<str>);
@@ -21,6 +22,6 @@ impl Model {
 
     pub(super) fn matches(&self, target: &Target<'_>) -> bool {
         let model = target.model();
-        !model.is_empty() && pontoon_ai::model_matches(&self.0, model)
+        !model.is_empty() && wildcard::matches(&self.0, model)
     }
 }

@@ -1,14 +1,24 @@
-//! Options of the service `ai`. docs/AI.md explains them.
+//! Options of the service `ai`, and the interface of what builds it. docs/AI.md explains the options.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::ai::price::Price;
-use crate::ai::provider::Provider;
 use crate::config::value::{Duration, Secret};
+use crate::service::{BuildError, Lookup, Service};
+
+/// Builds services of the type `ai`. The AI gateway implements it.
+pub(crate) trait Builder: Send + Sync {
+    fn build(
+        &self,
+        options: &Ai,
+        name: &str,
+        lookup: &dyn Lookup,
+    ) -> Result<Arc<dyn Service>, BuildError>;
+}
 
 /// `ai`.
 #[options]
@@ -90,4 +100,43 @@ pub(crate) struct Target {
     pub(crate) native_formats: Vec<Native>,
     /// Our own. Streams are asked for their usage, by `stream_options`. Default: true, but for `mistral`, which always tells it.
     pub(crate) stream_usage: Option<bool>,
+}
+
+/// Who runs a model.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(rename = "AIProvider")]
+pub(crate) enum Provider {
+    #[default]
+    Compatible,
+    OpenAi,
+    Azure,
+    Anthropic,
+    Gemini,
+    Mistral,
+    Groq,
+    DeepSeek,
+    OpenRouter,
+    Cohere,
+    Vllm,
+    Ollama,
+    #[serde(rename = "llama.cpp")]
+    LlamaCpp,
+}
+
+/// Money for a million tokens, in the currency of `costLimit`.
+#[options]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+#[schemars(rename = "AIPrice")]
+pub(crate) struct Price {
+    /// Our own. Of the prompt. Default: 0.
+    #[shown]
+    pub(crate) input: f64,
+    /// Our own. Of the answer, with its reasoning. Default: 0.
+    pub(crate) output: f64,
+    /// Our own. Of what the provider reads from its cache. Default: `input`.
+    pub(crate) cached_input: Option<f64>,
+    /// Our own. Of what it writes there. Default: `input`.
+    pub(crate) cache_write: Option<f64>,
 }

@@ -15,12 +15,14 @@ use tracing::{debug, warn};
 use super::options::{self, Native};
 use crate::ai::gateway::Gateway;
 use crate::ai::meter::{Meter, Relayed, Served};
-use crate::ai::provider::{self, ANTHROPIC_VERSION, Endpoint, Operation, Provider};
+use crate::ai::price;
+use crate::ai::provider::{self, ANTHROPIC_VERSION, Endpoint, Operation};
 use crate::ai::report::{Origin, Report};
 use crate::ai::targets::Profile;
 use crate::ai::{body, credentials};
 use crate::clock;
 use crate::http::{Body, Response, fields, retry_after};
+use crate::service::ai::options::Provider;
 use crate::timer::Timer;
 use crate::upstream::Transport;
 
@@ -92,13 +94,13 @@ impl Target {
             provider::headers(&options.headers)?,
             transport,
         )?;
-        if options.price.is_some_and(|price| !price.is_valid()) {
+        if options.price.is_some_and(|price| !price::is_valid(&price)) {
             return Err("a price is 0 or more".to_owned());
         }
         let profile = gateway.targets.add(Profile {
             id: format!("{service}/{}", options.name).into(),
             model: if options.model.is_empty() { "*" } else { &options.model }.to_owned(),
-            provider: options.provider.name(),
+            provider: provider::conventional_name(options.provider),
             url: endpoint.server.url().clone(),
             price: options.price,
         });
@@ -157,7 +159,7 @@ impl Target {
         let format = match call.format {
             Format::Responses if native_formats.contains(&Native::Responses) => call.format,
             Format::Messages if native_formats.contains(&Native::Messages) => call.format,
-            _ => provider.format(call.format),
+            _ => provider::server_format(*provider, call.format),
         };
         let model = if provider_model.is_empty() { &call.model } else { provider_model };
         let model =

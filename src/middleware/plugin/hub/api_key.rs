@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use super::limit::Cashier;
 use super::resource::unauthorized;
 use super::sent;
-use super::step::{Halt, Place, Step};
+use super::step::{Context, Halt, Place, Step};
 use crate::ai::caller::Caller;
 use crate::ai::keys::{GROUP, Key, KeyOptions, Keys};
 use crate::config::value::Secret;
@@ -26,8 +26,8 @@ use crate::middleware::basic_auth::hash::Hash;
 use crate::middleware::basic_auth::{COMPARISONS_MAX, PASSWORD_BYTES_MAX};
 use crate::middleware::claimed::{Names, claim};
 use crate::middleware::user_field::UserField;
-use crate::middleware::{BuildContext, Next, Shared};
-use crate::replica::limits::budgets::OnNoQuorum;
+use crate::middleware::{Next, Shared};
+use crate::replica::limits::OnNoQuorum;
 use crate::task::run_blocking;
 
 #[derive(Default, Deserialize)]
@@ -51,7 +51,7 @@ struct KeySource {
     cookie: String,
 }
 
-pub(super) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shared, String> {
+pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, String> {
     let source = options.key_source;
     let headers = if source == KeySource::default() {
         // Where the SDKs of the providers put it.
@@ -90,7 +90,11 @@ pub(super) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shar
         } else {
             options.group
         },
-        keys: options.keys.iter().map(|key| key.build(context.name)).collect::<Result<_, _>>()?,
+        keys: options
+            .keys
+            .iter()
+            .map(|key| key.build(context.core.name))
+            .collect::<Result<_, _>>()?,
         secrets: options.secret_values.iter().map(secret).collect::<Result<_, _>>()?,
         is_encoded: !options.secret_non_base64_encoded,
         compared: Mutex::default(),
@@ -164,7 +168,7 @@ impl Step for Guard {
         else {
             return Ok(unauthorized(
                 &request,
-                next.protected_resource(),
+                next.annotation(),
                 "missing_api_key",
                 "the request has no API key",
             ));
@@ -173,7 +177,7 @@ impl Step for Guard {
         let Some(key) = self.find(given, hex::lower(&sha256)).await else {
             return Ok(unauthorized(
                 &request,
-                next.protected_resource(),
+                next.annotation(),
                 "invalid_api_key",
                 "the API key is unknown, or was revoked",
             ));

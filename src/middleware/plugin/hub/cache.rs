@@ -18,7 +18,7 @@ use tracing::warn;
 use self::tenant::Digest;
 use self::vectorizer::Vectorizer;
 use super::deny::ClientFormat;
-use super::step::{Halt, Place, Step};
+use super::step::{Context, Halt, Place, Step};
 use crate::ai::body;
 use crate::ai::budget::Ceiling;
 use crate::ai::meter::Served;
@@ -27,7 +27,7 @@ use crate::ai::statistics::Kind;
 use crate::config::template::Template;
 use crate::config::value;
 use crate::http::{Body, Request, Response};
-use crate::middleware::{BuildContext, Next, Shared};
+use crate::middleware::{Next, Shared};
 use crate::observe::seldom;
 
 /// Of an answer that is kept: it has to fit into one message between peers.
@@ -56,12 +56,13 @@ pub(super) struct Options {
     client_request_format: ClientFormat,
 }
 
-pub(super) fn build(mut options: Options, context: &BuildContext<'_>) -> Result<Shared, String> {
+pub(super) fn build(mut options: Options, context: &Context<'_>) -> Result<Shared, String> {
     if !options.vector_db.is_empty() {
-        context.warn("of `vectorDB` only `maxDistance` and `ttl` are used: the peers hold the cache themselves");
+        context.core.warn("of `vectorDB` only `maxDistance` and `ttl` are used: the peers hold the cache themselves");
     }
     if options.ignore_system {
         context
+            .core
             .warn("`ignoreSystem` has no effect: no answer is given under another system prompt");
     }
     let of_store = |name: &str| {

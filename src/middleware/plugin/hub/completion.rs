@@ -9,7 +9,7 @@ use pontoon_ai::{Call, Failure, Format};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::step::{Halt, Step};
+use super::step::{Context, Halt, Step};
 use crate::ai::budget::{Asked, Ceiling};
 use crate::ai::gateway::Gateway;
 use crate::ai::meter::{Served, metered};
@@ -20,7 +20,7 @@ use crate::ai::{body, credentials};
 use crate::config::value::Secret;
 use crate::http::{Request, Response};
 use crate::middleware::claimed::{Names, claim};
-use crate::middleware::{BuildContext, Next, Shared};
+use crate::middleware::{Next, Shared};
 
 const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 
@@ -63,7 +63,7 @@ struct Params {
 pub(super) fn build(
     options: Options,
     format: Format,
-    context: &BuildContext<'_>,
+    context: &Context<'_>,
 ) -> Result<Shared, String> {
     let (params, is_messages) = (&options.params, format == Format::Messages);
     if (options.instructions.is_some() && format != Format::Responses)
@@ -105,11 +105,11 @@ pub(super) fn build(
             .parse()
             .map_err(|_invalid| "`anthropicVersion` is a date such as 2023-06-01")?,
         profile: Profile {
-            id: context.name.into(),
+            id: context.core.name.into(),
             provider: if is_messages { "anthropic" } else { "openai" },
             ..Profile::default()
         },
-        gateway: context.plugins.gateway.clone(),
+        gateway: context.gateway.clone(),
         options,
     };
     Ok(completion.shared())

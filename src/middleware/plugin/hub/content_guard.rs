@@ -10,14 +10,14 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::deny::{ClientFormat, Deny};
-use super::step::{Counter, Halt, Place, Step};
+use super::step::{Context, Counter, Halt, Place, Step};
 use crate::ai::body;
 use crate::ai::filter::{Filter, Flow, filter};
 use crate::ai::statistics::Kind;
 use crate::clock;
 use crate::http::pattern::Pattern;
 use crate::http::{ProxyError, Request, Response};
-use crate::middleware::{BuildContext, Next, Shared};
+use crate::middleware::{Next, Shared};
 
 /// Larger bodies are searched off the core, which has other requests.
 const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -49,9 +49,9 @@ struct RuleOptions {
     reason: Option<String>,
 }
 
-pub(super) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shared, String> {
+pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, String> {
     if option(&options.engine, "presidio").is_some() {
-        context.warn("`engine.presidio` is not asked: its entities are found here");
+        context.core.warn("`engine.presidio` is not asked: its entities are found here");
     }
     let window = options.window.unwrap_or(64);
     if !(32..=4096).contains(&window) {

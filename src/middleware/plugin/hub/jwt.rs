@@ -187,7 +187,7 @@ impl Step for Guard {
         let token = token.or_else(|| sent::take_parameter(&mut request, &self.options.token_key));
         let claims = match self.verify(token).await {
             Err(Failure { status: 401, code, message }) => {
-                return Ok(unauthorized(&request, next.protected_resource(), &code, &message));
+                return Ok(unauthorized(&request, next.annotation(), &code, &message));
             }
             verified => verified?,
         };

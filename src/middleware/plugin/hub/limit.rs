@@ -5,26 +5,28 @@ use std::sync::Arc;
 
 use ::http::Method;
 use pontoon_ai::json::{Members, printed};
-use pontoon_ai::{Call, Failure, Format, Usage, model_matches};
+use pontoon_ai::{Call, Failure, Format, Usage};
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::deny::{ClientFormat, Deny};
-use super::step::{Halt, Place, Step};
+use super::step::{Context, Halt, Place, Step};
 use crate::ai::body;
 use crate::ai::budget::{
     self, Asked, Ceiling, Limit, LimitOptions, LimitsOptions, OUTPUT_ESTIMATE, Tab,
 };
 use crate::ai::caller::{Caller, member};
 use crate::ai::meter::{Served, metered};
-use crate::ai::price::Price;
+use crate::ai::price;
 use crate::ai::statistics::Kind;
 use crate::hex;
 use crate::http::{Request, Response};
 use crate::middleware::source::{IpStrategy, Source, SourceCriterion};
-use crate::middleware::{BuildContext, Next, Shared};
-use crate::replica::limits::budgets::OnNoQuorum;
+use crate::middleware::{Next, Shared};
+use crate::replica::limits::OnNoQuorum;
+use crate::service::ai::options::Price;
+use crate::wildcard;
 
 /// A limit on output below this is one that every model takes.
 const SMALL_OUTPUT: u64 = 4096;
@@ -58,7 +60,7 @@ struct Criterion {
 pub(super) fn build(
     mut options: Options,
     refills: bool,
-    context: &BuildContext<'_>,
+    context: &Context<'_>,
 ) -> Result<Shared, String> {
     let limits = LimitsOptions {
         input: options.input_token_limit.take(),
@@ -66,17 +68,17 @@ pub(super) fn build(
         total: options.total_token_limit.take(),
         cost: options.cost_limit.take(),
     };
-    let limits = limits.build(context.name, refills)?;
+    let limits = limits.build(context.core.name, refills)?;
     if limits.is_empty() {
         return Err(
             "set a limit, such as `totalTokenLimit: {limit: 100000, period: 1h}`".to_owned()
         );
     }
-    if !options.prices.values().all(Price::is_valid) {
+    if !options.prices.values().all(price::is_valid) {
         return Err("a price is 0 or more".to_owned());
     }
     if options.store.is_some() {
-        context.warn("`store` is not used: the peers share budgets themselves");
+        context.core.warn("`store` is not used: the peers share budgets themselves");
     }
     options.on_deny_response = options.on_deny_response.checked()?;
     let Criterion { ip_strategy, request_header_name, request_host, jwt_claim, global } =
@@ -187,7 +189,7 @@ impl Cashier {
     /// That of the longest name or pattern that fits.
     fn own_price(&self, model: &str) -> Option<Price> {
         let fitting =
-            self.options.prices.iter().filter(|(pattern, _)| model_matches(pattern, model));
+            self.options.prices.iter().filter(|(pattern, _)| wildcard::matches(pattern, model));
         fitting
             .max_by_key(|(pattern, _)| (*pattern == model, pattern.len()))
             .map(|(_, price)| *price)
@@ -196,7 +198,7 @@ impl Cashier {
     /// What to reserve by. Where the client names no model, a middleware behind this one may name any.
     fn price(&self, model: &str) -> Option<Price> {
         let any =
-            || Price::highest(self.options.prices.values().copied()).filter(|_| model.is_empty());
+            || price::highest(self.options.prices.values().copied()).filter(|_| model.is_empty());
         self.own_price(model).or_else(|| self.place.gateway.targets.price(model)).or_else(any)
     }
 

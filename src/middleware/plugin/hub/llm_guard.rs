@@ -13,15 +13,15 @@ use tracing::warn;
 use super::client::{self, Client, Error};
 use super::deny::{ClientFormat, Deny};
 use super::predicate::{Facts, Predicate};
-use super::step::{Halt, Place, Step};
+use super::step::{Context, Halt, Place, Step};
 use crate::ai::statistics::Kind;
 use crate::ai::{body, credentials};
 use crate::config::template::Template;
 use crate::config::value::Secret;
 use crate::http::{Exchange, Request, Response};
 use crate::middleware::plugin::config::typed;
-use crate::middleware::plugin::on_failure::OnFailure;
-use crate::middleware::{BuildContext, Next, Shared};
+use crate::middleware::plugin::{OnFailure, hub_names};
+use crate::middleware::{Next, Shared};
 use crate::observe::seldom;
 
 #[derive(Default, Deserialize)]
@@ -72,18 +72,19 @@ struct Named {
     name: String,
 }
 
-pub(super) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shared, String> {
+pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, String> {
     Ok(Panel(vec![Judge::new(options, Place::of(context))?]).shared())
 }
 
 pub(super) fn build_parallel(
     options: &ParallelOptions,
-    context: &BuildContext<'_>,
+    context: &Context<'_>,
 ) -> Result<Shared, String> {
     let judge = |Named { name }: &Named| {
-        let options = context.lookup.middleware_options(name).map_err(|error| error.to_string())?;
+        let options =
+            context.core.lookup.middleware_options(name).map_err(|error| error.to_string())?;
         let is_guard = |kind: &str| {
-            credentials::plugin(kind).is_some_and(|kind| {
+            hub_names::find(kind).is_some_and(|kind| {
                 kind.trim_start_matches("chat-completion-").starts_with("llm-guard")
             })
         };
@@ -94,7 +95,7 @@ pub(super) fn build_parallel(
             .filter(|(kind, _)| is_guard(kind));
         let (_, options) = guard.ok_or_else(|| format!("`{name}` is no `llm-guard`"))?;
         // Its mistakes are shown with itself.
-        context.lookup.middleware(name).map_err(|error| error.to_string())?;
+        context.core.lookup.middleware(name).map_err(|error| error.to_string())?;
         Judge::new(typed(&options)?, Place::of(context))
     };
     if options.middlewares.is_empty() {

@@ -16,13 +16,13 @@ use serde_json::{Value, json};
 use self::policy::{Action, Policies, Policy};
 use super::predicate::Facts;
 use super::resource::{self, Resource};
-use super::step::{Halt, Place, Step};
+use super::step::{Context, Halt, Place, Step};
 use crate::ai::body;
 use crate::ai::caller::Caller;
 use crate::ai::filter::{Filter, Flow, filter};
 use crate::ai::statistics::{Kind, Labels, Sample};
 use crate::http::{Pinned, Request, Response};
-use crate::middleware::{BuildContext, Next, Shared, because};
+use crate::middleware::{Next, Shared, because};
 
 const SESSION: HeaderName = HeaderName::from_static("mcp-session-id");
 /// Codes of JSON-RPC.
@@ -40,7 +40,7 @@ pub(super) struct Options {
     graceful_errors: bool,
 }
 
-pub(super) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shared, String> {
+pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, String> {
     let default = options.default_action.unwrap_or(if options.policies.is_empty() {
         Action::Allow
     } else {

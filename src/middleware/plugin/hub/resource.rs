@@ -22,7 +22,7 @@ pub(super) struct Options {
     resource_documentation: Option<String>,
 }
 
-pub(crate) struct Resource {
+pub(super) struct Resource {
     /// Of the resource itself.
     path: String,
     metadata: Bytes,

@@ -1,5 +1,6 @@
 //! A middleware whose refusals are written in the format of its client.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -49,9 +50,15 @@ impl<S: Step> Middleware for Adapter<S> {
         })
     }
 
-    fn protected_resource(&self) -> Option<&Resource> {
-        self.0.resource()
+    fn annotation(&self) -> Option<&dyn Any> {
+        Some(self.0.resource()?)
     }
+}
+
+/// What a middleware of the gateway is built with.
+pub(super) struct Context<'a> {
+    pub(super) core: &'a BuildContext<'a>,
+    pub(super) gateway: &'a Arc<Gateway>,
 }
 
 /// One middleware within the gateway.
@@ -62,8 +69,8 @@ pub(super) struct Place {
 }
 
 impl Place {
-    pub(super) fn of(context: &BuildContext<'_>) -> Self {
-        Self { name: context.name.into(), gateway: context.plugins.gateway.clone() }
+    pub(super) fn of(context: &Context<'_>) -> Self {
+        Self { name: context.core.name.into(), gateway: context.gateway.clone() }
     }
 
     pub(super) fn counter(&self, kind: Kind, exchange: &Exchange, model: &str) -> Counter {

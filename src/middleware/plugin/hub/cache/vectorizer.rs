@@ -7,9 +7,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::ai::credentials;
-use crate::ai::provider::{self, Endpoint, Operation, Provider};
+use crate::ai::provider::{self, Endpoint, Operation};
 use crate::config::value::Secret;
 use crate::middleware::plugin::hub::client::{self, Error};
+use crate::service::ai::options::Provider;
 
 const DIMENSIONS_MAX: usize = 8192;
 
@@ -71,8 +72,10 @@ impl Vectorizer {
         let body = json::compact(
             json!({"model": model, "input": text, "dimensions": self.options.dimensions}),
         );
-        let (call, server) =
-            (Call::parse(client, body.to_string().into())?, self.endpoint.provider.format(client));
+        let (call, server) = (
+            Call::parse(client, body.to_string().into())?,
+            provider::server_format(self.endpoint.provider, client),
+        );
         let body = if server == client { call.bytes } else { translate(&call, server, model)? };
         self.endpoint.request(&Operation { client, server, model, streams: false }, body)
     }

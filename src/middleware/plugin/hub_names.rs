@@ -1,0 +1,28 @@
+//! The names of Traefik Hub's plugins. Their options hold credentials, which the file provider reads and the API hides.
+
+/// The middlewares of the gateway, under their names in `plugin`.
+pub(crate) const ALL: [&str; 18] = [
+    "ai-quota",
+    "ai-rate-limit",
+    "api-key",
+    "apiKey",
+    "chat-completion",
+    "chat-completion-content-guard",
+    "chat-completion-llm-guard",
+    "chat-completion-llm-guard-custom",
+    "chat-completion-semantic-cache",
+    "content-guard",
+    "jwt",
+    "llm-guard",
+    "llm-guard-custom",
+    "mcp",
+    "messages-api",
+    "parallel-llm-guard",
+    "responses-api",
+    "semantic-cache",
+];
+
+/// Labels may have lost the case of a name.
+pub(crate) fn find(name: &str) -> Option<&'static str> {
+    ALL.into_iter().find(|known| known.eq_ignore_ascii_case(name))
+}
