@@ -429,7 +429,7 @@ fn bind(startup: &Startup, shared: &entrypoint::Shared) -> Result<Vec<Bound>> {
 pub(crate) fn files_of(
     options: &crate::provider::file::options::File,
 ) -> (Vec<std::path::PathBuf>, Vec<String>) {
-    let found = FileProvider::new(options).and_then(|provider| provider.files());
+    let found = FileProvider::new(options, startup::unknown).and_then(|provider| provider.files());
     let (files, problems) = found.unwrap_or_else(|error| (Vec::new(), vec![error.to_string()]));
     (files, problems.iter().map(|problem| format!("providers.file: {problem}")).collect())
 }

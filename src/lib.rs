@@ -20,6 +20,7 @@ mod cores;
 mod hashed;
 mod hex;
 mod memory;
+mod percent;
 mod systemd;
 mod task;
 mod timer;

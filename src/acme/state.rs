@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::config::dynamic::Configuration;
+use crate::config::entry_key::entry_key;
 use crate::config::value::{FileOrContent, Secret, is_default};
 use crate::hex;
 use crate::tls::certificate::names_of;
@@ -184,7 +184,7 @@ pub(crate) fn certificate_value(issued: &Issued) -> Bytes {
 
 /// The key of the entry that serves a certificate.
 pub(crate) fn certificate_key(id: &str) -> String {
-    Configuration::entry_key(CERTIFICATES, id)
+    entry_key(CERTIFICATES, id)
 }
 
 /// The entry of `.acme` that asks the leader to renew a certificate now.
@@ -236,7 +236,7 @@ impl std::fmt::Display for Key<'_> {
 }
 
 fn joined(kind: &str, within: &str, name: &str) -> String {
-    Configuration::entry_key(&Configuration::entry_key(kind, within), name)
+    entry_key(&entry_key(kind, within), name)
 }
 
 /// What `.acme` holds. An entry that cannot be read counts as none: a newer release may have written it.

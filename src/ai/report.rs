@@ -12,6 +12,7 @@ use super::price;
 use super::statistics::{Labels, Sample, server};
 use super::targets::Profile;
 use crate::http::{Exchange, Request};
+use crate::observe::trace::InSpan as _;
 use crate::observe::trace::{Context, Kind, Span};
 use crate::service::ai::options::Price;
 

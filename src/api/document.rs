@@ -12,6 +12,7 @@ use serde_json::{Map, Value, json};
 use super::problem::{Mistake, Problem};
 use crate::config::decode::nearest;
 use crate::config::dynamic::{Configuration, for_all_kinds};
+use crate::config::entry_key::entry_key;
 use crate::config::node::{self, Document, Format, Node};
 
 /// Entries by key, as the log holds them.
@@ -68,7 +69,7 @@ impl Object {
                 "objects of this document belong to the provider `cluster`: leave `@…` out",
             );
         }
-        let key = Configuration::entry_key(&format!("{section}/{kind}"), &name);
+        let key = entry_key(&format!("{section}/{kind}"), &name);
         Some(Ok(Self { section: section.to_owned(), kind: kind.to_owned(), name, key }))
     }
 

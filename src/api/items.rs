@@ -10,7 +10,7 @@ use crate::compile::source::split;
 use crate::compile::{
     Compiled, ObjectReport, Report, RouterReport, ServiceReport, Status, StreamServiceReport,
 };
-use crate::config::dynamic::Configuration;
+use crate::config::entry_key::entry_key;
 use crate::config::reason::Reason;
 use crate::config::text::Text;
 use crate::provider::{Place, Providers};
@@ -84,7 +84,7 @@ impl Kind {
         let name = if self == Self::HttpRouter { compiled.written_as(name) } else { name };
         let (short, provider) = split(name);
         let kind = format!("{}/{}", self.protocol(), self.plural());
-        providers.place(provider, &Configuration::entry_key(&kind, short))
+        providers.place(provider, &entry_key(&kind, short))
     }
 
     /// All of the kind, by rising names.

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::mask::masked;
-use crate::config::dynamic::Configuration;
+use crate::config::entry_key::entry_key;
 use crate::control::follow::InForce;
 use crate::provider::Providers;
 
@@ -20,7 +20,7 @@ pub(super) fn all(now: &InForce, providers: &Providers) -> Vec<Value> {
             let own = problems
                 .filter(|one| one.kind == KIND && (one.name == name || one.name == **short));
             let errors: Vec<&str> = own.map(|one| one.text.as_str()).collect();
-            let place = providers.place(provider, &Configuration::entry_key(KIND, short));
+            let place = providers.place(provider, &entry_key(KIND, short));
             all.push(json!({
                 "name": name,
                 "provider": provider,

@@ -39,7 +39,7 @@ pub(super) async fn serve_until(
     tokio::select! {
         () = until_told_to_end(&mut ends) => {
             if let Some(options) = &cluster
-                && control::cluster::is_scaled_down(options).await
+                && is_scaled_down(options).await
             {
                 info!("the StatefulSet has no place for this pod any more: it leaves the cluster");
                 leaving.cancel();
@@ -116,4 +116,24 @@ async fn until_told_to_end([terminate, interrupt]: &mut [Signal; 2]) {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
+}
+
+/// Whether the `StatefulSet` of this pod has become smaller, so that the peer is to leave the cluster. Where nobody can say, it
+/// stays a member: it may come back.
+#[cfg(feature = "kubernetes")]
+async fn is_scaled_down(options: &startup::Cluster) -> bool {
+    let set = &options.stateful_set;
+    if set.is_empty() {
+        return false;
+    }
+    let asked = crate::provider::kubernetes::stateful_set::has_dropped(set, &options.name).await;
+    asked.unwrap_or_else(|error| {
+        warn!(%error, set, "cannot tell whether this pod comes back: it stays a member of the cluster");
+        false
+    })
+}
+
+#[cfg(not(feature = "kubernetes"))]
+async fn is_scaled_down(_: &startup::Cluster) -> bool {
+    false
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::config::startup::Startup;
+use crate::config::startup::unknown as unknown_keys;
 #[cfg(feature = "docker")]
 use crate::control;
 #[cfg(feature = "catalogs")]
@@ -32,7 +33,7 @@ use crate::provider::{Provider, ProviderError};
 pub(crate) fn providers(startup: &Startup) -> (Vec<Arc<dyn Provider>>, Vec<ProviderError>) {
     let mut providers = Built::default();
     let options = &startup.providers;
-    providers.add(options.file.as_ref().map(FileProvider::new));
+    providers.add(options.file.as_ref().map(|file| FileProvider::new(file, unknown_keys)));
     providers.add(options.http.as_ref().map(HttpProvider::new));
     add_docker(startup, &mut providers);
     add_catalogs(startup, &mut providers);

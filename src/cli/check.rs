@@ -20,6 +20,7 @@ use crate::compile::verdict::judge;
 use crate::compile::{Compiled, HINTS_MAX, Settings, Source, Sources, Status, compile};
 use crate::config::decode::Error;
 use crate::config::dynamic::Configuration;
+use crate::config::entry_key::entry_key;
 use crate::config::node::Document;
 use crate::config::reason::{About, Kind, Reason};
 use crate::config::startup::{Inputs, Loaded, Startup, load, not_built};
@@ -287,8 +288,7 @@ fn unused(
             keys.push(("tcp/services", name.to_string()));
         }
     }
-    let names: Vec<String> =
-        keys.iter().map(|(kind, name)| Configuration::entry_key(kind, name)).collect();
+    let names: Vec<String> = keys.iter().map(|(kind, name)| entry_key(kind, name)).collect();
     let texts: Vec<&str> = names.iter().map(String::as_str).collect();
     let faults = judge(sources, settings, result, "file", &texts).faults;
     let named = keys.into_iter().zip(&names).filter_map(|((kind, name), key)| {

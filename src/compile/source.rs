@@ -9,7 +9,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::config::decode;
-use crate::config::dynamic::{Configuration, for_all_kinds, mistake};
+use crate::config::dynamic::{for_all_kinds, mistake};
+use crate::config::entry_key::entry_key;
 use crate::config::reason::{Kind, Reason};
 use crate::tls;
 
@@ -63,8 +64,7 @@ impl Source {
 
     /// True if there is such an object, of a kind such as `http/middlewares`, that cannot be used.
     pub(crate) fn has_mistaken(&self, kind: &str, name: &str) -> bool {
-        !self.errors.is_empty()
-            && self.errors.contains_key(Configuration::entry_key(kind, name).as_str())
+        !self.errors.is_empty() && self.errors.contains_key(entry_key(kind, name).as_str())
     }
 
     fn put(&mut self, entry: &str, bytes: Option<&[u8]>) -> Result<(), String> {

@@ -26,7 +26,7 @@ pub(crate) fn settings() -> Settings {
         internal_services: HashMap::new(),
         plugins: Arc::default(),
         ai: None,
-        model_reader: crate::router::ModelReader::default(),
+        model_reader: router::ModelReader::default(),
         default_transport: Transport::build(&crate::upstream::Options::default()).unwrap(),
         identity: None,
         default_tcp_transport: tcp::Transport::build(

@@ -10,7 +10,7 @@ use super::report::{RouterReport, Status};
 use super::source::{Source, Sources, split};
 use super::tls::Problem;
 use super::{Compiled, Settings, compile};
-use crate::config::dynamic::Configuration;
+use crate::config::entry_key::entry_key;
 use crate::config::reason::Reason;
 use crate::{router, service, tcp, udp};
 
@@ -210,7 +210,7 @@ fn tls(provider: &str, keys: &[&str], current: &Compiled, after: &Compiled, verd
     let mut told: HashSet<String> = verdict.faults.iter().map(|fault| fault.key.clone()).collect();
     for problem in after.memory.tls.problems.iter().filter(|problem| !known.contains(problem)) {
         let (short, of) = split(&problem.name);
-        let key = Configuration::entry_key(problem.kind, short);
+        let key = entry_key(problem.kind, short);
         let own = mine.get(key.as_str()).filter(|_| of.is_empty() || of == provider);
         let key = own.unwrap_or(first);
         if told.insert((*key).to_owned()) {

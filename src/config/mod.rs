@@ -2,6 +2,7 @@
 
 pub(crate) mod decode;
 pub(crate) mod dynamic;
+pub(crate) mod entry_key;
 pub(crate) mod node;
 pub(crate) mod quote;
 pub(crate) mod reason;

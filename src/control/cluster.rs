@@ -128,26 +128,6 @@ fn joined(options: &startup::Cluster) -> Vec<String> {
     options.join.iter().chain(options.initial_peers.values()).cloned().collect()
 }
 
-/// Whether the `StatefulSet` of this pod has become smaller, so that the peer is to leave the cluster. Where nobody can say, it
-/// stays a member: it may come back.
-#[cfg(feature = "kubernetes")]
-pub(crate) async fn is_scaled_down(options: &startup::Cluster) -> bool {
-    let set = &options.stateful_set;
-    if set.is_empty() {
-        return false;
-    }
-    let asked = crate::provider::kubernetes::stateful_set::has_dropped(set, &options.name).await;
-    asked.unwrap_or_else(|error| {
-        warn!(%error, set, "cannot tell whether this pod comes back: it stays a member of the cluster");
-        false
-    })
-}
-
-#[cfg(not(feature = "kubernetes"))]
-pub(crate) async fn is_scaled_down(_: &startup::Cluster) -> bool {
-    false
-}
-
 /// The host by which other peers know this one, without brackets.
 pub(crate) fn host(options: &startup::Cluster) -> Option<String> {
     let shown = options.advertised(&name(&options.name).ok()?);

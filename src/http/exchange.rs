@@ -8,7 +8,7 @@ use ::http::header::HOST;
 use tokio::time::Instant;
 
 use super::{Connection, Informational};
-use crate::observe::trace::Ids;
+use crate::observe::trace::ids::Ids;
 
 /// A request and its response, from the first byte of the head to the end of the response's body.
 #[derive(Debug)]

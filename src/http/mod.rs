@@ -51,7 +51,7 @@ pub(crate) use limited::Limited;
 pub(crate) use place::{boxed, pinned};
 pub(crate) use request::Request;
 pub(crate) use upgrade::{OnUpgrade, UntilEnd, Upgraded, guarded};
-pub(crate) use variables::{NOT_IN_QUERY_VALUE, Template};
+pub(crate) use variables::Template;
 
 /// Among a request's extensions: the client's address is not appended to `X-Forwarded-For`.
 #[derive(Debug, Clone, Copy)]

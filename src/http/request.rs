@@ -8,7 +8,6 @@ use ::http::uri::PathAndQuery;
 use ::http::{Extensions, HeaderMap, HeaderValue, Method, Uri, Version};
 
 use super::{Body, Edited, Exchange, OnUpgrade, Semicolons, forwarded};
-use crate::observe::trace::{Context, Span};
 
 /// A request on its way to a server. Middlewares change it in place. Its head is boxed where it is made: a request
 /// passes through a dozen futures.
@@ -99,16 +98,6 @@ impl Request {
 
     pub(crate) fn exchange(&self) -> &Arc<Exchange> {
         &self.exchange
-    }
-
-    /// The span that the request is in; `None` unless it is recorded.
-    pub(crate) fn span(&self) -> Option<&Context> {
-        self.parts.extensions.get()
-    }
-
-    /// What follows is inside of `span`.
-    pub(crate) fn enter(&mut self, span: &Span) {
-        self.parts.extensions.insert(span.context().clone());
     }
 
     /// The `Host` header as it came; `None` when the client sent none.

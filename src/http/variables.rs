@@ -9,13 +9,10 @@ use std::borrow::Cow;
 use ::http::HeaderName;
 use ::http::header::{COOKIE, HOST};
 use ::http::uri::PathAndQuery;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
 
 use super::{Request, forwarded};
-
-/// What Go's `url.QueryEscape` leaves as it is is not in here. There are no blanks in what is escaped.
-pub(crate) const NOT_IN_QUERY_VALUE: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+use crate::percent::NOT_IN_QUERY_VALUE;
 
 /// A text, cut into its parts once. A variable that is not known stays as it is written.
 #[derive(Debug, Clone, PartialEq)]

@@ -33,6 +33,7 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, 
 use crate::config::value::ClientTls;
 use crate::http::{Body, BodyError, ProxyError, Request, Response, Template};
 use crate::observe::seldom;
+use crate::observe::trace::InSpan as _;
 use crate::observe::trace::{RequestHead, Span};
 use crate::upstream::{FetchError, Server, Transport};
 

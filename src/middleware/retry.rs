@@ -20,6 +20,7 @@ use super::statuses::Statuses;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 use crate::config::value;
 use crate::http::{NothingSent, ProxyError, Request, Response, Side};
+use crate::observe::trace::InSpan as _;
 use crate::observe::trace::Span;
 
 /// Bytes of a body that are held in memory; the rest goes to a temporary file. Without the option, there is no rest.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::http::{Handler, ProxyError, Request, Response, SharedHandler};
+use crate::observe::trace::InSpan as _;
 
 /// A router whose requests may be recorded in detail.
 pub(crate) struct Traced {

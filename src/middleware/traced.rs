@@ -7,6 +7,7 @@ use async_trait::async_trait;
 
 use super::{Middleware, Next, Shared};
 use crate::http::{ProxyError, Reason, Request, Response};
+use crate::observe::trace::InSpan as _;
 
 /// A middleware of a chain, and the span that it has.
 #[derive(Clone)]

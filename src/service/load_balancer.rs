@@ -22,6 +22,7 @@ use super::{BuildError, Service, options};
 use crate::http::{
     Answering, Handler, Pinned, ProxyError, Request, Response, Side, Template, guarded, pinned,
 };
+use crate::observe::trace::InSpan as _;
 use crate::observe::trace::Span;
 use crate::replica::sessions::Sessions;
 use crate::upstream::{self, Outgoing, Over};

@@ -8,6 +8,7 @@ use super::input::Input;
 use super::places::{Files, at_option};
 use crate::config::decode::Error;
 use crate::config::node::Document;
+use crate::config::startup::unknown as unknown_keys;
 use crate::config::startup::{Inputs, LoadError, Loaded, Origin, load_document};
 use crate::provider::file::options::File;
 use crate::provider::file::{read_as_file, read_file};
@@ -43,7 +44,7 @@ impl Installation {
         if let Some(file) = all.loaded.as_ref().and_then(|it| it.startup.providers.file.clone()) {
             for path in all.list(&file) {
                 if all.is_new(&path) {
-                    all.files.add(read_file(&path), &mut all.findings);
+                    all.files.add(read_file(&path, unknown_keys), &mut all.findings);
                 }
             }
         }
@@ -85,7 +86,7 @@ impl Installation {
         match Input::read(path) {
             Ok(input) => {
                 self.read_startup(&input);
-                let looked = read_as_file(&input.name, input.text, input.format);
+                let looked = read_as_file(&input.name, input.text, input.format, unknown_keys);
                 self.files.add(looked, &mut self.findings);
             }
             Err(error) => self.findings.errors.push(error),

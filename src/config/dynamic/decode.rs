@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use super::{Configuration, Http, Tcp, Tls, Udp};
 use crate::config::decode::empty::refusal;
 use crate::config::decode::{Error, Root, nearest, part, part_and_warnings};
+use crate::config::entry_key::entry_key;
 use crate::config::node::{Document, Entry, Node, Position, Value};
 use crate::router;
 
@@ -148,7 +149,7 @@ impl<'a> Reader<'a> {
         let mut routers = self.objects(node, "http.routers");
         for Entry { key: name, node: inner, .. } in node.and_then(Node::entries).unwrap_or_default()
         {
-            let key = Configuration::entry_key("http/routers", name);
+            let key = entry_key("http/routers", name);
             if let Some(mistake) = self.mistakes.remove(&key) {
                 routers.insert(name.clone(), mistaken(self.document, inner, mistake));
             }
@@ -173,7 +174,7 @@ impl<'a> Reader<'a> {
             match self.part(inner, &format!("{path}.{name}")) {
                 Ok(object) => drop(objects.insert(name.clone(), object)),
                 Err(mistake) => {
-                    let key = Configuration::entry_key(&path.replace('.', "/"), name);
+                    let key = entry_key(&path.replace('.', "/"), name);
                     self.mistakes.insert(key, mistake);
                 }
             }

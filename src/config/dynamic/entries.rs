@@ -6,10 +6,10 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use super::{Configuration, for_all_kinds};
+use crate::config::entry_key::entry_key;
 
 /// What stands in the place of an object that cannot be decoded: it is there, and who names it cannot do without it.
 /// Routers of HTTP have the same member beside what can be read of them.
@@ -24,22 +24,14 @@ pub(crate) fn mistake(entry: &[u8]) -> Option<String> {
     serde_json::from_slice::<Mistaken<'_>>(entry).ok().map(|said| said.mistake.into_owned())
 }
 
-/// What names cannot hold in a key.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
-
 type Entries = BTreeMap<String, Vec<u8>>;
 
 impl Configuration {
-    /// The key of an object, such as `http/routers/NAME` for the kind `http/routers`.
-    pub(crate) fn entry_key(kind: &str, name: &str) -> String {
-        format!("{kind}/{}", utf8_percent_encode(name, ESCAPED))
-    }
-
     /// Keys of the objects that have mistakes.
     pub(crate) fn mistaken(&self) -> BTreeSet<String> {
         let routers = self.http.iter().flat_map(|http| &http.routers);
         let routers = routers.filter(|(_, router)| router.mistake.is_some());
-        let routers = routers.map(|(name, _)| Self::entry_key("http/routers", name));
+        let routers = routers.map(|(name, _)| entry_key("http/routers", name));
         self.mistakes.keys().cloned().chain(routers).collect()
     }
 
@@ -71,6 +63,6 @@ impl Configuration {
 fn put<T: Serialize>(entries: &mut Entries, kind: &str, objects: &BTreeMap<String, T>) {
     for (name, object) in objects {
         let value = serde_json::to_vec(object).expect("options have text keys and no own failures");
-        entries.insert(Configuration::entry_key(kind, name), value);
+        entries.insert(entry_key(kind, name), value);
     }
 }

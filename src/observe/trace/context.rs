@@ -8,6 +8,7 @@ use ::http::{HeaderMap, HeaderName, HeaderValue};
 use super::ids::Ids;
 use super::span::{Kind, Span};
 use super::{Metered, Tracer};
+use crate::http::Request;
 
 pub(super) static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 pub(super) static TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
@@ -20,6 +21,25 @@ pub(crate) struct Context {
     /// `tracestate`, as it came.
     pub(super) state: Option<HeaderValue>,
     pub(super) detailed: bool,
+}
+
+/// Reads and sets the span of a request.
+pub(crate) trait InSpan {
+    /// The span that the request is in; `None` unless it is recorded.
+    fn span(&self) -> Option<&Context>;
+
+    /// What follows is inside of `span`.
+    fn enter(&mut self, span: &Span);
+}
+
+impl InSpan for Request {
+    fn span(&self) -> Option<&Context> {
+        self.extensions().get()
+    }
+
+    fn enter(&mut self, span: &Span) {
+        self.extensions_mut().insert(span.context().clone());
+    }
 }
 
 impl Context {

@@ -27,7 +27,7 @@ pub(crate) struct Ids {
 
 impl Ids {
     /// New ones, below `parent` where there is one. `random` are 24 bytes of chance.
-    pub(super) fn new(parent: Option<Self>, random: [u8; 24], sampled: bool) -> Self {
+    pub(crate) fn new(parent: Option<Self>, random: [u8; 24], sampled: bool) -> Self {
         let (mut trace, mut span) = ([0; 16], [0; 8]);
         let (first, rest) = random.split_at(16);
         trace.copy_from_slice(first);
@@ -43,7 +43,7 @@ impl Ids {
     }
 
     /// Reads a `traceparent`. Of a newer version as much is read as is known.
-    pub(super) fn parse(value: &HeaderValue) -> Option<Self> {
+    pub(crate) fn parse(value: &HeaderValue) -> Option<Self> {
         let text = value.to_str().ok()?.trim();
         let mut parts = text.split('-');
         let (version, trace, span, flags) =
@@ -58,7 +58,7 @@ impl Ids {
     }
 
     /// As `traceparent`. One allocation serves many values.
-    pub(super) fn header(&self) -> HeaderValue {
+    pub(crate) fn header(&self) -> HeaderValue {
         let value = ROOM.with_borrow_mut(|room| {
             if room.capacity() < LENGTH {
                 *room = BytesMut::with_capacity(LENGTH * VALUES);

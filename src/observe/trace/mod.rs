@@ -13,7 +13,7 @@
 //! among its extensions.
 
 mod context;
-mod ids;
+pub(crate) mod ids;
 mod query;
 mod sampler;
 mod server;
@@ -35,7 +35,7 @@ use super::otlp::messages::{
 use super::otlp::{Batches, Exporter, Queue, Signal, Target, resource, scope};
 use super::outlet::Connect;
 
-pub(crate) use context::Context;
+pub(crate) use context::{Context, InSpan};
 pub(crate) use ids::Ids;
 pub(crate) use server::{Incoming, Recorded};
 pub(crate) use span::{Kind, RequestHead, Span};

@@ -43,6 +43,7 @@ pub(super) struct Known {
     stand_in: Option<StandIn>,
     /// `debugLogGeneratedTemplate`
     renderings: Option<Renderings>,
+    unknown_keys: Option<read::UnknownKeys>,
 }
 
 /// What was logged of each file, so that a template that is looked at every few seconds is logged once.
@@ -169,8 +170,12 @@ pub(super) fn certificate_key(number: usize) -> String {
 
 impl Known {
     /// `log_rendered`: logs files after templating.
-    pub(super) fn new(log_rendered: bool) -> Self {
-        Self { renderings: log_rendered.then(Renderings::default), ..Self::default() }
+    pub(super) fn new(log_rendered: bool, unknown_keys: read::UnknownKeys) -> Self {
+        Self {
+            unknown_keys: Some(unknown_keys),
+            renderings: log_rendered.then(Renderings::default),
+            ..Self::default()
+        }
     }
 
     /// This peer begins to lead: what it cannot read stays as it is in force.
@@ -269,6 +274,7 @@ impl Known {
         };
         match read::read(path, now, rendered) {
             Ok(read) => {
+                let read = read.checked(self.unknown_keys.unwrap_or(|_| Vec::new()));
                 let mut file = File { good: true, text, template: seen, ..File::default() };
                 let found = read.warnings.iter().chain(&read.mistakes);
                 file.problems = found.map(decode::Error::line).collect();

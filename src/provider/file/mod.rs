@@ -55,7 +55,10 @@ pub(crate) enum Source {
 }
 
 impl FileProvider {
-    pub(crate) fn new(options: &options::File) -> Result<Self, ProviderError> {
+    pub(crate) fn new(
+        options: &options::File,
+        unknown_keys: read::UnknownKeys,
+    ) -> Result<Self, ProviderError> {
         let source = match (options.filename.as_str(), options.directory.as_str()) {
             ("", "") => {
                 return Err(ProviderError::Source(
@@ -66,7 +69,8 @@ impl FileProvider {
             (file, "") => Source::File(file.into()),
             (_, folder) => Source::Folder(folder.into()),
         };
-        let known = Arc::new(Mutex::new(Known::new(options.debug_log_generated_template)));
+        let known =
+            Arc::new(Mutex::new(Known::new(options.debug_log_generated_template, unknown_keys)));
         Ok(Self {
             source,
             watch: options.watch,

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::dynamic::{Configuration, for_all_kinds};
+use crate::config::dynamic::for_all_kinds;
+use crate::config::entry_key::entry_key;
 use crate::config::node::Document;
 
 macro_rules! kinds {
@@ -24,7 +25,7 @@ pub(super) fn lines(document: &Document) -> BTreeMap<String, u32> {
             };
             for object in kind.node.entries().unwrap_or_default() {
                 let line = u32::try_from(object.position.line).unwrap_or(0);
-                lines.insert(Configuration::entry_key(known, &object.key), line);
+                lines.insert(entry_key(known, &object.key), line);
             }
         }
     }

@@ -10,7 +10,6 @@ use crate::clock;
 use crate::config::decode::{self, Root};
 use crate::config::dynamic::Configuration;
 use crate::config::node::{Document, Format, SIZE_MAX};
-use crate::config::startup;
 use crate::config::template;
 use crate::config::value::read_text;
 use crate::provider::Entries;
@@ -18,6 +17,10 @@ use crate::provider::Entries;
 /// Folders below the one that is read; links in circles end here.
 const DEPTH_MAX: usize = 16;
 const FILES_MAX: usize = 10_000;
+
+/// Finds the keys at the root of a file that no configuration has. A file may hold startup configuration, too, which
+/// providers do not know.
+pub(crate) type UnknownKeys = fn(&Document) -> Vec<decode::Error>;
 
 /// The files of a source.
 #[derive(Default)]
@@ -99,8 +102,11 @@ pub(crate) struct Looked {
 }
 
 /// Reads a file.
-pub(crate) fn read_file(path: &Path) -> Result<Looked, Vec<decode::Error>> {
-    read(path, |_| clock::now(), |_, _| {}).map(Looked::from)
+pub(crate) fn read_file(
+    path: &Path,
+    unknown_keys: UnknownKeys,
+) -> Result<Looked, Vec<decode::Error>> {
+    read(path, |_| clock::now(), |_, _| {}).map(|read| read.checked(unknown_keys).into())
 }
 
 /// Reads `text` as if it stood in the file `name`.
@@ -108,8 +114,18 @@ pub(crate) fn read_as_file(
     name: &str,
     text: String,
     format: Format,
+    unknown_keys: UnknownKeys,
 ) -> Result<Looked, Vec<decode::Error>> {
-    understand(name, text, format, |_| clock::now(), |_, _| {}).map(Looked::from)
+    understand(name, text, format, |_| clock::now(), |_, _| {})
+        .map(|read| read.checked(unknown_keys).into())
+}
+
+impl Read {
+    /// Puts warnings about unknown keys in front of the others.
+    pub(super) fn checked(mut self, unknown_keys: UnknownKeys) -> Self {
+        self.warnings.splice(0..0, unknown_keys(&self.document));
+        self
+    }
 }
 
 impl From<Read> for Looked {
@@ -184,7 +200,7 @@ fn understand(
     let mut inlined = inline::contents(&mut configuration);
     credentials::resolve(&mut configuration, &mut inlined);
     let left_out = inlined.problems.into_iter().map(|text| decode::Error::of_file(shown, text));
-    let unknown = startup::unknown(&document).into_iter().chain(passed_over);
+    let unknown = passed_over.into_iter();
     let warnings = unknown.chain(left_out);
     Ok(Read {
         configuration,

@@ -9,6 +9,7 @@ use tracing::error;
 
 use super::Pairs;
 use crate::config::dynamic::Configuration;
+use crate::config::entry_key::entry_key;
 use crate::config::node::Dotted;
 use crate::provider::Entries;
 use crate::provider::file::inline;
@@ -196,7 +197,7 @@ fn decode(name: &str, pairs: &[(&String, &String)]) -> (Configuration, Vec<Strin
         // What is left of it must not be taken for the whole.
         let (kind, name) = name.rsplit_once('/').unwrap_or_default();
         let kind = kind.replace("serverstransports", "serversTransports");
-        let key = Configuration::entry_key(&kind, name);
+        let key = entry_key(&kind, name);
         configuration = Configuration::default();
         configuration.mistakes.insert(key, problem.clone());
     }

@@ -10,6 +10,7 @@ use serde_json::Value as Json;
 use tracing::error;
 
 use crate::config::dynamic::Configuration;
+use crate::config::entry_key::entry_key;
 use crate::provider::Entries;
 
 /// The objects of all instances.
@@ -154,7 +155,7 @@ fn parts(mut configuration: Configuration) -> BTreeMap<String, Part> {
                     let json = serde_json::to_value(&server).unwrap_or_default();
                     (server.$address, json)
                 });
-                servers.insert(Configuration::entry_key($kind, name), taken.collect());
+                servers.insert(entry_key($kind, name), taken.collect());
             }
         };
     }

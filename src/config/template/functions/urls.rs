@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use percent_encoding::{AsciiSet, percent_decode_str, utf8_percent_encode};
 
 use super::{Value, shown};
-use crate::http::NOT_IN_QUERY_VALUE;
+use crate::percent::NOT_IN_QUERY_VALUE;
 
 /// What is escaped in each part.
 const USER: &AsciiSet = &NOT_IN_QUERY_VALUE

@@ -21,6 +21,7 @@ use crate::config::value::Secret;
 use crate::http::{Request, Response};
 use crate::middleware::claimed::{Names, claim};
 use crate::middleware::{Next, Shared};
+use crate::observe::trace::InSpan as _;
 
 const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 
