@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Compiled;
-use super::routers::Kept;
+use super::compilation::Compiled;
+use super::routers::compiled::Kept;
 use super::source::INTERNAL;
 use crate::config::reason::{About, Reason};
 use crate::config::text::Text;

@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::report::Status;
-use super::routers::{Context, Draft, Kept};
+use super::object_report::Status;
+use super::routers::compiled::Kept;
+use super::routers::draft::{Context, Draft};
 use super::tls::{Agreed, DEFAULT};
 use crate::config::reason::{Kind, Reason};
 use crate::config::text::Text;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use super::report::{ObjectReport, Report, RouterReport};
-use super::routers::Kept;
+use super::object_report::{ObjectReport, RouterReport};
+use super::routers::compiled::Kept;
 
 /// The sum of the hashes of all objects, which can be changed object by object.
 #[derive(Clone, Default, PartialEq, Debug)]
@@ -52,12 +52,12 @@ impl Sum {
     }
 
     /// The digest of everything, in hex; `streams` is that of TCP and UDP.
-    pub(crate) fn text(&self, report: &Report, streams: &Self) -> Arc<str> {
+    pub(crate) fn text(&self, problems: &[String], streams: &Self) -> Arc<str> {
         let mut hash = Sha256::new();
         for word in self.0.iter().chain(&streams.0) {
             hash.update(word.to_le_bytes());
         }
-        for problem in &report.problems {
+        for problem in problems {
             hash.update(problem.as_bytes());
             hash.update([0]);
         }

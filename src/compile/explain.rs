@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use serde::{Serialize, Serializer};
 
-use super::report::{Report, Status};
-use super::routers::Kept;
+use super::compilation::Compiled;
+use super::object_report::Status;
+use super::report::Report;
+use super::routers::compiled::Kept;
+use super::settings::Settings;
 use super::source::{INTERNAL, qualify, split};
-use super::{Compiled, Settings};
 use crate::config::reason::Reason;
 use crate::router::Target;
 use crate::service::{ServerStatus, State};

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::Compiled;
+use super::compilation::Compiled;
 use super::source::{Source, split};
 use crate::config::decode::nearest_of;
 use crate::config::reason::{Kind, Reason};

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use super::report::Applied;
+use super::object_report::Applied;
 use crate::config::text::Pool;
 
 static APPLIED: LazyLock<Pool<Applied>> = LazyLock::new(Pool::default);

@@ -9,8 +9,8 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::report::Status;
-use super::routers::Draft;
+use super::object_report::Status;
+use super::routers::draft::Draft;
 use crate::config::reason::{About, Kind, Reason};
 use crate::config::text::Text;
 

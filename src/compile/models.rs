@@ -6,10 +6,10 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use super::report::Status;
-use super::routers::{Context, Draft};
+use super::object_report::Status;
+use super::routers::draft::{Context, Draft};
+use super::settings::{Model, Settings};
 use super::tls::DEFAULT;
-use super::{Model, Settings};
 use crate::config::text::Text;
 use crate::router::options::{Observability, Options};
 

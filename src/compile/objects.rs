@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use super::Settings;
 use super::change::{Key, Kind};
+use super::settings::Settings;
 use super::source::{Source, Sources, qualify, split};
 use crate::config::reason::{self, Reason};
 use crate::http::SharedHandler;

@@ -1,142 +1,22 @@
-//! What became of each object: status, errors, who uses it. The API shows it; the digest of the plan is made of it.
+//! What became of all objects. The API shows it; the digest of the plan is made of it.
 
 use std::collections::BTreeSet;
 use std::ops::Index;
 use std::sync::Arc;
 
 use pontoon_cluster::Map;
-use serde::{Serialize, Serializer};
 
 use super::change::{Key, Kind};
 use super::digest::Sum;
+use super::object_report::{ObjectReport, RouterReport, ServiceReport, Status, Users};
 use super::objects::Built;
-use super::routers::{Kept, Outcome};
+use super::routers::all::Outcome;
+use super::routers::compiled::Kept;
 use super::source::{Sources, qualify, split};
 use super::streams::Streams;
 use super::tls::Tls;
-use crate::config::reason::{Reason, Reasons};
-use crate::config::text::{Text, Texts};
-use crate::router::options::Observability;
+use crate::middleware;
 use crate::service::State;
-use crate::{middleware, router, service, tcp};
-
-/// Traefik's status of an object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) enum Status {
-    #[default]
-    Enabled,
-    /// Works, but not as it was written.
-    Warning,
-    Disabled,
-}
-
-impl Status {
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Enabled => "enabled",
-            Self::Warning => "warning",
-            Self::Disabled => "disabled",
-        }
-    }
-}
-
-impl Serialize for Status {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.as_str())
-    }
-}
-
-/// Names of routers.
-pub(crate) type Users = Map<Arc<str>, ()>;
-
-/// What became of a router.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct RouterReport<O = router::Options> {
-    /// As written, or with what the entry point's model adds.
-    pub(crate) options: Arc<O>,
-    /// Of HTTP routers.
-    pub(crate) applied: Option<Arc<Applied>>,
-    pub(crate) status: Status,
-    /// Entry points on which it listens.
-    pub(crate) using: Texts,
-    pub(crate) errors: Reasons,
-    pub(crate) priority: i64,
-}
-
-/// What is in force for a router and does not stand in its options. Many routers have it alike.
-#[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Applied {
-    pub(crate) entry_points: Texts,
-    pub(crate) observability: Observability,
-    /// Qualified name of the TLS options that its names are shaken with; `None` without TLS.
-    pub(crate) tls: Option<Text>,
-}
-
-impl RouterReport {
-    /// The options as in force: entry points and observability resolved, names of middlewares qualified. `name` is the
-    /// router's, qualified.
-    pub(crate) fn in_force(&self, name: &str) -> router::Options {
-        let mut options = router::Options::clone(&self.options);
-        let provider = split(name).1;
-        let middlewares = options.middlewares.iter();
-        options.middlewares = middlewares.map(|name| qualify(name, provider)).collect();
-        (options.default_rule, options.mistake) = (false, None);
-        if let Some(applied) = &self.applied {
-            options.entry_points = applied.entry_points.clone();
-            options.observability = Some(Box::new(applied.observability.clone()));
-        }
-        options
-    }
-}
-
-/// What became of a service or a middleware.
-#[derive(Clone)]
-pub(crate) struct ObjectReport<O> {
-    pub(crate) options: Arc<O>,
-    pub(crate) status: Status,
-    /// Routers that use it, qualified.
-    pub(crate) used_by: Users,
-    pub(crate) errors: Vec<Reason>,
-}
-
-impl<O> ObjectReport<O> {
-    pub(crate) fn new(options: Arc<O>) -> Self {
-        Self { options, status: Status::Enabled, used_by: Users::new(), errors: Vec::new() }
-    }
-
-    /// Notes what is wrong with an object that works all the same.
-    fn warned(mut self, warnings: &[String]) -> Self {
-        if !warnings.is_empty() {
-            self.status = self.status.max(Status::Warning);
-            self.errors.extend(warnings.iter().map(|text| text.as_str().into()));
-        }
-        self
-    }
-
-    /// Notes that the object cannot work, and why.
-    pub(crate) fn disabled(mut self, error: Option<&Reason>) -> Self {
-        if let Some(error) = error {
-            self.status = Status::Disabled;
-            self.errors.push(error.clone());
-        }
-        self
-    }
-}
-
-/// A service's report, with what the API asks it for.
-#[derive(Clone)]
-pub(crate) struct ServiceReport {
-    pub(crate) object: ObjectReport<service::Options>,
-    /// Present where a router has made it.
-    pub(crate) built: Option<Arc<dyn service::Service>>,
-}
-
-/// A TCP service's report, with what the API asks it for.
-pub(crate) struct StreamServiceReport {
-    pub(crate) object: ObjectReport<tcp::options::Service>,
-    /// Present where a router has made it.
-    pub(crate) built: Option<Arc<dyn tcp::Service>>,
-}
 
 /// What became of routers, by qualified name: compile's own routers, shown.
 #[derive(Clone, Default)]

@@ -2,7 +2,9 @@
 //!
 //! Traefik: routers.
 
-mod all;
+pub(super) mod all;
+pub(super) mod compiled;
+pub(super) mod draft;
 mod route;
 
 use std::collections::{BTreeSet, HashSet};
@@ -10,143 +12,31 @@ use std::sync::Arc;
 
 use pontoon_cluster::Map;
 
+use self::all::{All, Outcome};
+use self::compiled::{Kept, parents};
+use self::draft::{Context, Draft};
+use self::route::finish_all;
+use super::certificate_names::no_certificate;
 use super::change::{Changes, Key};
+use super::conflicts;
 use super::models::draft;
-use super::objects::Objects;
-use super::report::{RouterReport, Status};
-use super::source::{INTERNAL, Sources, no_entry_point, qualify, split};
+use super::object_report::Status;
+use super::objects::Built;
+use super::source::{INTERNAL, no_entry_point, split};
 use super::tls::{DEFAULT, Tls};
-use super::wanted::no_certificate;
-use super::{Memory, Settings, conflicts};
 use crate::config::reason::{self, Reason};
-use crate::config::text::{Text, Texts};
-use crate::http::SharedHandler;
-use crate::middleware::{Link, Shared};
-use crate::plan::{Below, Route};
-use crate::router::options::{Observability, Options};
-use crate::router::{Entry, Rule, Syntax};
-
-pub(crate) use all::All;
-use route::finish_all;
+use crate::config::text::Text;
+use crate::router::options::Options;
+use crate::router::{Rule, Syntax};
 
 /// From this number of changed routers on, and if they are half of all, all are compiled.
 const WHOLE_FROM: usize = 1000;
 
-/// What routers are compiled from.
-pub(crate) struct Context<'a> {
-    pub(crate) sources: &'a Sources,
-    pub(crate) settings: &'a Settings,
-    pub(crate) tls: &'a Tls,
-    pub(crate) objects: &'a Objects<'a>,
-}
-
-/// A router, compiled, and what it was compiled from. There may be a hundred thousand: what is rare is boxed.
-pub(crate) struct Kept {
-    /// Qualified, with the prefix of the entry point where the model made a copy.
-    pub(crate) name: Arc<str>,
-    /// Qualified name of the router as it was written, where that is another one.
-    origin: Option<Box<Arc<str>>>,
-    /// As written.
-    original: Arc<Options>,
-    pub(crate) report: RouterReport,
-    pub(crate) rule: Option<Arc<Rule>>,
-    /// Absent where the router is disabled.
-    pub(crate) entry: Option<Arc<Entry<Route>>>,
-    /// What the route was built with, where that is more than a service.
-    parts: Option<Box<Parts>>,
-    /// Disabled whatever its middlewares and its service are.
-    idle: bool,
-    /// Disabled, and its requests go to no other router: see [`Objects::have_mistake`].
-    withheld: bool,
-}
-
-impl Kept {
-    /// The provider that wrote it.
-    pub(crate) fn provider(&self) -> &str {
-        split(&self.name).1
-    }
-
-    /// Qualified name of the router as it was written.
-    pub(crate) fn origin(&self) -> &Arc<str> {
-        self.origin.as_deref().unwrap_or(&self.name)
-    }
-
-    /// Qualified name of the TLS options that its names are shaken with; `None` without TLS.
-    pub(crate) fn tls(&self) -> Option<&Text> {
-        self.report.applied.as_ref()?.tls.as_ref()
-    }
-
-    /// True if it takes part in conflicts between TLS options.
-    pub(crate) fn asks_other_tls(&self) -> bool {
-        self.tls().is_some_and(|options| *options != DEFAULT)
-    }
-
-    /// True if its route is made of these middlewares and this service, or there is no route, as there are no parts.
-    fn is_made_of(&self, parts: Option<&Parts>) -> bool {
-        match (&self.entry, parts) {
-            (Some(entry), Some(new)) => match &self.parts {
-                Some(old) => old.same(new),
-                None => new.is_service() && same_handler(&entry.value.handler, &new.service),
-            },
-            (None, None) => true,
-            (Some(_), None) => self.withheld,
-            (None, Some(_)) => false,
-        }
-    }
-
-    /// True if it is disabled whatever its middlewares and its service are.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.idle
-    }
-
-    /// True if it stands below others.
-    fn is_layered(&self) -> bool {
-        !self.original.parent_refs.is_empty()
-    }
-
-    /// The routers below it that take part.
-    pub(crate) fn below(&self) -> Option<&Below> {
-        self.parts.as_ref()?.below.as_deref()
-    }
-}
-
-struct Parts {
-    middlewares: Box<[Link]>,
-    /// The service, or the routers below.
-    service: SharedHandler,
-    below: Option<Arc<Below>>,
-}
-
-fn same_handler(one: &SharedHandler, other: &SharedHandler) -> bool {
-    Arc::as_ptr(one).cast::<()>() == Arc::as_ptr(other).cast::<()>()
-}
-
-impl Parts {
-    /// No middlewares, no routers below.
-    fn is_service(&self) -> bool {
-        self.middlewares.is_empty() && self.below.is_none()
-    }
-
-    fn same(&self, other: &Self) -> bool {
-        let pointer = |shared: &Shared| Arc::as_ptr(shared).cast::<()>();
-        same_handler(&self.service, &other.service)
-            && self.middlewares.len() == other.middlewares.len()
-            && self
-                .middlewares
-                .iter()
-                .zip(&other.middlewares)
-                .all(|(mine, other)| pointer(&mine.middleware) == pointer(&other.middleware))
-    }
-}
-
-/// What came of a compilation.
-pub(crate) struct Outcome {
-    pub(crate) all: All,
-    /// Routers that are no longer there as they were.
-    pub(crate) removed: Vec<Arc<Kept>>,
-    pub(crate) added: Vec<Arc<Kept>>,
-    /// Names do not tell routers apart, now or before.
-    pub(crate) anew: bool,
+/// What the last compilation has left.
+pub(super) struct Previous<'a> {
+    pub(super) routers: &'a All,
+    pub(super) tls: &'a Tls,
+    pub(super) objects: &'a Built,
 }
 
 /// Which routers a change concerns, by the qualified names of what is written; `None` where all are to be compiled.
@@ -154,64 +44,18 @@ fn affected(
     context: &Context<'_>,
     changes: &Changes,
     dirty: &BTreeSet<Key>,
-    memory: &Memory,
+    previous: &Previous<'_>,
 ) -> Option<BTreeSet<Arc<str>>> {
-    let routers = &memory.routers;
-    if routers.irregular.is_some() || !context.tls.accepts_as(&memory.tls) {
+    let routers = previous.routers;
+    if routers.irregular.is_some() || !context.tls.accepts_as(previous.tls) {
         return None;
     }
     let mut origins: BTreeSet<Arc<str>> = changes.routers.iter().cloned().collect();
-    let users = dirty.iter().filter_map(|key| memory.objects.users(key));
+    let users = dirty.iter().filter_map(|key| previous.objects.users(key));
     let named = users.flat_map(Map::keys).filter_map(|name| routers.get(name));
     origins.extend(named.map(|router| router.origin().clone()));
     let are_few = origins.len() < WHOLE_FROM || origins.len() * 2 < routers.names().len();
     are_few.then(|| with_family(context, origins, routers))
-}
-
-/// A router on its way: options with the entry point's model applied.
-#[derive(Clone)]
-pub(crate) struct Draft {
-    pub(super) name: Arc<str>,
-    pub(super) origin: Arc<str>,
-    pub(super) provider: Arc<str>,
-    pub(super) original: Arc<Options>,
-    pub(super) options: Arc<Options>,
-    pub(super) entry_points: Texts,
-    pub(super) observed: Observability,
-    pub(super) rule: Option<Arc<Rule>>,
-    pub(super) hosts: Vec<String>,
-    /// Qualified name of its TLS options.
-    pub(super) tls_options: Text,
-    pub(super) status: Status,
-    pub(super) errors: Vec<Reason>,
-    pub(super) using: Vec<Text>,
-    pub(super) withheld: bool,
-}
-
-impl Draft {
-    /// True if it stands below others.
-    pub(crate) fn is_layered(&self) -> bool {
-        !self.original.parent_refs.is_empty()
-    }
-
-    /// Qualified names of the routers that it is written to stand below.
-    pub(crate) fn parents(&self) -> Vec<String> {
-        parents(&self.original, &self.provider).collect()
-    }
-
-    pub(super) fn disable(&mut self, error: impl Into<Reason>) {
-        self.status = Status::Disabled;
-        self.errors.push(error.into());
-    }
-
-    pub(super) fn warn(&mut self, error: impl Into<Reason>) {
-        self.status = self.status.max(Status::Warning);
-        self.errors.push(error.into());
-    }
-}
-
-fn parents<'a>(options: &'a Options, provider: &'a str) -> impl Iterator<Item = String> + 'a {
-    options.parent_refs.iter().map(move |parent| qualify(parent, provider))
 }
 
 /// Compiles the affected routers; all others stay.
@@ -219,11 +63,11 @@ pub(super) fn compile(
     context: &Context<'_>,
     changes: &Changes,
     dirty: &BTreeSet<Key>,
-    memory: &Memory,
+    previous: &Previous<'_>,
 ) -> Outcome {
-    affected(context, changes, dirty, memory)
-        .and_then(|origins| compile_only(context, &origins, &memory.routers))
-        .unwrap_or_else(|| compile_all(context, &memory.routers))
+    affected(context, changes, dirty, previous)
+        .and_then(|origins| compile_only(context, &origins, previous.routers))
+        .unwrap_or_else(|| compile_all(context, previous.routers))
 }
 
 /// A router as it is written, with the name of its provider.

@@ -3,11 +3,12 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use super::routers::{Kept as Router, Outcome};
+use super::routers::all::Outcome;
+use super::routers::compiled::Kept as Router;
+use super::settings::Settings;
 use super::source::INTERNAL;
 use super::streams::Streams;
 use super::tls::{Agreed, DEFAULT, Tls};
-use super::{Memory, Settings};
 use crate::config::text::Text;
 use crate::plan::{self, EntryPoint, Https, Plan, Route, near_name};
 use crate::router::Entry;
@@ -54,19 +55,20 @@ pub(crate) struct Routed<'a> {
     pub(crate) routers: &'a Outcome,
     pub(crate) streams: &'a Arc<Streams>,
     pub(crate) tls: &'a Arc<Tls>,
+    /// `streams` is that of the last compilation.
+    pub(crate) same_streams: bool,
+    /// `tls` is that of the last compilation.
+    pub(crate) same_tls: bool,
 }
 
 /// Makes the plan from the last one; an entry point whose routes and handshakes are the same stays the same.
 pub(super) fn make(
     routed: &Routed<'_>,
     settings: &Settings,
-    memory: &Memory,
+    previous: &Kept,
     generation: u64,
 ) -> (Plan, Kept) {
-    let Routed { routers, streams, tls } = routed;
-    let same_streams = Arc::ptr_eq(streams, &memory.streams);
-    let same_tls = Arc::ptr_eq(tls, &memory.tls);
-    let previous = &memory.tables;
+    let Routed { routers, streams, tls, same_streams, same_tls } = *routed;
     let mut kept = Kept::new();
     let more = asked_for(routed, settings, previous);
     let whole = settings.entry_points.keys().map(|name| Place { name, whole: None });

@@ -1,13 +1,20 @@
 //! What becomes of configurations, and what stays when they change.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::config::dynamic::Configuration;
+use crate::http::SharedHandler;
 use crate::plan::Below;
+use crate::replica::limits::Limits;
+use crate::replica::sessions::Sessions;
+use crate::router::{self, Syntax};
+use crate::tcp;
+use crate::upstream::Transport;
 
 pub(crate) fn settings() -> Settings {
     let mut entry_points = BTreeMap::new();

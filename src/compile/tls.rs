@@ -6,8 +6,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use super::certificate_names::ascii;
 use super::source::{Source, Sources, split};
-use super::wanted::ascii;
 use crate::config::text::Text;
 use crate::plan::Proving;
 use crate::tls::certificate::{GENERATED, generated_default};

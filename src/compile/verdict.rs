@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 
+use super::compilation::{Compiled, compile};
 use super::hint::HINTS_MAX;
-use super::report::{RouterReport, Status};
+use super::object_report::{RouterReport, Status};
+use super::settings::Settings;
 use super::source::{Source, Sources, split};
 use super::tls::Problem;
-use super::{Compiled, Settings, compile};
 use crate::config::entry_key::entry_key;
 use crate::config::reason::Reason;
 use crate::{router, service, tcp, udp};
@@ -225,7 +226,7 @@ fn others(current: &Compiled, after: &Compiled, verdict: &mut Verdict) {
     let told: HashSet<_> = told.map(|name| percent_decode_str(name).decode_utf8_lossy()).collect();
     let mut warnings = Vec::new();
     for (name, router) in after.report.faulty.iter() {
-        let works = |report: &super::Report| {
+        let works = |report: &super::report::Report| {
             report.routers.get(name).is_some_and(|one| one.status != Status::Disabled)
         };
         if router.status == Status::Disabled && works(&current.report) {

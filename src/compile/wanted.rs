@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use super::Compiled;
+use super::certificate_names::ascii;
+use super::compilation::Compiled;
 use super::tls::DEFAULT;
-use crate::config::reason::{About, Reason};
 use crate::config::value::Domain;
 
 /// A certificate that is asked for.
@@ -50,29 +50,6 @@ impl Compiled {
         }
         wanted
     }
-}
-
-/// Why no certificate is got for a router, where its names are such that none can have.
-pub(super) fn no_certificate(
-    resolver: &str,
-    domains: &[Domain],
-    names: &[String],
-) -> Option<Reason> {
-    let asked = domains.iter().flat_map(|domain| std::iter::once(&domain.main).chain(&domain.sans));
-    let names = names.iter().filter(|_| domains.is_empty());
-    let name = asked.chain(names).find(|name| name.starts_with("**."))?;
-    (!resolver.is_empty()).then(|| {
-        let text = format!(
-            "no certificate is got from `{resolver}`: none can be for `{name}`; name its domains in `tls.domains`"
-        );
-        Reason::new(text, About::Value(resolver.into()))
-    })
-}
-
-/// A name as certificates have it: in lower case, and in ASCII (RFC 5890) whatever its letters are.
-pub(super) fn ascii(name: &str) -> String {
-    let name = name.trim().trim_end_matches('.');
-    idna::domain_to_ascii(name).unwrap_or_else(|_error| name.to_ascii_lowercase())
 }
 
 fn add(

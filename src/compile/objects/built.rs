@@ -6,8 +6,9 @@ use std::sync::Arc;
 use pontoon_cluster::Map;
 
 use super::super::change::{Changes, Key, Kind};
-use super::super::report::Users;
-use super::super::routers::{All, Kept, Outcome};
+use super::super::object_report::Users;
+use super::super::routers::all::{All, Outcome};
+use super::super::routers::compiled::Kept;
 use super::super::source::qualify;
 use crate::config::reason::{About, Reason};
 use crate::middleware::Shared;

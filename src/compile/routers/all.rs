@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use pontoon_cluster::Map;
 
-use super::{Kept, parents};
+use super::compiled::{Kept, parents};
 
 /// All routers.
 #[derive(Clone, Default)]
@@ -116,4 +116,14 @@ impl All {
         }
         Some(next)
     }
+}
+
+/// What came of a compilation.
+pub(crate) struct Outcome {
+    pub(crate) all: All,
+    /// Routers that are no longer there as they were.
+    pub(crate) removed: Vec<Arc<Kept>>,
+    pub(crate) added: Vec<Arc<Kept>>,
+    /// Names do not tell routers apart, now or before.
+    pub(crate) anew: bool,
 }

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{All, Context, Draft, Kept, Parts};
+use super::all::All;
+use super::compiled::{Kept, Parts};
+use super::draft::{Context, Draft};
 use crate::compile::change::{Key, Kind};
 use crate::compile::layers::{self, LAYERS_MAX};
-use crate::compile::report::{Applied, RouterReport, Status};
+use crate::compile::object_report::{Applied, RouterReport, Status};
 use crate::compile::source::{qualify, split};
 use crate::compile::{intern, withheld};
 use crate::config::reason::Reason;

@@ -3,18 +3,19 @@
 //! They are few beside HTTP's, so all of them are looked at when one has changed, and none when none has. An object
 //! whose options, and whose parts, are unchanged stays the same.
 
+mod findings;
 mod services;
 mod tcp;
 mod udp;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use self::findings::Context;
 use super::digest::Sum;
-use super::report::{ObjectReport, RouterReport, Status};
-use super::source::{Source, Sources, no_entry_point};
+use super::object_report::Status;
+use super::settings::Settings;
+use super::source::{Source, Sources};
 use super::tls::Tls;
-use super::{Memory, Settings};
 use crate::config::reason::Reason;
 use crate::service::health::Checker;
 
@@ -32,25 +33,13 @@ pub(crate) struct Streams {
     pub(crate) disabled: usize,
 }
 
-/// What they are compiled from.
-#[derive(Clone, Copy)]
-struct Context<'a> {
-    sources: &'a Sources,
-    settings: &'a Settings,
-    tls: &'a Tls,
-}
-
-/// Compiles those of `sources`, or gives back the last ones where nothing of theirs has changed.
+/// Compiles those of `sources`; unchanged objects of `previous` are kept.
 pub(super) fn compile(
     sources: &Sources,
     settings: &Settings,
-    tls: &Arc<Tls>,
-    memory: &Memory,
+    tls: &Tls,
+    previous: &Streams,
 ) -> Arc<Streams> {
-    let previous = &memory.streams;
-    if Arc::ptr_eq(tls, &memory.tls) && same(&memory.sources, sources) {
-        return previous.clone();
-    }
     let context = Context { sources, settings, tls };
     let (tcp, udp) = (Tcp::compile(context, &previous.tcp), Udp::compile(context, &previous.udp));
     let mut streams = Streams { tcp, udp, ..Streams::default() };
@@ -80,7 +69,7 @@ pub(super) fn compile(
 }
 
 /// True if both say the same of TCP and UDP.
-fn same(old: &Sources, new: &Sources) -> bool {
+pub(super) fn same(old: &Sources, new: &Sources) -> bool {
     let nothing = Arc::new(Source::default());
     old.keys().chain(new.keys()).all(|provider| {
         let before = old.get(provider).unwrap_or(&nothing);
@@ -126,75 +115,4 @@ impl Streams {
         let built = self.tcp.services.values().filter_map(|service| service.built.as_ref());
         built.flat_map(|service| service.checkers())
     }
-}
-
-/// What is being found out about a router.
-struct Findings {
-    status: Status,
-    using: Vec<String>,
-    errors: Vec<Reason>,
-}
-
-impl Findings {
-    fn new() -> Self {
-        Self { status: Status::Enabled, using: Vec::new(), errors: Vec::new() }
-    }
-
-    fn disable(&mut self, error: impl Into<Reason>) {
-        self.status = Status::Disabled;
-        self.errors.push(error.into());
-    }
-
-    fn warn(&mut self, error: impl Into<Reason>) {
-        self.status = self.status.max(Status::Warning);
-        self.errors.push(error.into());
-    }
-
-    /// Notes on which of `entry_points` the router listens. False where there is none.
-    fn listen(
-        &mut self,
-        settings: &Settings,
-        provider: &str,
-        entry_points: &[String],
-        udp: bool,
-    ) -> bool {
-        for entry_point in entry_points {
-            match settings.entry_point(entry_point, provider) {
-                Some(model) if model.udp == udp => self.using.push(entry_point.clone()),
-                _ => self.warn(no_entry_point(entry_point)),
-            }
-        }
-        if self.using.is_empty() {
-            self.disable("no valid entryPoint for this router");
-        }
-        !self.using.is_empty()
-    }
-
-    fn report<O>(self, options: O, priority: i64) -> Arc<RouterReport<O>> {
-        Arc::new(RouterReport {
-            options: Arc::new(options),
-            applied: None,
-            status: self.status,
-            using: self.using.into(),
-            errors: self.errors.into(),
-            priority,
-        })
-    }
-}
-
-/// Reports of objects by qualified name, from what went wrong with those that were asked for.
-fn reports<O>(
-    sources: &Sources,
-    objects: impl for<'a> Fn(&'a Source) -> &'a super::source::Objects<O>,
-    error: impl Fn(&str) -> Option<Reason>,
-) -> BTreeMap<Arc<str>, ObjectReport<O>> {
-    let mut reports = BTreeMap::new();
-    for (provider, source) in sources {
-        for (short, options) in objects(source) {
-            let name: Arc<str> = format!("{short}@{provider}").into();
-            let report = ObjectReport::new(options.clone()).disabled(error(&name).as_ref());
-            reports.insert(name, report);
-        }
-    }
-    reports
 }

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::super::Settings;
+use super::super::settings::Settings;
 use super::super::source::{Objects, Source, Sources, qualify, split};
 use crate::config::reason::{About, Kind, Reason};
 use crate::tcp::options::ServersTransport;

@@ -6,13 +6,13 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use super::super::certificate_names::no_certificate;
 use super::super::models::default_entry_points;
-use super::super::report::{ObjectReport, RouterReport, Status, StreamServiceReport};
+use super::super::object_report::{ObjectReport, RouterReport, Status, StreamServiceReport};
 use super::super::source::{qualify, split};
 use super::super::tls::Tls;
-use super::super::wanted::no_certificate;
+use super::findings::{Context, Findings, reports};
 use super::services::{Built, MadeTransports, OverTcp, Services, Transports};
-use super::{Context, Findings, reports};
 use crate::config::reason::{Kind, Reason};
 use crate::router;
 use crate::router::Syntax;

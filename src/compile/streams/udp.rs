@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use super::super::report::{ObjectReport, RouterReport, Status};
+use super::super::object_report::{ObjectReport, RouterReport, Status};
 use super::super::source::{qualify, split};
+use super::findings::{Context, Findings, reports};
 use super::services::{Built, OverUdp, Services, Transports};
-use super::{Context, Findings, reports};
 use crate::udp::options::{Router as Options, Service as ServiceOptions};
 use crate::udp::{Route, Service};
 

@@ -1,0 +1,135 @@
+//! One compilation: its steps in order, and what the next one keeps of it.
+
+use std::sync::Arc;
+
+use super::report::{self, Report};
+use super::settings::Settings;
+use super::source::{self, Sources};
+use super::streams::{self, Streams};
+use super::{change, digest, objects, routers, tables, tls};
+use crate::plan::Plan;
+use crate::service::health::Checker;
+
+/// The result of a compilation, and what the next one keeps of it.
+#[derive(Clone, Default)]
+pub(crate) struct Compiled {
+    pub(crate) plan: Arc<Plan>,
+    pub(crate) report: Arc<Report>,
+    /// Equal on every peer that compiled the same documents: hex of a SHA-256.
+    pub(crate) digest: Arc<str>,
+    /// Health checks that must run while this plan is in force.
+    pub(crate) checkers: Vec<Arc<Checker>>,
+    /// Certificates that are served.
+    pub(crate) certificates: Arc<[Arc<crate::tls::Pair>]>,
+    /// Those of them that metrics and the API tell of.
+    pub(crate) listed_certificates: Arc<[Arc<crate::tls::Pair>]>,
+    pub(super) memory: Arc<Memory>,
+}
+
+/// What has been built, to be kept as long as nothing changes.
+#[derive(Default)]
+pub(super) struct Memory {
+    /// What it was built from, with that of the provider `internal`.
+    pub(super) sources: Sources,
+    /// The generation of the registry of plugins.
+    plugins: u64,
+    pub(super) objects: objects::Built,
+    pub(super) tls: Arc<tls::Tls>,
+    pub(super) routers: routers::all::All,
+    pub(super) streams: Arc<Streams>,
+    tables: tables::Kept,
+    digest: digest::Sum,
+}
+
+impl Compiled {
+    /// False where a plugin or a rule set has been loaded since.
+    pub(crate) fn has_plugins_of(&self, settings: &Settings) -> bool {
+        self.memory.plugins == settings.plugins.generation()
+    }
+
+    /// What is wrong with certificates and TLS options.
+    pub(crate) fn tls_problems(&self) -> &[tls::Problem] {
+        &self.memory.tls.problems
+    }
+
+    /// The certificates of providers that `wanted` says yes to, by the provider's name.
+    pub(crate) fn certificates_of(
+        &self,
+        wanted: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = &Arc<crate::tls::Pair>> {
+        let named = self.memory.tls.named();
+        named.filter(move |(name, _)| wanted(source::split(name).1)).map(|(_, pair)| pair)
+    }
+}
+
+/// Compiles `sources`. `previous` is empty, or was compiled with these `settings`.
+pub(crate) fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> Compiled {
+    let memory = &previous.memory;
+    let mut sources = sources.clone();
+    sources.insert(source::INTERNAL.into(), settings.internal.clone());
+    let mut changes = change::Changes::between(&memory.sources, &sources);
+    let plugins = settings.plugins.generation();
+    if plugins != memory.plugins {
+        changes.add_plugins(&sources);
+    }
+    let tls = if changes.tls || memory.sources.is_empty() {
+        Arc::new(tls::Tls::compile(&sources, &memory.tls))
+    } else {
+        memory.tls.clone()
+    };
+    let dirty = memory.objects.dirty(&changes);
+    let objects = objects::Objects::new(&sources, settings, &memory.objects, &dirty);
+    let context =
+        routers::draft::Context { sources: &sources, settings, tls: &tls, objects: &objects };
+    let before =
+        routers::Previous { routers: &memory.routers, tls: &memory.tls, objects: &memory.objects };
+    let routers = routers::compile(&context, &changes, &dirty, &before);
+    let (mut built, made) = objects.finish();
+    let same_tls = Arc::ptr_eq(&tls, &memory.tls);
+    let streams = if same_tls && streams::same(&memory.sources, &sources) {
+        memory.streams.clone()
+    } else {
+        streams::compile(&sources, settings, &tls, &memory.streams)
+    };
+    let mut touched = dirty;
+    touched.extend(made);
+    touched.extend(built.note_users(&routers));
+    touched.extend(built.sweep(&touched, &routers.all));
+    let input = report::Input {
+        sources: &sources,
+        built: &built,
+        tls: &tls,
+        routers: &routers,
+        streams: &streams,
+        touched: &touched,
+    };
+    let (report, digest) = report::make(&input, &previous.report, &memory.digest);
+    let generation = previous.plan.generation + 1;
+    let same_streams = Arc::ptr_eq(&streams, &memory.streams);
+    let routed =
+        tables::Routed { routers: &routers, streams: &streams, tls: &tls, same_streams, same_tls };
+    let (plan, tables) = tables::make(&routed, settings, &memory.tables, generation);
+    let (certificates, listed_certificates) = if same_tls {
+        (previous.certificates.clone(), previous.listed_certificates.clone())
+    } else {
+        (tls.pairs().cloned().collect(), tls.listed().cloned().collect())
+    };
+    Compiled {
+        plan: Arc::new(plan),
+        digest: digest.text(&report.problems, &streams.digest),
+        report: Arc::new(report),
+        checkers: built.checkers().into_iter().chain(streams.checkers()).collect(),
+        certificates,
+        listed_certificates,
+        memory: Arc::new(Memory {
+            sources,
+            plugins,
+            objects: built,
+            tls,
+            routers: routers.all,
+            streams,
+            tables,
+            digest,
+        }),
+    }
+}

@@ -1,0 +1,116 @@
+//! What the startup configuration says to the compiler.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, LazyLock};
+
+use super::source::Source;
+use crate::config::decode::nearest_of;
+use crate::entrypoint::ports;
+use crate::http::SharedHandler;
+use crate::middleware::plugin::Registry;
+use crate::replica::limits::Limits;
+use crate::replica::sessions::Sessions;
+use crate::router::{self, Syntax};
+use crate::upstream::{Identity, Transport};
+use crate::{plan, tcp};
+
+/// What the startup configuration says to the compiler.
+pub(crate) struct Settings {
+    /// By name.
+    pub(crate) entry_points: BTreeMap<String, Model>,
+    /// Routers of the Gateway API may name ports, which are opened for them.
+    pub(crate) opens_ports: bool,
+    /// Providers whose routers win a tie, best first.
+    pub(crate) precedence: Vec<String>,
+    pub(crate) default_syntax: Syntax,
+    /// `core.defaultRuleSyntax` where it is written: it is shown with routers that name none.
+    pub(crate) written_syntax: Option<String>,
+    /// Routers that ask for different TLS options for one host are disabled.
+    pub(crate) strict_tls_options: bool,
+    /// Objects of the provider `internal`.
+    pub(crate) internal: Arc<Source>,
+    /// Handlers of internal services, by qualified name (`api@internal`).
+    pub(crate) internal_services: HashMap<String, SharedHandler>,
+    /// `default@internal`
+    pub(crate) default_transport: Arc<Transport>,
+    /// `default@internal` of TCP.
+    pub(crate) default_tcp_transport: Arc<tcp::Transport>,
+    /// Who we are to servers that are verified by SPIFFE; `None` where nobody tells.
+    pub(crate) identity: Option<Identity>,
+    /// Requests may be traced: routers and middlewares get spans.
+    pub(crate) traced: bool,
+    /// What limits count by that hold over all peers.
+    pub(crate) limits: Arc<Limits>,
+    /// What `plugin` middlewares can name.
+    pub(crate) plugins: Arc<Registry>,
+    /// Builds services of the type `ai`.
+    pub(crate) ai: Option<Arc<dyn crate::service::ai::options::Builder>>,
+    /// Reads what the matcher `Model` compares, for nested routers.
+    pub(crate) model_reader: router::ModelReader,
+    /// Names of the certificate resolvers that can order.
+    pub(crate) resolvers: BTreeSet<String>,
+    /// Learned sessions, which outlive plans.
+    pub(crate) sessions: Sessions,
+}
+
+impl Settings {
+    /// Logs where a router's `certResolver` does not exist: the router works, with the certificates that there are.
+    pub(super) fn check_resolver(&self, router: &str, name: &str) {
+        if let Some(problem) = self.missing_resolver(name) {
+            tracing::error!(router, "{problem}");
+        }
+    }
+
+    /// What an entry point adds, by a name that routers use: its own, or `web@192.0.2.7` for those who connect to that address
+    /// of the machine. For gateways, a port will do: `:9300`.
+    pub(crate) fn entry_point(&self, name: &str, provider: &str) -> Option<&Model> {
+        if let Some(model) = self.entry_points.get(name) {
+            return Some(model);
+        }
+        let name = plan::near_name(name).map_or(name, |(name, _address)| name);
+        self.entry_points.get(name).or_else(|| {
+            let options = ports::options_of(name);
+            let options = options.filter(|_| self.opens_ports && provider == GATEWAYS)?;
+            Some(if options.is_udp() { &DATAGRAMS } else { &CONNECTIONS })
+        })
+    }
+
+    /// What is wrong if there is no certificate resolver of this name.
+    pub(crate) fn missing_resolver(&self, name: &str) -> Option<String> {
+        if name.is_empty() || self.resolvers.contains(name) {
+            return None;
+        }
+        let known = nearest_of(name, self.resolvers.iter().map(String::as_str));
+        let hint = known.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
+        Some(format!("router uses a nonexistent certificate resolver: there is no `{name}`{hint}"))
+    }
+}
+
+/// The provider whose routers may name ports.
+const GATEWAYS: &str = "kubernetesgateway";
+
+/// What ports add that are no more than that.
+static CONNECTIONS: LazyLock<Model> = LazyLock::new(Model::default);
+
+static DATAGRAMS: LazyLock<Model> = LazyLock::new(|| Model { udp: true, ..Model::default() });
+
+/// What an entry point adds to its routers.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Model {
+    pub(crate) udp: bool,
+    pub(crate) as_default: bool,
+    /// Something else is written that Traefik makes a model of: what is observed, or encoded characters.
+    pub(crate) written: bool,
+    /// Put in front of each router's own.
+    pub(crate) middlewares: Vec<String>,
+    /// For routers without `tls`.
+    pub(crate) tls: Option<router::options::Tls>,
+    pub(crate) observability: router::options::Observability,
+}
+
+impl Model {
+    /// True if routers are changed by it, so that each entry point needs a copy of its own.
+    pub(super) fn changes_routers(&self) -> bool {
+        self.written || !self.middlewares.is_empty() || self.tls.is_some()
+    }
+}

@@ -1,0 +1,89 @@
+//! What compiling TCP and UDP share: their input, and the reports of routers and objects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::compile::object_report::{ObjectReport, RouterReport, Status};
+use crate::compile::settings::Settings;
+use crate::compile::source::{Objects, Source, Sources, no_entry_point};
+use crate::compile::tls::Tls;
+use crate::config::reason::Reason;
+
+/// What they are compiled from.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    pub(super) sources: &'a Sources,
+    pub(super) settings: &'a Settings,
+    pub(super) tls: &'a Tls,
+}
+
+/// What is being found out about a router.
+pub(super) struct Findings {
+    pub(super) status: Status,
+    pub(super) using: Vec<String>,
+    pub(super) errors: Vec<Reason>,
+}
+
+impl Findings {
+    pub(super) fn new() -> Self {
+        Self { status: Status::Enabled, using: Vec::new(), errors: Vec::new() }
+    }
+
+    pub(super) fn disable(&mut self, error: impl Into<Reason>) {
+        self.status = Status::Disabled;
+        self.errors.push(error.into());
+    }
+
+    pub(super) fn warn(&mut self, error: impl Into<Reason>) {
+        self.status = self.status.max(Status::Warning);
+        self.errors.push(error.into());
+    }
+
+    /// Notes on which of `entry_points` the router listens. False where there is none.
+    pub(super) fn listen(
+        &mut self,
+        settings: &Settings,
+        provider: &str,
+        entry_points: &[String],
+        udp: bool,
+    ) -> bool {
+        for entry_point in entry_points {
+            match settings.entry_point(entry_point, provider) {
+                Some(model) if model.udp == udp => self.using.push(entry_point.clone()),
+                _ => self.warn(no_entry_point(entry_point)),
+            }
+        }
+        if self.using.is_empty() {
+            self.disable("no valid entryPoint for this router");
+        }
+        !self.using.is_empty()
+    }
+
+    pub(super) fn report<O>(self, options: O, priority: i64) -> Arc<RouterReport<O>> {
+        Arc::new(RouterReport {
+            options: Arc::new(options),
+            applied: None,
+            status: self.status,
+            using: self.using.into(),
+            errors: self.errors.into(),
+            priority,
+        })
+    }
+}
+
+/// Reports of objects by qualified name, from what went wrong with those that were asked for.
+pub(super) fn reports<O>(
+    sources: &Sources,
+    objects: impl for<'a> Fn(&'a Source) -> &'a Objects<O>,
+    error: impl Fn(&str) -> Option<Reason>,
+) -> BTreeMap<Arc<str>, ObjectReport<O>> {
+    let mut reports = BTreeMap::new();
+    for (provider, source) in sources {
+        for (short, options) in objects(source) {
+            let name: Arc<str> = format!("{short}@{provider}").into();
+            let report = ObjectReport::new(options.clone()).disabled(error(&name).as_ref());
+            reports.insert(name, report);
+        }
+    }
+    reports
+}
