@@ -51,9 +51,13 @@ use crate::upstream::{self, Transport};
 use ending::{Told, leave, serve_until, watch_signals};
 use extensions::Extensions;
 use ports::Ports;
+
 pub(crate) use services::names_of_internal_services;
+
 use services::{api_of_commands, calls, internal_services, rest};
+
 pub(crate) use settings::{settings, unread_authorities};
+
 pub(crate) use sources::providers;
 
 /// Threads of the control plane: Raft has its own, requests never run here.

@@ -5,8 +5,10 @@
 
 use std::cell::Cell;
 use std::io;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::thread::{self, JoinHandle};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use tokio::runtime::{Builder, Handle};
 use tokio::time::{Duration, timeout};
@@ -30,11 +32,6 @@ static COUNT: OnceLock<usize> = OnceLock::new();
 /// Whether a shared table of weak references drops its dead ones before it grows: at each insert that would take quadratic time.
 pub(crate) fn is_sweep_due(entries: usize) -> bool {
     entries.is_power_of_two()
-}
-
-/// Locks what no panic leaves half done.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Number of data-plane cores: `PONTOON_CORES` or the machine's parallelism.
@@ -83,13 +80,13 @@ impl<T> PerCore<T> {
     pub(crate) fn local(&self) -> MutexGuard<'_, T> {
         let cell = self.cells.get(current()).or_else(|| self.cells.first());
         let cell = cell.expect("there is at least one core");
-        cell.0.lock().unwrap_or_else(PoisonError::into_inner)
+        cell.0.lock()
     }
 
     /// All cells in turn, for sums and clean-up.
     pub(crate) fn each(&self, mut look: impl FnMut(&mut T)) {
         for cell in &self.cells {
-            look(&mut cell.0.lock().unwrap_or_else(PoisonError::into_inner));
+            look(&mut cell.0.lock());
         }
     }
 }

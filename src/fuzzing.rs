@@ -20,7 +20,9 @@ use crate::router::{Rule, Syntax, Target, tcp};
 use crate::tls::hello::{self, HELLO_BYTES_MAX, Peeked};
 
 pub use config::{dynamic_config, startup_config};
+
 pub use heads::{cookie, forwarded};
+
 pub use http1::{http1_body, http1_request, http1_response};
 
 /// A rule of a router, in both languages, for requests and for connections: it parses or tells why not, and

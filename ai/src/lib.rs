@@ -24,10 +24,17 @@ mod usage;
 mod writer;
 
 pub use answer::Answer;
+
 pub use call::Call;
+
 pub use failure::{Cause, Failure};
+
 pub use format::Format;
+
 pub use reader::{Progress, Stop};
+
 pub use relay::Relay;
+
 pub use translate::translate;
+
 pub use usage::Usage;

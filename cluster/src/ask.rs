@@ -1,8 +1,10 @@
 //! Asking the leader, or each peer, and answering them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -12,7 +14,6 @@ use crate::base::Base;
 use crate::codec::proto;
 use crate::contacts::Contacts;
 use crate::lead::Lead;
-use crate::lock;
 use crate::questions::{Answer, Answerer, AskError, QUESTION_BYTES_MAX, Question, Whom};
 use crate::reports::Reports;
 
@@ -39,7 +40,7 @@ impl Questions {
 
     /// The last one for a topic counts.
     pub(crate) fn set(&self, whom: Whom, topic: &'static str, answerer: Answerer) {
-        lock(&self.answerers).insert((whom, topic), answerer);
+        self.answerers.lock().insert((whom, topic), answerer);
     }
 
     pub(crate) async fn ask(
@@ -88,7 +89,7 @@ impl Questions {
         if question.bytes.len() > QUESTION_BYTES_MAX {
             return None;
         }
-        let answerer = Arc::clone(lock(&self.answerers).get(&(whom, topic))?);
+        let answerer = Arc::clone(self.answerers.lock().get(&(whom, topic))?);
         let answer = answerer(question)?;
         (answer.len() <= QUESTION_BYTES_MAX).then_some(answer)
     }

@@ -1,10 +1,11 @@
 //! The members, by the newest membership that this peer knows: their names, and the ways to them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::codec::proto;
-use crate::lock;
 use crate::raft::{Peer, Raft};
 use crate::status::Role;
 use crate::transport::client::{Link, Links, Purpose};
@@ -52,7 +53,7 @@ impl Contacts {
 
     /// Remembers the name of a peer that has said who it is.
     pub(crate) fn note_name(&self, peer: &proto::PeerAddress) {
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         if names.len() < NAMES_MAX {
             names.insert(peer.id, peer.name.clone());
         }
@@ -61,7 +62,7 @@ impl Contacts {
     pub(crate) fn name(&self, id: u64) -> String {
         let known = self.members().remove(&id).map(|(peer, _)| peer);
         let known = known.or_else(|| self.initial.get(&id).cloned());
-        let known = known.map(|peer| peer.name).or_else(|| lock(&self.names).get(&id).cloned());
+        let known = known.map(|peer| peer.name).or_else(|| self.names.lock().get(&id).cloned());
         known.unwrap_or_else(|| format!("{id:x}"))
     }
 }

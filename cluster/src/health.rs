@@ -1,7 +1,8 @@
 //! Whether this peer hears the news of its cluster, and if not, why: told to whoever asks it, and to the other peers.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::base::Base;
@@ -57,7 +58,7 @@ impl Health {
     pub(crate) fn hold_elections(&self, why: Hold, held: bool) {
         let bit = why as u8;
         // Locked until Raft is told: of two callers the slower one could else leave elections off for good.
-        let mut holds = crate::lock(&self.holds);
+        let mut holds = self.holds.lock();
         *holds = if held { *holds | bit } else { *holds & !bit };
         self.raft.runtime_config().elect(*holds == 0);
     }

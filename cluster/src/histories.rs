@@ -6,12 +6,13 @@
 //! the majority go on, and the others say that they hold writes which are lost.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::base::Base;
 use crate::codec::{self, proto};
 use crate::contacts::Contacts;
-use crate::lock;
 use crate::raft::LogId;
 use crate::raft::state_machine::Shared;
 use crate::status::Role;
@@ -47,17 +48,17 @@ impl Histories {
 
     /// Notes whether the history of `peer` contradicts that of this one; says whether that is news.
     pub(crate) fn note(&self, peer: u64, contradicts: bool) -> bool {
-        let mut strangers = lock(&self.strangers);
+        let mut strangers = self.strangers.lock();
         if contradicts { strangers.insert(peer) } else { strangers.remove(&peer) }
     }
 
     pub(crate) fn is_stranger(&self, peer: u64) -> bool {
-        lock(&self.strangers).contains(&peer)
+        self.strangers.lock().contains(&peer)
     }
 
     /// The names of those with another history, if they are the majority.
     pub(crate) fn others(&self) -> Option<String> {
-        let strangers = lock(&self.strangers).clone();
+        let strangers = self.strangers.lock().clone();
         if strangers.is_empty() {
             return None;
         }

@@ -1,15 +1,16 @@
 //! Who leads, and whether this peer does so for certain.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use openraft::ServerState;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::contacts::Contacts;
-use crate::lock;
 use crate::raft::Raft;
 use crate::raft::log::LogStore;
 use crate::status::Leadership;
@@ -88,13 +89,13 @@ impl Lead {
             ago => ago,
         };
         let at = ago.and_then(|ms| told_after.checked_sub(Duration::from_millis(ms)));
-        *lock(&self.confirmed) = at.map(|at| (metrics.current_term, at));
+        *self.confirmed.lock() = at.map(|at| (metrics.current_term, at));
     }
 
     /// The term in which this peer leads, if a quorum has certainly confirmed it within one election timeout: no other one can
     /// have been elected before.
     pub(crate) fn confirmed_term(&self) -> Option<u64> {
-        let confirmed = *lock(&self.confirmed);
+        let confirmed = *self.confirmed.lock();
         confirmed.filter(|(_, at)| at.elapsed() <= self.timing.election).map(|(term, _)| term)
     }
 

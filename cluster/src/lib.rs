@@ -48,40 +48,63 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use self::backup::Error as BackupError;
+
 pub use self::command::{
     COMMAND_BYTES_MAX, Command, Expected, Idempotency, LearnScope, LearnSessions, NewSession,
     Operation, PatchDocument, PutDocument, Refusal, Reply, Restore, Revision,
 };
+
 pub use self::map::{Difference, Iter, Map};
+
 pub use self::members::{Change as MemberChange, ChangeError};
+
 pub use self::membership::Error as MembershipError;
+
 pub use self::metrics::{Histogram, Metrics};
+
 use self::peer::Core;
+
 pub use self::proposals::{Applied, ProposeError};
+
 use self::questions::Whom;
+
 pub use self::questions::{Answer, Answerer, AskError, QUESTION_BYTES_MAX, Question};
+
 pub use self::reads::ReadError;
+
 pub use self::recovery::{Error as RecoveryError, Survivor};
+
 pub use self::replica::Replica;
+
 use self::secret::Keyring;
+
 pub use self::secret::{Error as SecretError, check_secrets, new_secret};
+
 pub use self::start::Error;
+
 pub use self::state::{
     Change, ChangeKind, Compacted, Document, Documents, Entry, KeyChange, PEOPLE, SESSIONS_MAX,
     Scope, Session, Sessions, is_internal,
 };
+
 pub use self::status::{Leadership, PeerReport, PeerStatus, Role, Standing, Start, Status};
+
 use self::store::Backend;
+
 pub use self::store::Error as StoreError;
+
 pub use self::transport::tls::Error as TlsError;
+
 pub use self::value::Value;
 
 /// Longest wait for the peer port to close and the files to be let go.
@@ -143,7 +166,7 @@ struct Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.stop.cancel();
-        if let Some(runtime) = lock(&self.runtime).take() {
+        if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_background();
         }
     }
@@ -374,7 +397,7 @@ impl Cluster {
         if stopped.is_err() {
             tracing::warn!("shutdown took too long");
         }
-        if let Some(runtime) = lock(&self.0.runtime).take() {
+        if let Some(runtime) = self.0.runtime.lock().take() {
             runtime.shutdown_background();
         }
     }
@@ -383,9 +406,4 @@ impl Cluster {
 /// The name of the peer whose data a directory holds, if there is one.
 pub fn stored_name(data_dir: &Path) -> Result<Option<String>, MembershipError> {
     Ok(membership::Identity::read(data_dir)?.map(|identity| identity.name))
-}
-
-/// A panic while a lock was held leaves nothing half done here: go on.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -469,6 +469,7 @@ impl Changes {
 
 fn change_to(change: &Change, dry: bool) -> proto::ChangeRequest {
     use proto::change_request::Kind;
+
     let (kind, name) = match change {
         Change::Remove(name) => (Kind::Remove, name.clone()),
         Change::Promote(name) => (Kind::Promote, name.clone()),
@@ -481,6 +482,7 @@ fn change_to(change: &Change, dry: bool) -> proto::ChangeRequest {
 /// A wish as it came from another peer.
 pub(crate) fn change_of(request: &proto::ChangeRequest) -> Option<Change> {
     use proto::change_request::Kind;
+
     let name = request.name.clone();
     match request.kind() {
         Kind::Unspecified => None,
@@ -494,6 +496,7 @@ pub(crate) fn change_of(request: &proto::ChangeRequest) -> Option<Change> {
 /// What came of it, as it goes over the wire.
 pub(crate) fn tried_to(tried: Tried) -> proto::ChangeResponse {
     use proto::change_response::Result;
+
     let (result, reason) = match tried {
         Tried::Done | Tried::Stepped => (Result::Done, String::new()),
         Tried::Stranger => (Result::Stranger, String::new()),
@@ -507,6 +510,7 @@ pub(crate) fn tried_to(tried: Tried) -> proto::ChangeResponse {
 
 fn tried_of(response: &proto::ChangeResponse) -> Tried {
     use proto::change_response::Result;
+
     match response.result() {
         Result::Done => Tried::Done,
         Result::Stranger => Tried::Stranger,

@@ -11,13 +11,13 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
 use crate::codec::proto;
-use crate::lock;
 use crate::raft::Peer;
 use crate::raft::state_machine::Shared;
 use crate::secret;
@@ -312,7 +312,7 @@ impl Acquaintances {
     }
 
     fn known(&self, caller: &proto::Caller) -> Result<Option<u64>, Stranger> {
-        match lock(&self.met).get(&caller.peer) {
+        match self.met.lock().get(&caller.peer) {
             None => Ok(None),
             Some(incarnation) if *incarnation == caller.incarnation => Ok(Some(caller.peer)),
             Some(_) => Err(Stranger::Replaced(caller.peer)),
@@ -330,7 +330,7 @@ impl Acquaintances {
         if let Some(known) = self.known(caller)? {
             return Ok(known);
         }
-        let mut all = lock(&self.met).clone();
+        let mut all = self.met.lock().clone();
         all.insert(caller.peer, caller.incarnation);
         let pair = |(id, incarnation): (&u64, &u64)| [id.to_be_bytes(), incarnation.to_be_bytes()];
         let value = all.iter().flat_map(pair).flatten().collect();
@@ -338,7 +338,7 @@ impl Acquaintances {
         let peer = caller.peer;
         let failed = |error: io::Error| Stranger::Store { peer, reason: error.to_string() };
         self.writer.write(vec![step]).await.map_err(failed)?;
-        *lock(&self.met) = all;
+        *self.met.lock() = all;
         Ok(peer)
     }
 }

@@ -1,8 +1,10 @@
 //! Carrying commands to the leader, and putting them into the log as the leader.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -15,6 +17,7 @@ use crate::codec::{self, proto};
 use crate::command::{COMMAND_BYTES_MAX, Command, Outcome, Proposal, Reply, Revision};
 use crate::contacts::Contacts;
 use crate::lead::Lead;
+use crate::level;
 use crate::metrics::Counters;
 use crate::numbering::Numbering;
 use crate::raft::network::LARGE_BYTES;
@@ -22,7 +25,6 @@ use crate::raft::state_machine::Shared;
 use crate::raft::{Encoded, Raft};
 use crate::timing::{RETRY_PAUSE, Timing};
 use crate::transport::client::{Failure, Purpose};
-use crate::{level, lock};
 
 /// Memory that proposals on their way may hold, in units of [`UNIT`].
 const UNITS: usize = 4096;
@@ -120,7 +122,7 @@ impl Proposals {
     /// Proposes a command, whatever the level of the cluster.
     pub(crate) async fn carry(&self, command: Command) -> Result<Applied, ProposeError> {
         let start = Instant::now();
-        let proposer = lock(&self.numbering).next(&self.shared.read().state.answers);
+        let proposer = self.numbering.lock().next(&self.shared.read().state.answers);
         let message = codec::proposal_to(&Proposal {
             command,
             stamp_ms: 0,
@@ -242,6 +244,6 @@ impl Proposals {
     /// The leader's clock, made to rise with every command.
     fn stamp(&self) -> clock::Stamp {
         let applied = self.shared.read().state.stamp_ms;
-        lock(&self.stamps).next(clock::now_ms(), Instant::now(), applied)
+        self.stamps.lock().next(clock::now_ms(), Instant::now(), applied)
     }
 }

@@ -1,11 +1,13 @@
 //! The replicated state as those see it who write to it and read it. Behind it is either a cluster, or one peer without others,
 //! which carries out the same commands without Raft, and keeps nothing on disk.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::Cluster;
 use crate::clock::{self, Stamps};
 use crate::command::{Command, Idempotency, Outcome, Proposal, Proposer, Reply, Revision};
 use crate::map::Map;
@@ -14,7 +16,6 @@ use crate::raft::log_id;
 use crate::raft::state_machine::{Replicated, Shared};
 use crate::reads::ReadError;
 use crate::state::{Change, Compacted, Documents, Entry, Position, Sessions, State};
-use crate::{Cluster, lock};
 
 /// The term of a peer without others.
 const TERM: u64 = 0;
@@ -142,7 +143,7 @@ impl Alone {
     }
 
     fn apply(&self, command: Command) -> Applied {
-        let mut stamps = lock(&self.stamps);
+        let mut stamps = self.stamps.lock();
         let mut replicated = self.shared.write();
         let index = replicated.applied.map_or(0, |id| id.index) + 1;
         let wall_ms = clock::now_ms();

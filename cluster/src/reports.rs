@@ -1,9 +1,11 @@
 //! What peers tell each other of themselves, who is reachable, and whoever waits for all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -17,13 +19,13 @@ use crate::contacts::Contacts;
 use crate::health::Health;
 use crate::histories::Histories;
 use crate::lead::Lead;
+use crate::level;
 use crate::membership::Identity;
 use crate::raft::Raft;
 use crate::raft::log::LogStore;
 use crate::raft::state_machine::Shared;
 use crate::status::{PeerStatus, Role, Seen, Status, in_force, report_to};
 use crate::transport::client::{Link, Links};
-use crate::{level, lock};
 
 /// A peer heard of this lately is reachable.
 const REACHABLE: Duration = Duration::from_secs(3);
@@ -90,7 +92,7 @@ impl Reports {
 
     /// Peers that have been heard lately, and answered when they were last asked.
     pub(crate) fn reachable(&self) -> Vec<u64> {
-        let seen = lock(&self.seen);
+        let seen = self.seen.lock();
         seen.iter().filter(|(_, seen)| seen.reachable && !seen.silent).map(|(id, _)| *id).collect()
     }
 
@@ -130,7 +132,7 @@ impl Reports {
             return;
         }
         let at = Instant::now();
-        let mut seen = lock(&self.seen);
+        let mut seen = self.seen.lock();
         let before = seen.remove(&peer);
         let back = before.as_ref().is_some_and(|before| !before.reachable);
         // A peer that calls may still be deaf: only its answer, or its restart, ends its silence.
@@ -160,7 +162,7 @@ impl Reports {
         let report = Some(self.own_report());
         let request = proto::ExchangeRequest { report, ..Default::default() };
         let answer = link.exchange(request, EXCHANGE_TIMEOUT).await;
-        if let Some(seen) = lock(&self.seen).get_mut(&id) {
+        if let Some(seen) = self.seen.lock().get_mut(&id) {
             seen.silent = answer.is_err();
         }
         match answer {
@@ -256,7 +258,7 @@ impl Reports {
 
     fn note_lost(&self) {
         let mut lost = Vec::new();
-        for (id, seen) in lock(&self.seen).iter_mut() {
+        for (id, seen) in self.seen.lock().iter_mut() {
             if seen.reachable && seen.at.elapsed() > REACHABLE {
                 seen.reachable = false;
                 lost.push(*id);
@@ -269,7 +271,7 @@ impl Reports {
 
     /// The lowest level of all members; none while one of them has not been heard of lately.
     pub(crate) fn lowest_level(&self) -> Option<u32> {
-        let seen = lock(&self.seen);
+        let seen = self.seen.lock();
         let level = |id: &u64| match seen.get(id) {
             _ if *id == self.identity.id => Some(level::OWN),
             Some(seen) if seen.at.elapsed() <= REACHABLE => Some(seen.report.level.max(1)),
@@ -294,7 +296,7 @@ impl Reports {
                 if id == self.identity.id {
                     continue;
                 }
-                if let Some(seen) = lock(&self.seen).get(&id)
+                if let Some(seen) = self.seen.lock().get(&id)
                     && seen.at.elapsed() <= REACHABLE
                 {
                     peers.push((peer.name, in_force(&seen.report) >= revision));
@@ -338,7 +340,7 @@ impl Reports {
         let mut peers = Vec::new();
         let voters = self.settled_voters();
         for (id, (peer, _)) in self.contacts.members() {
-            let seen = lock(&self.seen).get(&id).cloned();
+            let seen = self.seen.lock().get(&id).cloned();
             let silent = seen.as_ref().is_some_and(|seen| seen.silent);
             let seen = seen.map(|seen| (seen.report, seen.at));
             let seen =

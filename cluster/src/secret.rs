@@ -6,13 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
-
-use crate::lock;
 
 /// Shortest secret, in characters.
 const SECRET_CHARACTERS_MIN: usize = 32;
@@ -223,7 +222,7 @@ impl Keyring {
     }
 
     fn key(&self, id: [u8; ID], salt: [u8; SALT]) -> Result<std::sync::Arc<LessSafeKey>, Error> {
-        let mut keys = lock(&self.keys);
+        let mut keys = self.keys.lock();
         if let Some(key) = keys.get(&(id, salt)) {
             return Ok(key.clone());
         }

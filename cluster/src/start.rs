@@ -1,8 +1,10 @@
 //! Puts a peer together and starts it.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use openraft::{Config, SnapshotPolicy};
 use tokio::net::TcpListener;

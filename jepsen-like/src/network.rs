@@ -6,8 +6,10 @@
 
 mod owner;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use anyhow::Context as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -130,7 +132,7 @@ impl Network {
 
     /// Whose connections are those of a peer from now on.
     pub(crate) fn runs(&self, peer: usize, process: Option<u32>) {
-        let mut processes = lock(&self.processes);
+        let mut processes = self.processes.lock();
         if let Some(known) = processes.get_mut(peer) {
             *known = process;
         }
@@ -143,10 +145,6 @@ impl Network {
         }
         self.runs(to, None);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// What takes connections to one peer.
@@ -167,12 +165,12 @@ impl Relay {
                 sleep(Duration::from_millis(10)).await;
                 continue;
             };
-            let processes = *lock(&self.processes);
+            let processes = *self.processes.lock();
             // Nobody's connection: its process has ended, or it is this program that looks.
             let from = stream.local_addr().ok().and_then(|own| owner::of(client, own, &processes));
             let way = Way { from, to: self.to, links: self.links.clone() };
             let random = Random::new(self.random.next());
-            let mut connections = lock(&self.connections);
+            let mut connections = self.connections.lock();
             while connections.try_join_next().is_some() {}
             connections.spawn(carry(stream, self.address.clone(), way, random));
         }

@@ -5,14 +5,15 @@
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 const OWN: &str = env!("CARGO_BIN_EXE_pontoon-jepsen");
 
 /// One after the other: each has the whole machine.
 fn turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+    TURN.lock()
 }
 
 /// Runs `pontoon-jepsen` with what is asked for. Seeds are fixed, so that the gate does the same each time; `pontoon-jepsen run`

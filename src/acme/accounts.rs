@@ -1,8 +1,9 @@
 //! Accounts at authorities: made once, kept in the documents, used by every leader.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -39,7 +40,7 @@ impl Accounts {
     ) -> Result<Session, Failure> {
         let asked = Instant::now();
         let authority = {
-            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.0.lock();
             all.entry((resolver.name.clone(), directory.to_owned())).or_default().clone()
         };
         // Whoever comes second waits for the first: two accounts would be one too many. If it is down, all have waited.

@@ -84,6 +84,7 @@ mod tests {
     #[test]
     fn a_request_has_the_names_and_a_common_name_unless_told_otherwise() {
         use x509_parser::prelude::FromDer as _;
+
         let names = ["a.test".to_owned(), "*.b.test".to_owned(), "192.0.2.1".to_owned()];
         let common = |options: &Acme, names: &[String]| {
             let key = certificate_key("EC256").unwrap();

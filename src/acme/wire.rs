@@ -5,8 +5,10 @@
 
 use std::collections::HashMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderValue, LINK, RETRY_AFTER, USER_AGENT};
@@ -67,7 +69,7 @@ impl Wire {
     }
 
     fn known(&self) -> MutexGuard<'_, Option<(Instant, Response<Bytes>)>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Sends a request, and gives an answer that says yes. One about a nonce counts as such: the crate tries again.
@@ -102,7 +104,7 @@ impl Wire {
             return Err("it must begin with https://".to_owned());
         }
         let origin = format!("https://{authority}");
-        let mut servers = self.servers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut servers = self.servers.lock();
         if let Some(server) = servers.get(&origin) {
             return Ok(server.clone());
         }
@@ -132,12 +134,12 @@ impl Line {
 
     /// The last answer that said yes.
     pub(crate) fn heard(&self) -> Response<Bytes> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.heard.lock().clone()
     }
 
     /// Until somebody answers again.
     pub(crate) fn forget(&self) {
-        *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Response::default();
+        *self.heard.lock() = Response::default();
     }
 
     async fn ask(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
@@ -149,7 +151,7 @@ impl Line {
         }
         let answer = self.wire.send(Request::from_parts(parts, body)).await?;
         if answer.status().is_success() {
-            *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = answer.clone();
+            *self.heard.lock() = answer.clone();
         }
         Ok(answer.map(Full::new).into())
     }

@@ -1,14 +1,15 @@
 //! The answer cache of all peers: consistent hashing says which of them holds a scope. One that does not answer costs a miss.
 
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use hashring::HashRing;
 use pontoon_cluster::Cluster;
 use tokio::time::Instant;
 
 use super::shard::{Question, Reply, Shard};
-use crate::cores::lock;
 
 /// Of questions to other peers. It never changes: releases differ.
 pub(crate) const TOPIC: &str = "ai-cache";
@@ -33,7 +34,7 @@ pub(crate) struct Cache {
 impl Cache {
     /// `None` for this peer.
     fn owner(&self, scope: &str) -> Option<(&Cluster, String)> {
-        let (cluster, mut ring) = (self.cluster.get()?, lock(&self.ring));
+        let (cluster, mut ring) = (self.cluster.get()?, self.ring.lock());
         ring.take_if(|ring| ring.made.elapsed() > RING_KEPT);
         let ring = ring.get_or_insert_with(|| {
             let (status, mut places) = (cluster.status(), HashRing::new());
@@ -62,7 +63,7 @@ impl Cache {
                 serde_json::to_vec(&question).unwrap_or_default(),
                 ANSWER_TIMEOUT,
             )),
-            None => Err(lock(&self.shard).answer(question)),
+            None => Err(self.shard.lock().answer(question)),
         };
         async move {
             match asked {
@@ -78,7 +79,7 @@ impl Cache {
     /// The replies of all peers in reach, by their names.
     pub(crate) async fn ask_all(&self, own_name: &str, question: Question) -> Vec<(String, Reply)> {
         let bytes = serde_json::to_vec(&question).unwrap_or_default();
-        let mut replies = vec![(own_name.to_owned(), lock(&self.shard).answer(question))];
+        let mut replies = vec![(own_name.to_owned(), self.shard.lock().answer(question))];
         if let Some(cluster) = self.cluster.get() {
             let told = cluster.ask_others(TOPIC, bytes, 4 * ANSWER_TIMEOUT).await;
             replies

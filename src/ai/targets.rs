@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::price;
-use crate::cores::{is_sweep_due, lock};
+use crate::cores::is_sweep_due;
 use crate::service::ai::options::Price;
 use crate::wildcard;
 
@@ -42,7 +44,7 @@ pub(crate) struct Targets {
 
 impl Targets {
     pub(crate) fn add(&self, profile: Profile) -> Arc<Profile> {
-        let (mut profiles, profile) = (lock(&self.profiles), Arc::new(profile));
+        let (mut profiles, profile) = (self.profiles.lock(), Arc::new(profile));
         if is_sweep_due(profiles.len()) {
             profiles.retain(|known| known.strong_count() > 0);
         }
@@ -51,7 +53,7 @@ impl Targets {
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Profile>> {
-        lock(&self.profiles).iter().filter_map(Weak::upgrade).collect()
+        self.profiles.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
     /// The highest price at which `model` may be served.
@@ -65,7 +67,7 @@ impl Targets {
 
     /// True where the target did not rest before.
     pub(crate) fn rest(&self, id: Arc<str>, time: Duration) -> bool {
-        let (mut rests, now) = (lock(&self.rests), Instant::now());
+        let (mut rests, now) = (self.rests.lock(), Instant::now());
         self.has_rests.store(true, Relaxed);
         let until = rests.entry(id).or_insert(now);
         std::mem::replace(until, (*until).max(now + time.min(REST_MAX))) <= now
@@ -76,7 +78,7 @@ impl Targets {
         if !self.has_rests.load(Relaxed) {
             return BTreeMap::new();
         }
-        let (mut rests, now) = (lock(&self.rests), Instant::now());
+        let (mut rests, now) = (self.rests.lock(), Instant::now());
         rests.retain(|_, until| *until > now);
         self.has_rests.store(!rests.is_empty(), Relaxed);
         rests.iter().map(|(id, until)| (id.clone(), *until - now)).collect()

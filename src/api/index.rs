@@ -2,8 +2,10 @@
 //! nobody has asked for a while.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use tokio::runtime;
 use tokio::time::Instant;
@@ -64,7 +66,7 @@ impl Index {
         kind: Kind,
         control: &runtime::Handle,
     ) -> Arc<Prepared> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.0.lock();
         if !std::ptr::eq(kept.report.as_ptr(), Arc::as_ptr(report)) {
             kept.report = Arc::downgrade(report);
             kept.prepared.clear();
@@ -79,7 +81,7 @@ impl Index {
     async fn forget(self) {
         loop {
             tokio::time::sleep(KEPT).await;
-            let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut kept = self.0.lock();
             if kept.asked.is_none_or(|asked| asked.elapsed() >= KEPT) {
                 *kept = Kept::default();
                 return;
@@ -102,7 +104,7 @@ impl Prepared {
 
     /// The places of all, sorted. What is equal stands by names.
     pub(super) fn order(&self, by: By, items: &[Item<'_>]) -> Arc<[usize]> {
-        let mut orders = self.orders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut orders = self.orders.lock();
         orders.entry(by).or_insert_with(|| sorted(by, items)).clone()
     }
 }

@@ -51,6 +51,7 @@ use tokio::runtime;
 use tokio::sync::Semaphore;
 
 pub(crate) use document::OBJECT_KINDS;
+
 use flow::{Addresses, Flow};
 use index::Index;
 use items::{Item, Kind};

@@ -5,8 +5,10 @@
 
 use std::error::Error as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
 
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use sha2::{Digest as _, Sha256};
@@ -135,7 +137,7 @@ impl Tokens {
 
     /// Looks at the file again. Reads it where it is another than the last time: call it where blocking is allowed.
     fn current(&self) -> Arc<[Token]> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.looked.elapsed() < LOOK_INTERVAL {
             return state.tokens.clone();
         }
@@ -341,7 +343,7 @@ mod tests {
         std::fs::write(&path, format!("{ann}\n{bob}\n")).unwrap();
         let tokens = Tokens::open(&path).unwrap();
         let valid = || {
-            tokens.state.lock().unwrap().looked -= LOOK_INTERVAL;
+            tokens.state.lock().looked -= LOOK_INTERVAL;
             ["Bearer a", "Bearer b"].map(|given| tokens.check(&headers(given), Role::Write).is_ok())
         };
         assert_eq!(valid(), [true, true]);

@@ -27,7 +27,9 @@ use crate::config::startup::{Inputs, Loaded, Startup, load, not_built};
 use crate::plan::near_name;
 
 use findings::{Findings, add};
+
 pub(super) use installation::Installation;
+
 use places::{Files, at_option};
 
 /// Objects with the same mistake that are named.

@@ -36,11 +36,17 @@ mod wanted;
 mod withheld;
 
 pub(crate) use compilation::{Compiled, compile};
+
 pub(crate) use hint::HINTS_MAX;
+
 pub(crate) use object_report::{
     ObjectReport, RouterReport, ServiceReport, Status, StreamServiceReport,
 };
+
 pub(crate) use report::Report;
+
 pub(crate) use settings::{Model, Settings};
+
 pub(crate) use source::{Source, Sources};
+
 pub(crate) use streams::Streams;

@@ -18,6 +18,7 @@ use crate::service::{self, Lookup as ServiceLookup, Service};
 use crate::upstream::Transport;
 
 pub(crate) use built::Built;
+
 use built::{DEPTH_MAX, Own, Record, circle, service_user};
 
 /// Builds objects, each at most once.

@@ -9,8 +9,9 @@ use std::collections::HashSet;
 use std::fmt;
 use std::hash::Hash;
 use std::ops::Deref;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
+use parking_lot::Mutex;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -39,7 +40,7 @@ impl<T: ?Sized> Default for Pool<T> {
 impl<T: Eq + Hash + ?Sized> Pool<T> {
     /// The value that is kept for all that are equal to `value`.
     pub(crate) fn get<Q: Borrow<T> + Into<Arc<T>>>(&self, value: Q) -> Arc<T> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if let Some(same) = known.values.get(value.borrow()) {
             return same.clone();
         }
@@ -265,7 +266,7 @@ mod tests {
             (0..700).map(|number| pool.get(&*format!("held {number}"))).collect();
         for number in 0..100_000 {
             pool.get(&*format!("passing {number}"));
-            assert!(pool.0.lock().unwrap().values.len() <= 2 * SWEEP_FROM);
+            assert!(pool.0.lock().values.len() <= 2 * SWEEP_FROM);
         }
         let again = held
             .iter()

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use async_trait::async_trait;
 use pontoon_cluster::{Document, Documents, Expected, PatchDocument, Reply, Revision};
@@ -96,7 +98,7 @@ impl Resolvers {
     }
 
     fn unreadable(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.unreadable.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unreadable.lock()
     }
 
     /// Puts what the resolvers' files hold in force, before anything is served. For a peer alone.
@@ -299,7 +301,7 @@ impl Book for Shelf {
 
     fn asked(&self) -> Arc<Asked> {
         let now = self.view.load();
-        let mut known = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.asked.lock();
         if let Some((_, asked)) = known.as_ref().filter(|(plans, _)| *plans == now.plans) {
             return asked.clone();
         }

@@ -3,8 +3,10 @@
 //! No request waits for it. What is lost on the way costs a part of a limit for a moment, and never lets more pass.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use pontoon_cluster::{Cluster, Question, SecretError};
 use tokio::net::TcpStream;
@@ -14,7 +16,6 @@ use tracing::debug;
 
 use super::shares::Shares;
 use crate::config::startup;
-use crate::cores::lock;
 use crate::replica::limits::message::{self, Grants};
 use crate::replica::limits::{Limits, Timing};
 use crate::task::Group;
@@ -96,7 +97,7 @@ impl Asking {
         if let Ok(members @ 1..) = u32::try_from(peers.len()) {
             self.limits.set_members(members);
         }
-        *lock(&self.desk.members) =
+        *self.desk.members.lock() =
             peers.into_iter().map(|peer| (peer.name, peer.address)).collect();
         let Some(question) = self.limits.question(sent) else { return };
         let asked = self.cluster.ask_leader(TOPIC, question.encode(), self.timing.answer).await;
@@ -124,8 +125,8 @@ struct Desk {
 impl Desk {
     fn answer(&self, asked: &Question<'_>, fingerprint: u64) -> Option<Vec<u8>> {
         let question = message::Question::decode(asked.bytes)?;
-        let names: Vec<String> = lock(&self.members).iter().map(|(name, _)| name.clone()).collect();
-        let mut shares = lock(&self.shares);
+        let names: Vec<String> = self.members.lock().iter().map(|(name, _)| name.clone()).collect();
+        let mut shares = self.shares.lock();
         let now = self.began.elapsed();
         let stands = shares
             .as_ref()
@@ -141,18 +142,18 @@ impl Desk {
     /// Addresses of peers that do not ask, while this one is asked.
     fn silent(&self) -> Vec<(String, String)> {
         let now = self.began.elapsed();
-        let shares = lock(&self.shares);
+        let shares = self.shares.lock();
         let Some((_, shares)) = shares.as_ref() else { return Vec::new() };
         let silent = shares.silent(now);
         if silent.len() == shares.names().len() {
             return Vec::new();
         }
-        let members = lock(&self.members);
+        let members = self.members.lock();
         members.iter().filter(|(name, _)| silent.contains(name)).cloned().collect()
     }
 
     fn gone(&self, name: &str, at: Instant) {
-        if let Some((_, shares)) = lock(&self.shares).as_mut() {
+        if let Some((_, shares)) = self.shares.lock().as_mut() {
             shares.gone(name, at.saturating_duration_since(self.began));
         }
     }

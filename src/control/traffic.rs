@@ -1,12 +1,12 @@
 //! The traffic of all peers: each counts its own, and whoever is asked asks the others.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use pontoon_cluster::Cluster;
 use tokio::time::{Duration, Instant};
 
-use crate::cores::lock;
 use crate::observe::traffic::{Asked, Kind, Series, Told, Traffic};
 
 /// Of questions to other peers. It never changes: releases differ.
@@ -78,7 +78,7 @@ impl Everywhere {
     /// Requests a second of the busiest names of a kind. Who is asked again soon gives the same answer, so that the pages
     /// of a list belong together.
     pub(crate) async fn busiest(&self, kind: Kind) -> Arc<Rates> {
-        if let Some((made, rates)) = lock(&self.busiest).get(&kind)
+        if let Some((made, rates)) = self.busiest.lock().get(&kind)
             && made.elapsed() < ORDER_KEPT
         {
             return rates.clone();
@@ -92,7 +92,7 @@ impl Everywhere {
             }
         }
         let rates = Arc::new(rates);
-        lock(&self.busiest).insert(kind, (Instant::now(), rates.clone()));
+        self.busiest.lock().insert(kind, (Instant::now(), rates.clone()));
         rates
     }
 }

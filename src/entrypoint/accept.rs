@@ -5,8 +5,10 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use futures_util::FutureExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -70,7 +72,7 @@ impl Core {
     }
 
     fn start(&self, socket: TcpStream, ends: Ends, place: OwnedSemaphorePermit) {
-        let batch = self.intake.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let batch = self.intake.lock().next();
         let open = Open::new(&self.entry, place, batch, &self.connections);
         self.connections.spawn(connection(socket, ends, open));
     }
@@ -185,7 +187,7 @@ mod tests {
         let shared = super::super::Shared::new(crate::plan::Handle::default(), None, None);
         let entry = Entry::new("web", &super::super::Options::default(), &shared).unwrap();
         let core = Core::new(&Arc::new(entry), &Arc::new(Places::new(1)), &Handle::current());
-        let batch = core.intake.lock().unwrap().next();
+        let batch = core.intake.lock().next();
         let open =
             Open::new(&core.entry, core.places.try_take().unwrap(), batch, &core.connections);
         let future = connection(socket, Ends { remote: local, local }, open);

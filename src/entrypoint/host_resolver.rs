@@ -12,8 +12,10 @@ mod tests;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use async_trait::async_trait;
 use hickory_resolver::config::{
@@ -191,13 +193,13 @@ impl Inner {
     }
 
     fn known(&self, host: &str) -> Option<Arc<str>> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.lock();
         known.get(host, Instant::now())
     }
 
     fn remember(&self, host: &Arc<str>, flat: Arc<str>, time: Duration) -> Arc<str> {
         let now = Instant::now();
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         known.put(host.clone(), flat.clone(), now, now + time);
         flat
     }

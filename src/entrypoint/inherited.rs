@@ -11,8 +11,9 @@ use std::collections::HashMap;
 use std::env;
 use std::io;
 use std::os::fd::{FromRawFd as _, RawFd};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
+use parking_lot::Mutex;
 use socket2::{Socket, Type};
 use tracing::warn;
 
@@ -26,13 +27,13 @@ type Sockets = HashMap<String, Vec<Socket>>;
 /// Takes the socket of this kind for `name`; `None` where systemd passed none. It is an error if there are several, or
 /// only one that is neither a stream's nor for datagrams.
 pub(super) fn take(name: &str, kind: Type) -> io::Result<Option<Socket>> {
-    let mut sockets = all().lock().unwrap_or_else(PoisonError::into_inner);
+    let mut sockets = all().lock();
     one(sockets.entry(name.to_owned()).or_default(), kind)
 }
 
 /// Says which of the sockets nobody took.
 pub(crate) fn tell_unused() {
-    let sockets = all().lock().unwrap_or_else(PoisonError::into_inner);
+    let sockets = all().lock();
     for (name, _) in sockets.iter().filter(|(_, unused)| !unused.is_empty()) {
         warn!(
             name,

@@ -42,7 +42,9 @@ use tokio::time::Instant;
 use tracing::warn;
 
 pub(crate) use address::{Address, AddressError, Protocol};
+
 pub(crate) use inherited::tell_unused as tell_unused_sockets;
+
 pub(crate) use options::Options;
 
 use self::accept::Core;

@@ -5,8 +5,10 @@
 //! routers, and upgraded ones, stay.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
@@ -82,7 +84,7 @@ impl Places {
     }
 
     fn make_room(&self) {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = self.told.lock();
         let now = Instant::now();
         if told.said.is_none_or(|said| now.duration_since(said) >= SAID_EVERY) {
             told.said = Some(now);
@@ -121,7 +123,7 @@ impl Intake {
         if self.count >= self.places.batch || self.current.0.has_begun() {
             self.current = Arc::new(Batch(Drain::with(&self.stop, &self.closing)));
             self.count = 0;
-            let mut told = self.places.told.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut told = self.places.told.lock();
             told.batches.retain(|batch| batch.strong_count() > 0);
             told.batches.push_back(Arc::downgrade(&self.current));
         }
@@ -168,6 +170,6 @@ mod tests {
         for _ in 0..1000 {
             drop(intake.next());
         }
-        assert!(places.told.lock().unwrap().batches.len() <= 2);
+        assert!(places.told.lock().batches.len() <= 2);
     }
 }

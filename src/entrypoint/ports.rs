@@ -1,7 +1,8 @@
 //! Ports that are open beside the entry points of the startup configuration, since somebody has asked for them.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::address::Address;
 use super::{Options, Protocol, listen};
@@ -10,7 +11,7 @@ use super::{Options, Protocol, listen};
 static OPEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 fn open() -> MutexGuard<'static, BTreeSet<String>> {
-    OPEN.lock().unwrap_or_else(PoisonError::into_inner)
+    OPEN.lock()
 }
 
 /// The name of an entry point that is no more than a port.

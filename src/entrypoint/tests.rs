@@ -1,7 +1,8 @@
 //! Entry points over loopback.
 
-use std::sync::{Barrier, Mutex};
+use std::sync::Barrier;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -47,7 +48,7 @@ impl Observer for Seen {
 
     fn finished(&self, summary: &Summary<'_>) {
         let router = summary.router.map(ToString::to_string);
-        self.0.lock().unwrap().push((summary.status, summary.response_bytes, router));
+        self.0.lock().push((summary.status, summary.response_bytes, router));
     }
 
     fn wants_target(&self) -> bool {
@@ -130,7 +131,7 @@ async fn requests_are_routed_and_told_to_the_observer() {
     assert!(missing.starts_with("HTTP/1.1 404"), "{missing}");
     let panicked = ask(fixture.address, &get("/panic")).await;
     assert!(panicked.starts_with("HTTP/1.1 500"), "{panicked}");
-    let seen = fixture.seen.0.lock().unwrap().clone();
+    let seen = fixture.seen.0.lock().clone();
     let router = Some("all@test".to_owned());
     assert_eq!(seen, [(200, 25, router.clone()), (404, 19, None), (500, 21, router)]);
     fixture.cores.end();
@@ -154,7 +155,7 @@ async fn what_concerns_no_resource_is_answered_here() {
         response = response => assert_eq!(response.unwrap().status(), 501),
         _ = connection => panic!("the connection ended"),
     }
-    assert!(fixture.seen.0.lock().unwrap().is_empty());
+    assert!(fixture.seen.0.lock().is_empty());
     fixture.cores.end();
 }
 
@@ -266,7 +267,7 @@ async fn a_client_that_leaves_early_is_told_as_499() {
     drop(response);
     drop(client);
     assert!(fixture.serving.drain().await);
-    let (status, bytes, _) = fixture.seen.0.lock().unwrap()[0].clone();
+    let (status, bytes, _) = fixture.seen.0.lock()[0].clone();
     assert_eq!((status, bytes), (499, 21), "as many as Traefik would have sent");
     fixture.cores.end();
 }

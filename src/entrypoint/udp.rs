@@ -8,8 +8,10 @@ use std::cell::Cell;
 use std::collections::HashMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use tokio::io::Interest;
@@ -79,7 +81,7 @@ impl Sessions {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Client, mpsc::Sender<Waiting>>> {
-        self.0.by_client.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.by_client.lock()
     }
 
     fn count(&self) -> usize {

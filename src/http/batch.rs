@@ -10,12 +10,13 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::os::fd::AsRawFd as _;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
 
 use self::send::{MESSAGES_MAX, Message, Sender};
 use super::splice::Socket;
-use crate::cores::lock;
 
 /// A batch is sent once it has so many bytes.
 const BYTES_MAX: usize = 64 * 1024;
@@ -67,7 +68,7 @@ impl Queue {
 }
 
 fn flush(queue: &Mutex<Queue>) {
-    let wakers = lock(queue).flush();
+    let wakers = queue.lock().flush();
     wakers.into_iter().for_each(Waker::wake);
 }
 
@@ -101,10 +102,10 @@ struct Ticket(Option<(Arc<Mutex<Queue>>, u64)>);
 impl Ticket {
     fn settle(&mut self) -> Option<Unsent> {
         let (queue, number) = self.0.take()?;
-        if lock(&queue).waiting(number).is_some() {
+        if queue.lock().waiting(number).is_some() {
             flush(&queue);
         }
-        lock(&queue).unsent.remove(&number)
+        queue.lock().unsent.remove(&number)
     }
 }
 
@@ -148,7 +149,7 @@ impl<IO> Batched<IO> {
     /// What has come back so far. The task is woken when something does.
     pub(crate) fn unsent(&mut self, cx: &Context<'_>) -> Option<Unsent> {
         let (queue, number) = self.ticket.0.as_ref()?;
-        let mut queue = lock(queue);
+        let mut queue = queue.lock();
         if let Some(message) = queue.waiting(*number) {
             message.waker.clone_from(cx.waker());
             return None;
@@ -165,7 +166,7 @@ impl<IO: Socket> Batched<IO> {
     pub(crate) fn queue(&mut self, cx: &Context<'_>, parts: &[&[u8]]) -> bool {
         let (Some(socket), None) = (self.io.plain_tcp(), &self.ticket.0) else { return false };
         let Some(shared) = QUEUE.with(|own| own.get().cloned()) else { return false };
-        let mut queue = lock(&shared);
+        let mut queue = shared.lock();
         let before = queue.messages.len();
         if before == 0 {
             // That puts it behind all tasks that are ready.

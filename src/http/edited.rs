@@ -1,8 +1,9 @@
 //! What middlewares have made of a request's headers, for somebody in front of them who asks once more.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use ::http::HeaderMap;
+use parking_lot::Mutex;
 
 /// Among a request's extensions where somebody wants to know its headers as the last middleware left them. Copies of
 /// the request that are sent again tell the same one.
@@ -12,11 +13,11 @@ pub(crate) struct Edited(Arc<Mutex<Option<HeaderMap>>>);
 impl Edited {
     /// A middleware has edited `headers`.
     pub(crate) fn note(&self, headers: &HeaderMap) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(headers.clone());
+        *self.0.lock() = Some(headers.clone());
     }
 
     /// `None` where no middleware has edited any.
     pub(crate) fn latest(&self) -> Option<HeaderMap> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }

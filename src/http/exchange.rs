@@ -1,10 +1,11 @@
 //! One request and its response: what access log, metrics and traces will tell of it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use ::http::HeaderMap;
 use ::http::header::HOST;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::{Connection, Informational};
@@ -143,7 +144,7 @@ impl Exchange {
 
     /// The record, for a moment: never across an await. Nobody else holds it, so this does not wait.
     pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+        self.record.lock()
     }
 
     /// Counts bytes of the request's body.

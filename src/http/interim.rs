@@ -2,11 +2,12 @@
 //! interim responses and time limits.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ::http::header::CONTENT_LENGTH;
 use ::http::{HeaderMap, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Deadline, Deadlines, h2};
 
@@ -55,7 +56,7 @@ impl Interims {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

@@ -40,17 +40,29 @@ use ::http::uri::PathAndQuery;
 use async_trait::async_trait;
 
 pub(crate) use body::{Body, BodyError, Late, Piece, Source};
+
 pub(crate) use connection::{Connection, Noted, TlsSession};
+
 pub(crate) use date::{retry_after, text as date_text};
+
 pub(crate) use drain::{Closing, Drain};
+
 pub(crate) use edited::Edited;
+
 pub(crate) use error::{ConnectReason, NothingSent, ProxyError, Side, plain_text, reason};
+
 pub(crate) use exchange::{Exchange, Record, Translated};
+
 pub(crate) use informational::{Deadline, Deadlines, Informational};
+
 pub(crate) use limited::Limited;
+
 pub(crate) use place::{boxed, pinned};
+
 pub(crate) use request::Request;
+
 pub(crate) use upgrade::{OnUpgrade, UntilEnd, Upgraded, guarded};
+
 pub(crate) use variables::Template;
 
 /// Among a request's extensions: the client's address is not appended to `X-Forwarded-For`.

@@ -1,7 +1,9 @@
 //! What a client has of its own behind the proxy, as long as its connection lasts.
 
 use std::any::Any;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
 
 /// More than so many things are not kept: the first one goes.
 const THINGS_MAX: usize = 8;
@@ -21,8 +23,7 @@ impl Own {
     }
 
     pub(crate) fn put(&self, thing: impl Any + Send) {
-        let mut things =
-            self.0.get_or_init(Mutex::default).lock().unwrap_or_else(PoisonError::into_inner);
+        let mut things = self.0.get_or_init(Mutex::default).lock();
         // Dropped behind the lock.
         let _first = (things.len() >= THINGS_MAX).then(|| things.remove(0));
         things.push(Box::new(thing));
@@ -30,7 +31,7 @@ impl Own {
 
     /// Takes the newest thing of a kind that fits.
     pub(crate) fn take<T: Any>(&self, fits: impl Fn(&T) -> bool) -> Option<T> {
-        let mut things = self.0.get()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut things = self.0.get()?.lock();
         let place = things.iter().rposition(|thing| thing.downcast_ref().is_some_and(&fits))?;
         things.remove(place).downcast().ok().map(|thing| *thing)
     }

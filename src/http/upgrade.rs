@@ -4,8 +4,10 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
+
+use parking_lot::Mutex;
 
 use bytes::{Buf, Bytes};
 use http_body::Body as _;
@@ -118,7 +120,7 @@ impl Future for OnUpgrade {
     type Output = Result<Upgraded, NotUpgraded>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.0.lock();
         let Some(receiver) = slot.as_mut() else {
             return Poll::Ready(Err(NotUpgraded));
         };
@@ -135,7 +137,7 @@ pub(crate) struct UntilEnd(Arc<Mutex<Vec<Box<dyn Send>>>>);
 impl UntilEnd {
     /// `value` is dropped with the tunnel; at once where that has ended already.
     pub(crate) fn keep(self, value: impl Send + 'static) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(value));
+        self.0.lock().push(Box::new(value));
     }
 }
 
@@ -156,8 +158,9 @@ impl fmt::Debug for OnUpgrade {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
 
     #[tokio::test]
     async fn what_was_read_already_comes_first() {

@@ -15,7 +15,9 @@ use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use self::expression::{Condition, Outcome};
+
 pub(super) use self::spool::{Failure, Limits, Whole};
+
 use super::{
     Build, BuildContext, BuildError, Middleware, Next, Shared, broken_off, status_response,
 };

@@ -5,11 +5,12 @@
 mod expression;
 mod metrics;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ::http::StatusCode;
 use async_trait::async_trait;
+use parking_lot::{Mutex, MutexGuard};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -131,7 +132,7 @@ impl Middleware for Breaker {
 
 impl Breaker {
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     fn enter(&self, inner: &mut Inner, state: State) {

@@ -220,6 +220,7 @@ mod tests {
     #[test]
     fn operators_are_those_of_go() {
         use std::cmp::Ordering::{Equal, Greater, Less};
+
         for (text, wanted) in [
             ("<", &[Less][..]),
             ("<=", &[Less, Equal]),

@@ -62,7 +62,9 @@ use crate::http::{
 use crate::replica::limits::{Flights, Identity, Limits, Rate, Rates};
 
 pub(crate) use chain::{Chain, Next};
+
 use rate_limit::Scope;
+
 pub(crate) use traced::Link;
 
 /// Changes a request or its response, or answers itself. One instance serves all requests of the objects that use it.

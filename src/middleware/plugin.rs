@@ -28,6 +28,7 @@ use crate::config::decode::nearest_of;
 use crate::http::{ProxyError, Request, Response, plain_text};
 
 pub(crate) use config::SECRETS;
+
 pub(crate) use on_failure::OnFailure;
 
 /// Options of `plugin`: those of the plugin under its name, exactly one.

@@ -2,13 +2,14 @@
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderName, HeaderValue};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use tokio::time::Instant;
 
@@ -195,11 +196,11 @@ pub(crate) async fn passed(options: &impl Build, request: Request) -> Request {
     let seen = Arc::new(Mutex::new(None));
     let keep = seen.clone();
     let outcome = answered(options, request, move |request| {
-        *keep.lock().unwrap() = Some(request);
+        *keep.lock() = Some(request);
         Ok(Response::new(Body::Empty))
     })
     .await;
-    let seen = seen.lock().unwrap().take();
+    let seen = seen.lock().take();
     seen.unwrap_or_else(|| panic!("not forwarded: {outcome:?}"))
 }
 

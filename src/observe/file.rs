@@ -5,9 +5,10 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -108,7 +109,7 @@ impl Backups {
 
     /// Compresses a backup. What is half done has a name of its own.
     fn pack(&self, backup: &Path) -> io::Result<()> {
-        let _turn = PACKING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = PACKING.lock();
         let name = backup.file_name().unwrap_or_default().to_string_lossy();
         let (half, whole) = (format!("{name}.gz.part"), format!("{name}.gz"));
         let (half, whole) = (self.folder.join(half), self.folder.join(whole));

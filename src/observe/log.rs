@@ -7,11 +7,13 @@
 use std::fmt::Debug;
 use std::io::{self, IsTerminal as _, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use serde_json::{Map, Value};
 use thiserror::Error;
@@ -67,7 +69,7 @@ pub(crate) struct Handle {
 impl Handle {
     /// Starts what sends lines to a collector, once; it ends with the group.
     pub(crate) fn start(&self, tasks: &Group) {
-        let records = self.records.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let records = self.records.lock().take();
         if let Some(records) = records {
             tasks.spawn(records.run(tasks.stop_token()));
         }
@@ -89,7 +91,7 @@ impl Handle {
     /// Opens the file again, after it was moved away.
     pub(crate) fn reopen(&self) {
         let Some(file) = &self.file else { return };
-        let reopened = file.0.lock().unwrap_or_else(PoisonError::into_inner).reopen();
+        let reopened = file.0.lock().reopen();
         if let Err(error) = reopened {
             warn!(%error, "cannot open the log file again");
         }
@@ -256,11 +258,11 @@ struct SharedFile(Arc<Mutex<LineFile>>);
 
 impl Write for SharedFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).write(line)
+        self.0.lock().write(line)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).flush()
+        self.0.lock().flush()
     }
 }
 

@@ -28,9 +28,13 @@ use crate::config::value::IngressMetadata;
 use crate::http::Translated;
 
 pub(crate) use access_log::{is_access_log_format, subject_and_issuer};
+
 pub(crate) use metrics::{Certificate, Kind, Number, ServerUp, Source, family};
+
 pub(crate) use observers::{Error, Observers};
+
 pub(crate) use outlet::{Outlet, Reply};
+
 pub(crate) use protocol::{Protocol, grpc_status};
 
 /// Is told of connections and of requests that have ended. Called on the data plane's cores: it must not wait.

@@ -1,9 +1,10 @@
 //! Access log and metrics together, as the data plane sees them.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -99,7 +100,7 @@ impl Observers {
     /// Starts what sends to others, once; it ends with the group.
     pub(crate) fn start(&self, log: &log::Handle, tasks: &Group) {
         log.start(tasks);
-        let waiting = &mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let waiting = &mut *self.waiting.lock();
         let Waiting { metrics, spans, records } = std::mem::take(waiting);
         if let Some(counted) = &self.metrics {
             for pushed in metrics {

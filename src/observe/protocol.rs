@@ -71,8 +71,9 @@ pub(crate) fn grpc_status(headers: &HeaderMap) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use ::http::header::HeaderName;
+
+    use super::*;
 
     fn headers(name: HeaderName, value: &'static str) -> HeaderMap {
         HeaderMap::from_iter([(name, value.parse().unwrap())])

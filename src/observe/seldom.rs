@@ -1,8 +1,9 @@
 //! Errors that each request meets anew: the same cause stands in the log once in a while, with how often it was met.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use tokio::time::Instant;
 
@@ -15,7 +16,7 @@ const CAUSES_MAX: usize = 100;
 /// many times it was left out since.
 pub(crate) fn due(object: &str, cause: &str) -> Option<u64> {
     static SEEN: Mutex<Seen> = Mutex::new(Seen(BTreeMap::new()));
-    let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut seen = SEEN.lock();
     seen.due(object, cause, Instant::now())
 }
 

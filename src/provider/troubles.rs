@@ -1,8 +1,9 @@
 //! What keeps providers from saying what their sources hold. The log tells it once; who looks later finds it here.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +29,7 @@ pub(crate) struct Trouble {
 }
 
 fn all() -> MutexGuard<'static, BTreeMap<String, Trouble>> {
-    ALL.lock().unwrap_or_else(PoisonError::into_inner)
+    ALL.lock()
 }
 
 /// Notes that a provider starts.

@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hasher as _;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use pontoon_cluster::known_fault::{self, KnownFault};
 use pontoon_cluster::{LearnScope, NewSession, SESSIONS_MAX, Scope as Replicated, Sessions as All};
 use siphasher::sip128::{Hasher128 as _, SipHasher24};
 use tokio::sync::Notify;
 
-use crate::cores::lock;
 use crate::{clock, hashed};
 
 /// Parts of what is noted, each behind a lock of its own.
@@ -91,7 +91,7 @@ struct Note {
 impl Sessions {
     /// The sessions of a service: the same for all plans that it is in.
     pub(crate) fn scope(&self, service: &str, limits: Limits) -> Arc<Scope> {
-        let mut known = lock(&self.0.known);
+        let mut known = self.0.known.lock();
         let scope = if let Some(scope) = known.scopes.get(service) {
             scope.clone()
         } else {
@@ -116,7 +116,7 @@ impl Sessions {
     /// Sets what values are hashed with; only the first time counts.
     pub(crate) fn set_secret(&self, secret: Secret) {
         self.0.secret.get_or_init(|| secret);
-        let scopes: Vec<_> = lock(&self.0.known).scopes.values().cloned().collect();
+        let scopes: Vec<_> = self.0.known.lock().scopes.values().cloned().collect();
         for scope in scopes {
             scope.learn_early();
         }
@@ -128,12 +128,12 @@ impl Sessions {
 
     /// True while a service learns sessions.
     pub(crate) fn are_wanted(&self) -> bool {
-        !lock(&self.0.known).scopes.is_empty()
+        !self.0.known.lock().scopes.is_empty()
     }
 
     /// Takes over what `read` gives, which is what the cluster has applied by now.
     pub(crate) fn follow(&self, read: impl FnOnce() -> All) {
-        let mut known = lock(&self.0.known);
+        let mut known = self.0.known.lock();
         // Read under the lock, so that nothing older comes later.
         let applied = read();
         if applied.now_ms == known.applied.now_ms
@@ -149,7 +149,7 @@ impl Sessions {
 
     /// Figures for metrics: sessions of each service, and how many were dropped for want of room.
     pub(crate) fn figures(&self) -> (Vec<(Arc<str>, usize)>, u64) {
-        let known = lock(&self.0.known);
+        let known = self.0.known.lock();
         let mut counts: BTreeMap<Arc<str>, usize> =
             known.scopes.keys().map(|name| (name.clone(), 0)).collect();
         let applied = known.applied.scopes.iter();
@@ -164,7 +164,7 @@ impl Sessions {
 
     /// What is noted, up to `max` sessions; services that are gone and have nothing noted are forgotten.
     pub(crate) fn noted(&self, max: usize) -> Vec<LearnScope> {
-        let mut known = lock(&self.0.known);
+        let mut known = self.0.known.lock();
         known.scopes.retain(|_, scope| Arc::strong_count(scope) > 1 || scope.has_notes());
         let mut left = max;
         let mut all = Vec::new();
@@ -180,7 +180,7 @@ impl Sessions {
 
     /// Forgets notes that the cluster has applied, whatever it made of them.
     pub(crate) fn settle(&self, reported: &[LearnScope]) {
-        let known = lock(&self.0.known);
+        let known = self.0.known.lock();
         for report in reported {
             if let Some(scope) = known.scopes.get(report.name.as_str()) {
                 scope.settle(&report.sessions);
@@ -208,7 +208,7 @@ impl Scope {
     /// The server of a session, if there is one. Notes that it is used, now and then.
     pub(crate) fn find(&self, key: u128) -> Option<u64> {
         if self.has_notes()
-            && let Some(note) = lock(self.shard(key)).get(&key)
+            && let Some(note) = self.shard(key).lock().get(&key)
         {
             return Some(note.server);
         }
@@ -236,7 +236,7 @@ impl Scope {
 
     /// Remembers which server a client got before there was a secret. It gets the same again as long as the servers stay.
     pub(crate) fn bind_early(&self, value: &[u8], server: u64) {
-        let mut early = lock(&self.early);
+        let mut early = self.early.lock();
         if early.len() < EARLY_MAX && value.len() <= EARLY_BYTES_MAX {
             early.push((value.into(), server));
         }
@@ -248,7 +248,7 @@ impl Scope {
     }
 
     fn learn_early(&self) {
-        for (value, server) in std::mem::take(&mut *lock(&self.early)) {
+        for (value, server) in std::mem::take(&mut *self.early.lock()) {
             if let Some(key) = self.key(&value).filter(|key| self.find(*key).is_none()) {
                 self.note(key, Note { server, instead_of: 0 });
             }
@@ -264,7 +264,7 @@ impl Scope {
     fn note(&self, key: u128, mut note: Note) {
         let fair = (self.sessions_max.load(Relaxed) as usize).div_ceil(SHARDS);
         let shard_max = fair.max(SHARD_NOTES_MIN);
-        let mut shard = lock(self.shard(key));
+        let mut shard = self.shard(key).lock();
         if let Some(before) = shard.get(&key) {
             // The cluster still knows the one before that.
             if note.instead_of == before.server && before.instead_of != 0 {
@@ -294,7 +294,7 @@ impl Scope {
     fn notes(&self, max: usize) -> Vec<NewSession> {
         let mut notes = Vec::new();
         for shard in &self.noted {
-            let shard = lock(shard);
+            let shard = shard.lock();
             let session = |(key, note): (&u128, &Note)| NewSession {
                 key: *key,
                 server: note.server,
@@ -316,7 +316,7 @@ impl Scope {
 
     fn settle(&self, reported: &[NewSession]) {
         for NewSession { key, server, instead_of } in reported {
-            let mut shard = lock(self.shard(*key));
+            let mut shard = self.shard(*key).lock();
             let note = Note { server: *server, instead_of: *instead_of };
             // What was noted since then is still to be reported.
             if shard.get(key) == Some(&note) {

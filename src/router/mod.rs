@@ -10,10 +10,15 @@ pub(crate) mod tcp;
 mod timeouts;
 
 pub(crate) use model_reader::ModelReader;
+
 pub(crate) use options::Options;
+
 pub(crate) use rule::{Rule, Syntax};
+
 pub(crate) use table::{Entry, Table};
+
 pub(crate) use target::{Late, Target, canonical_host};
+
 pub(crate) use timeouts::RespondingTimeouts;
 
 /// The names of matchers in the syntax of v3, of requests or of connections.

@@ -32,11 +32,16 @@ use crate::upstream;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use options::Cookie;
+
 pub(crate) use options::{LoadBalancer, Options, SAME_SITES};
+
 pub(crate) use state::{ServerStatus, State};
+
 #[cfg(any(test, fuzzing))]
 pub(crate) use sticky::Sticky;
+
 pub(crate) use sticky::cookie_name;
+
 pub(crate) use wrapped::{Behind, Endpoint};
 
 /// Answers requests, and tells how its servers are.

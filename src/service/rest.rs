@@ -3,8 +3,9 @@
 //! It says nothing of their health, and whoever has no other server to ask does not care.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use tokio::time::Instant;
 
@@ -24,7 +25,7 @@ pub(crate) struct Rest {
 impl Rest {
     /// The server took no connection. True where it did before: that is news.
     pub(crate) fn begin(&self) -> bool {
-        *self.until.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now() + TIME);
+        *self.until.lock() = Some(Instant::now() + TIME);
         !self.begun.swap(true, Relaxed)
     }
 
@@ -41,7 +42,7 @@ impl Rest {
     }
 
     fn lasts_at(&self, now: Instant) -> bool {
-        self.until.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|until| now < until)
+        self.until.lock().is_some_and(|until| now < until)
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{BuildError, Lookup, Service};
@@ -64,7 +65,7 @@ impl Services {
     }
 
     fn change(&self, name: &str, change: impl FnOnce(&mut State)) {
-        change(&mut self.0[name].state.lock().unwrap());
+        change(&mut self.0[name].state.lock());
     }
 
     pub(super) fn set_up(&self, name: &str, up: bool) {
@@ -81,11 +82,11 @@ impl Services {
 
     /// How many requests each got, by name.
     pub(super) fn hits(&self) -> Vec<(&'static str, usize)> {
-        self.0.iter().map(|(name, fake)| (*name, fake.state.lock().unwrap().bodies.len())).collect()
+        self.0.iter().map(|(name, fake)| (*name, fake.state.lock().bodies.len())).collect()
     }
 
     pub(super) fn bodies(&self, name: &str) -> Vec<String> {
-        self.0[name].state.lock().unwrap().bodies.clone()
+        self.0[name].state.lock().bodies.clone()
     }
 }
 
@@ -116,7 +117,7 @@ impl Handler for Fake {
     async fn handle(&self, mut request: Request) -> Result<Response, ProxyError> {
         request.exchange().record().service = Some(self.name.into());
         let body = request.take_body().collect().await.unwrap().to_bytes();
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.bodies.push(String::from_utf8(body.to_vec()).unwrap());
         if state.status == 0 {
             return Err(ProxyError::Connect { server: self.name.into(), reason: "refused".into() });
@@ -129,7 +130,7 @@ impl Handler for Fake {
 
 impl Service for Fake {
     fn up(&self) -> bool {
-        self.state.lock().unwrap().up
+        self.state.lock().up
     }
 
     fn reports_health(&self) -> Result<(), &'static str> {

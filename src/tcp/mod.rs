@@ -16,10 +16,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 pub(crate) use crate::http::upgrade::Stream;
+
 use crate::tls::Acceptance;
 
 pub(crate) use middleware::{Admission, Middleware};
+
 pub(crate) use service::Service;
+
 pub(crate) use transport::Transport;
 
 /// What a `PostgreSQL` client sends first when it wants TLS.

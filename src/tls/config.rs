@@ -216,6 +216,7 @@ fn suited_provider(options: &Options) -> Result<CryptoProvider, Error> {
 
 fn suite(name: &str) -> Option<rustls::CipherSuite> {
     use rustls::CipherSuite as S;
+
     Some(match name {
         "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256" => S::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
         "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384" => S::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,

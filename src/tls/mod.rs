@@ -14,7 +14,11 @@ mod tables;
 pub(crate) mod tickets;
 
 pub(crate) use accept::{AcceptError, Accepted, Session, accept, accept_as};
+
 pub(crate) use certificate::{Certificates, Pair};
+
 pub(crate) use client_auth::Demand;
+
 pub(crate) use config::{Acceptance, Resumption, VERSIONS, build};
+
 pub(crate) use tables::Tables;

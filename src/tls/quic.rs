@@ -20,7 +20,9 @@ use rustls_pki_types::CertificateDer;
 
 use super::accept::{Session, cipher_name};
 use super::certificate::provider;
+
 pub(crate) use super::config::Error;
+
 use super::hello::{HANDSHAKE_RECORD, HELLO_BYTES_MAX};
 use super::tables::{Choice, Tables};
 

@@ -6,10 +6,11 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{Shared, WeakShared};
+use parking_lot::Mutex;
 
 /// More addresses of one name than this are not tried.
 const ADDRESSES_MAX: usize = 16;
@@ -41,7 +42,7 @@ impl Lookup {
     }
 
     fn ask(&self, question: impl FnOnce() -> Question) -> Shared<Question> {
-        let mut asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut asked = self.0.lock();
         let same = asked.as_ref().and_then(WeakShared::upgrade);
         if let Some(same) = same.filter(|same| same.peek().is_none()) {
             return same;

@@ -33,15 +33,25 @@ mod tunnel;
 use std::future::Future;
 
 pub(crate) use connector::Stream as ServerStream;
+
 pub(crate) use exchange::Server;
+
 pub(crate) use fetch::{FetchError, OUR_NAME, Trailers};
+
 pub(crate) use options::{Certificate, ForwardingTimeouts, Options, PeerCertSan};
+
 pub(crate) use outgoing::{Outgoing, Over};
+
 pub(crate) use outlet::outlet;
+
 pub(crate) use race::{Dial, race};
+
 pub(crate) use spiffe::Identity;
+
 pub(crate) use stream::{StreamServer, StreamTransport, host_and_port};
+
 pub(crate) use tls::{system_authorities, verifier_of_commands};
+
 pub(crate) use transport::{BuildError, Transport};
 
 /// Starts a task on the calling core. It belongs to a connection, and ends with it or with the core's runtime: it is

@@ -4,8 +4,10 @@
 //! shared by requests. A server may turn out to speak either: ALPN says so on each new connection.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -288,7 +290,7 @@ impl Cell {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Takes back an HTTP/1 connection that is ready for another request.

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 pub(super) use self::id::Allowed;
+
 use self::workload::Endpoint;
 use crate::backoff::Backoff;
 use crate::tls::certificate::provider;

@@ -484,6 +484,7 @@ async fn what_is_no_http_is_told_from_silence() {
 #[tokio::test]
 async fn gzip_is_between_us_and_the_server_unless_the_client_names_an_encoding() {
     use std::io::Write as _;
+
     let mut packer = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
     packer.write_all(b"some text").unwrap();
     let packed = packer.finish().unwrap();

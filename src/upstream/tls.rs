@@ -608,6 +608,7 @@ j7FXZk12tYlfUmjFz4ewua8aO/OPdRGH+tSoX5CjBnotW0s3wRhlwmAA
     #[tokio::test]
     async fn certificates_of_version_1_shake_hands() {
         use crate::tls::options::{ClientAuth, Options as Accepting};
+
         let other = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap().cert.pem();
         let file = |text: &str| FileOrContent(text.to_owned());
         let shown = Certificate { cert_file: file(OLD), key_file: file(OLD_KEY) };

@@ -2,8 +2,10 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use rustls_pki_types::ServerName;
 use tracing::error;
@@ -138,7 +140,7 @@ impl Transport {
         host: &str,
         port: u16,
     ) -> Result<Arc<Pool>, &'static str> {
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = self.pools.lock();
         let key = (scheme, host.to_owned(), port);
         if let Some(pool) = pools.get(&key).and_then(Weak::upgrade) {
             return Ok(pool);
@@ -187,7 +189,7 @@ mod tests {
         assert!(!Arc::ptr_eq(&first, &other));
         drop((first, second));
         let third = transport.pool(Scheme::Http, "10.0.0.2", 80).unwrap();
-        let count = transport.pools.lock().unwrap().len();
+        let count = transport.pools.lock().len();
         assert_eq!(count, 2, "the first pool is forgotten");
         drop((third, other));
     }

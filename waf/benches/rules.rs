@@ -9,8 +9,9 @@ mod location;
 
 use std::{fs, time::Duration};
 
-use exchange::{FORM, JSON, encode, get, post};
 use pontoon_waf::{Library, Mode, Options};
+
+use exchange::{FORM, JSON, encode, get, post};
 
 const PROSE: &str = "Hello, I ordered the blue jacket on 12 March and it hasn't arrived yet. Could you tell me \
     where the parcel is? We are away from Friday (for two weeks), so please leave it with our neighbour. ";

@@ -28,8 +28,13 @@ mod transaction;
 mod transform;
 
 pub use error::{Error, Place, Problem};
+
 pub use library::Library;
+
 pub use options::{BodyLimit, Exclusion, Mode, Options, OverLimit};
+
 pub use report::{Match, Refusal, Report};
+
 pub use rules::Rules;
+
 pub use transaction::{RULE_BODY_LIMIT, RULE_BOUNDS, Transaction};

@@ -1,14 +1,13 @@
 //! Operators that are compiled (expressions, phrases, networks), and the cache that shares them.
 
-use std::{
-    collections::{HashMap, VecDeque},
-    net::IpAddr,
-    ops::Range,
-    sync::{Arc, Mutex, PoisonError, Weak},
-};
+use std::collections::{HashMap, VecDeque};
+use std::net::IpAddr;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
 
 use aho_corasick::AhoCorasick;
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use regex_automata::meta::Regex;
 use regex_syntax::{ParserBuilder, hir::Hir};
 
@@ -100,7 +99,7 @@ impl Cache {
         wanted: &[(&Source, &Place)],
     ) -> Result<Arc<Matchers>, Error> {
         let sources: Vec<Source> = wanted.iter().map(|&(source, _)| source.clone()).collect();
-        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.0.lock();
         if let Some(set) =
             shared.sets.iter().filter_map(Weak::upgrade).find(|set| set.sources == sources)
         {
@@ -311,7 +310,7 @@ mod tests {
             compile(&number.to_string());
         }
         assert!(Arc::ptr_eq(&used, &compile("used")));
-        let shared = library.cache.0.lock().unwrap();
+        let shared = library.cache.0.lock();
         assert!(shared.matchers.len().max(shared.sets.len()) <= RECENT_MAX + 2);
     }
 }

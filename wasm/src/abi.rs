@@ -227,6 +227,7 @@ impl Span {
         I: Iterator<Item = &'a [u8]>,
     {
         use std::io::Write as _;
+
         let length = items().map(|item| item.len() + 1).sum();
         if (1..=self.length).contains(&length) {
             let place = memory.get_mut(self.at, length);

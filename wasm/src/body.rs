@@ -1,15 +1,15 @@
 //! Bodies as they enter and leave the host.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::{fmt, mem};
+
+use parking_lot::Mutex;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Frame, SizeHint};
-
-use crate::lock;
 
 pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) type Stream = Pin<Box<dyn http_body::Body<Data = Bytes, Error = BodyError> + Send>>;
@@ -151,7 +151,7 @@ impl http_body::Body for Tee {
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         let polled = ready!(Pin::new(&mut self.body).poll_frame(context));
         if let (Some(Ok(frame)), Some(recording)) = (&polled, self.recording.upgrade()) {
-            let mut recording = lock(&recording);
+            let mut recording = recording.lock();
             if let Some(data) = frame.data_ref() {
                 let data = data.get(..self.room).unwrap_or(data);
                 recording.data.extend_from_slice(data);

@@ -24,18 +24,18 @@ mod state;
 mod ticker;
 mod wasi;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use body::{Body, BodyError};
-pub use error::{Failure, LoadError, Trap};
-pub use module::Module;
-pub use mount::Mount;
-pub use needs::Needs;
-pub use pool::{Pool, Stats};
-pub use session::{Session, Verdict};
-pub use settings::{Limits, Settings};
 
-/// No holder of a lock in this package leaves its value half changed, so poison means nothing.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+pub use error::{Failure, LoadError, Trap};
+
+pub use module::Module;
+
+pub use mount::Mount;
+
+pub use needs::Needs;
+
+pub use pool::{Pool, Stats};
+
+pub use session::{Session, Verdict};
+
+pub use settings::{Limits, Settings};

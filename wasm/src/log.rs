@@ -1,12 +1,11 @@
 //! A guest's lines in the proxy's log, limited in length and rate.
 
-use std::sync::Mutex;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use tokio::time::Instant;
 use tracing::{Level, debug, enabled, error, info, warn};
-
-use crate::lock;
 
 const LINE_BYTES_MAX: usize = 4096;
 /// For all instances of a pool together.
@@ -50,7 +49,7 @@ impl Log {
 
     /// The number of a new line within its second.
     fn count(&self) -> u64 {
-        let mut window = lock(&self.0);
+        let mut window = self.0.lock();
         if window.began.is_none_or(|began| began.elapsed() >= Duration::from_secs(1)) {
             *window = Window { began: Some(Instant::now()), lines: 0 };
         }

@@ -1,9 +1,11 @@
 //! The instances of one guest with one configuration, and the queue before them.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use http::request::Parts;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -11,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::instance::Instance;
 use crate::state::Host;
-use crate::{Body, Failure, Module, Session, Settings, Trap, Verdict, lock};
+use crate::{Body, Failure, Module, Session, Settings, Trap, Verdict};
 
 /// Exponential backoff after a failed start.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -115,7 +117,7 @@ impl Pool {
 
     /// Drops the instances that were not used since the last call, but keeps one.
     pub fn trim(&self) {
-        let mut idle = lock(&self.0.idle);
+        let mut idle = self.0.idle.lock();
         let surplus = idle.unused.min(idle.stack.len().saturating_sub(1));
         let surplus: Vec<_> = idle.stack.drain(..surplus).collect();
         idle.unused = idle.stack.len();
@@ -156,7 +158,7 @@ impl Pool {
 
 impl Shared {
     fn take_idle(&self) -> Option<Box<Instance>> {
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         let instance = idle.stack.pop();
         idle.unused = idle.unused.min(idle.stack.len());
         instance
@@ -183,6 +185,6 @@ impl Lease {
     /// Gives the instance back for other requests.
     pub(crate) fn release(mut self) {
         self.instance.exchange().clear();
-        lock(&self.pool.idle).stack.push(self.instance);
+        self.pool.idle.lock().stack.push(self.instance);
     }
 }

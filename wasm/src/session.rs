@@ -2,12 +2,13 @@
 
 use std::mem;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use http::header::CONTENT_ENCODING;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use http_body::Body as _;
+use parking_lot::Mutex;
 
 use crate::body::{Recording, append_all};
 use crate::content::Content;
@@ -16,7 +17,7 @@ use crate::instance::Instance;
 use crate::message::set_length;
 use crate::module::Reads;
 use crate::pool::Lease;
-use crate::{Body, Failure, lock};
+use crate::{Body, Failure};
 
 /// What a guest has decided about a request.
 pub enum Verdict {
@@ -77,7 +78,7 @@ impl Session {
     pub async fn handle_response(mut self, response: &mut Response<Body>) -> Result<(), Failure> {
         let exchange = self.lease.instance.exchange();
         if let Some(recording) = self.request_body.take() {
-            exchange.request.content = Content::recorded(mem::take(&mut lock(&recording)));
+            exchange.request.content = Content::recorded(mem::take(&mut recording.lock()));
         }
         lend_response(exchange, response)?;
 

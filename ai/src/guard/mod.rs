@@ -6,5 +6,7 @@ mod rules;
 mod window;
 
 pub use entity::Entity;
+
 pub use rules::{Blocked, Mask, Rule, Rules, prose};
+
 pub use window::Window;

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, EntryPayload, LogState, OptionalSend, RaftLogReader, StorageIOError};
@@ -13,7 +15,6 @@ use tokio::sync::watch;
 
 use super::{LogId, RaftEntry, StorageError, Types, Vote};
 use crate::codec::{self, proto};
-use crate::lock;
 use crate::store::writer::Writer;
 use crate::store::{Backend, Error, Step};
 
@@ -199,23 +200,23 @@ impl LogStore {
 
     /// The newest entry known to be committed.
     pub(crate) fn committed(&self) -> u64 {
-        lock(&self.cache).committed.map_or(0, |id| id.index)
+        self.cache.lock().committed.map_or(0, |id| id.index)
     }
 
     /// Up to which entry the log is to go so that it stays small: what state snapshots hold need not stay, but for followers
     /// that are a little behind.
     pub(crate) fn excess(&self) -> Option<u64> {
-        lock(&self.cache).excess(KEPT_BYTES)
+        self.cache.lock().excess(KEPT_BYTES)
     }
 
     /// For whom this peer has voted last, or whom it follows.
     pub(crate) fn vote(&self) -> Option<Vote> {
-        lock(&self.cache).vote
+        self.cache.lock().vote
     }
 
     /// Whether this log holds the entry `id`, as far as it goes back.
     pub(crate) async fn has(&self, id: LogId) -> bool {
-        let purged = lock(&self.cache).purged;
+        let purged = self.cache.lock().purged;
         if purged.is_some_and(|purged| id.index < purged.index || id == purged) {
             return true;
         }
@@ -225,7 +226,7 @@ impl LogStore {
 
     /// Writes the mark of what is committed, if it is not on disk.
     pub(crate) async fn flush(&self) -> std::io::Result<()> {
-        let step = lock(&self.cache).take_committed();
+        let step = self.cache.lock().take_committed();
         match step {
             Some(step) => self.writer.write(vec![step]).await,
             None => Ok(()),
@@ -238,7 +239,7 @@ impl LogStore {
             tracing::debug!(%error, "cannot store what is committed");
         }
         let durable = self.writer.durable();
-        let mut cache = lock(&self.cache);
+        let mut cache = self.cache.lock();
         let committed = cache.committed.map_or(0, |id| id.index);
         cache.shrink(durable.min(committed));
     }
@@ -266,13 +267,13 @@ impl LogStore {
         to: u64,
         bytes_max: usize,
     ) -> Result<Vec<RaftEntry>, StorageError> {
-        let purged = lock(&self.cache).purged;
+        let purged = self.cache.lock().purged;
         let mut next = purged.map_or(from, |purged| from.max(purged.index + 1));
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while next < to && bytes < bytes_max {
             // Looked up after each read of the store: entries may have left memory meanwhile, and none may be missing.
             let first = {
-                let cache = lock(&self.cache);
+                let cache = self.cache.lock();
                 let first = cache.entries.first_key_value().map_or(u64::MAX, |(index, _)| *index);
                 if first <= next {
                     for (_, entry) in cache.entries.range(next..to) {
@@ -352,11 +353,11 @@ impl LogStore {
     /// openraft would have it lead on in its old term. But what it knew to be committed may have been lost with it, and
     /// only an entry of a new term tells it (6.4): until then it would answer linearizable reads from the past.
     pub(crate) async fn step_down(&mut self, id: u64) -> Result<(), StorageError> {
-        let vote = lock(&self.cache).vote;
+        let vote = self.cache.lock().vote;
         match vote {
             Some(vote) if vote.is_committed() && vote.leader_id().voted_for() == Some(id) => {
                 let vote = Vote::new(vote.leader_id().get_term(), id);
-                lock(&self.cache).vote = Some(vote);
+                self.cache.lock().vote = Some(vote);
                 // Nobody waits for it, since the disk may be full: it is written before any later word of this peer, and where it
                 // is lost the next start does the same.
                 self.submit(vec![meta("vote", &codec::vote_to(&vote))]).await
@@ -370,7 +371,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
-        let cache = lock(&self.cache);
+        let cache = self.cache.lock();
         let last_log_id = cache.last.or(cache.purged);
         Ok(LogState { last_purged_log_id: cache.purged, last_log_id })
     }
@@ -385,17 +386,17 @@ impl RaftLogStorage<Types> for LogStore {
             .write(vec![step])
             .await
             .map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?;
-        lock(&self.cache).vote = Some(*vote);
+        self.cache.lock().vote = Some(*vote);
         Ok(())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(lock(&self.cache).vote)
+        Ok(self.cache.lock().vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let waiting = {
-            let mut cache = lock(&self.cache);
+            let mut cache = self.cache.lock();
             cache.committed = committed;
             std::mem::replace(&mut cache.dirty, committed.is_some())
         };
@@ -411,7 +412,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        Ok(lock(&self.cache).committed)
+        Ok(self.cache.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, done: LogFlushed<Types>) -> Result<(), StorageError>
@@ -422,7 +423,7 @@ impl RaftLogStorage<Types> for LogStore {
         let mut steps = Vec::new();
         let last = {
             let durable = self.writer.durable();
-            let mut cache = lock(&self.cache);
+            let mut cache = self.cache.lock();
             for entry in entries {
                 let record = codec::entry_to(&entry).encode_to_vec();
                 steps.push(Step::Append { index: entry.log_id.index, record });
@@ -439,7 +440,7 @@ impl RaftLogStorage<Types> for LogStore {
         let steps = vec![Step::TruncateFrom(id.index)];
         self.writer.write(steps).await.map_err(|error| writing(&error))?;
         let Some(before) = id.index.checked_sub(1) else {
-            let mut cache = lock(&self.cache);
+            let mut cache = self.cache.lock();
             cache.entries.clear();
             cache.sizes.clear();
             cache.last = None;
@@ -448,7 +449,7 @@ impl RaftLogStorage<Types> for LogStore {
         };
         self.writer.set_durable(before);
         let last = {
-            let mut cache = lock(&self.cache);
+            let mut cache = self.cache.lock();
             drop(cache.entries.split_off(&id.index));
             let gone = cache.last.map_or(0, |last| last.index.saturating_sub(before));
             let kept =
@@ -461,13 +462,13 @@ impl RaftLogStorage<Types> for LogStore {
             Some(last) => Some(last),
             None => self.read(before, id.index, 1).await?.first().map(|entry| entry.log_id),
         };
-        lock(&self.cache).last = last;
+        self.cache.lock().last = last;
         Ok(())
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), StorageError> {
         {
-            let mut cache = lock(&self.cache);
+            let mut cache = self.cache.lock();
             cache.purged = Some(id);
             cache.entries = cache.entries.split_off(&(id.index + 1));
             cache.recount();
@@ -507,13 +508,13 @@ mod tests {
         let mut log = LogStore::open(backend, writer).unwrap();
         let entries = [entry(1, 1), entry(2, CACHE_BYTES), entry(3, 1)];
         log.blocking_append(entries.clone()).await.unwrap();
-        let held = |log: &LogStore| lock(&log.cache).entries.keys().copied().collect::<Vec<_>>();
+        let held = |log: &LogStore| log.cache.lock().entries.keys().copied().collect::<Vec<_>>();
         log.settle().await;
         assert_eq!(held(&log), [1, 2, 3], "it is not committed");
         log.save_committed(Some(entries[2].log_id)).await.unwrap();
         log.settle().await;
         assert_eq!(held(&log), [3]);
-        assert_eq!(lock(&log.cache).bytes, size(&entries[2]));
+        assert_eq!(log.cache.lock().bytes, size(&entries[2]));
         assert_eq!(log.try_get_log_entries(1..4).await.unwrap(), entries);
     }
 
@@ -536,7 +537,7 @@ mod tests {
         // What is deleted is gone when something is written after it.
         log.blocking_append([entries[3].clone()]).await.unwrap();
         let reopened = LogStore::open(backend, writer).unwrap();
-        assert_eq!(lock(&reopened.cache).sizes, lock(&log.cache).sizes);
+        assert_eq!(reopened.cache.lock().sizes, log.cache.lock().sizes);
     }
 
     /// What left memory while older entries were read from the store was missing between those and the rest: a follower
@@ -552,7 +553,7 @@ mod tests {
         log.save_committed(last).await.unwrap();
         log.settle().await;
         let mut reader = log.clone();
-        let forget = async { drop(lock(&log.cache).entries.pop_first()) };
+        let forget = async { drop(log.cache.lock().entries.pop_first()) };
         let (read, ()) = tokio::join!(reader.try_get_log_entries(1..9), forget);
         let read: Vec<u64> = read.unwrap().iter().map(|entry| entry.log_id.index).collect();
         assert_eq!(read, [1, 2, 3, 4, 5, 6, 7, 8]);

@@ -1,9 +1,11 @@
 //! The state machine as openraft drives it: in memory, with its state snapshot in the store.
 
 use std::io::Cursor;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use arc_swap::ArcSwap;
 use openraft::storage::RaftStateMachine;
@@ -19,7 +21,6 @@ use super::reigns::Reigns;
 use super::{LogId, RaftEntry, SnapshotMeta, StorageError, StoredMembership, Types, log};
 use crate::codec::{self, proto};
 use crate::command::{Outcome, Revision};
-use crate::lock;
 use crate::metrics::Counters;
 use crate::state::{Documents, Position, State};
 use crate::store::{self, Backend};
@@ -87,11 +88,11 @@ impl Shared {
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Replicated> {
-        self.replicated.read().unwrap_or_else(PoisonError::into_inner)
+        self.replicated.read()
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Replicated> {
-        self.replicated.write().unwrap_or_else(PoisonError::into_inner)
+        self.replicated.write()
     }
 
     pub(crate) fn documents(&self) -> Arc<Documents> {
@@ -232,7 +233,7 @@ impl StateMachine {
         let save = move || {
             let mut told = false;
             loop {
-                let mut current = lock(&current);
+                let mut current = current.lock();
                 if current.as_ref().is_some_and(|known| known.last_log_id > meta.last_log_id) {
                     return Ok(bytes);
                 }
@@ -342,7 +343,7 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
         let (backend, current) = (Arc::clone(&self.backend), Arc::clone(&self.current));
         let load = move || {
-            let current = lock(&current);
+            let current = current.lock();
             let Some(meta) = current.clone() else { return Ok(None) };
             let bytes = backend.load_state()?;
             Ok(bytes.map(|bytes| Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }))

@@ -15,15 +15,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::answers::Known;
+
 pub(crate) use self::answers::{Answers, PeerAnswers, Remembered};
+
 use self::documents::Context;
+
 pub(crate) use self::documents::Store;
+
 pub use self::documents::{
     Change, ChangeKind, Document, Documents, Entry, KeyChange, PEOPLE, is_internal,
 };
+
 pub use self::history::Compacted;
+
 pub(crate) use self::history::History;
+
 pub use self::sessions::{SESSIONS_MAX, Scope, Session, Sessions};
+
 use crate::command::{
     Command, Idempotency, Operation, Outcome, Proposal, PutDocument, Refusal, Reply, Restore,
     Revision,

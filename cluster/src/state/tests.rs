@@ -338,6 +338,7 @@ proptest! {
         cut in 0..40_usize,
     ) {
         use prost::Message as _;
+
         let (mut one, mut other) = (State::default(), State::default());
         for (at, proposal) in proposals.iter().enumerate() {
             if at == cut {

@@ -9,14 +9,15 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::stand_in::StandIn;
 use super::witness::Witness;
 use super::{Backend, Error, LOG_FOLDER, Record, Step, file_error, replace_file};
-use crate::lock;
 use crate::secret::Keyring;
 
 const SEGMENT_BYTES: usize = 8 << 20;
@@ -208,7 +209,7 @@ impl Disk {
             }
         }
         let disk = Self::with_open(directory, keyring, Open::copy(directory)?);
-        *lock(&disk.owed) = owed;
+        *disk.owed.lock() = owed;
         Ok(disk)
     }
 
@@ -233,12 +234,12 @@ impl Disk {
         let trial = directory.join("trial");
         replace_file(&trial, &[&[0; 4096]])?;
         fs::remove_file(&trial).map_err(file_error("remove", &trial))?;
-        let mut owed = lock(&self.owed);
+        let mut owed = self.owed.lock();
         if let Some((path, bytes)) = &*owed {
             replace_file(path, &[bytes])?;
             *owed = None;
         }
-        let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.write();
         if self.closed.load(Ordering::Acquire) {
             return Err(Error::Closed);
         }
@@ -274,7 +275,7 @@ impl Disk {
     /// What is open; waits while it is opened anew.
     fn opened(&self) -> Result<RwLockReadGuard<'_, Option<Open>>, Error> {
         loop {
-            let guard = self.open.read().unwrap_or_else(PoisonError::into_inner);
+            let guard = self.open.read();
             if self.closed.load(Ordering::Acquire) {
                 return Err(Error::Closed);
             }
@@ -553,7 +554,7 @@ impl Backend for Disk {
 
     fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        drop(self.open.write().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.open.write().take());
     }
 }
 

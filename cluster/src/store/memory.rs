@@ -1,10 +1,10 @@
 //! The store in memory, for tests: the same behaviour without a disk.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 use super::{Backend, Error, Record, Step};
-use crate::lock;
 
 #[derive(Default)]
 struct Content {
@@ -18,7 +18,7 @@ pub(crate) struct Memory(Mutex<Content>);
 
 impl Backend for Memory {
     fn write(&self, steps: &[Step]) -> Result<(), Error> {
-        let mut content = lock(&self.0);
+        let mut content = self.0.lock();
         for step in steps {
             match step {
                 Step::Append { index, record } => {
@@ -38,7 +38,7 @@ impl Backend for Memory {
 
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<Record>, Error> {
         let mut bytes = 0;
-        let content = lock(&self.0);
+        let content = self.0.lock();
         let mut records = Vec::new();
         for (index, record) in content.log.range(from..to) {
             records.push((*index, record.clone()));
@@ -51,20 +51,20 @@ impl Backend for Memory {
     }
 
     fn last(&self) -> Result<Option<u64>, Error> {
-        Ok(lock(&self.0).log.keys().next_back().copied())
+        Ok(self.0.lock().log.keys().next_back().copied())
     }
 
     fn meta(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
-        Ok(lock(&self.0).meta.get(name).cloned())
+        Ok(self.0.lock().meta.get(name).cloned())
     }
 
     fn save_state(&self, state: &[u8]) -> Result<(), Error> {
-        lock(&self.0).state = Some(state.to_vec());
+        self.0.lock().state = Some(state.to_vec());
         Ok(())
     }
 
     fn load_state(&self) -> Result<Option<Vec<u8>>, Error> {
-        Ok(lock(&self.0).state.clone())
+        Ok(self.0.lock().state.clone())
     }
 
     fn close(&self) {}

@@ -124,6 +124,7 @@ impl Error {
     /// There is no room, or the disk can only be read.
     pub(crate) fn is_for_want_of_room(&self) -> bool {
         use std::io::ErrorKind::{FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+
         let (Self::File { source, .. } | Self::Database { source: sled::Error::Io(source), .. }) =
             self
         else {

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -20,7 +22,6 @@ use super::tls::{PEER_NAME, Tls};
 use super::{CONNECTION_WINDOW, MESSAGE_BYTES_MAX, STREAM_WINDOW};
 use crate::codec::proto;
 use crate::codec::proto::peers_client::PeersClient;
-use crate::lock;
 use crate::membership::{Acquaintances, Stranger};
 use crate::raft::Peer;
 
@@ -175,10 +176,10 @@ impl Links {
 
     /// The way to a peer, opened once.
     pub(crate) fn kept(&self, purpose: Purpose, target: u64, peer: &Peer) -> Link {
-        let noted = lock(&self.noted).get(&target).cloned();
+        let noted = self.noted.lock().get(&target).cloned();
         let noted = noted.filter(|(then, _)| *then == peer.address).map(|(_, address)| address);
         let address = noted.unwrap_or_else(|| peer.address.clone());
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         match kept.get(&(purpose, target)) {
             Some((known, link)) if *known == address => link.clone(),
             _ => {
@@ -194,13 +195,13 @@ impl Links {
     /// A member says that it is at `address`. It is called there from now on, until the membership says something new: all
     /// peers may have moved, and then no leader can be found at the old addresses.
     pub(crate) fn note(&self, id: u64, member: &Peer, address: &str) {
-        lock(&self.noted).insert(id, (member.address.clone(), address.to_owned()));
+        self.noted.lock().insert(id, (member.address.clone(), address.to_owned()));
     }
 
     /// Lets go of the ways to peers that are no members any more.
     pub(crate) fn keep(&self, member: impl Fn(u64) -> bool) {
-        lock(&self.kept).retain(|(_, id), _| member(*id));
-        lock(&self.noted).retain(|id, _| member(*id));
+        self.kept.lock().retain(|(_, id), _| member(*id));
+        self.noted.lock().retain(|id, _| member(*id));
     }
 
     /// Says to whoever is at an address where this peer is.

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use tokio::time::Instant;
 
-use crate::lock;
 use crate::metrics::Counters;
 
 /// Somebody who goes on trying is named again after this time.
@@ -46,7 +47,7 @@ impl Refusals {
     }
 
     fn is_news(&self, who: &str, now: Instant) -> bool {
-        let mut named = lock(&self.named);
+        let mut named = self.named.lock();
         if named.get(who).is_some_and(|at| now < *at + SILENCE) {
             return false;
         }

@@ -58,6 +58,7 @@ mod tests {
     /// What `tests/run --quick` leaves out.
     mod real_peers {
         use std::fs::File;
+
         use std::io::Write as _;
 
         use super::super::{cut, disk};

@@ -3,11 +3,11 @@
 //! Keys need no more rights than lego's page names: `POST` and `DELETE` on `/domain/zone/*`.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
 use async_trait::async_trait;
 use aws_lc_rs::digest;
 use http::Method;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::api::{Api, FORM, Lent, Refused, escaped, form, granted, text_at, within};
@@ -147,14 +147,14 @@ impl Records for Ovh {
         });
         let added = self.call(Method::POST, &format!("{zone}/record"), record).await?;
         let id = added.get("id").map(ToString::to_string).unwrap_or_default();
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner).insert(txt.value.clone(), id);
+        self.ids.lock().insert(txt.value.clone(), id);
         self.call(Method::POST, &format!("{zone}/refresh"), Value::Null).await?;
         Ok(())
     }
 
     async fn remove(&self, txt: &Txt<'_>) -> Result<(), String> {
         let zone = format!("/domain/zone/{}", escaped(txt.zone.trim_end_matches('.')));
-        let known = self.ids.lock().unwrap_or_else(PoisonError::into_inner).remove(&txt.value);
+        let known = self.ids.lock().remove(&txt.value);
         let id = match known {
             Some(id) => id,
             None => match self.find(txt, &zone).await? {

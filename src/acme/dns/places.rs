@@ -2,8 +2,10 @@
 //! nobody remembers it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep_until};
@@ -26,7 +28,7 @@ impl Places {
     }
 
     fn taken(&self) -> MutexGuard<'_, HashMap<String, OwnedMutexGuard<Last>>> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.taken.lock()
     }
 
     /// Waits until `value` may stand at `place`, and keeps others away from it.
@@ -36,7 +38,7 @@ impl Places {
             return;
         }
         let turn = {
-            let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.all.lock();
             // Those that nobody waits for and nobody remembers.
             all.retain(|_, last| {
                 let unused = last.try_lock().is_ok_and(|last| self.until(*last) <= Instant::now());
@@ -86,6 +88,6 @@ mod tests {
         places.free("two");
         tokio::time::sleep(PAUSE * 2).await;
         places.take("z", "three").await;
-        assert!(!places.all.lock().unwrap().contains_key("x"), "it is forgotten");
+        assert!(!places.all.lock().contains_key("x"), "it is forgotten");
     }
 }

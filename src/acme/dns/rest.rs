@@ -5,12 +5,12 @@
 //! provider calls the record. Names in capitals are environment variables.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::Method;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::api::{Api, FORM, Refused, escaped, within};
@@ -231,14 +231,14 @@ impl Records for Rest {
         if let Some(id) = id.and_then(|id| answer.pointer(id)) {
             // One of them tells a path that ends with it.
             let id = text_of(id).rsplit('/').next().unwrap_or_default().to_owned();
-            self.ids.lock().unwrap_or_else(PoisonError::into_inner).insert(txt.value.clone(), id);
+            self.ids.lock().insert(txt.value.clone(), id);
         }
         Ok(())
     }
 
     async fn remove(&self, txt: &Txt<'_>) -> Result<(), String> {
         let zone = self.zone(txt).await?;
-        let mut id = self.ids.lock().unwrap_or_else(PoisonError::into_inner).remove(&txt.value);
+        let mut id = self.ids.lock().remove(&txt.value);
         let needs_id = [self.description.remove.1, self.description.remove.2];
         if id.is_none() && needs_id.iter().any(|text| text.contains("<id>")) {
             let Some(search) = &self.description.record else {

@@ -2,8 +2,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "tasks end with the runtime of their test")]
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -65,7 +67,7 @@ impl Provider {
                     while let Some(one) = read(&mut stream).await {
                         let (status, body) =
                             answer(&one).unwrap_or_else(|| (404, r#"{"error":"none"}"#.to_owned()));
-                        seen.lock().unwrap().push(one);
+                        seen.lock().push(one);
                         let length = body.len();
                         let head = format!(
                             "HTTP/1.1 {status} X\r\nx-subject-token: of-cloud\r\ncontent-length: {length}\r\n\r\n"
@@ -80,7 +82,7 @@ impl Provider {
 
     /// All that it was asked since the last question.
     pub(super) fn asked(&self) -> Vec<Asked> {
-        std::mem::take(&mut self.asked.lock().unwrap())
+        std::mem::take(&mut self.asked.lock())
     }
 
     pub(super) fn calls(&self) -> Vec<String> {

@@ -1,8 +1,9 @@
 //! What is kept between two looks.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use pontoon_cluster::Revision;
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ pub(super) struct Last {
 }
 
 impl Diagnosis {
-    pub(super) fn last(&self) -> std::sync::MutexGuard<'_, Last> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn last(&self) -> parking_lot::MutexGuard<'_, Last> {
+        self.last.lock()
     }
 }

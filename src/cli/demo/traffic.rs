@@ -2,8 +2,10 @@
 //! next, as browsers do with a name that has several addresses.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use ::http::{Request, StatusCode, header};
 use bytes::Bytes;
@@ -69,7 +71,7 @@ impl Traffic {
     }
 
     fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     async fn ask_on(&self, mut peers: Vec<Peer>) {

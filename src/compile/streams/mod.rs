@@ -20,6 +20,7 @@ use crate::config::reason::Reason;
 use crate::service::health::Checker;
 
 pub(crate) use tcp::Tcp;
+
 pub(crate) use udp::Udp;
 
 /// What came of them.

@@ -18,7 +18,9 @@ use serde::forward_to_deserialize_any;
 
 use super::node::{Document, Entry, Format, Kind, Node, Position, Scalar, Value};
 use access::{MapEntries, Pieces, StructEntries};
+
 pub(crate) use error::{Error, nearest, nearest_of};
+
 use error::{Failure, Finding, without_value};
 use scalar::ScalarDecoder;
 

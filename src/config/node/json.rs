@@ -61,6 +61,7 @@ fn node(raw: &RawValue, lines: &Lines<'_>, depth: usize) -> Result<Node, Problem
 impl From<serde_json::Value> for Node {
     fn from(value: serde_json::Value) -> Self {
         use serde_json::Value as Json;
+
         let position = Position::default();
         let value = match value {
             Json::Null => Value::Null,

@@ -23,13 +23,18 @@ use crate::config::value::Duration;
 use crate::observe::options::{AccessLog, Log, Metrics, Tracing};
 
 pub(crate) use check::unknown;
+
 pub(crate) use cluster::Cluster;
+
 pub(crate) use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
+
 pub(crate) use not_built::not_built;
+
 pub(crate) use options::{
     Api, Core, Experimental, Global, Hub, Ocsp, Ping, Plugin, PluginSettings, ServersTransport,
     Spiffe, TcpServersTransport, Waf,
 };
+
 pub(crate) use providers::{PRECEDENCE, Providers};
 
 /// The entry point that internal routers are on, unless said otherwise.

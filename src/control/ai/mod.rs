@@ -19,7 +19,6 @@ use crate::ai::keys::KeyOptions;
 use crate::ai::statistics::Summary;
 use crate::ai::{body, cache};
 use crate::config::startup::Startup;
-use crate::cores::lock;
 use crate::task::Group;
 
 /// The document of keys that were made through the API, by their names.
@@ -59,7 +58,7 @@ pub(crate) fn start(gateway: &Arc<Gateway>, startup: &Startup, store: &Store, ta
     let Some(cluster) = store.cluster() else { return };
     gateway.cache.cluster.get_or_init(|| cluster.clone());
     answer(cluster, gateway, cache::TOPIC, |gateway, question| {
-        lock(&gateway.cache.shard).answer(question)
+        gateway.cache.shard.lock().answer(question)
     });
     answer(cluster, gateway, budgets::TOPIC, budgets::answer);
     answer(cluster, gateway, SUMMARY, |gateway, ()| gateway.statistics.summary());
@@ -150,7 +149,7 @@ async fn sweep(gateway: Arc<Gateway>) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         gateway.budgets.sweep();
-        lock(&gateway.cache.shard).expire();
+        gateway.cache.shard.lock().expire();
     }
 }
 

@@ -6,8 +6,10 @@ use std::collections::HashMap;
 use std::fmt;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use pontoon_cluster::Cluster;
@@ -101,7 +103,7 @@ struct Shelf(Mutex<HashMap<Digest, Entry>>);
 
 impl Shelf {
     fn lock(&self) -> MutexGuard<'_, HashMap<Digest, Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn answer(&self, own_name: &str, question: &[u8]) -> Option<Vec<u8>> {

@@ -84,7 +84,7 @@ async fn a_message_leaves_before_its_socket_is_closed_by_any_thread() {
     let both = (queued(one, "last words"), queued(full, vec![7; TOO_MUCH]));
     std::thread::spawn(|| drop(both)).join().unwrap();
     QUEUE.with(|own| {
-        let queue = lock(own.get().unwrap());
+        let queue = own.get().unwrap().lock();
         assert_eq!((queue.messages.len(), queue.unsent.len()), (0, 0));
     });
     assert_eq!(rest_of(far).await, b"last words");

@@ -194,9 +194,10 @@ fn parse_size(line: &[u8]) -> Result<u64, DecodeError> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::super::encode::{put_chunk_size, put_trailers};
     use super::*;
-    use proptest::prelude::*;
 
     /// Data, trailers, what was left over, and whether the body had ended.
     type Decoded = (Vec<u8>, Option<HeaderMap>, Vec<u8>, bool);

@@ -41,7 +41,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tracing::debug;
 
 use self::connection::{Connection, Error};
+
 pub(super) use self::head::{complete, remove_foreign};
+
 use super::{Body, Drain, Informational, Response};
 use crate::timer::Timer;
 

@@ -1,9 +1,11 @@
 //! Which requests of a connection are to be polled. A request keeps the waker of its place, and the next one has it
 //! again: in the common case waking costs no memory, and no way through the runtime.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Wake, Waker};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Places that were woken.
 #[derive(Default)]
@@ -18,7 +20,7 @@ struct State {
 
 impl Ready {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The connection is being polled.
@@ -91,7 +93,7 @@ mod tests {
 
     impl Wake for Count {
         fn wake(self: Arc<Self>) {
-            *self.0.lock().unwrap() += 1;
+            *self.0.lock() += 1;
         }
     }
 
@@ -113,7 +115,7 @@ mod tests {
         assert!(ready.sleep(&cx));
         bells[1].ring();
         bells[0].ring();
-        assert_eq!(*woken.0.lock().unwrap(), 1);
+        assert_eq!(*woken.0.lock(), 1);
         places.clear();
         ready.take(&mut places);
         assert_eq!(places, [1, 0]);

@@ -3,9 +3,10 @@
 #![expect(clippy::disallowed_methods, reason = "tasks end with the runtime of their test")]
 
 use std::pin::Pin;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
+
+use parking_lot::Mutex;
 
 use ::h2::Reason;
 use ::h2::client::{self, SendRequest};
@@ -50,7 +51,7 @@ struct Counted(Arc<Shared>);
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        *self.0.dropped.lock().unwrap() += 1;
+        *self.0.dropped.lock() += 1;
     }
 }
 
@@ -410,7 +411,7 @@ async fn a_request_that_is_taken_back_is_dropped() {
     assert!(fixture.ask(Method::GET, "/", "").await.is_ok());
     drop(response);
     let deadline = Instant::now() + Duration::from_secs(30);
-    while *fixture.shared.dropped.lock().unwrap() == 0 {
+    while *fixture.shared.dropped.lock() == 0 {
         assert!(Instant::now() < deadline, "the request was not dropped");
         assert!(fixture.ask(Method::GET, "/", "").await.is_ok());
     }

@@ -4,8 +4,10 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use bytes::{Buf, Bytes};
 use quinn::{ReadError, RecvStream, VarInt};
@@ -236,7 +238,7 @@ impl Incoming {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

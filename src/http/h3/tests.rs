@@ -4,7 +4,6 @@
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Mutex;
 
 use ::h3::client::SendRequest;
 use ::http::header::{CONTENT_LENGTH, HeaderValue};
@@ -12,6 +11,7 @@ use ::http::{HeaderMap, Method, Request, StatusCode};
 use bytes::{Buf, Bytes};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, StreamBody};
+use parking_lot::Mutex;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, ServerConfig};
 use rustls_pki_types::PrivatePkcs8KeyDer;
@@ -46,7 +46,7 @@ struct Counted(Arc<Service>);
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        *self.0.dropped.lock().unwrap() += 1;
+        *self.0.dropped.lock() += 1;
     }
 }
 
@@ -63,7 +63,7 @@ async fn answer(
     match parts.uri.path() {
         "/gate" => {
             let _counted = Counted(shared.clone());
-            *shared.begun.lock().unwrap() += 1;
+            *shared.begun.lock() += 1;
             shared.gate.notified().await;
             Response::new(Body::from("open"))
         }
@@ -90,12 +90,12 @@ async fn answer(
         "/broken" => frames([Ok(Frame::data(Bytes::from_static(b"data"))), Err("broken".into())]),
         "/panic" => panic!("a service of the test"),
         path if path.starts_with("/read") => {
-            *shared.begun.lock().unwrap() += 1;
+            *shared.begun.lock() += 1;
             let read = body.collect().await;
             let answer = match &read {
                 Ok(all) => all.trailers().map_or(0, HeaderMap::len).to_string(),
                 Err(error) => {
-                    let mut broken = shared.broken.lock().unwrap();
+                    let mut broken = shared.broken.lock();
                     broken.insert(path.to_owned(), error.to_string());
                     error.to_string()
                 }
@@ -327,9 +327,9 @@ async fn a_request_that_is_taken_back_is_dropped() {
     let mut fixture = fixture(settings()).await;
     let mut stream = fixture.client.send_request(request(Method::GET, "/gate")).await.unwrap();
     stream.finish().await.unwrap();
-    until(|| *fixture.shared.begun.lock().unwrap() == 1).await;
+    until(|| *fixture.shared.begun.lock() == 1).await;
     stream.stop_sending(::h3::error::Code::H3_REQUEST_CANCELLED);
-    until(|| *fixture.shared.dropped.lock().unwrap() == 1).await;
+    until(|| *fixture.shared.dropped.lock() == 1).await;
     assert!(fixture.get("/").await.is_ok());
 }
 
@@ -354,7 +354,7 @@ async fn a_drain_lets_requests_end_and_takes_no_more() {
     let mut fixture = fixture(settings()).await;
     let mut stream = fixture.client.send_request(request(Method::GET, "/gate")).await.unwrap();
     stream.finish().await.unwrap();
-    until(|| *fixture.shared.begun.lock().unwrap() == 1).await;
+    until(|| *fixture.shared.begun.lock() == 1).await;
     // Others wait for the place: in a drain with time, a busy connection would stay for a moment.
     fixture.drain.begin_hurried();
     while fixture.get("/").await.is_ok() {}
@@ -373,7 +373,7 @@ async fn requests_behind_the_last_one_are_rejected_so_that_they_may_be_sent_agai
     let (server, connection) = raw(settings()).await;
     let (mut gate, _keep) = connection.open_bi().await.unwrap();
     gate.write_all(&head(&[(":path", "/gate")])).await.unwrap();
-    until(|| *server.shared.begun.lock().unwrap() == 1).await;
+    until(|| *server.shared.begun.lock() == 1).await;
     server.drain.begin_hurried();
     let error = loop {
         let (mut send, mut receive) = connection.open_bi().await.unwrap();
@@ -408,7 +408,7 @@ async fn a_busy_client_hears_of_the_end_while_it_waits_for_a_response() {
     let (client, sent) = (connection.clone(), asked.clone());
     let asking = async move {
         loop {
-            *sent.lock().unwrap() = Instant::now();
+            *sent.lock() = Instant::now();
             let (mut send, mut receive) = client.open_bi().await.unwrap();
             drop(send.write_all(&head(&[])).await);
             drop(send.finish());
@@ -422,7 +422,7 @@ async fn a_busy_client_hears_of_the_end_while_it_waits_for_a_response() {
         while !said.ends_with(&[7, 8, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xfc]) {
             said.extend(control.read_chunk(1, true).await.unwrap().unwrap().bytes);
         }
-        asked.lock().unwrap().elapsed()
+        asked.lock().elapsed()
     };
     let waited = tokio::select! {
         waited = hearing => waited,
@@ -564,16 +564,16 @@ async fn malformed_requests_end_their_stream() {
         ("too long in two", [frame(frames::DATA, b"abc"), frame(frames::DATA, b"de")].concat()),
         ("empty", vec![]),
     ] {
-        server.shared.broken.lock().unwrap().clear();
+        server.shared.broken.lock().clear();
         let (mut send, mut receive) = connection.open_bi().await.unwrap();
         send.write_all(&post).await.unwrap();
         // Apart from the head: the request has been handed on by then.
         begun += 1;
-        until(|| *server.shared.begun.lock().unwrap() == begun).await;
+        until(|| *server.shared.begun.lock() == begun).await;
         send.write_all(&body).await.unwrap();
         send.finish().unwrap();
         receive.read_to_end(1000).await.unwrap();
-        let broken = server.shared.broken.lock().unwrap().clone();
+        let broken = server.shared.broken.lock().clone();
         assert!(broken["/read"].contains("content-length"), "{path}: {broken:?}");
     }
     let (mut send, mut receive) = connection.open_bi().await.unwrap();

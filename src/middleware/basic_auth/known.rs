@@ -1,8 +1,8 @@
 //! A cache of credentials that fitted lately, so that a slow hash is computed once and not for each request.
 
 use std::collections::HashSet;
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 
 /// Entries of one shard; a full one is emptied.
@@ -35,13 +35,12 @@ impl Known {
     }
 
     pub(super) fn contains(&self, key: &[u8; 32]) -> bool {
-        self.shard(key)
-            .is_some_and(|shard| shard.read().unwrap_or_else(PoisonError::into_inner).contains(key))
+        self.shard(key).is_some_and(|shard| shard.read().contains(key))
     }
 
     pub(super) fn insert(&self, key: [u8; 32]) {
         let Some(shard) = self.shard(&key) else { return };
-        let mut entries = shard.write().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = shard.write();
         if entries.len() >= SHARD_ENTRIES_MAX {
             entries.clear();
         }
@@ -73,7 +72,7 @@ mod tests {
         for number in 0..10_000_u32 {
             known.insert(known.key("ann", &number.to_le_bytes()));
         }
-        let entries: usize = known.shards.iter().map(|shard| shard.read().unwrap().len()).sum();
+        let entries: usize = known.shards.iter().map(|shard| shard.read().len()).sum();
         assert!(entries <= SHARDS * SHARD_ENTRIES_MAX);
     }
 }

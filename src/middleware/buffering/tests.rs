@@ -1,11 +1,10 @@
 //! Limits of both bodies, and when a request is tried again.
 
-use std::sync::Mutex;
-
 use bytes::Bytes;
 use futures_util::stream;
 use http_body::{Body as _, Frame};
 use http_body_util::StreamBody;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::middleware::testing::{answered, built, fine, passed, refused, request, service, text};
@@ -78,9 +77,8 @@ async fn what_the_server_has_sent_is_told_where_the_client_does_not_get_it() {
         let asked = post(Body::Empty);
         let exchange = asked.exchange().clone();
         let body = Mutex::new(Some(body));
-        let answer = answered(&limited, asked, move |_| {
-            Ok(Response::new(body.lock().unwrap().take().unwrap()))
-        });
+        let answer =
+            answered(&limited, asked, move |_| Ok(Response::new(body.lock().take().unwrap())));
         assert_eq!(answer.await.unwrap().status(), 500);
         assert_eq!(exchange.record().origin_bytes, Some(bytes));
     }
@@ -92,13 +90,13 @@ async fn a_larger_response_is_500_and_is_not_tried_again() {
     let asked = Arc::new(Mutex::new(0));
     let count = asked.clone();
     let response = answered(&limited, post(Body::Empty), move |_| {
-        *count.lock().unwrap() += 1;
+        *count.lock() += 1;
         Ok(Response::new(streamed(&["abc", "def"])))
     });
     let response = response.await.unwrap();
     assert_eq!(response.status(), 500);
     assert_eq!(text(response.into_body()).await, "Internal Server Error");
-    assert_eq!(*asked.lock().unwrap(), 1);
+    assert_eq!(*asked.lock(), 1);
 }
 
 #[tokio::test]
@@ -117,12 +115,12 @@ async fn a_response_that_breaks_is_502_and_counts_as_a_network_error() {
     let asked = Arc::new(Mutex::new(0));
     let count = asked.clone();
     let outcome = answered(&options, post(Body::Empty), move |_| {
-        *count.lock().unwrap() += 1;
+        *count.lock() += 1;
         let frames = [Ok(Frame::data(Bytes::from_static(b"abc"))), Err("gone".into())];
         Ok(Response::new(Body::stream(StreamBody::new(stream::iter(frames)))))
     });
     assert_eq!(outcome.await.unwrap_err().status(), 502);
-    assert_eq!(*asked.lock().unwrap(), 2);
+    assert_eq!(*asked.lock(), 2);
 }
 
 #[tokio::test]
@@ -139,7 +137,7 @@ async fn tried(expression: &str, request: Request, status: u16) -> (Vec<String>,
     let bodies = Arc::new(Mutex::new(Vec::new()));
     let kept = bodies.clone();
     let last = service(move |mut request: Request| {
-        kept.lock().unwrap().push(request.take_body());
+        kept.lock().push(request.take_body());
         let mut response = Response::new(Body::Empty);
         *response.status_mut() = status.try_into().unwrap();
         Ok(response)
@@ -147,7 +145,7 @@ async fn tried(expression: &str, request: Request, status: u16) -> (Vec<String>,
     let json = serde_json::json!({"retryExpression": expression, "memRequestBodyBytes": 2});
     let middleware = built(&serde_json::from_value::<Buffering>(json).unwrap()).unwrap();
     let response = middleware.handle(request, Next::directly(&last)).await.unwrap();
-    let bodies = std::mem::take(&mut *bodies.lock().unwrap());
+    let bodies = std::mem::take(&mut *bodies.lock());
     let mut texts = Vec::new();
     for body in bodies {
         texts.push(text(body).await);

@@ -4,8 +4,9 @@
 //! whoever asks for many challenges fills nothing. What is remembered of one that was used is a window of counts.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use aws_lc_rs::hmac;
 use tokio::time::Instant;
@@ -76,7 +77,7 @@ impl Nonces {
         if issued < oldest {
             return Use::Stale;
         }
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.used.lock();
         used.forget_before(oldest);
         if used.forgotten.is_some_and(|forgotten| id <= forgotten) {
             return Use::Stale;
@@ -197,7 +198,7 @@ mod tests {
         assert_eq!(nonces.take(&nonce, 2, now + LIFETIME + Duration::from_secs(1)), Use::Stale);
         let other = nonces.issue([2; 8], now + LIFETIME * 2);
         assert_eq!(nonces.take(&other, 1, now + LIFETIME * 2), Use::First);
-        assert_eq!(nonces.used.lock().unwrap().windows.len(), 1);
+        assert_eq!(nonces.used.lock().windows.len(), 1);
     }
 
     #[test]
@@ -220,7 +221,7 @@ mod tests {
             let nonce = nonces.issue(number.to_be_bytes(), now + Duration::from_millis(1));
             assert_eq!(nonces.take(&nonce, 1, now), Use::First);
         }
-        assert_eq!(nonces.used.lock().unwrap().windows.len(), USED_MAX);
+        assert_eq!(nonces.used.lock().windows.len(), USED_MAX);
         assert_eq!(nonces.take(&first, 1, now), Use::Stale);
         assert_eq!(nonces.take(&first, 2, now), Use::Stale);
     }

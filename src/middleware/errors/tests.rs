@@ -1,6 +1,6 @@
 //! What is caught, which page is asked for, and with what.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::http::{Handler as _, NothingSent};
@@ -18,7 +18,7 @@ fn pages() -> (SharedHandler, Asked) {
     let asked = Asked::default();
     let notes = asked.clone();
     let pages = service(move |request| {
-        notes.lock().unwrap().push(request);
+        notes.lock().push(request);
         let mut response = Response::new(Body::from("page"));
         response.headers_mut().insert("x-page", "1".parse().unwrap());
         Ok(response)
@@ -38,7 +38,7 @@ async fn answered(options: &str, request: Request, status: u16) -> (Response, Ve
         Ok(response)
     });
     let response = middleware.handle(request, Next::directly(&last)).await.unwrap();
-    let asked = std::mem::take(&mut *asked.lock().unwrap());
+    let asked = std::mem::take(&mut *asked.lock());
     (response, asked)
 }
 
@@ -174,7 +174,7 @@ async fn the_page_gets_no_credentials_that_a_middleware_behind_has_taken_off() {
         let chain = Chain::new(vec![errors, other, inner(remover)], end);
         let sent = [("host", "a"), ("authorization", "Basic x"), ("x.user", "root"), ("x-b", "1")];
         chain.handle(request("GET", "/", &sent)).await.unwrap();
-        let page = asked.lock().unwrap().pop().unwrap();
+        let page = asked.lock().pop().unwrap();
         let names = ["host", "authorization", "x-user", "x.user", "x-b"];
         assert_eq!(names.map(|name| header(page.headers(), name)), ["a", "", "ann", "", "1"]);
         assert_eq!(page.uri(), "/http%3A%2F%2Fa%2F");

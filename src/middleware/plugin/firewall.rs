@@ -7,9 +7,10 @@ pub(crate) mod incidents;
 mod options;
 mod sample;
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use pontoon_waf::{Library, Mode, Rules};
 use serde_json::{Value, json};
 use tracing::info;
@@ -19,7 +20,7 @@ use self::incidents::Incidents;
 use self::options::Coraza;
 use super::config::typed;
 use super::{Absent, Builder, OnFailure};
-use crate::cores::{is_sweep_due, lock};
+use crate::cores::is_sweep_due;
 use crate::middleware::{BuildContext, BuildError, Shared};
 
 /// As in Traefik Hub.
@@ -115,7 +116,7 @@ impl Firewalls {
             rules,
             incidents: self.incidents.clone(),
         });
-        let mut guards = lock(&self.guards);
+        let mut guards = self.guards.lock();
         if is_sweep_due(guards.len()) {
             guards.retain(|guard| guard.strong_count() > 0);
         }
@@ -125,7 +126,7 @@ impl Firewalls {
 
     /// Mode and number of rules, by middleware. Of two with one name, the older only ends its requests.
     pub(crate) fn describe(&self) -> Value {
-        let guards = lock(&self.guards);
+        let guards = self.guards.lock();
         let row = |guard: Arc<Guard>| {
             (
                 guard.name.clone(),

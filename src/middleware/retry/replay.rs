@@ -1,8 +1,10 @@
 //! A request body that can be sent again: taken in before the first try, or kept for the next as it is read.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
 
 use ::http::HeaderMap;
 use bytes::Bytes;
@@ -55,7 +57,7 @@ impl Replay {
             Self::Read { whole, is_measured: true } => whole.body(),
             Self::Read { whole, is_measured: false } => whole.body().unmeasured(),
             Self::Streamed(kept) => {
-                let mut held = lock(kept);
+                let mut held = kept.lock();
                 held.tries += 1;
                 Body::stream(Try { kept: kept.clone(), number: held.tries, position: 0 })
             }
@@ -65,7 +67,7 @@ impl Replay {
     /// Ends the body of the last try, which a server may still be reading although it has answered.
     pub(super) fn stop(&self) {
         if let Self::Streamed(kept) = self {
-            let mut held = lock(kept);
+            let mut held = kept.lock();
             held.tries += 1;
             if let Some(reader) = held.reader.take() {
                 reader.wake();
@@ -77,7 +79,7 @@ impl Replay {
     pub(super) fn is_complete(&self) -> bool {
         match self {
             Self::Whole(_) | Self::Read { .. } => true,
-            Self::Streamed(kept) => !lock(kept).lost,
+            Self::Streamed(kept) => !kept.lock().lost,
         }
     }
 }
@@ -98,10 +100,6 @@ pub(super) struct Kept {
 enum Part {
     Data(Bytes),
     Trailers(HeaderMap),
-}
-
-fn lock(kept: &Mutex<Kept>) -> MutexGuard<'_, Kept> {
-    kept.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Kept {
@@ -154,7 +152,7 @@ impl HttpBody for Try {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = &mut *self;
-        let mut kept = lock(&this.kept);
+        let mut kept = this.kept.lock();
         if kept.tries != this.number {
             return Poll::Ready(Some(Err("the request is sent again".into())));
         }
@@ -171,12 +169,12 @@ impl HttpBody for Try {
     }
 
     fn is_end_stream(&self) -> bool {
-        let kept = lock(&self.kept);
+        let kept = self.kept.lock();
         self.position >= kept.frames.len() && (kept.ended || kept.source.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        let kept = lock(&self.kept);
+        let kept = self.kept.lock();
         let ahead: usize = kept
             .frames
             .iter()

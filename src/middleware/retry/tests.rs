@@ -1,10 +1,9 @@
 //! What is tried again, how often, and with what body.
 
-use std::sync::Mutex;
-
 use ::http::StatusCode;
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::http::Body;
@@ -25,7 +24,7 @@ async fn tried(
     let bodies = Arc::new(Mutex::new(Vec::new()));
     let seen = bodies.clone();
     let last = service(move |mut request| {
-        let answer = answers.lock().unwrap().pop().unwrap_or(Ok(200));
+        let answer = answers.lock().pop().unwrap_or(Ok(200));
         let read = match &answer {
             Err(error) if error.nothing_sent() => String::new(),
             _ => {
@@ -35,7 +34,7 @@ async fn tried(
                 String::from_utf8(bytes.to_vec()).unwrap()
             }
         };
-        seen.lock().unwrap().push(read);
+        seen.lock().push(read);
         answer.map(|status| {
             let mut response = Response::new(Body::Empty);
             *response.status_mut() = StatusCode::from_u16(status).unwrap();
@@ -43,7 +42,7 @@ async fn tried(
         })
     });
     let outcome = built(&options).unwrap().handle(request, Next::directly(&last)).await;
-    let bodies = bodies.lock().unwrap().clone();
+    let bodies = bodies.lock().clone();
     (outcome, bodies)
 }
 

@@ -1,7 +1,6 @@
 //! What records say, and what becomes of requests whose records are not taken.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::*;
@@ -18,7 +17,7 @@ fn taker(status: u16) -> (SharedHandler, Got) {
     let got = Got::default();
     let notes = got.clone();
     let taker = service(move |request| {
-        notes.lock().unwrap().push(request);
+        notes.lock().push(request);
         let mut response = Response::new(Body::Empty);
         *response.status_mut() = status.try_into().unwrap();
         Ok(response)
@@ -42,7 +41,7 @@ async fn asked(options: &str, taker: SharedHandler, body: Body) -> (Response, St
     let seen = Arc::new(Mutex::new(None));
     let keep = seen.clone();
     let last = service(move |mut request: Request| {
-        *keep.lock().unwrap() = Some(request.take_body());
+        *keep.lock() = Some(request.take_body());
         let mut response = Response::new(ending_in(&["x-sum"]));
         *response.status_mut() = StatusCode::CREATED;
         response.headers_mut().insert("x-made", "1".parse().unwrap());
@@ -50,17 +49,17 @@ async fn asked(options: &str, taker: SharedHandler, body: Body) -> (Response, St
     });
     let middleware = built_with(&self::options(options), taker).unwrap();
     let response = middleware.handle(post(body), Next::directly(&last)).await.unwrap();
-    let seen = seen.lock().unwrap().take();
+    let seen = seen.lock().take();
     (response, text(seen.unwrap_or_default()).await)
 }
 
 /// The records, once there are so many.
 async fn records(got: &Got, count: usize) -> Vec<(Request, Value)> {
-    while got.lock().unwrap().len() < count {
+    while got.lock().len() < count {
         tokio::task::yield_now().await;
     }
     let mut all = Vec::new();
-    let got = std::mem::take(&mut *got.lock().unwrap());
+    let got = std::mem::take(&mut *got.lock());
     for mut record in got {
         let json = serde_json::from_str(&text(record.take_body()).await).unwrap();
         all.push((record, json));

@@ -16,6 +16,7 @@ mod times;
 mod writer;
 
 pub(crate) use subject::subject_and_issuer;
+
 pub(super) use times::{local_offset, put_rfc3339};
 
 use std::path::Path;

@@ -6,11 +6,13 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io::{self, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
 
 use tokio::time::Instant;
 use tracing::warn;
@@ -90,13 +92,12 @@ impl Shared {
     /// Waits until the thread has written what it found when it began to look for the time `wanted`, but not long. Blocks the
     /// core, which has little else to do then.
     fn wait(&self, wanted: u64) {
-        let written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock();
         if written.impatient_until.is_some_and(|until| Instant::now() < until) {
             return;
         }
         let is_due = |written: &mut Written| written.looks < wanted;
-        let waited = self.progress.wait_timeout_while(written, PATIENCE, is_due);
-        let (mut written, result) = waited.unwrap_or_else(PoisonError::into_inner);
+        let result = self.progress.wait_while_for(&mut written, is_due, PATIENCE);
         written.impatient_until = result.timed_out().then(|| Instant::now() + NO_PATIENCE);
     }
 }
@@ -121,12 +122,12 @@ struct Spares(Mutex<Vec<Buffer>>);
 
 impl Spares {
     fn take(&self) -> Buffer {
-        let spare = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let spare = self.0.lock().pop();
         spare.unwrap_or_else(|| Buffer { bytes: Vec::with_capacity(ROOM_BYTES), lines: Vec::new() })
     }
 
     fn put(&self, mut buffer: Buffer) {
-        let mut spares = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut spares = self.0.lock();
         if (ROOM_BYTES..=2 * ROOM_BYTES).contains(&buffer.bytes.capacity())
             && spares.len() < cores::count()
         {
@@ -183,7 +184,7 @@ impl Writer {
             buffer.lines.push(Mark { end, time });
         }
         if buffer.bytes.len() >= HAND_OVER_BYTES {
-            let mut full = self.shared.full.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut full = self.shared.full.lock();
             if full.len() < FULL_MAX {
                 full.push(std::mem::replace(&mut *buffer, self.spares.take()));
                 self.shared.waiting.fetch_add(1, Ordering::SeqCst);
@@ -220,7 +221,7 @@ impl Writer {
         reason = "the program ends; no runtime waits for this thread"
     )]
     pub(super) fn end(&self) {
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         let Some(thread) = thread else { return };
         let latest = Instant::now() + LAST_LINES_MAX;
         let mut told = false;
@@ -298,8 +299,7 @@ impl Writing {
     /// Writes what cores have handed over, and what is in their buffers.
     fn drain(&mut self) {
         let look = self.shared.begun.fetch_add(1, Ordering::SeqCst) + 1;
-        let mut taken =
-            std::mem::take(&mut *self.shared.full.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut taken = std::mem::take(&mut *self.shared.full.lock());
         self.shared.waiting.fetch_sub(taken.len(), Ordering::SeqCst);
         self.buffers.each(|buffer| {
             if !buffer.lines.is_empty() {
@@ -317,7 +317,7 @@ impl Writing {
         for buffer in taken {
             self.spares.put(buffer);
         }
-        self.shared.written.lock().unwrap_or_else(PoisonError::into_inner).looks = look;
+        self.shared.written.lock().looks = look;
         self.shared.progress.notify_all();
         let dropped = self.shared.dropped.load(Ordering::Relaxed);
         if dropped > self.told {

@@ -24,9 +24,10 @@ mod sinks;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use ::http::{HeaderMap, HeaderName};
+use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;
 
 use self::cells::{Core, Resolution, Scope};
@@ -38,8 +39,11 @@ use crate::clock;
 use crate::cores::PerCore;
 
 pub(super) use cells::Mix;
+
 pub(super) use prometheus::Exposition;
+
 pub(super) use push::{Pushed, push};
+
 pub(super) use sinks::Sinks;
 
 /// Characters of a header that become the value of a label.
@@ -207,7 +211,7 @@ impl Metrics {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn labels_of(&self, headers: Option<&HeaderMap>) -> Box<[String]> {

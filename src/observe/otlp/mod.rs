@@ -30,7 +30,9 @@ use crate::http::{grpc, retry_after};
 use messages::InstrumentationScope;
 
 pub(super) use batch::{Batches, Queue};
+
 pub(super) use resource::resource;
+
 pub(super) use value::{double, int, text, texts};
 
 /// The scope of everything that is told, Traefik's own: what is made for Traefik finds it.

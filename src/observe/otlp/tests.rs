@@ -1,8 +1,7 @@
 //! Where messages are sent, and what counts as delivered.
 
-use std::sync::Mutex;
-
 use ::http::header::HeaderValue;
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -15,8 +14,8 @@ struct Fake {
 #[async_trait::async_trait]
 impl Outlet for Fake {
     async fn post(&self, request: Request<Bytes>) -> Result<Reply, String> {
-        *self.asked.lock().unwrap() = Some(request);
-        self.answer.lock().unwrap().take().ok_or_else(|| "refused".to_owned())
+        *self.asked.lock() = Some(request);
+        self.answer.lock().take().ok_or_else(|| "refused".to_owned())
     }
 }
 
@@ -124,7 +123,7 @@ async fn messages_are_packed_and_framed() {
         let uri = Uri::from_static("/x");
         let exporter = Exporter { outlet: fake.clone(), uri, headers: HeaderMap::new(), grpc };
         exporter.send(b"message").await.unwrap();
-        let request = fake.asked.lock().unwrap().take().unwrap();
+        let request = fake.asked.lock().take().unwrap();
         let body = request.into_body();
         let packed = if grpc {
             assert_eq!(body[0], 1, "compressed");

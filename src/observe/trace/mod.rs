@@ -36,8 +36,11 @@ use super::otlp::{Batches, Exporter, Queue, Signal, Target, resource, scope};
 use super::outlet::Connect;
 
 pub(crate) use context::{Context, InSpan};
+
 pub(crate) use ids::Ids;
+
 pub(crate) use server::{Incoming, Recorded};
+
 pub(crate) use span::{Kind, RequestHead, Span};
 
 /// How much is told of a router's requests.

@@ -1,8 +1,9 @@
 //! What of a request is recorded, and what the next one learns of it.
 
-use crate::observe::otlp::messages::{Span as Data, Value};
 use ::http::request::Parts;
 use ::http::{HeaderMap, Method, StatusCode, Uri, Version};
+
+use crate::observe::otlp::messages::{Span as Data, Value};
 
 use super::context::{TRACEPARENT, TRACESTATE};
 use super::*;

@@ -13,8 +13,9 @@ mod wire;
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Duration, Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +26,7 @@ use super::metrics::Mix;
 use crate::cores::PerCore;
 
 pub(crate) use self::history::Series;
+
 pub(crate) use self::wire::{Asked, NAMES_MAX, POINTS_MAX, Told};
 
 /// Ways in a table of one core; beyond, only the whole is counted.
@@ -192,7 +194,7 @@ impl Traffic {
     }
 
     fn hours(&self) -> MutexGuard<'_, Hours> {
-        self.hours.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hours.lock()
     }
 
     /// All requests of this peer.

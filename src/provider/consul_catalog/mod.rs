@@ -22,9 +22,13 @@ use super::labels::constraints::About;
 use super::labels::extras::flag;
 use super::listing::{Again, Listing};
 use super::{ProviderError, each_namespace};
+
 pub(super) use connect::Secured;
+
 use connect::{Identity, MissingCertificate};
+
 pub(crate) use options::ConsulCatalog;
+
 use options::Endpoint;
 
 const SERVICES: &str = "/v1/catalog/services";

@@ -26,7 +26,9 @@ use super::{Provider, ProviderError, Updates};
 use client::{Client, Error, Event, Events, Filters};
 use container::{Container, Inspected, Listed, Mode};
 use known::Known;
+
 pub(crate) use options::{Docker, ENDPOINT, RunsOn};
+
 use rules::Rules;
 
 /// A change that no event has told is seen after so long.

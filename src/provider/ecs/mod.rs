@@ -23,7 +23,9 @@ use super::labels::constraints::About;
 use super::labels::normalized;
 use super::{Provider, ProviderError, Updates};
 use client::{Client, Error, Machine};
+
 pub(crate) use options::Ecs;
+
 use tasks::{Definition, Running, Task};
 
 /// What AWS takes at once.

@@ -655,11 +655,11 @@ mod tests {
         let mut known = Known::default();
         assert_eq!(known.look(&source).unwrap().entries.len(), 1);
         let lock = |mode| fs::set_permissions(&below, fs::Permissions::from_mode(mode)).unwrap();
-        lock(0);
+        0.lock();
         write(folder.path(), "two");
         let may_all = fs::read_dir(&below).is_ok();
         let found = known.look(&source).unwrap();
-        lock(0o700);
+        0o700.lock();
         assert_eq!(found.entries.len(), 2, "what was known of it stays");
         assert_eq!(found.problems.len(), usize::from(!may_all), "root may read everything");
     }

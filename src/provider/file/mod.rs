@@ -21,8 +21,10 @@ mod stand_in;
 mod watch;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use async_trait::async_trait;
 use notify::RecursiveMode;
@@ -34,6 +36,7 @@ use tracing::error;
 use super::{Entries, Place, Provider, ProviderError, Updates, troubles};
 
 use known::{EMPTY_SETTLE, Found, Known};
+
 pub(crate) use read::{Looked, entries_of, read_as_file, read_file};
 
 /// The file provider.
@@ -95,14 +98,9 @@ impl FileProvider {
 
     async fn look(&self) -> Result<Found, String> {
         let (source, known) = (self.source.clone(), self.known.clone());
-        let look = move || lock(&known).look(&source);
+        let look = move || known.lock().look(&source);
         tokio::task::spawn_blocking(look).await.map_err(|error| error.to_string())?
     }
-}
-
-/// A panic while it was held leaves a file half merged at worst, which its next change mends.
-fn lock(known: &Mutex<Known>) -> MutexGuard<'_, Known> {
-    known.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[async_trait]
@@ -159,7 +157,7 @@ impl Provider for FileProvider {
 
     async fn resume(&self, in_force: &Arc<Document>) {
         let (known, in_force) = (self.known.clone(), in_force.clone());
-        let resume = move || lock(&known).resume(&in_force);
+        let resume = move || known.lock().resume(&in_force);
         if let Err(error) = tokio::task::spawn_blocking(resume).await {
             error!(%error, "cannot take over what is in force");
         }
@@ -168,7 +166,7 @@ impl Provider for FileProvider {
     async fn digest(&self) -> Option<String> {
         self.look().await.ok()?;
         let known = self.known.clone();
-        tokio::task::spawn_blocking(move || lock(&known).digest()).await.ok()
+        tokio::task::spawn_blocking(move || known.lock().digest()).await.ok()
     }
 
     async fn changed(&self) {
@@ -185,14 +183,14 @@ impl Provider for FileProvider {
 
     async fn share(&self, document: &Arc<Document>) {
         let (known, document) = (self.known.clone(), document.clone());
-        let share = move || lock(&known).share(&document.entries);
+        let share = move || known.lock().share(&document.entries);
         if tokio::task::spawn_blocking(share).await.is_ok_and(|moved| moved) {
             self.moved.notify_one();
         }
     }
 
     fn place(&self, key: &str) -> Option<Place> {
-        lock(&self.known).place(key)
+        self.known.lock().place(key)
     }
 }
 

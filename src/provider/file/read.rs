@@ -200,8 +200,7 @@ fn understand(
     let mut inlined = inline::contents(&mut configuration);
     credentials::resolve(&mut configuration, &mut inlined);
     let left_out = inlined.problems.into_iter().map(|text| decode::Error::of_file(shown, text));
-    let unknown = passed_over.into_iter();
-    let warnings = unknown.chain(left_out);
+    let warnings = passed_over.into_iter().chain(left_out);
     Ok(Read {
         configuration,
         warnings: warnings.collect(),

@@ -9,6 +9,7 @@ mod tests;
 mod translate;
 
 pub(crate) use translate::Ingresses;
+
 pub(super) use translate::metadata;
 
 use crate::provider::kubernetes_options::ingress::KubernetesIngress;

@@ -19,6 +19,7 @@ use super::access::causes;
 use super::api::{Api, DynamicObject};
 use super::client::{self, Client};
 use super::objects::{Kind, Meta, key};
+
 pub(crate) use shared::List;
 
 /// Time limit of one call.

@@ -1,8 +1,10 @@
 //! A token that stands in a file, which somebody renews: shown with each request to the API.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use ::http::header::AUTHORIZATION;
 use ::http::{HeaderValue, Request};
@@ -26,7 +28,7 @@ impl TokenFile {
 
     /// The request with the token in it. What was read last counts for as long as there is nothing better.
     pub(super) fn show<B>(&self, mut request: Request<B>) -> Request<B> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         if last.1.elapsed() > KEPT_MAX {
             let header = read(&self.path).unwrap_or_else(|_missing| last.0.clone());
             *last = (header, Instant::now());

@@ -23,7 +23,9 @@ use tokio_util::sync::CancellationToken;
 use super::follow::{Feed, Pace, Source, follow};
 use super::{Provider, ProviderError, Updates, agent, each_namespace};
 use crate::upstream::redis::Error as RedisError;
+
 pub(crate) use options::{Consul, Etcd, Redis, Sentinel, ZooKeeper};
+
 use tree::Tree;
 
 /// Bytes of keys and values that are read of a store, at most.

@@ -18,7 +18,9 @@ use std::collections::BTreeMap;
 use tracing::{debug, error};
 
 use crate::config::dynamic::Configuration;
+
 pub(crate) use crate::config::quote::normalized;
+
 use crate::config::template::Template;
 
 pub(crate) use decode::{described, is_ours};

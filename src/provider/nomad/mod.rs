@@ -19,6 +19,7 @@ use super::listing::{Again, Listing};
 use super::{ProviderError, each_namespace};
 use crate::config::value::Secret;
 use options::Endpoint;
+
 pub(crate) use options::Nomad;
 
 const TLS: TlsNames = TlsNames {

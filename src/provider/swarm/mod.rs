@@ -20,7 +20,9 @@ use super::docker::rules::Rules;
 use super::follow::{Feed, Source, follow};
 use super::labels::extras::Extras;
 use super::{Provider, ProviderError, Updates};
+
 pub(crate) use options::Swarm;
+
 use tasks::{Network, Node, Service, Task, View};
 
 /// Exponential backoff while tasks start or end: the first wait, up to `refreshSeconds`.

@@ -7,8 +7,10 @@
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -16,7 +18,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::OnNoQuorum;
 use super::ledger::{Budget, Ledger};
-use crate::cores::lock;
 
 const ACCOUNTS_MAX: usize = 100_000;
 /// Longest wait of a request for a lease.
@@ -68,7 +69,7 @@ pub(crate) struct Statement {
 impl Budgets {
     /// The account of this name, which all peers know it by; `None` while there are too many.
     pub(crate) fn account(&self, name: &str, budget: Budget) -> Option<Arc<Account>> {
-        let mut accounts = lock(&self.accounts);
+        let mut accounts = self.accounts.lock();
         if let Some(known) = accounts.get(name) {
             return Some(known.clone());
         }
@@ -86,19 +87,19 @@ impl Budgets {
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Account>> {
-        lock(&self.accounts).values().cloned().collect()
+        self.accounts.lock().values().cloned().collect()
     }
 
     /// Accounts that other peers have to hear of, or will.
     pub(crate) fn busy(&self) -> Vec<Arc<Account>> {
-        let listed = std::mem::take(&mut *lock(&self.link.busy));
+        let listed = std::mem::take(&mut *self.link.busy.lock());
         let stays = |account: &Arc<Account>| {
             let mut state = account.state();
             state.is_listed = state.is_untold || state.wanted > 0 || state.held() > 0;
             state.is_listed
         };
         let busy: Vec<_> = listed.iter().filter_map(Weak::upgrade).filter(stays).collect();
-        lock(&self.link.busy).extend(busy.iter().map(Arc::downgrade));
+        self.link.busy.lock().extend(busy.iter().map(Arc::downgrade));
         busy
     }
 
@@ -127,7 +128,7 @@ impl Budgets {
         for (_, (worth, name)) in
             all.iter().enumerate().take_while(|(place, (worth, _))| *place < surplus || *worth == 0)
         {
-            let mut accounts = lock(&self.accounts);
+            let mut accounts = self.accounts.lock();
             if accounts
                 .get(name)
                 .is_some_and(|account| Arc::strong_count(account) == 1 && account.worth() <= *worth)
@@ -216,7 +217,7 @@ impl State {
 
 impl Account {
     fn state(&self) -> MutexGuard<'_, State> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Ok(elapsed_ms @ 1..) = u64::try_from(state.at.elapsed().as_millis()) {
             state.at += Duration::from_millis(elapsed_ms);
             state.ledger.advance(elapsed_ms);
@@ -254,7 +255,7 @@ impl Account {
     fn tell(self: &Arc<Self>, state: &mut State, is_urgent: bool) {
         let is_new = !std::mem::replace(&mut state.is_listed, true);
         if is_new {
-            lock(&self.link.busy).push(Arc::downgrade(self));
+            self.link.busy.lock().push(Arc::downgrade(self));
         }
         if is_new || is_urgent {
             self.link.wanted.notify_one();

@@ -19,21 +19,28 @@ mod tests;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub(crate) use self::flights::Flights;
+
 #[cfg(test)]
 use self::flights::Turn;
 use self::message::{Claim, Grants, LeaseOf, Question};
+
 pub(crate) use self::rates::{Rate, Rates};
+
 use self::share::{Rules, Share};
+
 pub(crate) use self::tally::Tally;
-use crate::cores::{is_sweep_due, lock};
+
+use crate::cores::is_sweep_due;
 
 /// The share of a peer that has no requests of a busy source, as a part of the even share: enough for its first ones.
 pub(crate) const SPARE: f64 = 1.0 / 16.0;
@@ -132,7 +139,7 @@ impl<K: Ord + Clone, T> Registry<K, T> {
     }
 
     fn get(&self, key: K, make: impl FnOnce() -> T) -> Arc<T> {
-        let mut known = lock(&self.0);
+        let mut known = self.0.lock();
         if let Some(one) = known.get(&key).and_then(Weak::upgrade) {
             return one;
         }
@@ -145,11 +152,11 @@ impl<K: Ord + Clone, T> Registry<K, T> {
     }
 
     fn is_used(&self) -> bool {
-        lock(&self.0).values().any(|one| one.strong_count() > 0)
+        self.0.lock().values().any(|one| one.strong_count() > 0)
     }
 
     fn all(&self) -> Vec<(K, Arc<T>)> {
-        let known = lock(&self.0);
+        let known = self.0.lock();
         known.iter().filter_map(|(key, one)| Some((key.clone(), one.upgrade()?))).collect()
     }
 }
@@ -335,10 +342,10 @@ impl Limits {
         if shared.members.load(Ordering::Relaxed) == 1 {
             return None;
         }
-        let followed = *lock(&shared.followed);
+        let followed = *shared.followed.lock();
         let now = self.seconds(now);
         let past = {
-            let mut claimed = lock(&shared.claimed);
+            let mut claimed = shared.claimed.lock();
             now - std::mem::replace(&mut *claimed, now)
         };
         let moment = table::Moment { now, past: past.max(1e-3), followed: followed.sent };
@@ -370,7 +377,7 @@ impl Limits {
     pub(crate) fn follow(&self, term: u64, grants: &Grants, sent: Instant, now: Instant) {
         let Some(shared) = &self.shared else { return };
         let late = now.saturating_duration_since(sent) > shared.timing.answer;
-        let mut followed = lock(&shared.followed);
+        let mut followed = shared.followed.lock();
         if late || term < followed.term {
             return;
         }

@@ -1,9 +1,9 @@
 //! Sources by their hash: sharded, so that cores do not wait for each other, and bounded.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
 
-use super::lock;
+use parking_lot::{Mutex, MutexGuard};
+
 use super::message::Claim;
 use super::share::{Rules, Share};
 use crate::hashed;
@@ -101,7 +101,7 @@ impl<E: Entry> Table<E> {
             return;
         }
         for shard in &self.shards {
-            let mut shard = lock(shard);
+            let mut shard = shard.lock();
             let Shard { sources, listed } = &mut *shard;
             let before = listed.len();
             listed.retain(|source| {

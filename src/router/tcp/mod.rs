@@ -13,6 +13,7 @@ use super::options::length_of;
 use super::rule::{RuleError, Syntax, Tree, parse};
 
 pub(crate) use matcher::names as matchers;
+
 pub(crate) use table::{Entry, Table};
 
 /// What rules look at.

@@ -10,7 +10,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 pub(crate) use hrw::Hrw;
+
 pub(crate) use load::{InFlight, Load};
+
 pub(crate) use wrr::Wrr;
 
 /// What a balancer chooses from: a server, or a service of a weighted one.

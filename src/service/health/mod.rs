@@ -5,14 +5,15 @@
 mod checker;
 mod probe;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use tokio::time::Instant;
 
 use super::options::PassiveHealthCheck;
-use crate::cores::lock;
 
 pub(crate) use checker::{Checker, Probe, Rhythm, Target, Times};
 
@@ -73,12 +74,12 @@ impl Health {
 
     /// What the last probe found; `None` before the first one, and for servers that are not probed.
     pub(crate) fn checked(&self) -> Option<Checked> {
-        lock(&self.checked).clone()
+        self.checked.lock().clone()
     }
 
     /// Keeps what a probe was told. `news`: the server was otherwise before.
     fn set_checked(&self, said: &str, news: bool) {
-        let mut checked = lock(&self.checked);
+        let mut checked = self.checked.lock();
         let since = checked.as_ref().map(|checked| checked.since).filter(|_| !news);
         let since = since.unwrap_or_else(|| crate::clock::now().as_secs());
         *checked = Some(Checked { said: said.into(), since });
@@ -91,7 +92,7 @@ impl Health {
     }
 
     fn is_out(&self, now: Instant) -> bool {
-        let mut trouble = lock(&self.trouble);
+        let mut trouble = self.trouble.lock();
         let Some(until) = trouble.out_until else { return false };
         if now < until {
             return true;
@@ -104,7 +105,7 @@ impl Health {
     /// A request was answered well: earlier failures are forgotten.
     pub(super) fn request_succeeded(&self) {
         if self.troubled.load(Relaxed) {
-            let mut trouble = lock(&self.trouble);
+            let mut trouble = self.trouble.lock();
             // A slow answer from before does not bring a server back that has been taken out since.
             if trouble.out_until.is_none() {
                 *trouble = Trouble::default();
@@ -116,14 +117,14 @@ impl Health {
     /// When the next probe is due: as planned earlier, but no later than `interval` from `now`.
     fn due_within(&self, interval: Duration, now: Instant) -> Instant {
         let latest = now + interval;
-        let mut due = lock(&self.due);
+        let mut due = self.due.lock();
         let at = due.map_or(latest, |due| due.min(latest));
         *due = Some(at);
         at
     }
 
     fn set_due(&self, at: Instant) {
-        *lock(&self.due) = Some(at);
+        *self.due.lock() = Some(at);
     }
 }
 
@@ -147,7 +148,7 @@ impl Passive {
 
     /// A request failed: enough of them within the window take the server out. True for the one that did.
     pub(crate) fn failed(&self, health: &Health, now: Instant) -> bool {
-        let mut trouble = lock(&health.trouble);
+        let mut trouble = health.trouble.lock();
         if trouble.out_until.is_some_and(|until| now < until) {
             return false;
         }

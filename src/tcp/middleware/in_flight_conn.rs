@@ -4,7 +4,9 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Admission, Middleware};
 use crate::tcp::options;
@@ -20,7 +22,7 @@ struct Open(Mutex<HashMap<IpAddr, u64>>);
 
 impl Open {
     fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -61,6 +61,7 @@ impl Authority {
 
 fn pem(der: &CertificateDer<'_>) -> String {
     use base64::Engine as _;
+
     let text = base64::engine::general_purpose::STANDARD.encode(der);
     format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
 }

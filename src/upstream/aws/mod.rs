@@ -15,9 +15,13 @@ use super::{FetchError, Server, Transport};
 use crate::backoff::Backoff;
 use crate::clock;
 use crate::config::value::ClientTls;
+
 pub(crate) use credentials::{Credentials, region};
+
 pub(crate) use profile::Role;
+
 pub(crate) use sign::Keys;
+
 use sign::{Scope, sign_call};
 
 /// As often as AWS's own clients try a call.

@@ -1,10 +1,11 @@
 //! The client's connection against a server that is a script.
 #![expect(clippy::disallowed_methods, reason = "a test waits for the tasks that it starts")]
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use ::http::{Request, Uri};
 use http_body_util::{BodyExt, StreamBody};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::*;
@@ -41,7 +42,7 @@ fn streamed(pieces: &'static [&'static str]) -> Body {
 fn keeper() -> (Returned, impl FnOnce(Connection<DuplexStream>) + Send + Unpin) {
     let returned = Returned::default();
     let slot = returned.clone();
-    (returned, move |connection| *slot.lock().unwrap() = Some(connection))
+    (returned, move |connection| *slot.lock() = Some(connection))
 }
 
 fn pair() -> (Connection<DuplexStream>, DuplexStream) {
@@ -89,7 +90,7 @@ async fn a_request_is_written_as_go_writes_it() {
         ask(parts, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", false).await;
     assert_eq!(sent, "GET /a?b HTTP/1.1\r\nHost: a\r\nSec-WebSocket-Key: x\r\n\r\n");
     assert!(matches!(response(result).body(), Body::Full(_)));
-    assert!(returned.lock().unwrap().is_some());
+    assert!(returned.lock().is_some());
 }
 
 /// How a message is framed is not for a name to say.
@@ -126,11 +127,11 @@ async fn bodies_are_read_by_each_framing() {
     ] {
         let (result, returned, _) = ask(get("/"), answer, false).await;
         assert_eq!(text(response(result)).await, expected, "{answer:?}");
-        assert_eq!(returned.lock().unwrap().is_some(), comes_back, "{answer:?}");
+        assert_eq!(returned.lock().is_some(), comes_back, "{answer:?}");
     }
     let (result, returned, _) = ask(get("/"), "HTTP/1.1 200 OK\r\n\r\nabc", true).await;
     assert_eq!(text(response(result)).await, "abc");
-    assert!(returned.lock().unwrap().is_none());
+    assert!(returned.lock().is_none());
 }
 
 #[tokio::test]
@@ -150,7 +151,7 @@ async fn a_body_that_breaks_off_is_an_error() {
     ] {
         let (result, returned, _) = ask(get("/"), answer, true).await;
         assert!(response(result).into_body().collect().await.is_err(), "{answer:?}");
-        assert!(returned.lock().unwrap().is_none());
+        assert!(returned.lock().is_none());
     }
 }
 
@@ -187,7 +188,7 @@ async fn bodies_are_sent_with_their_length_or_chunked() {
         response(connection.send(&post("/"), extras(body), keep).await);
         let (_far, sent) = serving.await.unwrap();
         assert_eq!(sent, format!("POST / HTTP/1.1\r\nHost: a\r\n{expected}"));
-        assert!(returned.lock().unwrap().is_some());
+        assert!(returned.lock().is_some());
     }
 }
 
@@ -200,7 +201,7 @@ async fn a_body_that_waits_for_a_hundred_is_kept_back() {
     far.write_all(b"HTTP/1.1 417 Expectation Failed\r\nContent-Length: 0\r\n\r\n").await.unwrap();
     let answer = connection.send(&parts, extras("abc"), keep).await;
     assert_eq!(response(answer).status(), 417);
-    assert!(returned.lock().unwrap().is_none(), "the server may still wait for the body");
+    assert!(returned.lock().is_none(), "the server may still wait for the body");
     let mut sent = String::new();
     far.read_to_string(&mut sent).await.unwrap();
     assert!(sent.ends_with("\r\n\r\n") && sent.contains("Expect: 100-continue"), "{sent}");
@@ -289,7 +290,7 @@ async fn a_response_that_comes_early_is_not_lost() {
     let never = StreamBody::new(futures_util::stream::pending::<Result<Frame<Bytes>, BodyError>>());
     let answer = connection.send(&post("/"), extras(Body::Stream(Box::pin(never))), keep).await;
     assert_eq!(response(answer).status(), 413);
-    assert!(returned.lock().unwrap().is_none());
+    assert!(returned.lock().is_none());
 }
 
 #[tokio::test]

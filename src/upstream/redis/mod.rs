@@ -11,13 +11,18 @@ mod reply;
 mod slot;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 pub(crate) use self::line::Line;
+
 use self::node::Node;
+
 pub(crate) use self::reply::Reply;
+
 use self::reply::put_command;
 use self::slot::Redirect;
 use super::{BuildError, Options, StreamTransport};
@@ -102,6 +107,7 @@ pub(crate) struct Script {
 impl Script {
     pub(crate) fn new(text: &'static str) -> Self {
         use sha1::Digest as _;
+
         Self { text, name: hex::lower(&sha1::Sha1::digest(text)) }
     }
 }
@@ -203,7 +209,7 @@ impl Redis {
 
     fn node_of(&self, slot: u16) -> Arc<Node> {
         if self.endpoints.len() > 1 {
-            let learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
+            let learned = self.learned.lock();
             if let Some(node) = learned.by_slot.get(&slot) {
                 return node.clone();
             }
@@ -228,7 +234,7 @@ impl Redis {
         if let Some(known) = self.endpoints.iter().find(|node| node.address == address) {
             return Some(known.clone());
         }
-        let mut learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut learned = self.learned.lock();
         if let Some(known) = learned.by_address.get(&address) {
             return Some(known.clone());
         }
@@ -241,13 +247,13 @@ impl Redis {
     }
 
     fn learn(&self, slot: u16, node: &Arc<Node>) {
-        let mut learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut learned = self.learned.lock();
         learned.by_slot.insert(slot, node.clone());
     }
 
     /// What a node that cannot be reached was known for is asked elsewhere from now on.
     fn forget(&self, slot: u16, node: &Arc<Node>) {
-        let mut learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut learned = self.learned.lock();
         if learned.by_slot.get(&slot).is_some_and(|known| Arc::ptr_eq(known, node)) {
             learned.by_slot.retain(|_, known| !Arc::ptr_eq(known, node));
         }
@@ -400,7 +406,7 @@ mod tests {
         for number in 0..2 * NODES_MAX {
             client.node_at(&format!("n{number}:1"), &first).unwrap();
         }
-        assert!(client.learned.lock().unwrap().by_address.len() <= NODES_MAX);
+        assert!(client.learned.lock().by_address.len() <= NODES_MAX);
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! What guests write to the log.
 
 use std::fmt::Debug;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -22,7 +22,7 @@ impl Subscriber for Collector {
     fn event(&self, event: &Event<'_>) {
         let mut line = event.metadata().level().to_string();
         event.record(&mut |_: &Field, value: &dyn Debug| line.push_str(&format!(" {value:?}")));
-        LINES.lock().unwrap().push(line);
+        LINES.lock().push(line);
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -42,7 +42,7 @@ async fn lines_have_levels_and_limits() {
         (call $log #2 'two\nlines') (memory.fill #0 #122 #9000) (call $log #1 #0 #9000)
         (loop (call $log #0 'again') (br_if 0 (i32.lt_u (call $count) #5000)))";
     said(code).await;
-    let lines = LINES.lock().unwrap();
+    let lines = LINES.lock();
     assert_eq!(lines[0], r#"ERROR plugin says test@file "two lines""#);
     assert_eq!(lines[1], format!(r#"WARN plugin says test@file "{}""#, "z".repeat(4096)));
     assert!(lines.len() < 2500 && lines.iter().any(|line| line.contains("logs too much")));

@@ -17,6 +17,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use super::value::{Record, Value};
+
 pub(super) use text::from_json;
 
 pub(super) const UNKNOWN: &str = "there is no such function";

@@ -1,7 +1,8 @@
 //! What is accepted as a head, what is refused, and what it is understood to say.
 
-use super::*;
 use proptest::prelude::*;
+
+use super::*;
 
 const LIMITS: Limits = Limits { head_bytes_max: 8192, headers_max: 200 };
 

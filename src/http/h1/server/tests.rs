@@ -8,9 +8,10 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
+use http_body::Frame;
+
 use super::*;
 use crate::http::{Informational, OnUpgrade, batch};
-use http_body::Frame;
 
 /// What the path says is done.
 struct Paths;

@@ -16,6 +16,7 @@ use ::http::HeaderValue;
 use bytes::{Bytes, BytesMut};
 
 pub(super) use self::encode::{NO_TABLE, put_field, put_status};
+
 use crate::http::huffman;
 use crate::http::validation::Name;
 

@@ -1,12 +1,13 @@
 //! `api-key`: lets in who has a key, and holds each key to its own limits.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use ::http::HeaderName;
 use ::http::header::AUTHORIZATION;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use tokio::runtime::Handle;
@@ -19,7 +20,6 @@ use super::step::{Context, Halt, Place, Step};
 use crate::ai::caller::Caller;
 use crate::ai::keys::{GROUP, Key, KeyOptions, Keys};
 use crate::config::value::Secret;
-use crate::cores::lock;
 use crate::hex;
 use crate::http::{Request, Response};
 use crate::middleware::basic_auth::hash::Hash;
@@ -138,7 +138,7 @@ impl Guard {
             self.secrets
                 .iter()
                 .map(|(_, key)| key)
-                .find(|key| lock(&self.compared).get(&key.name) == Some(&sha256))
+                .find(|key| self.compared.lock().get(&key.name) == Some(&sha256))
                 .cloned()
         };
         let known = self.keys.get(&sha256).cloned().or_else(made).or_else(compared);
@@ -151,7 +151,7 @@ impl Guard {
             secrets.iter().find(|(hash, _)| hash.fits(&given)).map(|(_, key)| key.clone())
         });
         let key = fitting.await.ok()??;
-        lock(&self.compared).insert(key.name.clone(), sha256);
+        self.compared.lock().insert(key.name.clone(), sha256);
         Some(key)
     }
 }

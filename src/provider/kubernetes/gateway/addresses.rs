@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::StatusAddress;
@@ -119,7 +120,7 @@ pub(super) fn place(
 /// Addresses of the range for each gateway: those that it names, else the one that it has by its status, else a free one. With
 /// none left it gets none.
 fn give(gateways: &[&Object<Gateway>], range: Range, last: &Given) -> Vec<Vec<IpAddr>> {
-    let mut last = last.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = last.0.lock();
     let within = |text: &str| text.parse::<IpAddr>().ok().filter(|one| range.contains(*one));
     let named = |gateway: &&Object<Gateway>| -> Vec<IpAddr> {
         gateway.spec.addresses.iter().filter_map(|one| within(&one.value)).collect()

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 pub(crate) use policy::{AltName, PolicySpec};
+
 pub(crate) use route::{
     BackendRef, Cors, Filter, HeaderFilter, Match, Mirror, ParentRef, Pattern, RewriteFilter,
     RouteRule, RouteSpec, SessionPersistence, Timeouts,

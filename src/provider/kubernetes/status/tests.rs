@@ -1,8 +1,9 @@
 //! What is written into a status, and what of others stays there.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use ::http::Method;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::provider::kubernetes::core::Service;
@@ -54,7 +55,7 @@ fn api(object: &Arc<Mutex<Value>>, refused: &'static Method) -> Client {
     let object = object.clone();
     Client::mock(move |request| {
         let (parts, sent) = request.into_parts();
-        let mut object = object.lock().unwrap();
+        let mut object = object.lock();
         let fails = |code: u16| (code, json!({"kind": "Status", "code": code, "message": "no"}));
         let (code, answer) = if parts.method == Method::GET {
             (200, json!({"metadata": {}, "items": [object.clone()]}))
@@ -98,7 +99,7 @@ async fn what_others_write_meanwhile_stays() {
     for refused in [&Method::PATCH, &Method::PUT] {
         let (mut writer, object) = writer(refused);
         assert!(matches!(writer.put(&says("new", "1")).await, Ok(true)), "{refused}");
-        let status = object.lock().unwrap()["status"].clone();
+        let status = object.lock()["status"].clone();
         assert_eq!(status["parents"][0]["controllerName"], "theirs");
         assert_eq!(status["parents"][1]["controllerName"], "ours");
     }
@@ -109,18 +110,18 @@ async fn what_others_write_meanwhile_stays() {
 async fn what_is_new_is_told_at_once() {
     let (mut writer, object) = writer(&Method::PATCH);
     let (_sender, wanted) = watch::channel(Vec::new());
-    let said = || object.lock().unwrap()["status"]["parents"][1]["conditions"][0]["reason"].clone();
+    let said = || object.lock()["status"]["parents"][1]["conditions"][0]["reason"].clone();
     writer.write(&[says("one", "1")], &wanted).await;
     writer.write(&[says("two", "1")], &wanted).await;
     assert_eq!(said(), "two");
     // It is deleted, and made again under its name.
     let bare = json!({"parents": [entry("theirs", "a", "x")]});
-    object.lock().unwrap()["metadata"]["uid"] = "2".into();
-    object.lock().unwrap()["status"] = bare.clone();
+    object.lock()["metadata"]["uid"] = "2".into();
+    object.lock()["status"] = bare.clone();
     writer.write(&[says("two", "2")], &wanted).await;
     assert_eq!(said(), "two");
     // Somebody else takes it away: those two take turns, but not at full speed.
-    object.lock().unwrap()["status"] = bare;
+    object.lock()["status"] = bare;
     let again = writer.write(&[says("two", "2")], &wanted).await.unwrap();
     assert_eq!(said(), Value::Null);
     assert!(again > Instant::now());
