@@ -1,10 +1,10 @@
 //! Wiring: builds each part, hands out handles, start and shutdown order.
 
-mod ending;
 mod extensions;
 mod ports;
 mod services;
 mod settings;
+mod shutdown;
 pub(crate) mod socket;
 mod sources;
 
@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use crate::alive;
+use crate::allocator;
 use crate::api::parts::SettledLater;
 use crate::api::ping::{Draining, Readiness};
 use crate::api::{ControlPlane, calls};
@@ -25,11 +25,11 @@ use crate::config::startup::{self, Loaded, Startup};
 use crate::control::acme::{Answers, Resolvers};
 use crate::control::follow::{self, Follower};
 use crate::control::leader::{self, Duty};
-use crate::control::leftovers::{self, Leftovers};
-use crate::control::numbers::Numbers;
+use crate::control::limit_sync;
+use crate::control::metrics::Numbers;
 use crate::control::ocsp::Stapler;
+use crate::control::orphaned_documents::{self, Leftovers};
 use crate::control::plugins;
-use crate::control::sync;
 use crate::control::tickets;
 use crate::control::traffic::Everywhere;
 use crate::control::{self, documents::Store};
@@ -37,7 +37,7 @@ use crate::cores::Cores;
 use crate::entrypoint::host_resolver::HostResolver;
 use crate::entrypoint::{self, Bound};
 use crate::http::SharedHandler;
-use crate::memory;
+use crate::liveness;
 use crate::observe::{self, Observer, Observers};
 use crate::plan;
 use crate::provider::file::FileProvider;
@@ -48,9 +48,9 @@ use crate::replica::sessions::Sessions;
 use crate::systemd::Manager;
 use crate::task::Group;
 use crate::upstream::{self, Transport};
-use ending::{Told, leave, serve_until, watch_signals};
 use extensions::Extensions;
 use ports::Ports;
+use shutdown::{Told, leave, serve_until, watch_signals};
 
 pub(crate) use services::names_of_internal_services;
 
@@ -87,7 +87,7 @@ pub(crate) struct Started<'a> {
 
 /// Runs the proxy until it is told to end.
 pub(crate) fn run(start: Start<'_>) -> Result<()> {
-    memory::keep();
+    allocator::keep();
     let options = start.loaded.startup.log.clone().unwrap_or_default();
     let log = observe::log::init(&options, upstream::outlet)?;
     let result = run_logged(start, log.clone());
@@ -211,7 +211,7 @@ fn start_observers(
 ) {
     observers.start(&log, tasks);
     tasks.spawn(observers.clone().run(log, tasks.stop_token()));
-    tasks.spawn(memory::run(tasks.stop_token()));
+    tasks.spawn(allocator::run(tasks.stop_token()));
     tasks.spawn(tell_plans(observers.clone(), view.clone(), tasks.stop_token()));
 }
 
@@ -235,7 +235,7 @@ fn announce(cores: &Cores, tasks: &Group, draining: &Draining) -> Arc<Manager> {
     let (handles, stop) = (cores.handles().cloned().collect(), tasks.stop_token());
     tasks.spawn(async move { told.keep_alive(handles, stop).await });
     let draining = draining.clone();
-    let answers = alive::answer(
+    let answers = liveness::answer(
         cores.handles().cloned().collect(),
         move || draining.now(),
         tasks.stop_token(),
@@ -320,7 +320,7 @@ fn start_providers(
         let of_all = providers.clone();
         // One that could not be built is in the configuration, too: then nothing is told.
         if all_built {
-            cluster.report(|report| report.providers = leftovers::told(&providers));
+            cluster.report(|report| report.providers = orphaned_documents::told(&providers));
         }
         tasks.spawn(control::cluster::report(cluster, view, ready, of_all, tasks.clone()));
     }
@@ -480,7 +480,7 @@ fn base_path(path: &str) -> String {
 /// What limits count by, in line with the other peers where there are some.
 fn shared_limits(startup: &Startup, store: &Store, tasks: &Group) -> Result<Arc<Limits>> {
     match (store.cluster(), &startup.cluster) {
-        (Some(cluster), Some(options)) => Ok(sync::start(cluster, options, tasks)?),
+        (Some(cluster), Some(options)) => Ok(limit_sync::start(cluster, options, tasks)?),
         _ => Ok(Limits::alone()),
     }
 }

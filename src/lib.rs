@@ -13,13 +13,13 @@
     allow(dead_code, unused_imports, reason = "some parts are for what this build leaves out")
 )]
 
-mod alive;
+mod allocator;
 mod backoff;
 mod clock;
 mod cores;
 mod hashed;
 mod hex;
-mod memory;
+mod liveness;
 mod percent;
 mod systemd;
 mod task;

@@ -8,7 +8,7 @@ use arc_swap::{ArcSwap, Guard};
 use async_trait::async_trait;
 
 use crate::config::value::IngressMetadata;
-use crate::http::names::Depths;
+use crate::http::parent_domains::Depths;
 use crate::http::{Handler, ProxyError, Request, Response, SharedHandler};
 use crate::observe::trace::Traces;
 use crate::router::{self, Late, ModelReader, Table, Target};

@@ -166,7 +166,7 @@ const HOMES: &[(&str, &[&str])] = &[
             "src/upstream",
         ],
     ),
-    ("tikv_jemalloc_sys", &["src/memory.rs"]),
+    ("tikv_jemalloc_sys", &["src/allocator.rs"]),
     ("wasmtime", &["wasm"]),
     ("brotli", &["src/middleware/compress"]),
     ("zstd", &["src/middleware/compress"]),

@@ -15,6 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::address_check::Places;
 use crate::base::Base;
 use crate::codec::proto::arrive_response::Result as Answer;
 use crate::codec::{self, proto};
@@ -23,7 +24,6 @@ use crate::health::{Health, Hold};
 use crate::lead::Lead;
 use crate::members::{ChangeError, Changes, Newcomer, Tried};
 use crate::membership::Identity;
-use crate::places::Places;
 use crate::raft::log::LogStore;
 use crate::raft::state_machine::Shared;
 use crate::raft::{Peer, Raft};

@@ -4,6 +4,7 @@
 //! ordered maps of entries; what the entries mean is not known here. Reads are local and cheap;
 //! writes go through the leader's log and are answered when a majority has them on disk.
 
+mod address_check;
 mod arrival;
 mod ask;
 mod backup;
@@ -24,7 +25,6 @@ mod membership;
 mod metrics;
 mod numbering;
 mod peer;
-mod places;
 mod proposals;
 mod questions;
 mod raft;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::address_check::Places;
 use crate::arrival::Arrival;
 use crate::ask::Questions;
 use crate::base::Base;
@@ -10,7 +11,6 @@ use crate::health::Health;
 use crate::histories::Histories;
 use crate::members::Changes;
 use crate::metrics::Metrics;
-use crate::places::Places;
 use crate::proposals::Proposals;
 use crate::reads::Reads;
 use crate::reports::Reports;

@@ -9,12 +9,12 @@ use tracing::{info, warn};
 
 use super::book::{Book, Changes};
 use super::error::Error;
+use super::http_client::Wire;
 use super::list::List;
 use super::order::Failure;
 use super::resolver::Resolver;
 use super::session::Session;
 use super::state::{Account, DOCUMENT, Key, Place, State, encoded};
-use super::wire::Wire;
 
 /// Authorities by resolver and directory.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 //!
 //! Such an account goes on: an authority may know it by an external account whose key is good once, or DNS may name it
 //! as the one that may order (RFC 8657). The crate signs with a key that nobody knows, and this signature takes the place
-//! of its own where the message leaves ([`super::wire`]).
+//! of its own where the message leaves ([`super::http_client`]).
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::KeyPair;

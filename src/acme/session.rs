@@ -19,12 +19,12 @@ use serde::de::DeserializeOwned;
 use time::OffsetDateTime;
 
 use super::error::Error;
+use super::http_client::{Line, Wire, links};
 use super::keys::KeyError;
 use super::list::{List, Open};
 use super::options::{Acme, Eab};
 use super::rsa::RsaKey;
 use super::state;
-use super::wire::{Line, Wire, links};
 use crate::config::value::Secret;
 
 /// An authority may refuse a nonce at any time (RFC 8555 §6.5). The crate itself tries three times, which is not enough

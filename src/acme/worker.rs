@@ -16,10 +16,10 @@ use tracing::{error, info, warn};
 
 use super::accounts::Accounts;
 use super::book::{Asked, Book, Changes};
-use super::decide::{Decision, Facts, decide, pause, share};
 use super::leaf::Leaf;
 use super::order::{Desk, Failure, Job, Outcome};
 use super::resolver::Resolver;
+use super::schedule::{Decision, Facts, decide, pause, share};
 use super::state::{self, DOCUMENT, Issued, Key, Place, Record, State, encoded};
 use crate::clock;
 

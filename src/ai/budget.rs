@@ -15,7 +15,7 @@ use super::meter::Meter;
 use super::price::{self, PARTS, whole};
 use crate::config::value;
 use crate::replica::limits::OnNoQuorum;
-use crate::replica::limits::budgets::{Account, Budgets, Refusal, Reservation};
+use crate::replica::limits::accounts::{Account, Budgets, Refusal, Reservation};
 use crate::replica::limits::ledger::Budget;
 use crate::service::ai::options::Price;
 

@@ -9,7 +9,7 @@ use hashring::HashRing;
 use pontoon_cluster::Cluster;
 use tokio::time::Instant;
 
-use super::shard::{Question, Reply, Shard};
+use super::cache_shard::{Question, Reply, Shard};
 
 /// Of questions to other peers. It never changes: releases differ.
 pub(crate) const TOPIC: &str = "ai-cache";

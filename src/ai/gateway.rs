@@ -4,7 +4,7 @@ use super::cache::Cache;
 use super::keys::Keys;
 use super::statistics::Statistics;
 use super::targets::Targets;
-use crate::replica::limits::budgets::Budgets;
+use crate::replica::limits::accounts::Budgets;
 
 /// All of it is empty until something uses it. `control::ai` keeps it in line with the other peers.
 #[derive(Default)]

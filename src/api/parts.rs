@@ -23,7 +23,7 @@ use super::summary::cache::Shared;
 use super::tokens::{Role, Tokens};
 use crate::ai::gateway::Gateway;
 use crate::compile::Settings;
-use crate::compile::verdict::Verdict;
+use crate::compile::validation::Verdict;
 use crate::control::documents::Store;
 use crate::control::plugins::Loader;
 use crate::control::traffic::Everywhere;

@@ -23,8 +23,8 @@ use super::problem::{Problem, with_causes};
 use super::watch::{self, PROVIDER};
 use crate::compile::Source;
 use crate::compile::named_files::named_files;
-use crate::compile::verdict::{Verdict, judge};
-use crate::control::leftovers;
+use crate::compile::validation::{Verdict, judge};
+use crate::control::orphaned_documents;
 use crate::http::Response;
 
 /// Tries of a merge patch while others write, too.
@@ -305,7 +305,8 @@ impl Inner {
         let documents = self.replica().documents();
         let mut told =
             documents.documents.iter().filter(|(_, document)| !document.entries.is_empty());
-        Ok(told.all(|(name, _)| is_internal(name) || leftovers::provider_of(name).is_some()))
+        Ok(told
+            .all(|(name, _)| is_internal(name) || orphaned_documents::provider_of(name).is_some()))
     }
 
     /// The document as it is now, anywhere.

@@ -19,12 +19,12 @@ use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
 use tracing::warn;
 
-use crate::alive;
 use crate::api::calls::Owner;
 use crate::http::{
     Body, Connection, Drain, Exchange, Informational, ProxyError, Request, Response, SharedHandler,
     h1, plain_text,
 };
+use crate::liveness;
 use crate::task::Group;
 
 /// The header with the key.
@@ -46,11 +46,11 @@ pub(crate) struct Socket {
 impl Socket {
     /// Those of all proxies that run here, by process id.
     pub(crate) fn all() -> Vec<Self> {
-        alive::sockets(PURPOSE).into_iter().filter_map(Self::named).collect()
+        liveness::sockets(PURPOSE).into_iter().filter_map(Self::named).collect()
     }
 
     fn named(name: String) -> Option<Self> {
-        let prefix = alive::prefix(PURPOSE).ok()?;
+        let prefix = liveness::prefix(PURPOSE).ok()?;
         let (pid, file) = name.strip_prefix(&prefix)?.split_once('/')?;
         let (pid, file) = (pid.parse::<u32>().ok()?, file.parse::<u32>().ok()?);
         let link = std::fs::read_link(format!("/proc/{pid}/fd/{file}")).ok()?;
@@ -83,7 +83,8 @@ pub(super) fn serve(api: MakeApi, base_path: String, tasks: &Group) {
 fn listen(server: Arc<Server>, tasks: &Group) -> io::Result<()> {
     let user = UnixStream::pair()?.0.peer_cred()?.uid();
     let key = memfd_create(format!("{KEY_PREFIX}{}", server.key), MemfdFlags::CLOEXEC)?;
-    let listener = alive::listen(PURPOSE, &format!("{}/{}", std::process::id(), key.as_raw_fd()))?;
+    let listener =
+        liveness::listen(PURPOSE, &format!("{}/{}", std::process::id(), key.as_raw_fd()))?;
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let settings = Arc::new(h1::Settings { requests_max: Some(1), ..h1::Settings::default() });
     let (connections, stop) = (tasks.clone(), tasks.stop_token());

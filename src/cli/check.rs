@@ -3,7 +3,7 @@
 mod findings;
 mod input;
 mod installation;
-mod places;
+mod source_positions;
 mod startup;
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use clap::Args;
 use super::output;
 use crate::app;
 use crate::compile::source::split;
-use crate::compile::verdict::judge;
+use crate::compile::validation::judge;
 use crate::compile::{Compiled, HINTS_MAX, Settings, Source, Sources, Status, compile};
 use crate::config::decode::Error;
 use crate::config::dynamic::Configuration;
@@ -30,7 +30,7 @@ use findings::{Findings, add};
 
 pub(super) use installation::Installation;
 
-use places::{Files, at_option};
+use source_positions::{Files, at_option};
 
 /// Objects with the same mistake that are named.
 const NAMED_MAX: usize = 3;

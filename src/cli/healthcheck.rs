@@ -16,7 +16,7 @@ use clap::Args;
 
 use super::http::{Call, Client};
 use super::output;
-use crate::alive;
+use crate::liveness;
 
 /// Longest wait for the answer, once connected.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,10 +32,10 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if arguments.flags.is_empty()
-        && let Some(name) = only_one(&alive::sockets(alive::HEALTH))
+        && let Some(name) = only_one(&liveness::sockets(liveness::HEALTH))
     {
         return Ok(match ask(&name) {
-            Ok(state) if state == alive::WELL => told(true, "OK: the running proxy is well"),
+            Ok(state) if state == liveness::WELL => told(true, "OK: the running proxy is well"),
             Ok(state) => told(false, &format!("Bad healthcheck: {state}")),
             Err(error) => told(false, &format!("Error calling healthcheck: {error:#}")),
         });
@@ -54,7 +54,7 @@ fn only_one(names: &BTreeSet<String>) -> Option<String> {
 }
 
 fn ask(name: &str) -> anyhow::Result<String> {
-    let stream = UnixStream::connect_addr(&alive::address(name)?)?;
+    let stream = UnixStream::connect_addr(&liveness::address(name)?)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     let mut state = String::new();
     stream.take(ANSWER_BYTES_MAX).read_to_string(&mut state).context("no answer")?;
@@ -91,7 +91,7 @@ fn head(address: &str) -> anyhow::Result<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alive::named;
+    use crate::liveness::named;
 
     #[test]
     fn one_running_proxy_is_found_and_of_several_none() {

@@ -13,8 +13,8 @@ use http::Uri;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName};
 
-use crate::alive;
 use crate::app::socket::{KEY_FIELD, Socket};
+use crate::liveness;
 use crate::upstream::verifier_of_commands;
 
 /// Longest wait for a connection.
@@ -118,7 +118,7 @@ impl Client {
 
     fn connect(&self) -> anyhow::Result<Box<dyn Stream>> {
         if let Some(socket) = &self.socket {
-            let stream = UnixStream::connect_addr(&alive::address(&socket.name)?)?;
+            let stream = UnixStream::connect_addr(&liveness::address(&socket.name)?)?;
             stream.set_read_timeout(Some(self.read_timeout))?;
             stream.set_write_timeout(Some(self.read_timeout))?;
             return Ok(Box::new(stream));

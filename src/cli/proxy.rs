@@ -1,7 +1,7 @@
 //! `pontoon proxy`: one line instead of a file. What it runs is a configuration like any other, and `--print` shows it.
 
+mod addresses;
 mod certificate;
-mod place;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, ToSocketAddrs as _};
@@ -17,7 +17,7 @@ use crate::app::{self, Start, Started};
 use crate::config::startup::{Inputs, load};
 use crate::entrypoint;
 use crate::provider::file::entries_of;
-use place::Site;
+use addresses::Site;
 
 const EXAMPLES: &str = "Examples:
   pontoon proxy shop.localhost localhost:3000
@@ -108,7 +108,7 @@ impl Proxy {
             [site, servers @ ..] => (Site::parse(site)?, servers),
             [] => anyhow::bail!("which server? For example: pontoon proxy localhost:3000"),
         };
-        let servers = servers.iter().map(|server| place::server(server));
+        let servers = servers.iter().map(|server| addresses::server(server));
         let servers = servers.collect::<anyhow::Result<Vec<_>>>()?;
         let is_here = site.host.as_ref().is_none_or(|host| host.ends_with(".localhost"));
         let tls = if let Some(email) = &arguments.email {

@@ -31,8 +31,8 @@ mod tables;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tls;
-pub(crate) mod verdict;
-mod wanted;
+pub(crate) mod validation;
+mod wanted_certificates;
 mod withheld;
 
 pub(crate) use compilation::{Compiled, compile};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::source::{Objects, Source};
-use super::verdict::Fault;
+use super::validation::Fault;
 use crate::config::dynamic::{Configuration, Http, Tcp, Tls};
 use crate::tls::options::CertificateOptions;
 

@@ -10,7 +10,7 @@ use tracing::{debug, error, info};
 
 use super::documents::Store;
 use super::publish::{Publisher, publish};
-use crate::provider::{Provider, Updates, troubles};
+use crate::provider::{Provider, Updates, source_errors};
 use crate::task::Group;
 
 /// Between two questions for what is in force.
@@ -89,7 +89,7 @@ fn start(
 ) {
     let document = publisher.document;
     info!(provider = document, "Starting provider");
-    troubles::start(document);
+    source_errors::start(document);
     let (updates, intake) = Updates::channel();
     tasks.spawn(publish(store.clone(), publisher, intake, stop.clone()));
     let (store, stop) = (store.clone(), stop.clone());
@@ -100,16 +100,16 @@ fn start(
                 Some(Some(in_force)) => provider.resume(&in_force).await,
                 Some(None) => {}
                 None => {
-                    troubles::end(document);
+                    source_errors::end(document);
                     return;
                 }
             }
         }
         match provider.run(updates, stop).await {
-            Ok(()) => troubles::end(document),
+            Ok(()) => source_errors::end(document),
             Err(error) => {
                 error!(%error, provider = document, "provider ended");
-                troubles::note(document, &[error.to_string()]);
+                source_errors::note(document, &[error.to_string()]);
             }
         }
     });

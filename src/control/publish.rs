@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::documents::{Edits, Store};
-use crate::provider::{Entries, Intake, troubles};
+use crate::provider::{Entries, Intake, source_errors};
 
 /// Between two tries to publish while there is no quorum.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ pub(crate) async fn publish(
             return;
         }
         let Some(entries) = updates.borrow_and_update().clone() else { continue };
-        troubles::spoke(provider);
+        source_errors::spoke(provider);
         let edits = edits(store.document(provider).as_ref(), published.as_ref(), &entries);
         if edits.as_ref().is_none_or(|edits| !edits.is_empty()) {
             match store.publish(provider, &entries, edits, term).await {

@@ -18,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::Entry;
+use super::connection_limit::{Intake, Places};
 use super::exchange::Ends;
-use super::places::{Intake, Places};
 use super::stream::Open;
 use super::tcp::{canonical, connection};
 use crate::backoff::Backoff;

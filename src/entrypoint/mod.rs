@@ -5,8 +5,8 @@
 mod accept;
 mod address;
 mod aliases;
+mod connection_limit;
 mod datagrams;
-mod descriptors;
 mod dispatch;
 mod exchange;
 pub(crate) mod host_resolver;
@@ -14,9 +14,9 @@ mod inherited;
 mod listen;
 mod networks;
 mod observation;
+mod open_file_limit;
 pub(crate) mod options;
 mod pipeline;
-mod places;
 pub(crate) mod ports;
 pub(crate) mod proxy_protocol;
 mod quic;
@@ -48,11 +48,11 @@ pub(crate) use inherited::tell_unused as tell_unused_sockets;
 pub(crate) use options::Options;
 
 use self::accept::Core;
+use self::connection_limit::Places;
 use self::datagrams::Datagrams;
 use self::host_resolver::HostResolver;
 use self::networks::Networks;
 use self::pipeline::Pipeline;
-use self::places::Places;
 use self::proxy_protocol::Policy;
 use crate::cores::{self, Cores};
 use crate::http::{Closing, h1, h2, h3};
@@ -139,7 +139,7 @@ impl Shared {
         tracer: Option<Arc<Tracer>>,
     ) -> Self {
         let cores = cores::count();
-        let connections = descriptors::connections_max(cores).min(Semaphore::MAX_PERMITS);
+        let connections = open_file_limit::connections_max(cores).min(Semaphore::MAX_PERMITS);
         let limits = (0..cores).map(|_| Arc::new(Places::new(connections))).collect();
         let (host_resolver, proofs) = (None, None);
         Self {

@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Entry;
-use super::places::Batch;
+use super::connection_limit::Batch;
 use crate::http::Drain;
 use crate::http::splice::Socket;
 use crate::task::Group;

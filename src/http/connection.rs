@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use ::http::HeaderValue;
 use rustls_pki_types::CertificateDer;
 
-use super::own::Own;
+use super::client_resources::Own;
 
 /// A client's connection.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use ::http::{HeaderValue, StatusCode, header};
 use tracing::{debug, error};
 
 use super::{Body, BodyError, Late, Response};
-use crate::observe::seldom;
+use crate::observe::log_throttle;
 
 /// Who failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,7 +163,7 @@ impl ProxyError {
             debug!(error = %self, side = ?self.side(), "request failed");
             return;
         }
-        if let Some(left_out) = seldom::due(service, &self.to_string()) {
+        if let Some(left_out) = log_throttle::due(service, &self.to_string()) {
             error!(service, error = %self, left_out, "request failed");
         }
     }

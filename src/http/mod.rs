@@ -4,6 +4,8 @@ pub(crate) mod accept_encoding;
 pub(crate) mod alias;
 pub(crate) mod batch;
 pub(crate) mod body;
+mod boxed_in_place;
+mod client_resources;
 mod connection;
 mod date;
 mod drain;
@@ -19,13 +21,11 @@ pub(crate) mod h3;
 mod huffman;
 mod informational;
 mod interim;
-mod limited;
-pub(crate) mod names;
-mod own;
+pub(crate) mod parent_domains;
 pub(crate) mod path;
 pub(crate) mod pattern;
-mod place;
 mod request;
+mod request_timeouts;
 pub(crate) mod splice;
 pub(crate) mod upgrade;
 pub(crate) mod url;
@@ -55,9 +55,9 @@ pub(crate) use exchange::{Exchange, Record, Translated};
 
 pub(crate) use informational::{Deadline, Deadlines, Informational};
 
-pub(crate) use limited::Limited;
+pub(crate) use request_timeouts::Limited;
 
-pub(crate) use place::{boxed, pinned};
+pub(crate) use boxed_in_place::{boxed, pinned};
 
 pub(crate) use request::Request;
 

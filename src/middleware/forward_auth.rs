@@ -8,10 +8,10 @@
 //! middleware has a warning in the API.
 
 mod authenticator;
-mod copied;
-mod elsewhere;
 mod location;
-mod told;
+mod request_headers;
+mod response_headers;
+mod templated_address;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +26,13 @@ use serde::{Deserialize, Serialize};
 use tracing::{error, warn};
 
 use self::authenticator::{ADDRESS, Authenticator};
-use self::copied::{Cookies, Copied, Refusal};
-use self::elsewhere::Elsewhere;
-use self::told::Told;
+use self::request_headers::Told;
+use self::response_headers::{Cookies, Copied, Refusal};
+use self::templated_address::Elsewhere;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, rewrite};
 use crate::config::value::ClientTls;
 use crate::http::{Body, BodyError, ProxyError, Request, Response, Template};
-use crate::observe::seldom;
+use crate::observe::log_throttle;
 use crate::observe::trace::InSpan as _;
 use crate::observe::trace::{RequestHead, Span};
 use crate::upstream::{FetchError, Server, Transport};
@@ -256,7 +256,7 @@ impl Gate {
         let answer = match fetched {
             Ok(answer) => answer,
             Err(error) => {
-                if let Some(left_out) = seldom::due(shown, &error.to_string()) {
+                if let Some(left_out) = log_throttle::due(shown, &error.to_string()) {
                     error!(address = %shown, %error, left_out, "the authenticator cannot be asked");
                 }
                 let reason = format!("Error calling {shown}. Cause: {error}");

@@ -5,6 +5,7 @@ mod delivery;
 pub(crate) mod errors;
 mod file;
 pub(crate) mod log;
+pub(crate) mod log_throttle;
 mod metrics;
 mod observers;
 pub(crate) mod options;
@@ -12,7 +13,6 @@ mod otlp;
 mod outlet;
 mod protocol;
 mod records;
-pub(crate) mod seldom;
 #[cfg(test)]
 mod testing;
 pub(crate) mod trace;

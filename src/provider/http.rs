@@ -19,7 +19,7 @@ use tracing::error;
 
 use super::file::inline;
 use super::retry::Retry;
-use super::{Entries, Provider, ProviderError, Sent, Updates, entries_after, mistakes};
+use super::{Entries, Provider, ProviderError, Sent, Updates, entries_after, invalid_objects};
 use crate::config::decode::Error;
 use crate::config::dynamic::Configuration;
 use crate::config::node::{Document, Format, SIZE_MAX};
@@ -152,7 +152,7 @@ impl Provider for HttpProvider {
             let problems = match decode(&body) {
                 Ok((configuration, mut problems)) => {
                     let before = |key: &str| entries.get(key).map(|bytes| bytes.to_vec());
-                    let settled = mistakes::settle(&configuration, "http", before);
+                    let settled = invalid_objects::settle(&configuration, "http", before);
                     problems.extend(settled.told);
                     entries = entries_after(&entries, settled.entries);
                     sent.send(&entries);

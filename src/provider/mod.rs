@@ -17,13 +17,13 @@ mod consul;
 #[cfg_attr(not(all(feature = "catalogs", feature = "docker")), allow(dead_code))]
 mod environment;
 mod follow;
+mod invalid_objects;
 #[cfg_attr(not(all(feature = "docker", feature = "catalogs")), allow(dead_code))]
 pub(crate) mod labels;
 #[cfg(feature = "catalogs")]
 mod listing;
-mod mistakes;
 mod retry;
-pub(crate) mod troubles;
+pub(crate) mod source_errors;
 
 // Without its feature a provider has only its options, so that it can be said what is missing.
 #[cfg(feature = "docker")]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tracing::{error, info};
 
-use super::troubles;
+use super::source_errors;
 use crate::backoff::Backoff;
 
 const FIRST: Duration = Duration::from_millis(250);
@@ -28,7 +28,7 @@ impl Retry {
     pub(crate) fn works(&mut self) {
         self.backoff.reset();
         if self.told.take().is_some() {
-            troubles::note(self.provider, &[]);
+            source_errors::note(self.provider, &[]);
             info!(provider = self.provider, "the source answers again");
         }
     }
@@ -39,7 +39,7 @@ impl Retry {
         if self.told.as_ref() != Some(&text) {
             let provider = self.provider;
             error!(error = %text, provider, "cannot follow the source; the last configuration stays");
-            troubles::note(provider, std::slice::from_ref(&text));
+            source_errors::note(provider, std::slice::from_ref(&text));
             self.told = Some(text);
         }
     }

@@ -18,7 +18,7 @@ use self::target::{Setback, Target};
 use super::{BuildError, Lookup, Service};
 use crate::ai::body;
 use crate::ai::gateway::Gateway;
-use crate::ai::report::Origin;
+use crate::ai::telemetry::Origin;
 use crate::backoff::Backoff;
 use crate::http::{Answering, Handler, Request, Response, pinned};
 use crate::wildcard;

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::balancer::{self, Balancer, InFlight, Load, Member, Phases};
+use super::cooldown::Rest;
 use super::health::{Checker, Health, Passive};
 use super::learned::Learned;
-use super::rest::Rest;
 use super::state::{Ruling, ServerStatus, State};
 use super::sticky::Sticky;
 use super::{BuildError, Service, options};

@@ -6,6 +6,8 @@
 pub(crate) mod ai;
 pub(crate) mod balancer;
 mod buffer;
+mod connect_failover;
+pub(crate) mod cooldown;
 mod failover;
 pub(crate) mod health;
 mod highest_random_weight;
@@ -13,8 +15,6 @@ mod learned;
 mod load_balancer;
 mod mirroring;
 mod options;
-mod redirect;
-pub(crate) mod rest;
 pub(crate) mod state;
 mod sticky;
 #[cfg(test)]

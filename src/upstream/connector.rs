@@ -15,10 +15,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::io_timeout::Limited;
 use super::lookup::Lookup;
-use super::records::Records;
-use super::silence::Limited;
 use super::tls::Configs;
+use super::tls_records::Records;
 use crate::http::splice::Socket;
 use crate::http::{ConnectReason, ProxyError};
 

@@ -18,10 +18,10 @@ use http_body::Body as _;
 use tokio::time::Instant;
 
 use super::connector::Scheme;
+use super::hedged_connect::Dial;
 use super::outgoing::{Made, Outgoing, Over};
 use super::pinned::{self, Home};
 use super::pool::{Lease, Pool, Want};
-use super::race::Dial;
 use super::{BuildError, Transport, gzip, h1, h2, headers, tunnel};
 use crate::http::{
     Body, Connection as Client, Informational, KeepForwardedFor, OnUpgrade, ProxyError, Record,

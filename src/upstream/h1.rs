@@ -4,7 +4,7 @@
 //! does. Only a request that is answered before it was sent gets a task, which sends the rest (`apart`). The connection
 //! comes back through `give_back` when both are through and nothing speaks against another request.
 
-mod apart;
+mod early_response;
 mod send;
 
 use std::collections::VecDeque;
@@ -328,7 +328,7 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
         *response.body_mut() = receiving.whole().map_err(|error| fail(Error::Body(error)))?;
         if matches!(response.body(), Body::Empty) && !receiving.has_ended() {
             *response.body_mut() = match &receiving.talk {
-                Some(talk) if talk.sending.goes_on() => apart::receive(receiving),
+                Some(talk) if talk.sending.goes_on() => early_response::receive(receiving),
                 _ => Body::stream(receiving),
             };
         }
@@ -395,7 +395,7 @@ where
         let Some(talk) = self.talk.take() else { return };
         let give_back = self.give_back.take();
         if talk.sending.goes_on() {
-            super::spawn(apart::send_on(talk, give_back));
+            super::spawn(early_response::send_on(talk, give_back));
         } else if let Some(give_back) = give_back
             && talk.is_over()
         {

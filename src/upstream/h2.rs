@@ -19,8 +19,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::connector::{ConnectError, Stream};
-use super::gather::Gathering;
 use super::spawn;
+use super::write_coalescing::Gathering;
 use crate::http::Body;
 
 /// Streams before the server has said how many it takes (RFC 9113, 6.5.2: servers should take 100).

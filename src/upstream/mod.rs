@@ -5,30 +5,30 @@ pub(crate) mod aws;
 mod connector;
 mod exchange;
 mod fetch;
-mod gather;
 mod gzip;
 mod h1;
 mod h2;
 mod headers;
+mod hedged_connect;
+mod io_timeout;
 mod lookup;
-mod old_keys;
 mod options;
 mod outgoing;
 mod outlet;
 mod pinned;
 mod pool;
-mod race;
-mod records;
 pub(crate) mod redis;
 pub(crate) mod relay;
-mod silence;
+mod short_rsa_keys;
 mod spiffe;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod tls_records;
 mod transport;
 mod tunnel;
+mod write_coalescing;
 
 use std::future::Future;
 
@@ -44,7 +44,7 @@ pub(crate) use outgoing::{Outgoing, Over};
 
 pub(crate) use outlet::outlet;
 
-pub(crate) use race::{Dial, race};
+pub(crate) use hedged_connect::{Dial, race};
 
 pub(crate) use spiffe::Identity;
 

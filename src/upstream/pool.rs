@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use super::connector::{ConnectError, Protocol, Scheme, Stream, Target};
 use super::h1::Connection;
 use super::h2::{self, Multiplexed};
-use super::silence;
+use super::io_timeout;
 use super::tls::Configs;
 use crate::{cores, timer};
 
@@ -34,7 +34,7 @@ pub(super) struct Settings {
     pub(super) dial_timeout: Option<Duration>,
     pub(super) idle_timeout: Option<Duration>,
     pub(super) idle_per_core: usize,
-    pub(super) silence: silence::Limits,
+    pub(super) silence: io_timeout::Limits,
     pub(super) http2: h2::Settings,
     pub(super) tls: Arc<Configs>,
     /// `https` servers may choose HTTP/2.

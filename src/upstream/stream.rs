@@ -14,9 +14,9 @@ use tokio_rustls::TlsConnector;
 
 use super::Options;
 use super::connector::{Scheme, Stream, Target};
-use super::records::Records;
 use super::spiffe::Identity;
 use super::tls::{Configs, check_files};
+use super::tls_records::Records;
 use super::transport::BuildError;
 
 /// As in Traefik, not an option.

@@ -26,7 +26,7 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 use super::options::PeerName;
 use super::spiffe::{self, Allowed, Identity};
 use super::transport::BuildError;
-use super::{Certificate, Options, old_keys};
+use super::{Certificate, Options, short_rsa_keys};
 use crate::config::value::FileOrContent;
 use crate::tls::Pair;
 use crate::tls::certificate::provider;
@@ -338,7 +338,7 @@ fn or_short_key(
         if !verifier.takes_any() {
             return Err(error);
         }
-        old_keys::verify(message, certificate, signed.scheme, signed.signature())
+        short_rsa_keys::verify(message, certificate, signed.scheme, signed.signature())
     })
 }
 

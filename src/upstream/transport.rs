@@ -14,7 +14,7 @@ use super::connector::{Scheme, Target};
 use super::pool::{Pool, Settings};
 use super::spiffe::Identity;
 use super::tls::{Configs, check_files};
-use super::{Certificate, Options, h2, silence};
+use super::{Certificate, Options, h2, io_timeout};
 use crate::config::value::ClientTls;
 use crate::cores;
 
@@ -71,7 +71,7 @@ impl Transport {
             dial_timeout: timeouts.dial_timeout.positive(),
             idle_timeout: timeouts.idle_conn_timeout.positive(),
             idle_per_core: options.idle_per_core(cores::count()),
-            silence: silence::Limits {
+            silence: io_timeout::Limits {
                 read: timeouts.read_timeout.positive(),
                 write: timeouts.write_timeout.positive(),
             },

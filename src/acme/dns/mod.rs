@@ -20,7 +20,6 @@ mod google;
 mod library;
 mod loopia;
 mod ovh;
-mod places;
 mod programs;
 mod providers;
 mod query;
@@ -28,6 +27,7 @@ mod rest;
 mod rfc2136;
 mod route53;
 mod sets;
+mod single_value_lock;
 mod special;
 #[cfg(test)]
 mod testing;
@@ -42,8 +42,8 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
-use self::places::Places;
 use self::query::NameServers;
+use self::single_value_lock::Places;
 use self::variables::Variables;
 use self::visible::Looks;
 use super::challenge::{Challenge, SolveError, Solver};

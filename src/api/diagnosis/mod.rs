@@ -25,7 +25,7 @@ use super::problem::Problem;
 use super::{answer, certificates::now};
 use crate::acme::state::State as Orders;
 use crate::http::Response;
-use crate::provider::troubles::{self, Trouble};
+use crate::provider::source_errors::{self, Trouble};
 use finding::{Finding, Findings};
 
 /// Most that are told of.
@@ -43,7 +43,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
 pub(super) fn start(inner: &Arc<Inner>) {
     if let Some(cluster) = inner.parts.store.cluster() {
         let answerer =
-            |_: &pontoon_cluster::Question<'_>| serde_json::to_vec(&troubles::now()).ok();
+            |_: &pontoon_cluster::Question<'_>| serde_json::to_vec(&source_errors::now()).ok();
         cluster.answer(TOPIC, Arc::new(answerer));
     }
     let control = &inner.parts.control;
@@ -87,7 +87,7 @@ impl Inner {
         }
         let troubles = match self.parts.store.cluster() {
             Some(cluster) => of_leader(cluster).await,
-            None => troubles::now(),
+            None => source_errors::now(),
         };
         let inner = self.clone();
         let look = move || inner.look(&troubles);
@@ -144,7 +144,7 @@ impl Inner {
 
 /// Providers run on the leader, but for those with a source of each peer's own.
 async fn of_leader(cluster: &Cluster) -> BTreeMap<String, Trouble> {
-    let mut all = troubles::now();
+    let mut all = source_errors::now();
     if !cluster.leadership().borrow().me
         && let Ok(answer) = cluster.ask_leader(TOPIC, Vec::new(), LEADER_TIMEOUT).await
     {

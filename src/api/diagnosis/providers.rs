@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::finding::{Finding, Severity, place_in};
-use crate::provider::troubles::Trouble;
+use crate::provider::source_errors::Trouble;
 
 pub(super) fn look(troubles: &BTreeMap<String, Trouble>) -> Vec<Finding> {
     let each = |(provider, trouble): (&String, &Trouble)| {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::findings::{Findings, add};
 use super::input::Input;
-use super::places::{Files, at_option};
+use super::source_positions::{Files, at_option};
 use crate::config::decode::Error;
 use crate::config::node::Document;
 use crate::config::startup::unknown as unknown_keys;

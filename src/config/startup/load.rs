@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::arguments::{Joined, join};
-use super::{Startup, check, elsewhere};
+use super::{Startup, check, unsupported};
 use crate::config::decode::{self, Error, Root};
 use crate::config::node::{Document, Format, Value, environment, flags};
 
@@ -168,7 +168,7 @@ fn decoded(document: &Document, root: Root) -> Result<(Startup, Vec<String>), Er
         Err(error) => error,
     };
     let (mut document, mut told) = (document.clone(), Vec::new());
-    while let Some(sentence) = elsewhere::take_out(&mut document, &error) {
+    while let Some(sentence) = unsupported::take_out(&mut document, &error) {
         told.push(sentence);
         match decode::document(&document, root) {
             Ok(startup) => return Ok((startup, told)),

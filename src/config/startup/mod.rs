@@ -5,13 +5,13 @@
 mod arguments;
 mod check;
 mod cluster;
-mod elsewhere;
 pub(crate) mod flags;
 mod load;
 pub(crate) mod not_built;
 mod options;
 mod providers;
 mod settle;
+mod unsupported;
 
 use std::collections::BTreeMap;
 

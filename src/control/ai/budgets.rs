@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use crate::ai::gateway::Gateway;
-use crate::replica::limits::budgets::{Account, Statement};
+use crate::replica::limits::accounts::{Account, Statement};
 
 /// Of questions to other peers. It never changes: releases differ.
 pub(super) const TOPIC: &str = "ai-budgets";

@@ -12,8 +12,8 @@ use tracing::warn;
 use crate::ai::gateway::Gateway;
 use crate::clock;
 use crate::control::documents::Store;
-use crate::observe::seldom;
-use crate::replica::limits::budgets::Statement;
+use crate::observe::log_throttle;
+use crate::replica::limits::accounts::Statement;
 use crate::replica::limits::ledger::Ledger;
 
 /// By the names of accounts.
@@ -96,7 +96,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, store: Store, cluster: Cluster) {
         }
         match store.patch(patch, "budgets").await {
             Ok(Reply::Stored { .. } | Reply::Unchanged) => unwritten.clear(),
-            outcome if seldom::due(DOCUMENT, "unwritten").is_some() => {
+            outcome if log_throttle::due(DOCUMENT, "unwritten").is_some() => {
                 warn!(?outcome, "AI budgets are not written to the log");
             }
             _ => {}

@@ -4,8 +4,8 @@ mod archive;
 pub(crate) mod artifacts;
 mod error;
 pub(crate) mod package;
+mod peer_queries;
 mod rule_set;
-mod survey;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -17,8 +17,8 @@ use tracing::debug;
 
 use self::steer::{Generator, Ids, Mailbox, Steered};
 use super::Entry;
+use super::connection_limit::{Intake, Places};
 use super::exchange::{Ends, Requests};
-use super::places::{Intake, Places};
 use super::stream::Open;
 use super::tcp::canonical;
 use crate::http::h3;

@@ -12,8 +12,8 @@ mod llm_guard;
 mod mcp;
 mod predicate;
 mod resource;
-mod sent;
 mod step;
+mod strip_credentials;
 
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use super::TapRequest;
 use super::record::Record;
 use crate::http::{Body, Exchange, KeepForwardedFor, Request, SharedHandler};
 use crate::middleware::{BuildContext, BuildError};
-use crate::observe::seldom;
+use crate::observe::log_throttle;
 
 /// Permits for records that are sent beside a response; each stands for a kibibyte.
 const WAITING_MAX: u32 = 64 * 1024;
@@ -86,7 +86,7 @@ impl Destination {
 
     fn log(&self, kind: &str, cause: &str) {
         let (middleware, service) = (&*self.name, &*self.service_name);
-        if let Some(left_out) = seldom::due(middleware, cause) {
+        if let Some(left_out) = log_throttle::due(middleware, cause) {
             error!(middleware, service, kind, error = cause, left_out, "a record was not taken");
         }
     }

@@ -22,9 +22,9 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use tracing::warn;
 
+use super::log_throttle;
 use super::options::{OtlpGrpc, OtlpHttp};
 use super::outlet::{Connect, Outlet, Reply};
-use super::seldom;
 use crate::http::{grpc, retry_after};
 
 use messages::InstrumentationScope;
@@ -168,7 +168,7 @@ impl Exporter {
         let reply = reply.map_err(|reason| Failure { reason, again: Again::Later })?;
         let answer = if self.grpc { grpc_result(&reply)? } else { http_result(&reply)? };
         if let Some(refused) = partial::refused(answer)
-            && let Some(left_out) = seldom::due(self.uri.path(), &refused.message)
+            && let Some(left_out) = log_throttle::due(self.uri.path(), &refused.message)
         {
             let (items, error) = (refused.items, refused.message);
             warn!(

@@ -12,13 +12,13 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::stand_in::StandIn;
-use super::{Place, Source, places, read};
+use super::last_known_good::StandIn;
+use super::{Place, Source, read, source_positions};
 use crate::clock;
 use crate::config::decode;
 use crate::config::dynamic::mistake;
 use crate::provider::Entries;
-use crate::provider::mistakes::{self, shown};
+use crate::provider::invalid_objects::{self, shown};
 use crate::tls::certificate::Pair;
 
 /// A file that was changed so lately may change again without a new time of change.
@@ -282,7 +282,7 @@ impl Known {
                 let (mut entries, mut certificates) = (Vec::new(), Vec::new());
                 let known = self.files.get(path);
                 let before = |key: &str| known.and_then(|it| it.get(key)).map(|it| it.to_vec());
-                let settled = mistakes::settle(&read.configuration, "file", before);
+                let settled = invalid_objects::settle(&read.configuration, "file", before);
                 let told = settled.told.iter().map(|what| format!("{}: {what}", path.display()));
                 file.problems.extend(told);
                 let known = known.filter(|known| known.text == text);
@@ -304,7 +304,7 @@ impl Known {
                         entries.push((key.into(), bytes));
                     }
                 }
-                let lines = places::lines(&read.document);
+                let lines = source_positions::lines(&read.document);
                 let line = |(key, _): &(Arc<str>, Value)| lines.get(&**key).copied().unwrap_or(0);
                 file.lines = entries.iter().map(line).collect();
                 (file.entries, file.certificates) = (entries.into(), certificates.into());

@@ -14,10 +14,10 @@
 mod credentials;
 pub(super) mod inline;
 mod known;
+mod last_known_good;
 pub(crate) mod options;
-mod places;
 mod read;
-mod stand_in;
+mod source_positions;
 mod watch;
 
 use std::path::PathBuf;
@@ -33,7 +33,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
-use super::{Entries, Place, Provider, ProviderError, Updates, troubles};
+use super::{Entries, Place, Provider, ProviderError, Updates, source_errors};
 
 use known::{EMPTY_SETTLE, Found, Known};
 
@@ -122,7 +122,7 @@ impl Provider for FileProvider {
                     for problem in problems.iter().filter(|problem| !told.contains(*problem)) {
                         error!("{problem}");
                     }
-                    troubles::note(self.name(), &problems);
+                    source_errors::note(self.name(), &problems);
                     told = problems;
                     // Where it is only in other memory, the old one must be let go of everywhere.
                     if !unknown && sent.as_ref().is_none_or(|sent| !sent.is_copy_of(&entries)) {
@@ -135,7 +135,7 @@ impl Provider for FileProvider {
                         error!(%error, "cannot read the configuration; the last one stays");
                     }
                     told = vec![error];
-                    troubles::note(self.name(), &told);
+                    source_errors::note(self.name(), &told);
                 }
                 Err(error) => return Err(ProviderError::Source(error)),
             }

@@ -19,7 +19,9 @@ use super::watches::Watches;
 use crate::config::dynamic::Configuration;
 use crate::provider::kubernetes_options::CommonOptions;
 use crate::provider::retry::Retry;
-use crate::provider::{Entries, Provider, ProviderError, Sent, Updates, entries_after, troubles};
+use crate::provider::{
+    Entries, Provider, ProviderError, Sent, Updates, entries_after, source_errors,
+};
 
 /// What comes within this time is looked at together.
 const SETTLE: Duration = Duration::from_millis(10);
@@ -139,7 +141,7 @@ impl KubernetesProvider {
             };
             let now = Instant::now();
             let problems: Vec<String> = watches.problems().chain(told.iter().cloned()).collect();
-            troubles::note(self.translate.name(), &problems);
+            source_errors::note(self.translate.name(), &problems);
             if changed && watches.are_complete() {
                 let since = due.map_or(now, |(_, since)| since);
                 let settled = (now + SETTLE).min(since + SETTLE_MAX);

@@ -5,7 +5,7 @@
 //! share ends early, one on less ends late, and nobody gets more before the others are known to have less. So the
 //! shares never add up to more than the whole, whatever is lost on the way (`control::shares` is the leader's side).
 
-pub(crate) mod budgets;
+pub(crate) mod accounts;
 mod flights;
 pub(crate) mod ledger;
 pub(crate) mod message;

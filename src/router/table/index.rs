@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::Entry;
 use crate::hashed;
-use crate::http::names::Depths;
+use crate::http::parent_domains::Depths;
 use crate::router::Target;
 use crate::router::matcher::{Host, Matcher, wildcard_parent};
 

@@ -17,15 +17,15 @@ use super::health;
 use super::{BuildError, Service, options};
 use crate::config::value;
 use crate::service::balancer::{Balancer as _, Member, Phases, Wrr};
+use crate::service::cooldown::{Rest, SECOND_LOOK};
 use crate::service::health::{Checker, Health};
-use crate::service::rest::{Rest, SECOND_LOOK};
 use crate::service::state::Ruling;
 use crate::service::{ServerStatus, State};
 use crate::tcp::proxy_protocol::Version;
 use crate::tcp::transport::{Cut, cut};
 use crate::tcp::{Connection, Error, Handler, POSTGRES_ANSWER, POSTGRES_REQUEST, Transport};
 use crate::upstream::relay::both_ways;
-use crate::upstream::{Dial, ServerStream, StreamServer, race};
+use crate::upstream::{Dial, ServerStream, StreamServer, hedged_connect};
 
 /// How long a server may take to answer the request for TLS.
 const STARTTLS_TIMEOUT: Duration = Duration::from_secs(10);

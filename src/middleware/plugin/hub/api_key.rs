@@ -15,8 +15,8 @@ use tokio::sync::Semaphore;
 
 use super::limit::Cashier;
 use super::resource::unauthorized;
-use super::sent;
 use super::step::{Context, Halt, Place, Step};
+use super::strip_credentials;
 use crate::ai::caller::Caller;
 use crate::ai::keys::{GROUP, Key, KeyOptions, Keys};
 use crate::config::value::Secret;
@@ -161,10 +161,14 @@ impl Step for Guard {
         let given = self
             .headers
             .iter()
-            .find_map(|(name, scheme)| sent::in_header(request.headers(), name, scheme))
+            .find_map(|(name, scheme)| {
+                strip_credentials::in_header(request.headers(), name, scheme)
+            })
             .map(str::to_owned);
-        let given = given.or_else(|| sent::take_parameter(&mut request, &self.source.query));
-        let Some(given) = given.or_else(|| sent::take_cookie(&mut request, &self.source.cookie))
+        let given =
+            given.or_else(|| strip_credentials::take_parameter(&mut request, &self.source.query));
+        let Some(given) =
+            given.or_else(|| strip_credentials::take_cookie(&mut request, &self.source.cookie))
         else {
             return Ok(unauthorized(
                 &request,

@@ -21,14 +21,14 @@ use super::deny::ClientFormat;
 use super::step::{Context, Halt, Place, Step};
 use crate::ai::body;
 use crate::ai::budget::Ceiling;
+use crate::ai::cache_shard::{About, Entry, Hit, Question};
 use crate::ai::meter::Served;
-use crate::ai::shard::{About, Entry, Hit, Question};
 use crate::ai::statistics::Kind;
 use crate::config::template::Template;
 use crate::config::value;
 use crate::http::{Body, Request, Response};
 use crate::middleware::{Next, Shared};
-use crate::observe::seldom;
+use crate::observe::log_throttle;
 
 /// Of an answer that is kept: it has to fit into one message between peers.
 const ANSWER_BYTES_MAX: usize = 512 << 10;
@@ -171,7 +171,7 @@ impl Cache {
             return Some(hit);
         }
         let vector = self.vectorizer.as_ref()?.vector(&text?).await.inspect_err(|error| {
-            if let Some(left_out) = seldom::due(&self.place.name, "no vector") {
+            if let Some(left_out) = log_throttle::due(&self.place.name, "no vector") {
                 warn!(middleware = %self.place.name, %error, left_out, "no vector: only equal requests are answered from the cache");
             }
         });
@@ -328,7 +328,7 @@ impl Step for Cache {
         let mut response = next.run(request).await?;
         if tenant::identity(&exchange) != identity {
             // A hit would pass by the middleware that checks the client, also after its key is revoked.
-            if seldom::due(&self.place.name, "order").is_some() {
+            if log_throttle::due(&self.place.name, "order").is_some() {
                 warn!(middleware = %self.place.name, "nothing is cached: put the cache behind the middleware that authenticates");
             }
         } else if hit.is_none() && response.status() == 200 && !self.options.read_only {

@@ -20,8 +20,8 @@ use self::key::{Key, Token};
 use super::client::{self, Client};
 use super::predicate::{Facts, Predicate};
 use super::resource::unauthorized;
-use super::sent;
 use super::step::{Halt, Step};
+use super::strip_credentials;
 use crate::ai::caller::{Caller, member};
 use crate::clock;
 use crate::config::value::{Duration, Secret};
@@ -183,8 +183,10 @@ impl Guard {
 
 impl Step for Guard {
     async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
-        let token = sent::in_header(request.headers(), &AUTHORIZATION, "Bearer").map(str::to_owned);
-        let token = token.or_else(|| sent::take_parameter(&mut request, &self.options.token_key));
+        let token = strip_credentials::in_header(request.headers(), &AUTHORIZATION, "Bearer")
+            .map(str::to_owned);
+        let token = token
+            .or_else(|| strip_credentials::take_parameter(&mut request, &self.options.token_key));
         let claims = match self.verify(token).await {
             Err(Failure { status: 401, code, message }) => {
                 return Ok(unauthorized(&request, next.annotation(), &code, &message));

@@ -22,7 +22,7 @@ use crate::http::{Exchange, Request, Response};
 use crate::middleware::plugin::config::typed;
 use crate::middleware::plugin::{OnFailure, hub_names};
 use crate::middleware::{Next, Shared};
-use crate::observe::seldom;
+use crate::observe::log_throttle;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -202,7 +202,7 @@ impl Judge {
             Ok(both) => both,
             Err(error) => {
                 counter.count("failed", "");
-                if let Some(left_out) = seldom::due(&self.place.name, "no verdict") {
+                if let Some(left_out) = log_throttle::due(&self.place.name, "no verdict") {
                     warn!(middleware = %self.place.name, %error, left_out, "a guarding model gives no verdict");
                 }
                 let failure =

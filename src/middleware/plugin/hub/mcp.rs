@@ -19,8 +19,8 @@ use super::resource::{self, Resource};
 use super::step::{Context, Halt, Place, Step};
 use crate::ai::body;
 use crate::ai::caller::Caller;
-use crate::ai::filter::{Filter, Flow, filter};
 use crate::ai::statistics::{Kind, Labels, Sample};
+use crate::ai::stream_filter::{Filter, Flow, filter};
 use crate::http::{Pinned, Request, Response};
 use crate::middleware::{Next, Shared, because};
 

@@ -6,10 +6,10 @@
 use tracing::warn;
 
 use super::balancer::InFlight;
+use super::cooldown::SECOND_LOOK;
 use super::load_balancer::{Choice, LoadBalancer, Server};
-use super::rest::SECOND_LOOK;
 use crate::http::{ProxyError, Response};
-use crate::upstream::{Outgoing, Over, race};
+use crate::upstream::{Outgoing, Over, hedged_connect};
 
 /// The server that was asked last, and what came of it.
 type Redirected<'a> = (Choice<'a>, Option<InFlight>, Result<Response, ProxyError>);

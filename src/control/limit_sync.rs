@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::shares::Shares;
+use super::limit_shares::Shares;
 use crate::config::startup;
 use crate::replica::limits::message::{self, Grants};
 use crate::replica::limits::{Limits, Timing};
