@@ -13,19 +13,6 @@
     allow(dead_code, unused_imports, reason = "some parts are for what this build leaves out")
 )]
 
-mod allocator;
-mod backoff;
-mod clock;
-mod cores;
-mod hashed;
-mod hex;
-mod liveness;
-mod percent;
-mod systemd;
-mod task;
-mod timer;
-mod wildcard;
-
 mod ai;
 mod entrypoint;
 mod http;
@@ -52,6 +39,13 @@ mod app;
 mod cli;
 pub use cli::main;
 
+pub(crate) mod base;
+pub(crate) mod dynamic;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+#[cfg(feature = "kubernetes")]
+pub(crate) mod kubernetes;
+pub(crate) mod plugins;
+pub(crate) mod startup;
+pub(crate) mod template;

@@ -159,14 +159,14 @@ const HOMES: &[(&str, &[&str])] = &[
     (
         "flate2",
         &[
-            "src/control/plugins/archive.rs",
+            "src/plugins/archive.rs",
             "src/middleware/compress",
             "src/api/support.rs",
             "src/observe",
             "src/upstream",
         ],
     ),
-    ("tikv_jemalloc_sys", &["src/allocator.rs"]),
+    ("tikv_jemalloc_sys", &["src/app/allocator.rs"]),
     ("wasmtime", &["wasm"]),
     ("brotli", &["src/middleware/compress"]),
     ("zstd", &["src/middleware/compress"]),

@@ -27,9 +27,10 @@ use crate::membership::Identity;
 use crate::raft::log::LogStore;
 use crate::raft::state_machine::Shared;
 use crate::raft::{Peer, Raft};
+use crate::state::level;
 use crate::status::{Role, Standing};
 use crate::transport::client::{Failure, Links};
-use crate::{Options, level, membership};
+use crate::{Options, membership};
 
 /// Wait between two rounds of questions: the first ones, and later ones.
 const PAUSE: Duration = Duration::from_millis(100);

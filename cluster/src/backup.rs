@@ -3,8 +3,8 @@
 use prost::Message as _;
 
 use crate::codec::{self, proto};
-use crate::command::Restore;
 use crate::secret::{self, Keyring};
+use crate::state::command::Restore;
 
 const MAGIC: &[u8; 17] = b"pontoon backup 1\n";
 const CHECKSUM: usize = 32;

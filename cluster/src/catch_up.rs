@@ -8,13 +8,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::base::Base;
-use crate::command::Revision;
 use crate::health::{Health, Hold};
 use crate::lead::Lead;
 use crate::raft::log::LogStore;
 use crate::raft::state_machine::Shared;
 use crate::raft::{LogId, Raft};
 use crate::reads::Reads;
+use crate::state::command::Revision;
 use crate::status::Start;
 use crate::timing::{RETRY_PAUSE, Timing};
 

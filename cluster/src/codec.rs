@@ -11,17 +11,17 @@ use openraft::{
 };
 use prost::Message as _;
 
-use crate::command::{
+use crate::raft::{Peer, RaftEntry};
+use crate::state::command::{
     Command, Expected, Idempotency, Operation, Outcome, PatchDocument, Proposal, Proposer,
     PutDocument, Refusal, Reply, Restore, Revision,
 };
-use crate::level;
-use crate::raft::{Peer, RaftEntry};
+use crate::state::level;
+use crate::state::value::Value;
 use crate::state::{
     Answers, Change, ChangeKind, Document, Entry, History, KeyChange, PeerAnswers, Remembered,
     State, Store,
 };
-use crate::value::Value;
 
 /// Messages as prost makes them; `tests/generated.rs` regenerates the file.
 #[expect(

@@ -12,14 +12,10 @@ mod base;
 mod catch_up;
 mod clock;
 mod codec;
-mod command;
 mod contacts;
 mod health;
 mod histories;
-pub mod known_fault;
 mod lead;
-mod level;
-mod map;
 mod members;
 mod membership;
 mod metrics;
@@ -36,13 +32,14 @@ mod rounds;
 mod secret;
 mod start;
 mod state;
+#[cfg(test)]
+mod state_tests;
 mod status;
 mod store;
 mod timing;
 mod transfer;
 mod transport;
 mod upkeep;
-mod value;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -59,12 +56,12 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::backup::Error as BackupError;
 
-pub use self::command::{
+pub use self::state::command::{
     COMMAND_BYTES_MAX, Command, Expected, Idempotency, LearnScope, LearnSessions, NewSession,
     Operation, PatchDocument, PutDocument, Refusal, Reply, Restore, Revision,
 };
 
-pub use self::map::{Difference, Iter, Map};
+pub use self::state::map::{Difference, Iter, Map};
 
 pub use self::members::{Change as MemberChange, ChangeError};
 
@@ -105,7 +102,7 @@ pub use self::store::Error as StoreError;
 
 pub use self::transport::tls::Error as TlsError;
 
-pub use self::value::Value;
+pub use self::state::value::Value;
 
 /// Longest wait for the peer port to close and the files to be let go.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,8 +5,8 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 
-use crate::command::Proposer;
 use crate::state::Answers;
+use crate::state::command::Proposer;
 
 /// The last number that was given.
 pub(crate) struct Numbering(Proposer);

@@ -14,15 +14,15 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::base::Base;
 use crate::clock::{self, Stamps};
 use crate::codec::{self, proto};
-use crate::command::{COMMAND_BYTES_MAX, Command, Outcome, Proposal, Reply, Revision};
 use crate::contacts::Contacts;
 use crate::lead::Lead;
-use crate::level;
 use crate::metrics::Counters;
 use crate::numbering::Numbering;
 use crate::raft::network::LARGE_BYTES;
 use crate::raft::state_machine::Shared;
 use crate::raft::{Encoded, Raft};
+use crate::state::command::{COMMAND_BYTES_MAX, Command, Outcome, Proposal, Reply, Revision};
+use crate::state::level;
 use crate::timing::{RETRY_PAUSE, Timing};
 use crate::transport::client::{Failure, Purpose};
 

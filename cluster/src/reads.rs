@@ -7,13 +7,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::base::Base;
 use crate::codec::proto;
-use crate::command::Revision;
 use crate::contacts::Contacts;
-use crate::known_fault::{self, KnownFault};
 use crate::lead::Lead;
 use crate::raft::Raft;
 use crate::raft::state_machine::Shared;
 use crate::rounds::Rounds;
+use crate::state::command::Revision;
+use crate::state::known_fault::{self, KnownFault};
 use crate::timing::{RETRY_PAUSE, Timing};
 
 /// Why a linearizable read is not possible.

@@ -9,12 +9,12 @@ use tokio::time::Instant;
 
 use crate::Cluster;
 use crate::clock::{self, Stamps};
-use crate::command::{Command, Idempotency, Outcome, Proposal, Proposer, Reply, Revision};
-use crate::map::Map;
 use crate::proposals::{Applied, ProposeError};
 use crate::raft::log_id;
 use crate::raft::state_machine::{Replicated, Shared};
 use crate::reads::ReadError;
+use crate::state::command::{Command, Idempotency, Outcome, Proposal, Proposer, Reply, Revision};
+use crate::state::map::Map;
 use crate::state::{Change, Compacted, Documents, Entry, Position, Sessions, State};
 
 /// The term of a peer without others.
@@ -168,8 +168,8 @@ impl Alone {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Expected, PatchDocument, PutDocument};
     use crate::state::PEOPLE;
+    use crate::state::command::{Expected, PatchDocument, PutDocument};
 
     fn patch(provider: &str, value: &str, expected: Expected) -> Command {
         let set = vec![("key".to_owned(), value.into(), expected)];

@@ -14,16 +14,16 @@ use tokio::time::Instant;
 
 use crate::base::Base;
 use crate::codec::{self, proto};
-use crate::command::Revision;
 use crate::contacts::Contacts;
 use crate::health::Health;
 use crate::histories::Histories;
 use crate::lead::Lead;
-use crate::level;
 use crate::membership::Identity;
 use crate::raft::Raft;
 use crate::raft::log::LogStore;
 use crate::raft::state_machine::Shared;
+use crate::state::command::Revision;
+use crate::state::level;
 use crate::status::{PeerStatus, Role, Seen, Status, in_force, report_to};
 use crate::transport::client::{Link, Links};
 

@@ -6,8 +6,8 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::codec::proto;
-use crate::command::Revision;
-use crate::level;
+use crate::state::command::Revision;
+use crate::state::level;
 
 /// What the user of this package tells about this peer; the other peers hear each change at once.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use crate::base::Base;
-use crate::command::{Command, Operation};
 use crate::lead::Lead;
 use crate::members::Changes;
 use crate::proposals::Proposals;
 use crate::raft::state_machine::Shared;
 use crate::reports::Reports;
+use crate::state::command::{Command, Operation};
 
 /// How often the leader looks whether there is something to finish.
 const LOOK: Duration = Duration::from_secs(1);

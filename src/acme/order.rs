@@ -19,7 +19,7 @@ use super::options::Acme;
 use super::resolver::{self, Authority, Resolver, Way};
 use super::session::{Session, looks, patiently};
 use super::state::{self, DOCUMENT, Issued, Key, Order, Record, encoded};
-use crate::clock;
+use crate::base::clock;
 use crate::tls::Pair;
 
 /// Longest wait for an authority to look at the answers.

@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::leaf::Leaf;
 use super::state::{Place, Record, State, WAIT_MAX, id};
-use crate::backoff::Backoff;
+use crate::base::backoff::Backoff;
 
 /// Exponential backoff after failures: the first pause, in seconds.
 const PAUSE: u64 = 60;

@@ -23,9 +23,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use crate::base::hex;
 use crate::config::entry_key::entry_key;
 use crate::config::value::{FileOrContent, Secret, is_default};
-use crate::hex;
 use crate::tls::certificate::names_of;
 use crate::tls::options::CertificateOptions;
 

@@ -21,7 +21,7 @@ use super::order::{Desk, Failure, Job, Outcome};
 use super::resolver::Resolver;
 use super::schedule::{Decision, Facts, decide, pause, share};
 use super::state::{self, DOCUMENT, Issued, Key, Place, Record, State, encoded};
-use crate::clock;
+use crate::base::clock;
 
 /// Orders at the same time.
 const JOBS_MAX: usize = 20;

@@ -11,13 +11,13 @@ use pontoon_ai::{Call, Failure, Format, Progress, Usage};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
+use super::accounts::{Account, Budgets, Refusal, Reservation};
+use super::ledger::Budget;
 use super::meter::Meter;
 use super::price::{self, PARTS, whole};
 use crate::config::value;
 use crate::replica::limits::OnNoQuorum;
-use crate::replica::limits::accounts::{Account, Budgets, Refusal, Reservation};
-use crate::replica::limits::ledger::Budget;
-use crate::service::ai::options::Price;
+use crate::service::ai::Price;
 
 /// Tokens that a stream reserves at a time, at least.
 const STREAM_TOKENS: u64 = 16;
@@ -329,7 +329,7 @@ fn left(account: &Account) -> u64 {
 pub(crate) fn tell(account: &Account, format: Format, headers: &mut HeaderMap) {
     let (left, seconds) = (left(account), account.reset().as_secs() + 1);
     let ([limit, remaining, reset], time) = if format == Format::Messages {
-        let time = i64::try_from(crate::clock::coarse_seconds() + seconds)
+        let time = i64::try_from(crate::base::clock::coarse_seconds() + seconds)
             .ok()
             .and_then(|time| jiff::Timestamp::from_second(time).ok());
         let names = [

@@ -4,7 +4,7 @@ use pontoon_ai::json;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use crate::hex;
+use crate::base::hex;
 use crate::middleware::plugin::hub_names;
 
 const SECRETS: [&str; 7] =

@@ -1,10 +1,10 @@
 //! What the AI gateway of one peer knows beyond any plan.
 
+use super::accounts::Budgets;
 use super::cache::Cache;
 use super::keys::Keys;
 use super::statistics::Statistics;
 use super::targets::Targets;
-use crate::replica::limits::accounts::Budgets;
 
 /// All of it is empty until something uses it. `control::ai` keeps it in line with the other peers.
 #[derive(Default)]

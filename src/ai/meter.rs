@@ -10,10 +10,10 @@ use http_body::{Body as HttpBody, Frame};
 use pontoon_ai::{Answer, Call, Failure, Format, Progress, Relay, Stop, Usage};
 
 use super::body;
-use crate::clock;
+use crate::base::clock;
+use crate::base::timer::Timer;
 use crate::http::{Body, BodyError, Response};
-use crate::service::ai::options::Price;
-use crate::timer::Timer;
+use crate::service::ai::Price;
 
 /// Events without output that are held back, so that another target can still take over.
 const OPENING_BYTES_MAX: usize = 256 << 10;

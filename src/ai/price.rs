@@ -2,7 +2,7 @@
 
 use pontoon_ai::Usage;
 
-use crate::service::ai::options::Price;
+use crate::service::ai::Price;
 
 /// Money is counted in billionths of its unit.
 pub(crate) const PARTS: f64 = 1e9;

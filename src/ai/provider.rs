@@ -10,7 +10,7 @@ use pontoon_ai::{Failure, Format};
 
 use super::body::JSON;
 use crate::config::value::Secret;
-use crate::service::ai::options::Provider;
+use crate::service::ai::Provider;
 use crate::upstream::{Server, Transport};
 
 pub(crate) const ANTHROPIC_VERSION: &str = "2023-06-01";

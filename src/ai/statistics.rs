@@ -9,7 +9,7 @@ use pontoon_ai::Usage;
 use serde::{Deserialize, Serialize};
 
 use super::price::PARTS;
-use crate::cores::PerCore;
+use crate::base::cores::PerCore;
 use crate::observe::family::{Durations, Family, Label, Point, Value, sorted};
 
 /// Series of one core. Clients choose names of models, so further ones count as `other`.

@@ -11,9 +11,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::price;
-use crate::cores::is_sweep_due;
-use crate::service::ai::options::Price;
-use crate::wildcard;
+use crate::base::cores::is_sweep_due;
+use crate::base::wildcard;
+use crate::service::ai::Price;
 
 /// However long a provider asks to be left alone.
 const REST_MAX: Duration = Duration::from_mins(10);

@@ -14,7 +14,7 @@ use super::targets::Profile;
 use crate::http::{Exchange, Request};
 use crate::observe::trace::InSpan as _;
 use crate::observe::trace::{Context, Kind, Span};
-use crate::service::ai::options::Price;
+use crate::service::ai::Price;
 
 /// The request that a call is made for, without its body.
 pub(crate) struct Origin<'a> {

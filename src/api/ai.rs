@@ -14,10 +14,10 @@ use crate::ai::budget::Standing;
 use crate::ai::cache_shard::{Filter, Question};
 use crate::ai::gateway::Gateway;
 use crate::ai::keys::KeyOptions;
+use crate::ai::peers::{KEY_OWNER, KEYS, keys, summary};
+use crate::base::{clock, hex};
 use crate::config::decode;
-use crate::control::ai::{KEY_OWNER, KEYS, keys, summary};
 use crate::http::Response;
-use crate::{clock, hex};
 
 /// Accounts that are shown: those nearest to their limits.
 const STANDINGS_MAX: usize = 100;

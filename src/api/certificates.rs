@@ -14,7 +14,7 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 use x509_parser::public_key::PublicKey;
 
 use crate::acme::state::{Place, Record, State};
-use crate::hex;
+use crate::base::hex;
 use crate::tls::Pair;
 
 /// Less than this many seconds before its end a certificate is a warning: 30 days. Of one that lives shorter than four times
@@ -42,7 +42,7 @@ pub(super) fn life_left(one: &Value) -> i64 {
 
 /// Seconds since 1970.
 pub(super) fn now() -> i64 {
-    i64::try_from(crate::clock::now().as_secs()).unwrap_or(i64::MAX)
+    i64::try_from(crate::base::clock::now().as_secs()).unwrap_or(i64::MAX)
 }
 
 pub(super) fn all(pairs: &[Arc<Pair>]) -> Vec<Value> {

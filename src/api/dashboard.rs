@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use sha2::{Digest as _, Sha256};
 
 use super::support;
-use crate::hex;
+use crate::base::hex;
 use crate::http::accept_encoding::takes_gzip;
 use crate::http::{Body, Handler, ProxyError, Request, Response};
 

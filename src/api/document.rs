@@ -11,9 +11,9 @@ use serde_json::{Map, Value, json};
 
 use super::problem::{Mistake, Problem};
 use crate::config::decode::nearest;
-use crate::config::dynamic::{Configuration, for_all_kinds};
 use crate::config::entry_key::entry_key;
 use crate::config::node::{self, Document, Format, Node};
+use crate::dynamic::{Configuration, for_all_kinds};
 
 /// Entries by key, as the log holds them.
 pub(crate) type Stored = Entries<Arc<str>, Entry>;

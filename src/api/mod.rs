@@ -59,15 +59,15 @@ use ping::Readiness;
 
 use crate::acme::state::State;
 use crate::ai::gateway::Gateway;
+use crate::base::task::run_blocking;
 use crate::compile::Report;
 use crate::control::documents::Store;
 use crate::control::follow::{InForce, View};
-use crate::control::plugins::Loader;
 use crate::control::traffic::{Everywhere, Rates};
 use crate::http::{Body, Handler, ProxyError, Request, Response};
 use crate::observe::traffic::Kind as Counted;
+use crate::plugins::Loader;
 use crate::provider::Providers;
-use crate::task::run_blocking;
 
 /// What the API tells of the startup configuration.
 pub(crate) struct Facts {
@@ -339,7 +339,7 @@ impl Reads {
             ("static-config.json", bytes(&self.facts.anonymous)),
             ("runtime-config.json", bytes(&runtime)),
         ];
-        support::dump(&files, crate::clock::now().as_secs())
+        support::dump(&files, crate::base::clock::now().as_secs())
     }
 
     fn version(&self) -> Value {

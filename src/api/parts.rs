@@ -25,8 +25,8 @@ use crate::ai::gateway::Gateway;
 use crate::compile::Settings;
 use crate::compile::validation::Verdict;
 use crate::control::documents::Store;
-use crate::control::plugins::Loader;
 use crate::control::traffic::Everywhere;
+use crate::plugins::Loader;
 use crate::provider::Providers;
 
 /// Set once everything is there: the calls are a part of what these settings hold.

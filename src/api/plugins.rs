@@ -7,8 +7,8 @@ use super::answer;
 use super::parts::{Asked, Inner};
 use super::problem::Problem;
 use crate::control::documents::PublishError;
-use crate::control::plugins::Error;
 use crate::http::Response;
+use crate::plugins::Error;
 
 impl Inner {
     pub(super) async fn plugins(&self) -> Response {

@@ -17,7 +17,7 @@ use crate::acme::state::{
     self, Account, DOCUMENT, Issued, Key, State, Stored, certificate_entry, encoded,
 };
 use crate::acme::storage::{self, Unread};
-use crate::clock;
+use crate::base::clock;
 use crate::http::{Body, Response};
 use crate::tls::Pair;
 

@@ -17,9 +17,9 @@ use super::answer;
 use super::calls::gather;
 use super::problem::Problem;
 use crate::config::decode;
-use crate::config::dynamic::Configuration;
 use crate::control::documents::{PublishError, Store};
 use crate::control::follow::View;
+use crate::dynamic::Configuration;
 use crate::http::{Handler, ProxyError, Request, Response};
 
 const PROVIDER: &str = "rest";

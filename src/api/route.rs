@@ -11,8 +11,8 @@ use super::parts::{Asked, Callers, Inner, Values, broken};
 use super::problem::Problem;
 use super::servers::Named;
 use super::tokens::Role;
-use crate::control::plugins::artifacts;
 use crate::http::Response;
+use crate::plugins::artifacts;
 
 /// Largest body of what only reads: anybody may ask for that.
 const CHECKED_BYTES_MAX: usize = 8 << 20;

@@ -283,7 +283,7 @@ impl Inner {
                 state,
                 by: head.author.clone(),
                 since: certificates::instant(
-                    i64::try_from(crate::clock::now().as_secs()).unwrap_or(0),
+                    i64::try_from(crate::base::clock::now().as_secs()).unwrap_or(0),
                 ),
             };
             if !dry {

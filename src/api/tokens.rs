@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     fn line(name: &str, role: &str, token: &str) -> String {
-        let hex = crate::hex::lower(&Sha256::digest(token));
+        let hex = crate::base::hex::lower(&Sha256::digest(token));
         format!("{name} {role} sha256:{hex}")
     }
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use crate::ai::body::MODEL_READER;
 use crate::ai::gateway::Gateway;
-use crate::config::startup::Startup;
+use crate::ai::middleware::Middlewares;
+use crate::ai::service::Services;
+use crate::base::task::Group;
 use crate::control::documents::Store;
-use crate::control::plugins::{self, Loader, Plugins};
 use crate::middleware::plugin::Registry;
-use crate::middleware::plugin::hub::Middlewares;
+use crate::plugins::{self, Loader, Plugins};
 use crate::router::ModelReader;
-use crate::service::ai::Services;
-use crate::service::ai::options::Builder as AiBuilder;
-use crate::task::Group;
+use crate::service::ai::Builder as AiBuilder;
+use crate::startup::Startup;
 
 /// The state of those features on this peer.
 pub(super) struct Extensions {
@@ -37,7 +37,7 @@ impl Extensions {
         store: &Store,
         tasks: &Group,
     ) -> Result<Arc<Loader>, plugins::Error> {
-        crate::control::ai::start(&self.gateway, startup, store, tasks);
+        crate::ai::peers::start(&self.gateway, startup, store, tasks);
         Loader::start(self.plugins.clone(), startup, store, tasks).await
     }
 

@@ -8,10 +8,10 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
+use crate::base::cores::Cores;
+use crate::base::task::Group;
 use crate::control::follow::View;
-use crate::cores::Cores;
 use crate::entrypoint::{self, Serving, ports};
-use crate::task::Group;
 
 /// Pause between two looks while a port could not be had, or is there for nobody.
 const AGAIN: Duration = Duration::from_secs(1);

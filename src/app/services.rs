@@ -20,11 +20,11 @@ use crate::api::parts::{Parts, SettledLater};
 use crate::api::ping::Ping;
 use crate::api::rest::Rest;
 use crate::api::{Api, ControlPlane, Facts, Reads, support};
-use crate::config::startup::Startup;
 use crate::control::documents::Store;
 use crate::control::follow;
 use crate::http::{Handler, SharedHandler};
 use crate::observe;
+use crate::startup::Startup;
 
 /// Handlers that answer nothing, for a compilation that is only looked at.
 pub(crate) fn names_of_internal_services(startup: &Startup) -> HashMap<String, SharedHandler> {
@@ -80,7 +80,7 @@ pub(super) fn internal_services(
             }),
             providers: startup.providers.names(),
             started: OffsetDateTime::from_unix_timestamp(
-                i64::try_from(crate::clock::now().as_secs()).unwrap_or(0),
+                i64::try_from(crate::base::clock::now().as_secs()).unwrap_or(0),
             )
             .ok()
             .and_then(|time| time.format(&Rfc3339).ok())

@@ -8,13 +8,13 @@ use anyhow::{Context as _, Result};
 use super::extensions::Extensions;
 use super::{api_base_path, base_path, http_challenges};
 use crate::compile::Settings;
-use crate::config::startup::{self, Startup};
 use crate::config::value::FileOrContent;
 use crate::control::internal::{self, Wanted};
 use crate::http::SharedHandler;
 use crate::replica::limits::Limits;
 use crate::replica::sessions::Sessions;
 use crate::router::Syntax;
+use crate::startup::{self, Startup};
 use crate::tcp;
 use crate::upstream::{self, Identity, Transport};
 

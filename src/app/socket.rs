@@ -19,13 +19,13 @@ use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
 use tracing::warn;
 
+use super::liveness;
 use crate::api::calls::Owner;
+use crate::base::task::Group;
 use crate::http::{
     Body, Connection, Drain, Exchange, Informational, ProxyError, Request, Response, SharedHandler,
     h1, plain_text,
 };
-use crate::liveness;
-use crate::task::Group;
 
 /// The header with the key.
 pub(crate) const KEY_FIELD: &str = "pontoon-key";

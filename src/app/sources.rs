@@ -2,10 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::config::startup::Startup;
-use crate::config::startup::unknown as unknown_keys;
 #[cfg(feature = "docker")]
 use crate::control;
+#[cfg(feature = "kubernetes")]
+use crate::kubernetes::KubernetesProvider;
+#[cfg(feature = "kubernetes")]
+use crate::kubernetes::gateway::{EntryPoint, Gateways};
+#[cfg(feature = "kubernetes")]
+use crate::kubernetes::ingress::Ingresses;
+#[cfg(feature = "kubernetes")]
+use crate::kubernetes::ingress_nginx::NginxIngresses;
 #[cfg(feature = "catalogs")]
 use crate::provider::consul_catalog::ConsulCatalogProvider;
 #[cfg(feature = "docker")]
@@ -14,13 +20,6 @@ use crate::provider::docker::DockerProvider;
 use crate::provider::ecs::EcsProvider;
 use crate::provider::file::FileProvider;
 use crate::provider::http::HttpProvider;
-#[cfg(feature = "kubernetes")]
-use crate::provider::kubernetes::{
-    KubernetesProvider,
-    gateway::{EntryPoint, Gateways},
-    ingress::Ingresses,
-    ingress_nginx::NginxIngresses,
-};
 #[cfg(feature = "stores")]
 use crate::provider::kv::KvProvider;
 #[cfg(feature = "catalogs")]
@@ -28,6 +27,8 @@ use crate::provider::nomad::NomadProvider;
 #[cfg(feature = "docker")]
 use crate::provider::swarm::SwarmProvider;
 use crate::provider::{Provider, ProviderError};
+use crate::startup::Startup;
+use crate::startup::unknown as unknown_keys;
 
 /// The providers that are configured, and why some of them cannot be used.
 pub(crate) fn providers(startup: &Startup) -> (Vec<Arc<dyn Provider>>, Vec<ProviderError>) {

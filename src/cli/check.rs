@@ -19,12 +19,12 @@ use crate::compile::source::split;
 use crate::compile::validation::judge;
 use crate::compile::{Compiled, HINTS_MAX, Settings, Source, Sources, Status, compile};
 use crate::config::decode::Error;
-use crate::config::dynamic::Configuration;
 use crate::config::entry_key::entry_key;
 use crate::config::node::Document;
 use crate::config::reason::{About, Kind, Reason};
-use crate::config::startup::{Inputs, Loaded, Startup, load, not_built};
+use crate::dynamic::Configuration;
 use crate::plan::near_name;
+use crate::startup::{Inputs, Loaded, Startup, load, not_built};
 
 use findings::{Findings, add};
 

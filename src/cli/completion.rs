@@ -3,7 +3,7 @@
 use clap::{Arg, ArgAction, Command};
 use clap_complete::Shell;
 
-use crate::config::startup::flags::{self, Flag, NAME};
+use crate::startup::flags::{self, Flag, NAME};
 
 /// Bash puts a space behind a word, where a flag goes on with `=`.
 const WITHOUT_SPACE: &str = r#"

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::output::{self, quoted};
-use crate::task::Group;
+use crate::base::task::Group;
 use peers::{Peer, Peers};
 use sample::Sample;
 

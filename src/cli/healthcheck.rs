@@ -16,7 +16,7 @@ use clap::Args;
 
 use super::http::{Call, Client};
 use super::output;
-use crate::liveness;
+use crate::app::liveness;
 
 /// Longest wait for the answer, once connected.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,7 +91,7 @@ fn head(address: &str) -> anyhow::Result<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::liveness::named;
+    use crate::app::liveness::named;
 
     #[test]
     fn one_running_proxy_is_found_and_of_several_none() {

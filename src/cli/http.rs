@@ -13,8 +13,8 @@ use http::Uri;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName};
 
+use crate::app::liveness;
 use crate::app::socket::{KEY_FIELD, Socket};
-use crate::liveness;
 use crate::upstream::verifier_of_commands;
 
 /// Longest wait for a connection.

@@ -2,7 +2,7 @@
 
 use clap::{Arg, Command};
 
-use crate::config::startup::flags;
+use crate::startup::flags;
 
 const END: &str = r".SH ENVIRONMENT
 .TP

@@ -28,8 +28,8 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::config::startup::{self, Inputs, LoadError, Loaded};
 use crate::config::value::read_text;
+use crate::startup::{self, Inputs, LoadError, Loaded};
 
 /// Largest configuration file that is read.
 const FILE_BYTES_MAX: u64 = 64 << 20;

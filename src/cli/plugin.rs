@@ -8,8 +8,8 @@ use clap::{Args, Subcommand};
 use pontoon_wasm::Module;
 
 use super::output;
-use crate::control::plugins::artifacts::{self, Digest};
-use crate::control::plugins::package;
+use crate::plugins::artifacts::{self, Digest};
+use crate::plugins::package;
 
 #[derive(Args)]
 pub(super) struct Arguments {

@@ -14,9 +14,9 @@ use clap::Args;
 
 use super::output::{self, quoted};
 use crate::app::{self, Start, Started};
-use crate::config::startup::{Inputs, load};
 use crate::entrypoint;
 use crate::provider::file::entries_of;
+use crate::startup::{Inputs, load};
 use addresses::Site;
 
 const EXAMPLES: &str = "Examples:

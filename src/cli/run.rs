@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use super::output;
 use crate::app::{self, Start, Started};
 use crate::compile::Compiled;
-use crate::config::startup::{Inputs, Loaded, Origin, folders, load};
+use crate::startup::{Inputs, Loaded, Origin, folders, load};
 
 /// Objects with mistakes that are named.
 const NAMED_MAX: usize = 5;

@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::output;
 use crate::api::tokens::is_name;
-use crate::hex;
+use crate::base::hex;
 
 #[derive(Args)]
 pub(super) struct Arguments {

@@ -11,8 +11,8 @@ use serde_json::Value;
 use super::client::{Api, Read, escape};
 use super::http::Call;
 use super::output;
-use crate::control::plugins::artifacts::{self, Digest};
-use crate::middleware::plugin::firewall::incidents::{Incident, Proposal};
+use crate::plugins::artifacts::{self, Digest};
+use crate::plugins::firewall::incidents::{Incident, Proposal};
 
 const EXAMPLES: &str = "\
 From nothing to a firewall that blocks:

@@ -61,7 +61,7 @@ impl Sum {
             hash.update(problem.as_bytes());
             hash.update([0]);
         }
-        crate::hex::lower(&hash.finalize()).into()
+        crate::base::hex::lower(&hash.finalize()).into()
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::source::{Objects, Source};
 use super::validation::Fault;
-use crate::config::dynamic::{Configuration, Http, Tcp, Tls};
+use crate::dynamic::{Configuration, Http, Tcp, Tls};
 use crate::tls::options::CertificateOptions;
 
 /// A fault for each object, of those that `keys` name, that has the name of a file in the place of its content.

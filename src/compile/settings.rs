@@ -44,7 +44,7 @@ pub(crate) struct Settings {
     /// What `plugin` middlewares can name.
     pub(crate) plugins: Arc<Registry>,
     /// Builds services of the type `ai`.
-    pub(crate) ai: Option<Arc<dyn crate::service::ai::options::Builder>>,
+    pub(crate) ai: Option<Arc<dyn crate::service::ai::Builder>>,
     /// Reads what the matcher `Model` compares, for nested routers.
     pub(crate) model_reader: router::ModelReader,
     /// Names of the certificate resolvers that can order.

@@ -9,9 +9,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::config::decode;
-use crate::config::dynamic::{for_all_kinds, mistake};
 use crate::config::entry_key::entry_key;
 use crate::config::reason::{Kind, Reason};
+use crate::dynamic::{for_all_kinds, mistake};
 use crate::tls;
 
 /// Objects of one kind by their name, without `@provider`.

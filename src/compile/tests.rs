@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::config::dynamic::Configuration;
+use crate::dynamic::Configuration;
 use crate::http::SharedHandler;
 use crate::plan::Below;
 use crate::replica::limits::Limits;

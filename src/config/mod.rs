@@ -1,15 +1,9 @@
 //! Configuration: leaf values, the tree that every source decodes to, and the tables of contents.
 
 pub(crate) mod decode;
-pub(crate) mod dynamic;
 pub(crate) mod entry_key;
 pub(crate) mod node;
 pub(crate) mod quote;
 pub(crate) mod reason;
-pub(crate) mod startup;
-pub(crate) mod template;
 pub(crate) mod text;
 pub(crate) mod value;
-
-#[cfg(test)]
-mod tests;

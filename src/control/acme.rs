@@ -23,7 +23,7 @@ use crate::acme::shared::{HTTP_01, TLS_ALPN_01};
 use crate::acme::state::{self, DOCUMENT, Key, State, Stored, encoded};
 use crate::acme::storage;
 use crate::acme::worker::{Counts, Worker};
-use crate::clock;
+use crate::base::clock;
 use crate::replica::challenges::Challenges;
 
 /// Longest wait for all peers to have the answer to a challenge.

@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 use super::follow::View;
-use crate::config::startup;
+use crate::base::task::Group;
 use crate::config::value::read_text;
 use crate::provider::Provider;
-use crate::task::Group;
+use crate::startup;
 
 /// How often readiness and the digests of files are looked at without news of them.
 const REPORT_EVERY: Duration = Duration::from_secs(5);

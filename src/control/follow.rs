@@ -14,11 +14,11 @@ use tracing::{error, info};
 use super::acme::Answers;
 use super::documents::Store;
 use super::servers::Obeyed;
+use crate::base::task::Group;
 use crate::compile::{Compiled, HINTS_MAX, Settings, Source, Sources, Status, compile};
 use crate::config::reason::Reason;
 use crate::plan::{self, Plan};
 use crate::service::health::Checker;
-use crate::task::Group;
 
 /// Longest wait for requests to end that began under an older plan; those that take longer pay for it themselves.
 const RETIRE_MAX: Duration = Duration::from_mins(1);

@@ -10,8 +10,8 @@ use tracing::{debug, error, info};
 
 use super::documents::Store;
 use super::publish::{Publisher, publish};
+use crate::base::task::Group;
 use crate::provider::{Provider, Updates, source_errors};
-use crate::task::Group;
 
 /// Between two questions for what is in force.
 const AGAIN: Duration = Duration::from_secs(1);

@@ -15,10 +15,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::limit_shares::Shares;
-use crate::config::startup;
+use crate::base::task::Group;
 use crate::replica::limits::message::{self, Grants};
 use crate::replica::limits::{Limits, Timing};
-use crate::task::Group;
+use crate::startup;
 
 /// What the question is about.
 const TOPIC: &str = "limits";

@@ -1,7 +1,6 @@
 //! The control loops: providers to the log, the log to the plan.
 
 pub(crate) mod acme;
-pub(crate) mod ai;
 pub(crate) mod cluster;
 pub(crate) mod documents;
 pub(crate) mod follow;
@@ -12,7 +11,6 @@ pub(crate) mod limit_sync;
 pub(crate) mod metrics;
 pub(crate) mod ocsp;
 pub(crate) mod orphaned_documents;
-pub(crate) mod plugins;
 pub(crate) mod publish;
 pub(crate) mod servers;
 pub(crate) mod sessions;

@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use super::follow::View;
-use crate::backoff::Backoff;
-use crate::clock;
+use crate::base::backoff::Backoff;
+use crate::base::clock;
 use crate::tls::Pair;
 use crate::tls::ocsp::{Error, Good, Question};
 use crate::upstream::{Server, Transport};

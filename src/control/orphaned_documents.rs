@@ -12,8 +12,8 @@ use tracing::{info, warn};
 
 use super::documents::Store;
 use super::leader::Duty;
-use crate::config::startup::PRECEDENCE;
 use crate::provider::{Entries, Provider};
+use crate::startup::PRECEDENCE;
 
 /// Between two looks.
 const EVERY: Duration = Duration::from_mins(1);

@@ -14,7 +14,7 @@ use tracing::{debug, warn};
 
 use super::documents::Store;
 use super::leader::Duty;
-use crate::clock;
+use crate::base::clock;
 use crate::config::value::Secret;
 use crate::tls::tickets::{self, Key};
 

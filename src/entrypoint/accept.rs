@@ -22,8 +22,8 @@ use super::connection_limit::{Intake, Places};
 use super::exchange::Ends;
 use super::stream::Open;
 use super::tcp::{canonical, connection};
-use crate::backoff::Backoff;
-use crate::task::Group;
+use crate::base::backoff::Backoff;
+use crate::base::task::Group;
 
 /// First and longest pause when the process or the system has no descriptor or memory left for a connection.
 const PAUSE_MIN: Duration = Duration::from_millis(5);

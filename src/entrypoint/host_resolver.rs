@@ -31,7 +31,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 use tracing::debug;
 
-use crate::task::Group;
+use crate::base::task::Group;
 
 /// Longest wait of a request for its host's alias.
 const LOOKUP_MAX: Duration = Duration::from_secs(5);

@@ -54,13 +54,13 @@ use self::host_resolver::HostResolver;
 use self::networks::Networks;
 use self::pipeline::Pipeline;
 use self::proxy_protocol::Policy;
-use crate::cores::{self, Cores};
+use crate::base::cores::{self, Cores};
+use crate::base::task::Group;
 use crate::http::{Closing, h1, h2, h3};
 use crate::observe::Observer;
 use crate::observe::trace::{Tracer, Traces};
 use crate::plan::{self, Observed, Streams};
 use crate::router::ModelReader;
-use crate::task::Group;
 use crate::tls;
 use crate::tls::proof::Proofs;
 

@@ -13,9 +13,9 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Entry;
 use super::connection_limit::Batch;
+use crate::base::task::Group;
 use crate::http::Drain;
 use crate::http::splice::Socket;
-use crate::task::Group;
 
 /// Gives what was read before, then the rest of the socket. Counts as an open connection until it is dropped,
 /// wherever it is by then: an upgraded connection outlives its HTTP.

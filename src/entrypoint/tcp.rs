@@ -17,11 +17,11 @@ use super::dispatch::{self, Step};
 use super::exchange::{Ends, Requests};
 use super::proxy_protocol::{self, Parsed};
 use super::stream::{Open, Stream};
+use crate::base::timer::Timer;
 use crate::http::splice::Socket;
 use crate::http::{Drain, h1, h2, pinned};
 use crate::plan::Streams;
 use crate::tcp::{self, Admission, Ending};
-use crate::timer::Timer;
 use crate::tls;
 use crate::tls::hello::HANDSHAKE_RECORD;
 

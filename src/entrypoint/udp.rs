@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::datagrams::{Client, Datagrams};
+use crate::base::task::Group;
 use crate::plan;
-use crate::task::Group;
 use crate::udp::Server;
 
 /// Longest datagram.

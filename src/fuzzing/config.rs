@@ -3,9 +3,9 @@
 use std::io;
 use std::path::Path;
 
-use crate::config::dynamic::Configuration;
 use crate::config::node::{Document, Format};
-use crate::config::startup::{self, Inputs};
+use crate::dynamic::Configuration;
+use crate::startup::{self, Inputs};
 
 /// A dynamic configuration; its first byte is the notation: `y`, `t` or `j`. What is decoded can be written down as
 /// JSON, as it is replicated and shown, and is the same when that is read.

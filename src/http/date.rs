@@ -8,7 +8,7 @@ use ::http::{HeaderMap, HeaderValue};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
 
-use crate::clock;
+use crate::base::clock;
 
 thread_local! {
     /// The second for which it was made.

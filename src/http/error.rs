@@ -6,7 +6,7 @@ use ::http::{HeaderValue, StatusCode, header};
 use tracing::{debug, error};
 
 use super::{Body, BodyError, Late, Response};
-use crate::observe::log_throttle;
+use crate::base::log_throttle;
 
 /// Who failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use ::http::header::HOST;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::trace_ids::Ids;
 use super::{Connection, Informational};
-use crate::observe::trace::ids::Ids;
 
 /// A request and its response, from the first byte of the head to the end of the response's body.
 #[derive(Debug)]

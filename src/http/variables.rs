@@ -12,7 +12,7 @@ use ::http::uri::PathAndQuery;
 use percent_encoding::utf8_percent_encode;
 
 use super::{Request, forwarded};
-use crate::percent::NOT_IN_QUERY_VALUE;
+use crate::base::percent::NOT_IN_QUERY_VALUE;
 
 /// A text, cut into its parts once. A variable that is not known stays as it is written.
 #[derive(Debug, Clone, PartialEq)]

@@ -28,9 +28,9 @@ use super::claimed::{Names, claim};
 use super::secret::{self, Secrets};
 use super::user_field::UserField;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
+use crate::base::task::run_blocking;
 use crate::config::value::FileOrContent;
 use crate::http::{Body, ProxyError, Request, Response};
-use crate::task::run_blocking;
 
 /// Options of `basicAuth`.
 #[options]

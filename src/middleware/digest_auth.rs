@@ -27,8 +27,8 @@ use super::claimed::{Names, claim};
 use super::secret::{self, Secrets};
 use super::user_field::UserField;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
+use crate::base::hex;
 use crate::config::value::FileOrContent;
-use crate::hex;
 use crate::http::{Body, ProxyError, Request, Response, path};
 
 /// Options of `digestAuth`.

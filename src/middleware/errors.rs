@@ -19,10 +19,10 @@ use tracing::debug;
 use super::claimed::{Names, claim};
 use super::statuses::Statuses;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, status_text};
+use crate::base::percent::NOT_IN_QUERY_VALUE;
 use crate::http::{
     Body, Edited, KeepForwardedFor, ProxyError, Request, Response, SharedHandler, plain_text,
 };
-use crate::percent::NOT_IN_QUERY_VALUE;
 
 /// What cannot stand in a request target.
 const NOT_IN_TARGET: &AsciiSet =

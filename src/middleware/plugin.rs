@@ -4,13 +4,8 @@
 //! that use it, and they answer 503: a disabled router would leave its requests to one without that guard.
 
 pub(crate) mod config;
-pub(crate) mod firewall;
-pub(crate) mod guests;
-pub(crate) mod hub;
 pub(crate) mod hub_names;
 mod on_failure;
-#[cfg(feature = "wasm")]
-pub(crate) mod wasm;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

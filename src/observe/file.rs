@@ -15,7 +15,7 @@ use flate2::write::GzEncoder;
 use time::OffsetDateTime;
 use tracing::warn;
 
-use crate::clock;
+use crate::base::clock;
 
 /// When a file is rotated, and what is kept.
 #[derive(Debug, Clone, Copy)]

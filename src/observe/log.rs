@@ -35,8 +35,8 @@ use super::file::{LineFile, Rotation};
 use super::options::Log;
 use super::outlet::Connect;
 use super::records::{Records, Sent, records};
-use crate::clock;
-use crate::task::Group;
+use crate::base::clock;
+use crate::base::task::Group;
 
 const MEGABYTE: u64 = 1 << 20;
 const MEGABYTES_DEFAULT: u64 = 100;

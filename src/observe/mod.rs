@@ -5,7 +5,6 @@ mod delivery;
 pub(crate) mod errors;
 mod file;
 pub(crate) mod log;
-pub(crate) mod log_throttle;
 mod metrics;
 mod observers;
 pub(crate) mod options;

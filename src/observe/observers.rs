@@ -17,8 +17,8 @@ use super::records::Records;
 use super::trace::{Spans, Tracer};
 use super::traffic::Traffic;
 use super::{Observer, Summary, log, options};
+use crate::base::task::Group;
 use crate::http::SharedHandler;
-use crate::task::Group;
 
 /// Why nothing can be observed.
 #[derive(Debug, Error)]

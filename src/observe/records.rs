@@ -19,7 +19,7 @@ use super::otlp::messages::{
 use super::otlp::{Batches, Exporter, Queue, Signal, Target, int, resource, scope, text};
 use super::outlet::Connect;
 use super::trace::Ids;
-use crate::clock;
+use crate::base::clock;
 
 /// Records that are to be sent.
 pub(super) type Records = Batches<LogRecord>;

@@ -15,7 +15,7 @@ use super::labels::constraints::{About, Constraint};
 use super::labels::extras::flag;
 use super::labels::merge::Merged;
 use super::labels::{self, DefaultRule, Instance};
-use crate::config::dynamic::Configuration;
+use crate::dynamic::Configuration;
 
 /// Instances that are read before other tasks of the runtime have their turn.
 const AT_ONCE: usize = 50;

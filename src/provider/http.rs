@@ -21,9 +21,9 @@ use super::file::inline;
 use super::retry::Retry;
 use super::{Entries, Provider, ProviderError, Sent, Updates, entries_after, invalid_objects};
 use crate::config::decode::Error;
-use crate::config::dynamic::Configuration;
 use crate::config::node::{Document, Format, SIZE_MAX};
 use crate::config::value::{ClientTls, Duration, text_of};
+use crate::dynamic::Configuration;
 use crate::upstream::{Server, Transport};
 
 /// `providers.http`.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
-use crate::config::dynamic::{Configuration, mistake};
+use crate::dynamic::{Configuration, mistake};
 
 /// Certificates have no names: nobody names them.
 const NAMELESS: &str = "tls/certificates/";

@@ -2,8 +2,6 @@
 
 pub(crate) mod file;
 pub(crate) mod http;
-#[cfg(feature = "kubernetes")]
-pub(crate) mod kubernetes;
 pub(crate) mod kubernetes_options;
 pub(crate) mod rest;
 

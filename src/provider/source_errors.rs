@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
-use crate::clock;
+use crate::base::clock;
 
 /// Most texts that are kept of a provider.
 const TEXTS_MAX: usize = 20;

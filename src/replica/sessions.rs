@@ -15,7 +15,7 @@ use pontoon_cluster::{LearnScope, NewSession, SESSIONS_MAX, Scope as Replicated,
 use siphasher::sip128::{Hasher128 as _, SipHasher24};
 use tokio::sync::Notify;
 
-use crate::{clock, hashed};
+use crate::base::{clock, hashed};
 
 /// Parts of what is noted, each behind a lock of its own.
 const SHARDS: usize = 16;

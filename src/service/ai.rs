@@ -1,258 +1,142 @@
-//! `ai`: many models behind one address. Targets are asked in turn until one begins to answer, and none after that.
+//! Options of the service `ai`, and the interface of what builds it. docs/AI.md explains the options.
 
-pub(crate) mod options;
-mod target;
-
-use std::any::Any;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use ::http::Method;
-use percent_encoding::percent_decode_str;
-use pontoon_ai::{Call, Cause, Failure, Format};
-use serde_json::{Value, json};
+use pontoon_options::options;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
-use self::options::Fallback;
-use self::target::{Setback, Target};
-use super::{BuildError, Lookup, Service};
-use crate::ai::body;
-use crate::ai::gateway::Gateway;
-use crate::ai::telemetry::Origin;
-use crate::backoff::Backoff;
-use crate::http::{Answering, Handler, Request, Response, pinned};
-use crate::wildcard;
+use crate::config::value::{Duration, Secret};
+use crate::service::{BuildError, Lookup, Service};
 
-const RETRIES_MAX: u8 = 10;
-/// Before the first further round; it doubles.
-const BACKOFF: Duration = Duration::from_millis(200);
-/// A provider that asks for more patience is not waited for: the client gets its `Retry-After`.
-const WAIT_MAX: Duration = Duration::from_secs(2);
-
-/// Builds the services of one gateway.
-pub(crate) struct Services(pub(crate) Arc<Gateway>);
-
-impl options::Builder for Services {
+/// Builds services of the type `ai`. The AI gateway implements it.
+pub(crate) trait Builder: Send + Sync {
     fn build(
         &self,
-        options: &options::Ai,
+        options: &Ai,
         name: &str,
         lookup: &dyn Lookup,
-    ) -> Result<Arc<dyn Service>, BuildError> {
-        Ok(Arc::new(Ai::new(options, name, lookup, self.0.clone())?))
-    }
+    ) -> Result<Arc<dyn Service>, BuildError>;
 }
 
-struct Ai {
-    name: Arc<str>,
-    targets: Vec<Arc<Target>>,
-    retries: u8,
-    fallback_on: Vec<Fallback>,
-    gateway: Arc<Gateway>,
-    warnings: Vec<String>,
+/// `ai`.
+#[options]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+#[schemars(rename = "ServiceAI")]
+pub(crate) struct Ai {
+    /// Our own. Who serves which model, in order of preference. Required.
+    pub(crate) targets: Vec<Target>,
+    /// Our own. Further rounds over targets that were busy or out of reach, at most 10. Default: 1.
+    #[default(1)]
+    pub(crate) retries: u8,
+    /// Our own. What has the next target asked. Default: all four.
+    #[default(vec![Fallback::Status, Fallback::Timeout, Fallback::ContextLength, Fallback::ContentFilter])]
+    pub(crate) fallback_on: Vec<Fallback>,
+    /// Our own. How long all peers ask a target last that has failed without `Retry-After`, at most 10m. Default: 30s.
+    #[default(Duration::from_secs(30))]
+    pub(crate) cooldown: Duration,
+    /// Our own. For a target's whole answer, or the first output of its stream; 0 is none. Default: 5m.
+    #[default(Duration::from_secs(300))]
+    pub(crate) timeout: Duration,
+    /// Our own. Longest silence within a stream; 0 is none. Default: 5m.
+    #[default(Duration::from_secs(300))]
+    pub(crate) idle_timeout: Duration,
+    /// Our own. Name in `http.serversTransports`. Default: `default@internal`.
+    pub(crate) servers_transport: String,
 }
 
-impl Ai {
-    /// A target with a mistake is left out, with a warning.
-    fn new(
-        options: &options::Ai,
-        name: &str,
-        lookup: &dyn Lookup,
-        gateway: Arc<Gateway>,
-    ) -> Result<Self, BuildError> {
-        if options.retries > RETRIES_MAX {
-            return Err(BuildError::option("ai.retries", format!("is {RETRIES_MAX} at most")));
-        }
-        let transport = lookup.transport(&options.servers_transport)?;
-        let (mut targets, mut warnings, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
-        for (place, mut target) in (1..).zip(options.targets.iter().cloned()) {
-            if target.name.is_empty() {
-                target.name =
-                    format!("{}-{place}", json!(target.provider).as_str().unwrap_or_default());
-            }
-            let called = target.name.clone();
-            if !names.insert(called.clone()) {
-                return Err(BuildError::option("ai.targets", format!("two are called `{called}`")));
-            }
-            match Target::new(target, options, name, transport.clone(), gateway.clone()) {
-                Ok(target) => targets.push(Arc::new(target)),
-                Err(problem) => warnings.push(format!("target `{called}` is left out: {problem}")),
-            }
-        }
-        if targets.is_empty() {
-            let problem = warnings
-                .into_iter()
-                .reduce(|all, one| format!("{all}; {one}"))
-                .unwrap_or_else(|| "name one, such as `- {provider: ollama}`".to_owned());
-            return Err(BuildError::option("ai.targets", problem));
-        }
-        Ok(Self {
-            name: name.into(),
-            targets,
-            retries: options.retries,
-            fallback_on: options.fallback_on.clone(),
-            gateway,
-            warnings,
-        })
-    }
-
-    /// The targets of a model in the order in which they are asked. Those that rest come last: they are better than none.
-    fn order(&self, model: &str) -> Vec<&Arc<Target>> {
-        let serves = |target: &&Arc<Target>| {
-            target.options.weight != Some(0) && wildcard::matches(&target.profile.model, model)
-        };
-        let mut targets: Vec<_> = self.targets.iter().filter(serves).collect();
-        for equals in targets
-            .chunk_by_mut(|one, next| one.options.weight.is_some() && next.options.weight.is_some())
-        {
-            // A weighted shuffle: each draws a waiting time at the rate of its weight.
-            equals.sort_by_cached_key(|target| {
-                (-rand::random::<f64>().ln() / f64::from(target.options.weight.unwrap_or(1)))
-                    .to_bits()
-            });
-        }
-        let resting = self.gateway.targets.resting();
-        targets.sort_by_key(|target| resting.contains_key(&target.profile.id));
-        targets
-    }
-
-    fn falls_back(&self, cause: Option<Cause>) -> bool {
-        self.fallback_on.contains(&match cause {
-            None => return true,
-            Some(Cause::Request) => return false,
-            Some(Cause::NotFound | Cause::Credentials | Cause::Unavailable) => Fallback::Status,
-            Some(Cause::Timeout) => Fallback::Timeout,
-            Some(Cause::ContextLength) => Fallback::ContextLength,
-            Some(Cause::ContentFilter) => Fallback::ContentFilter,
-        })
-    }
-
-    async fn ask(&self, request: &Origin<'_>, call: &Call) -> Result<Response, Failure> {
-        let (mut targets, mut last) = (self.order(&call.model), None::<Box<Setback>>);
-        for round in 0..=self.retries {
-            let (mut again, mut pause) =
-                (Vec::new(), Backoff::new(BACKOFF, WAIT_MAX).base_delay(round.into()));
-            for target in targets {
-                if last.is_some() {
-                    request.exchange.record().retry_attempts += 1;
-                }
-                let setback = match target.ask(request, call).await {
-                    Ok(response) => return Ok(response),
-                    Err(setback) if !self.falls_back(setback.cause) => return Ok(setback.response),
-                    Err(setback) => setback,
-                };
-                let wait = setback.wait().unwrap_or_default();
-                let is_useless = setback
-                    .response
-                    .headers()
-                    .get("x-should-retry")
-                    .is_some_and(|value| value == "false");
-                if setback.cause == Some(Cause::Unavailable) && wait <= WAIT_MAX && !is_useless {
-                    again.push(target);
-                    pause = pause.max(wait);
-                }
-                // That a fallback cannot take the request says less than why the first choice has failed.
-                if last.is_none() || !matches!(setback.cause, None | Some(Cause::NotFound)) {
-                    last = Some(setback);
-                }
-            }
-            if again.is_empty() || round == self.retries {
-                break;
-            }
-            targets = again;
-            // This jitter lengthens the delay, which may be a `Retry-After` that must not be undercut.
-            let pause = pause.mul_f64(rand::random_range(1.0..1.25));
-            tokio::time::sleep(pause).await;
-        }
-        last.map(|setback| setback.response).ok_or_else(|| self.unknown(&call.model))
-    }
-
-    fn models(&self) -> BTreeSet<&str> {
-        self.targets.iter().map(|target| target.profile.model.as_str()).collect()
-    }
-
-    fn unknown(&self, model: &str) -> Failure {
-        let known = self.models().into_iter().take(20).collect::<Vec<_>>().join("`, `");
-        Failure::new(
-            404,
-            "model_not_found",
-            format!("there is no model `{model:.256}` here; there are `{known}`"),
-        )
-    }
-
-    /// What needs no provider. Models are described for the SDKs of both families at once.
-    async fn answer_here(&self, request: &mut Request) -> Result<Value, Failure> {
-        let path = percent_decode_str(request.uri().path().trim_end_matches('/'))
-            .decode_utf8_lossy()
-            .into_owned();
-        if request.method() == Method::POST && path.ends_with("/messages/count_tokens") {
-            return Ok(
-                json!({"input_tokens": body::call(request, Format::Messages).await?.input_estimate}),
-            );
-        }
-        let model = |id: &str| json!({"id": id, "object": "model", "created": 0, "owned_by": "pontoon", "type": "model", "display_name": id, "created_at": "1970-01-01T00:00:00Z"});
-        let is_get = request.method() == Method::GET;
-        if is_get && path.ends_with("/models") {
-            let named = self.models().into_iter().filter(|id| !id.contains('*'));
-            return Ok(
-                json!({"object": "list", "data": named.map(model).collect::<Value>(), "has_more": false}),
-            );
-        }
-        match path.split_once("/models/").filter(|_| is_get) {
-            Some((_, id)) if self.order(id).is_empty() => Err(self.unknown(id)),
-            Some((_, id)) => Ok(model(id)),
-            None => Err(Failure::new(
-                404,
-                "unknown_url",
-                "there are POST /v1/chat/completions, /v1/responses, /v1/messages and /v1/embeddings, and GET /v1/models",
-            )),
-        }
-    }
-
-    async fn answer(&self, request: &mut Request) -> Result<Response, Failure> {
-        request.exchange().record().ask(&self.name);
-        let format = body::format(request);
-        if request.method() != Method::POST || format == Format::Custom {
-            return Ok(body::answer(body::JSON, self.answer_here(request).await?.to_string()));
-        }
-        let call = body::call(request, format).await?;
-        let origin = Origin::of(request);
-        self.ask(&origin, &call).await
-    }
+/// A reason to ask the next target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "AIFallback")]
+pub(crate) enum Fallback {
+    Status,
+    Timeout,
+    ContextLength,
+    ContentFilter,
 }
 
-impl Handler for Ai {
-    fn handle<'s, 'f>(&'s self, mut request: Request) -> Answering<'f>
-    where
-        's: 'f,
-        Self: 'f,
-    {
-        pinned(move || async move {
-            let answer = self.answer(&mut request).await;
-            Ok(answer.unwrap_or_else(|failure| body::refusal(body::dialect(&request), failure)))
-        })
-    }
-
-    fn reads_forwarded(&self) -> bool {
-        false
-    }
+/// A format that a server speaks beside those of its provider.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "AIFormat")]
+pub(crate) enum Native {
+    Responses,
+    Messages,
 }
 
-impl Service for Ai {
-    fn up(&self) -> bool {
-        let resting = self.gateway.targets.resting();
-        self.targets.iter().any(|target| !resting.contains_key(&target.profile.id))
-    }
+/// A model at a provider.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+#[schemars(rename = "AITarget")]
+pub(crate) struct Target {
+    /// Our own. In metrics and in `X-Ai-Target`. Default: its provider and its place, such as `openai-1`.
+    pub(crate) name: String,
+    /// Our own. What clients ask for; `*` stands for any text. Default: any model.
+    pub(crate) model: String,
+    /// Our own. Default: `compatible`, any server of chat completions.
+    #[shown]
+    pub(crate) provider: Provider,
+    /// Our own. What the provider calls the model. Default: what the client has asked for.
+    pub(crate) provider_model: String,
+    /// Our own. Without a path it gets the provider's, such as `/v1`. Default: the provider's public address.
+    pub(crate) base_url: String,
+    /// Our own. The provider's key. Default: none.
+    pub(crate) token: Secret,
+    /// Our own. A file that holds the key; only in configuration files.
+    pub(crate) token_file: String,
+    /// Our own. An environment variable that holds the key; only in configuration files.
+    pub(crate) token_env: String,
+    /// Our own. Sent with each request. Default: none.
+    pub(crate) headers: BTreeMap<String, Secret>,
+    /// Our own. Targets in a row that have one share their requests by it; 0 gets none. Default: none, the first gets all.
+    pub(crate) weight: Option<u32>,
+    /// Our own. Money for a million tokens. Default: unknown.
+    pub(crate) price: Option<Price>,
+    /// Our own. Formats that this server gets untranslated, beside those of its provider. Default: none.
+    pub(crate) native_formats: Vec<Native>,
+    /// Our own. Streams are asked for their usage, by `stream_options`. Default: true, but for `mistral`, which always tells it.
+    pub(crate) stream_usage: Option<bool>,
+}
 
-    fn reports_health(&self) -> Result<(), &'static str> {
-        Ok(())
-    }
+/// Who runs a model.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(rename = "AIProvider")]
+pub(crate) enum Provider {
+    #[default]
+    Compatible,
+    OpenAi,
+    Azure,
+    Anthropic,
+    Gemini,
+    Mistral,
+    Groq,
+    DeepSeek,
+    OpenRouter,
+    Cohere,
+    Vllm,
+    Ollama,
+    #[serde(rename = "llama.cpp")]
+    LlamaCpp,
+}
 
-    fn warnings(&self) -> &[String] {
-        &self.warnings
-    }
-
-    fn as_any(&self) -> &dyn Any {
-        self
-    }
+/// Money for a million tokens, in the currency of `costLimit`.
+#[options]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+#[schemars(rename = "AIPrice")]
+pub(crate) struct Price {
+    /// Our own. Of the prompt. Default: 0.
+    #[shown]
+    pub(crate) input: f64,
+    /// Our own. Of the answer, with its reasoning. Default: 0.
+    pub(crate) output: f64,
+    /// Our own. Of what the provider reads from its cache. Default: `input`.
+    pub(crate) cached_input: Option<f64>,
+    /// Our own. Of what it writes there. Default: `input`.
+    pub(crate) cache_write: Option<f64>,
 }

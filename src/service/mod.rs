@@ -90,7 +90,7 @@ pub(crate) trait Lookup {
     /// What is known of sessions.
     fn sessions(&self) -> Sessions;
     /// What builds services of the type `ai`, if anything does.
-    fn ai(&self) -> Option<&dyn ai::options::Builder> {
+    fn ai(&self) -> Option<&dyn ai::Builder> {
         None
     }
 }

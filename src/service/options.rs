@@ -8,7 +8,7 @@ use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ai::options::Ai;
+use super::ai::Ai;
 use crate::config::value::Duration;
 
 /// What `sameSite` of a sticky cookie may be.

@@ -15,7 +15,7 @@ use tracing::warn;
 use super::BuildError;
 use super::balancer::{FNV_START, fnv1a};
 use super::options::Cookie;
-use crate::clock;
+use crate::base::clock;
 use crate::http::date_text;
 
 /// Finds the target that a request's cookie names, and makes cookies.
@@ -159,7 +159,7 @@ fn attributes(options: &Cookie, service: &str) -> String {
 
 /// The first `digits` hex digits of `bytes`.
 fn hex(bytes: &[u8], digits: usize) -> String {
-    let mut text = crate::hex::lower(bytes.get(..digits.div_ceil(2)).unwrap_or(bytes));
+    let mut text = crate::base::hex::lower(bytes.get(..digits.div_ceil(2)).unwrap_or(bytes));
     text.truncate(digits);
     text
 }

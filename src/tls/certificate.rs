@@ -225,7 +225,7 @@ impl Certificates {
     /// The certificate for `name` (lower case, no trailing dot): exact, else one-label wildcard. One that has ended
     /// serves only names that no other is for.
     pub(crate) fn find(&self, name: &str) -> Option<&Arc<Pair>> {
-        self.find_at(name, i64::try_from(crate::clock::now().as_secs()).unwrap_or(i64::MAX))
+        self.find_at(name, i64::try_from(crate::base::clock::now().as_secs()).unwrap_or(i64::MAX))
     }
 
     /// The certificate for `name`, or the one for names that have none.
@@ -276,13 +276,13 @@ fn make_default() -> Result<Pair, CertificateError> {
     let mut random = [0_u8; 32];
     aws_lc_rs::rand::fill(&mut random)
         .map_err(|_unspecified| CertificateError::Unreadable("no random numbers".to_owned()))?;
-    let hex = crate::hex::lower(&random);
+    let hex = crate::base::hex::lower(&random);
     let (left, right) = hex.split_at(32);
     let name = format!("{left}.{right}.traefik.default");
     let mut parameters = rcgen::CertificateParams::new([name]).map_err(failed)?;
     parameters.distinguished_name = rcgen::DistinguishedName::new();
     parameters.distinguished_name.push(rcgen::DnType::CommonName, GENERATED);
-    let now = time::OffsetDateTime::UNIX_EPOCH + crate::clock::now();
+    let now = time::OffsetDateTime::UNIX_EPOCH + crate::base::clock::now();
     parameters.not_before = now - time::Duration::days(1);
     parameters.not_after = now + time::Duration::days(365);
     let key = rcgen::KeyPair::generate().map_err(failed)?;

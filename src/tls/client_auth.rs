@@ -288,7 +288,7 @@ mod tests {
         };
         let verifier = verifier(&[&make().pem()], "RequestClientCert").unwrap().unwrap();
         assert_eq!(verifier.root_hint_subjects().len(), 1);
-        let now = UnixTime::since_unix_epoch(crate::clock::now());
+        let now = UnixTime::since_unix_epoch(crate::base::clock::now());
         assert!(verifier.verify_client_cert(make().der(), &[], now).is_ok());
     }
 
@@ -300,7 +300,7 @@ mod tests {
         let make = || params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
         let (known, stranger) = (make(), make());
         let verifier = verifier(&[&known.pem()], "").unwrap().unwrap();
-        let now = UnixTime::since_unix_epoch(crate::clock::now());
+        let now = UnixTime::since_unix_epoch(crate::base::clock::now());
         assert!(verifier.verify_client_cert(known.der(), &[], now).is_ok());
         assert!(verifier.verify_client_cert(stranger.der(), &[], now).is_err());
     }

@@ -10,7 +10,7 @@ use rustls::ServerConfig;
 
 use super::certificate::Pair;
 use super::config::Acceptance;
-use crate::http::parent_domains::Depths;
+use crate::base::parent_domains::Depths;
 
 /// How to go on with a handshake.
 pub(crate) enum Choice {

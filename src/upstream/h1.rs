@@ -21,12 +21,12 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 
 use self::send::Sending;
+use crate::base::timer::Timer;
 use crate::http::h1::{self, Decoder, Limits, ResponseHead, Wire};
 use crate::http::splice::Socket;
 use crate::http::{
     Body, BodyError, Connection as Client, Informational, Piece, Response, Source, Upgraded,
 };
-use crate::timer::Timer;
 
 /// Heads of responses.
 ///

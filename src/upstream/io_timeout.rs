@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::connector::Stream;
-use crate::timer::Timer;
+use crate::base::timer::Timer;
 
 /// How long a server may be silent; `None`: for ever.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

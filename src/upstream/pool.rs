@@ -18,7 +18,7 @@ use super::h1::Connection;
 use super::h2::{self, Multiplexed};
 use super::io_timeout;
 use super::tls::Configs;
-use crate::{cores, timer};
+use crate::base::{cores, timer};
 
 /// Times that a request waits for a connection which others then have filled, before it makes one of its own.
 const SHARED_DIALS_MAX: usize = 4;

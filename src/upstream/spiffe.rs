@@ -26,7 +26,7 @@ use tracing::{info, warn};
 pub(super) use self::id::Allowed;
 
 use self::workload::Endpoint;
-use crate::backoff::Backoff;
+use crate::base::backoff::Backoff;
 use crate::tls::certificate::provider;
 
 /// Exponential backoff after failures of the Workload API: the first wait, up to [`WAIT_MAX`].

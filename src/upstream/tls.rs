@@ -514,7 +514,7 @@ mod tests {
     fn checked(options: &Options, name: &str, leaf: &CertificateDer<'_>) -> Result<(), Error> {
         let names = options.peer_names().unwrap();
         let verifier = Verifier { names, ..Verifier::build(options) };
-        let now = UnixTime::since_unix_epoch(crate::clock::now());
+        let now = UnixTime::since_unix_epoch(crate::base::clock::now());
         let name = ServerName::try_from(name).unwrap();
         verifier.verify_server_cert(leaf, &[], &name, &[], now).map(|_| ())
     }
@@ -564,7 +564,7 @@ mod tests {
         let mut parameters = rcgen::CertificateParams::new(["a.test".to_owned()]).unwrap();
         parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let leaf = parameters.self_signed(&key).unwrap();
-        let now = UnixTime::since_unix_epoch(crate::clock::now());
+        let now = UnixTime::since_unix_epoch(crate::base::clock::now());
         for (more, name, is_taken) in [
             (vec![leaf.der().clone()], "a.test", true),
             (vec![leaf.der().clone()], "b.test", false),

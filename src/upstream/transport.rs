@@ -15,8 +15,8 @@ use super::pool::{Pool, Settings};
 use super::spiffe::Identity;
 use super::tls::{Configs, check_files};
 use super::{Certificate, Options, h2, io_timeout};
+use crate::base::cores;
 use crate::config::value::ClientTls;
-use crate::cores;
 
 /// Why a transport or a server cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

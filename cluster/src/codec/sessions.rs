@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Error, proto};
-use crate::command::{LearnScope, LearnSessions, NewSession, Operation};
+use crate::state::command::{LearnScope, LearnSessions, NewSession, Operation};
 use crate::state::{Scope, Session, Sessions};
 
 const KEY: usize = size_of::<u128>();

@@ -15,7 +15,7 @@ use std::io::Cursor;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::command::Outcome;
+use crate::state::command::Outcome;
 
 /// A proposal as it stands in the log: encoded once, by the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -20,8 +20,8 @@ use super::openings::Openings;
 use super::reigns::Reigns;
 use super::{LogId, RaftEntry, SnapshotMeta, StorageError, StoredMembership, Types, log};
 use crate::codec::{self, proto};
-use crate::command::{Outcome, Revision};
 use crate::metrics::Counters;
+use crate::state::command::{Outcome, Revision};
 use crate::state::{Documents, Position, State};
 use crate::store::{self, Backend};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::command::{Outcome, Proposer};
+use super::command::{Outcome, Proposer};
 
 /// Answers kept for each peer. More than a peer has on the way at one time.
 const ANSWERS_MAX: usize = 8192;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::command::{Expected, PatchDocument, PutDocument, Refusal, Reply, Revision};
-use crate::map::Map;
-use crate::value::Value;
+use super::command::{Expected, PatchDocument, PutDocument, Refusal, Reply, Revision};
+use super::map::Map;
+use super::value::Value;
 
 /// Longest provider name and entry key.
 const NAME_BYTES_MAX: usize = 1024;

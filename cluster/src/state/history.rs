@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::command::Revision;
 use super::documents::{Change, Document, Entry, KeyChange, PEOPLE};
-use crate::command::Revision;
-use crate::map::Map;
+use super::map::Map;
 
 /// Most changes kept of what people write, and as many of what providers do.
 const CHANGES_MAX: usize = 1000;

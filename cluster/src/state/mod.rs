@@ -3,11 +3,14 @@
 //! No clock, no randomness, no I/O: equal commands give equal states on all peers.
 
 mod answers;
+pub(crate) mod command;
 mod documents;
 mod history;
+pub(crate) mod known_fault;
+pub(crate) mod level;
+pub(crate) mod map;
 mod sessions;
-#[cfg(test)]
-mod tests;
+pub(crate) mod value;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,14 +35,14 @@ pub(crate) use self::history::History;
 
 pub use self::sessions::{SESSIONS_MAX, Scope, Session, Sessions};
 
-use crate::command::{
+use crate::state::command::{
     Command, Idempotency, Operation, Outcome, Proposal, PutDocument, Refusal, Reply, Restore,
     Revision,
 };
-use crate::known_fault::{self, KnownFault};
-use crate::level;
-use crate::map::Map;
-use crate::value::Value;
+use crate::state::known_fault::{self, KnownFault};
+use crate::state::level;
+use crate::state::map::Map;
+use crate::state::value::Value;
 
 /// Longest idempotency key and author.
 const KEY_BYTES_MAX: usize = 256;
@@ -63,7 +66,7 @@ pub(crate) struct State {
     pub(crate) answers: Answers,
     /// The newest term that has spoken for a provider.
     pub(crate) fences: BTreeMap<String, u64>,
-    /// The feature level that all members have reached; 0 as 1. See [`crate::level`].
+    /// The feature level that all members have reached; 0 as 1. See [`crate::state::level`].
     pub(crate) level: u32,
     pub(crate) sessions: Sessions,
 }

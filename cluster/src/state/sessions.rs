@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use crate::command::{LearnSessions, NewSession, Reply};
-use crate::map::Map;
+use super::command::{LearnSessions, NewSession, Reply};
+use super::map::Map;
 
 /// Most sessions of a scope, whatever a command says.
 pub const SESSIONS_MAX: u32 = 1_000_000;
@@ -146,7 +146,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::command::LearnScope;
+    use crate::state::command::LearnScope;
 
     const TTL: u64 = 16_000;
 

@@ -9,8 +9,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::{Backend, Error, Step};
-use crate::known_fault::{self, KnownFault};
 use crate::metrics::Counters;
+use crate::state::known_fault::{self, KnownFault};
 
 /// Jobs that may wait; more make the proposer wait.
 const JOBS_MAX: usize = 1024;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::api::{Api, FORM, Lent, escaped, form, granted, list_at, text_at, within};
 use super::variables::{Terms, Variables};
 use super::{Records, Txt};
-use crate::clock;
+use crate::base::clock;
 
 /// What begins the names of environments, who gives tokens there, and where resources are managed.
 const ENVIRONMENTS: [(&str, &str, &str); 3] = [

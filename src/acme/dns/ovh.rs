@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::api::{Api, FORM, Lent, Refused, escaped, form, granted, text_at, within};
 use super::variables::{Terms, Variables};
 use super::{Records, Txt};
-use crate::hex;
+use crate::base::hex;
 
 /// Names of APIs, where they are, and who gives out tokens for them.
 const ENDPOINTS: &[(&str, &str, &str)] = &[

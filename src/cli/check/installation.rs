@@ -8,10 +8,10 @@ use super::input::Input;
 use super::source_positions::{Files, at_option};
 use crate::config::decode::Error;
 use crate::config::node::Document;
-use crate::config::startup::unknown as unknown_keys;
-use crate::config::startup::{Inputs, LoadError, Loaded, Origin, load_document};
 use crate::provider::file::options::File;
 use crate::provider::file::{read_as_file, read_file};
+use crate::startup::unknown as unknown_keys;
+use crate::startup::{Inputs, LoadError, Loaded, Origin, load_document};
 use crate::{app, cli};
 
 /// What files say together, and what could not be read of them.

@@ -2,8 +2,8 @@
 
 use super::findings::{Findings, add};
 use crate::config::decode::Error;
-use crate::config::dynamic::Configuration;
 use crate::config::node::{Document, Entry, Node, Position, Value};
+use crate::dynamic::Configuration;
 use crate::provider::file::Looked;
 
 /// What files say together; of two objects with the same name, the first counts.

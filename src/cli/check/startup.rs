@@ -1,8 +1,8 @@
 //! What a start would say of the startup configuration, or stumble over.
 
 use crate::acme::resolver::Resolver;
-use crate::config::startup::Startup;
 use crate::observe;
+use crate::startup::Startup;
 
 /// Formats of logs that do not exist.
 pub(super) fn log_formats(startup: &Startup) -> Vec<String> {

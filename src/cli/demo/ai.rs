@@ -3,7 +3,7 @@
 use pontoon_ai::{Answer, Call, Failure, Format, Stop};
 use serde_json::{Value, json};
 
-use crate::clock;
+use crate::base::clock;
 
 /// Enough for two of the printed questions.
 const TOKENS: u32 = 90;

@@ -3,7 +3,7 @@
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::task::Group;
+use crate::base::task::Group;
 
 /// Listens on a free port; its address.
 pub(super) async fn start(peers: Vec<String>, tasks: &Group) -> anyhow::Result<String> {

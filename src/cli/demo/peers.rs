@@ -10,9 +10,9 @@ use sha2::{Digest as _, Sha256};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::Instant;
 
+use crate::base::hex;
 use crate::cli::http::{Call, Client};
 use crate::cli::run;
-use crate::hex;
 
 /// Tries to start all peers.
 const STARTS_MAX: usize = 3;

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::ai;
 use crate::ai::body::REQUEST_BYTES;
-use crate::task::Group;
+use crate::base::task::Group;
 
 /// Largest head that is read.
 const HEAD_BYTES_MAX: usize = 16 << 10;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::HOST;
-use crate::task::Group;
+use crate::base::task::Group;
 use crate::upstream::{self, Server, Transport};
 
 /// Clients that ask at the same time.

@@ -15,7 +15,7 @@ use rcgen::{
 };
 use time::{Duration, OffsetDateTime};
 
-use crate::clock;
+use crate::base::clock;
 use crate::tls::Pair;
 
 /// How long it is good for: browsers refuse longer ones.

@@ -21,8 +21,8 @@ use super::connection_limit::{Intake, Places};
 use super::exchange::{Ends, Requests};
 use super::stream::Open;
 use super::tcp::canonical;
+use crate::base::task::Group;
 use crate::http::h3;
-use crate::task::Group;
 use crate::tls;
 
 /// The one version (RFC 9000).

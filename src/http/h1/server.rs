@@ -22,10 +22,10 @@ use super::framing::Decoder;
 use super::head::{self, Limits, Refusal, RequestHead};
 use super::incoming::Owned;
 use super::wire::Wire;
+use crate::base::timer::Timer;
 use crate::http::splice::Socket;
 use crate::http::upgrade::{self, Upgraded};
 use crate::http::{Body, Drain, Informational, Response, pinned, reason};
-use crate::timer::Timer;
 
 /// Body of a request that nobody reads is thrown away up to this size, to keep the connection.
 const DISCARD_BYTES_MAX: u64 = 256 * 1024;

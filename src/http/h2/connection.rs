@@ -25,9 +25,9 @@ use super::line::{self, FIRST_WINDOW, Line};
 use super::stream::Progress;
 use super::streams::Streams;
 use super::upload;
+use crate::base::timer::Timer;
 use crate::http::interim::Interims;
 use crate::http::{Body, Informational, Response};
-use crate::timer::Timer;
 
 /// A ping after this time without a request, so that a dead client does not hold its streams.
 pub(super) const PING_INTERVAL: Duration = Duration::from_mins(1);

@@ -45,7 +45,7 @@ use self::connection::{Connection, Error};
 pub(super) use self::head::{complete, remove_foreign};
 
 use super::{Body, Drain, Informational, Response};
-use crate::timer::Timer;
+use crate::base::timer::Timer;
 
 /// What a client sends first.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

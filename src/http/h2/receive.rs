@@ -19,9 +19,9 @@ use super::hpack::Malformed;
 use super::request::{Fields, Refusal, Request};
 use super::stream::Stream;
 use super::upload::Upload;
+use crate::base::timer::Timer;
 use crate::http::validation::Name;
 use crate::http::{Body, Informational, Response, h1, pinned, plain_text, reason};
-use crate::timer::Timer;
 
 /// Read at once while bodies come.
 const BODY_READ: usize = 32 * 1024;

@@ -16,9 +16,9 @@ use super::flow::Allowance;
 use super::frame::Code;
 use super::line::Line;
 use super::upload::Upload;
+use crate::base::timer::{Timer, coarse_now};
 use crate::http::interim::Interim;
 use crate::http::{Body, BodyError, Late, Response};
-use crate::timer::{Timer, coarse_now};
 
 /// How long a client that has its response may pause in sending a body that nobody reads, and how long it may take for
 /// all of it. Some lose a response when a reset comes with it.

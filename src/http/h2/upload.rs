@@ -17,9 +17,9 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use super::flow::Intake;
 use super::frame::{Code, Fault};
 use super::line::Line;
+use crate::base::timer::Timer;
 use crate::http::interim::Interim;
 use crate::http::{BodyError, Late};
-use crate::timer::Timer;
 
 /// Bytes of a request's body that a client may send ahead.
 pub(super) const WINDOW_BYTES: u32 = 1024 * 1024;

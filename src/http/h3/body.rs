@@ -9,9 +9,9 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 
 use super::frames::{self, Error, Head, Incoming, Section};
 use super::{Shared, code, head};
+use crate::base::timer::Timer;
 use crate::http::interim::Interim;
 use crate::http::{Body, BodyError, Late, h1};
-use crate::timer::Timer;
 
 /// The body of request `id`, which must be sent within its time; `length` is what its head says.
 pub(super) async fn received(

@@ -44,7 +44,7 @@ use self::pause::Pause;
 use self::stream::End;
 use super::interim::Interims;
 use super::{Body, Drain, Informational, Response};
-use crate::timer::Timer;
+use crate::base::timer::Timer;
 
 /// The protocol's name in TLS.
 pub(crate) const PROTOCOL: &[u8] = b"h3";

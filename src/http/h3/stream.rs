@@ -14,10 +14,10 @@ use tracing::debug;
 
 use super::frames::{self, Error, Incoming, Section};
 use super::{Shared, body, code, head, varint};
+use crate::base::timer::Timer;
 use crate::http::h2;
 use crate::http::interim::Interim;
 use crate::http::{Body, Informational, Late, Response, pinned, plain_text};
-use crate::timer::Timer;
 
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

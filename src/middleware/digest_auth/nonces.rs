@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use aws_lc_rs::hmac;
 use tokio::time::Instant;
 
-use crate::hex;
+use crate::base::hex;
 
 /// From the issue of a nonce.
 const LIFETIME: Duration = Duration::from_mins(5);

@@ -6,8 +6,8 @@ use base64::engine::general_purpose::STANDARD;
 use percent_encoding::utf8_percent_encode;
 use rustls_pki_types::CertificateDer;
 
+use crate::base::percent::NOT_IN_QUERY_VALUE;
 use crate::observe::subject_and_issuer;
-use crate::percent::NOT_IN_QUERY_VALUE;
 
 const VERIFY: HeaderName = HeaderName::from_static("ssl-client-verify");
 const SUBJECT: HeaderName = HeaderName::from_static("ssl-client-subject-dn");

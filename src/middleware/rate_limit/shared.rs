@@ -11,8 +11,8 @@ use sha2::{Digest, Sha256};
 use tracing::{info, warn};
 
 use super::Redis as Options;
+use crate::base::hex;
 use crate::config::value;
-use crate::hex;
 use crate::middleware::BuildError;
 use crate::replica::limits::Rate;
 use crate::upstream;

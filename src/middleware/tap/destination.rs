@@ -13,9 +13,9 @@ use tracing::error;
 
 use super::TapRequest;
 use super::record::Record;
+use crate::base::log_throttle;
 use crate::http::{Body, Exchange, KeepForwardedFor, Request, SharedHandler};
 use crate::middleware::{BuildContext, BuildError};
-use crate::observe::log_throttle;
 
 /// Permits for records that are sent beside a response; each stands for a kibibyte.
 const WAITING_MAX: u32 = 64 * 1024;

@@ -13,9 +13,9 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
+use crate::base::{clock, hex};
 use crate::http::{Body, BodyError, Request, Response};
 use crate::middleware::canonical;
-use crate::{clock, hex};
 
 /// A record as it is sent.
 pub(super) struct Record {

@@ -35,7 +35,7 @@ use super::otlp::messages::LogRecord;
 use super::outlet::Connect;
 use super::records::{Records, access, records};
 use super::{Error, Summary};
-use crate::clock;
+use crate::base::clock;
 
 /// The running access log.
 pub(super) struct AccessLog {

@@ -4,7 +4,7 @@ use x509_parser::asn1_rs::{Oid, oid};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::x509::X509Name;
 
-use crate::hex;
+use crate::base::hex;
 
 /// What Go knows by name, in the order in which it stands in the text.
 const NAMED: [(Oid<'static>, &str); 9] = [

@@ -17,7 +17,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::cores::{self, PerCore};
+use crate::base::cores::{self, PerCore};
 use crate::observe::file::LineFile;
 
 /// Messages that may wait.

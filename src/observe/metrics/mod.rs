@@ -35,8 +35,8 @@ use self::families::Families;
 use self::family::Family;
 use self::reader::{Keeps, Reader, ReaderId, Reading};
 use super::{Error, Summary};
-use crate::clock;
-use crate::cores::PerCore;
+use crate::base::clock;
+use crate::base::cores::PerCore;
 
 pub(super) use cells::Mix;
 

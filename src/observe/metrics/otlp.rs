@@ -12,7 +12,7 @@ use prost::Message as _;
 use super::exponential;
 use super::family::{Durations, Family, Label, Point, Value};
 use super::push::Sink;
-use crate::clock;
+use crate::base::clock;
 use crate::observe::options::OtlpMetrics;
 use crate::observe::otlp::messages::{
     AggregationTemporality, Data, ExponentialHistogram, ExportMetricsServiceRequest, Gauge,

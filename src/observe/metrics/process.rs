@@ -8,7 +8,7 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{Counter, Gauge};
 
-use crate::clock;
+use crate::base::clock;
 
 /// Linux counts time for programs in hundredths of a second, whatever its own clock does.
 const TICKS_PER_SECOND: f64 = 100.0;

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::Metrics;
 use super::family::Family;
 use super::reader::ReaderId;
-use crate::clock;
+use crate::base::clock;
 use crate::observe::delivery::Delivery;
 
 /// Where metrics are pushed to.

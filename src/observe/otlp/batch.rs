@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{Again, Exporter, Failure};
-use crate::backoff::Backoff;
+use crate::base::backoff::Backoff;
 use crate::observe::delivery::Delivery;
 
 /// A batch that a collector cannot take now is tried again so often.

@@ -22,9 +22,9 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use tracing::warn;
 
-use super::log_throttle;
 use super::options::{OtlpGrpc, OtlpHttp};
 use super::outlet::{Connect, Outlet, Reply};
+use crate::base::log_throttle;
 use crate::http::{grpc, retry_after};
 
 use messages::InstrumentationScope;

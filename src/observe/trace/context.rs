@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderName, HeaderValue};
 
-use super::ids::Ids;
 use super::span::{Kind, Span};
 use super::{Metered, Tracer};
 use crate::http::Request;
+use crate::http::trace_ids::Ids;
 
 pub(super) static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 pub(super) static TRACESTATE: HeaderName = HeaderName::from_static("tracestate");

@@ -13,7 +13,6 @@
 //! among its extensions.
 
 mod context;
-pub(crate) mod ids;
 mod query;
 mod sampler;
 mod server;
@@ -37,7 +36,7 @@ use super::outlet::Connect;
 
 pub(crate) use context::{Context, InSpan};
 
-pub(crate) use ids::Ids;
+pub(crate) use crate::http::trace_ids::Ids;
 
 pub(crate) use server::{Incoming, Recorded};
 

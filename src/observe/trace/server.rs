@@ -7,9 +7,9 @@ use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderValue, StatusCode, Version};
 
 use super::context::{Context, TRACEPARENT, TRACESTATE};
-use super::ids::Ids;
 use super::span::{Kind, Span, first};
 use super::{Tracer, Traces};
+use crate::http::trace_ids::Ids;
 
 /// A request that may be traced.
 pub(crate) struct Incoming<'a> {

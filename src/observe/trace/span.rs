@@ -8,9 +8,9 @@ use ::http::header::USER_AGENT;
 use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version};
 
 use super::context::Context;
-use super::ids::Ids;
 use super::query;
-use crate::clock;
+use crate::base::clock;
+use crate::http::trace_ids::Ids;
 use crate::observe::otlp::messages::{
     KeyValue, Span as Data, SpanKind, Status, StatusCode as Outcome,
 };

@@ -23,7 +23,7 @@ use self::durations::Durations;
 use self::history::{Count, Hour};
 use super::Summary;
 use super::metrics::Mix;
-use crate::cores::PerCore;
+use crate::base::cores::PerCore;
 
 pub(crate) use self::history::Series;
 

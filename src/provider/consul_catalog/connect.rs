@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::Deserialize;
 use tracing::error;
 
-use crate::config::dynamic::Configuration;
 use crate::config::value::FileOrContent;
+use crate::dynamic::Configuration;
 use crate::provider::agent::{Agent, Error, Place};
 use crate::provider::labels::normalized;
 

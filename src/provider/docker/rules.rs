@@ -2,7 +2,7 @@
 //!
 //! As in Traefik v3.
 
-use crate::config::dynamic::Configuration;
+use crate::dynamic::Configuration;
 use crate::provider::labels::constraints::{About, Constraint};
 use crate::provider::labels::extras::Extras;
 use crate::provider::labels::{self, DefaultRule, Instance};

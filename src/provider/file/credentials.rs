@@ -6,8 +6,8 @@
 use serde_json::Value;
 
 use super::inline::{Inlined, content};
-use crate::config::dynamic::Configuration;
 use crate::config::value::FileOrContent;
+use crate::dynamic::Configuration;
 use crate::middleware::plugin::hub_names;
 
 /// What cannot be read stays a name, and its object says so.

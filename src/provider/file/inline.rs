@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::config::dynamic::Configuration;
 use crate::config::value::FileOrContent;
+use crate::dynamic::Configuration;
 
 /// Largest file that is taken in.
 const SIZE_MAX: u64 = 4 << 20;

@@ -14,9 +14,9 @@ use tracing::debug;
 
 use super::last_known_good::StandIn;
 use super::{Place, Source, read, source_positions};
-use crate::clock;
+use crate::base::clock;
 use crate::config::decode;
-use crate::config::dynamic::mistake;
+use crate::dynamic::mistake;
 use crate::provider::Entries;
 use crate::provider::invalid_objects::{self, shown};
 use crate::tls::certificate::Pair;
@@ -459,7 +459,7 @@ impl Known {
             hash.update([0]);
         }
         let hash = hash.finalize();
-        let text = crate::hex::lower(hash.get(..8).unwrap_or(&hash));
+        let text = crate::base::hex::lower(hash.get(..8).unwrap_or(&hash));
         self.digest = Some((self.merged.clone(), text.clone()));
         text
     }

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{Source, credentials, inline};
-use crate::clock;
+use crate::base::clock;
 use crate::config::decode::{self, Root};
-use crate::config::dynamic::Configuration;
 use crate::config::node::{Document, Format, SIZE_MAX};
-use crate::config::template;
 use crate::config::value::read_text;
+use crate::dynamic::Configuration;
 use crate::provider::Entries;
+use crate::template;
 
 /// Folders below the one that is read; links in circles end here.
 const DEPTH_MAX: usize = 16;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::dynamic::for_all_kinds;
 use crate::config::entry_key::entry_key;
 use crate::config::node::Document;
+use crate::dynamic::for_all_kinds;
 
 macro_rules! kinds {
     ($($place:literal $section:ident.$field:ident $source:ident: $options:ty;)*) => {

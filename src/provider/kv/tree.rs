@@ -8,9 +8,9 @@ use std::sync::Arc;
 use tracing::error;
 
 use super::Pairs;
-use crate::config::dynamic::Configuration;
 use crate::config::entry_key::entry_key;
 use crate::config::node::Dotted;
+use crate::dynamic::Configuration;
 use crate::provider::Entries;
 use crate::provider::file::inline;
 use crate::provider::labels::described;

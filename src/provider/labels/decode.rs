@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use crate::config::decode::Error;
-use crate::config::dynamic::Configuration;
 use crate::config::node::{Dotted, segments};
+use crate::dynamic::Configuration;
 
 const ROOT: &str = "traefik.";
 

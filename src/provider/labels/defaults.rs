@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::decode::{Decoded, ServerLabels};
 use super::{DefaultRule, Instance, Place};
-use crate::config::dynamic::{Configuration, Http, Tcp, Udp};
+use crate::dynamic::{Configuration, Http, Tcp, Udp};
 
 /// Adds to what the labels of an instance say what they leave open. With that, what is wrong with routers, which are left
 /// out. An error: the instance has no address.

@@ -9,8 +9,8 @@ use pontoon_cluster::Value;
 use serde_json::Value as Json;
 use tracing::error;
 
-use crate::config::dynamic::Configuration;
 use crate::config::entry_key::entry_key;
+use crate::dynamic::Configuration;
 use crate::provider::Entries;
 
 /// The objects of all instances.

@@ -17,11 +17,11 @@ use std::collections::BTreeMap;
 
 use tracing::{debug, error};
 
-use crate::config::dynamic::Configuration;
+use crate::dynamic::Configuration;
 
 pub(crate) use crate::config::quote::normalized;
 
-use crate::config::template::Template;
+use crate::template::Template;
 
 pub(crate) use decode::{described, is_ours};
 

@@ -5,9 +5,7 @@
 //! share ends early, one on less ends late, and nobody gets more before the others are known to have less. So the
 //! shares never add up to more than the whole, whatever is lost on the way (`control::shares` is the leader's side).
 
-pub(crate) mod accounts;
 mod flights;
-pub(crate) mod ledger;
 pub(crate) mod message;
 mod rates;
 mod share;
@@ -40,7 +38,7 @@ use self::share::{Rules, Share};
 
 pub(crate) use self::tally::Tally;
 
-use crate::cores::is_sweep_due;
+use crate::base::cores::is_sweep_due;
 
 /// The share of a peer that has no requests of a busy source, as a part of the even share: enough for its first ones.
 pub(crate) const SPARE: f64 = 1.0 / 16.0;

@@ -6,7 +6,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::message::Claim;
 use super::share::{Rules, Share};
-use crate::hashed;
+use crate::base::hashed;
 
 const SHARDS: usize = 64;
 

@@ -1,6 +1,6 @@
 //! What a limiter has admitted and denied.
 
-use crate::cores::PerCore;
+use crate::base::cores::PerCore;
 
 /// Counts of one middleware, each core for itself.
 pub(crate) struct Tally(PerCore<[u64; 2]>);

@@ -3,9 +3,9 @@
 //! Traefik Hub: AI gateway. A body is read only where the choice of a router comes to depend on it.
 
 use super::{Arguments, Matcher, MatcherError, any_of};
+use crate::base::wildcard;
 use crate::router::Target;
 use crate::router::rule::Tree;
-use crate::wildcard;
 
 #[derive(Debug)]
 pub(crate) struct Model(Box<str>);

@@ -9,8 +9,8 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use super::Entry;
-use crate::hashed;
-use crate::http::parent_domains::Depths;
+use crate::base::hashed;
+use crate::base::parent_domains::Depths;
 use crate::router::Target;
 use crate::router::matcher::{Host, Matcher, wildcard_parent};
 

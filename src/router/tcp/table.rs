@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::matcher::{Matcher, Name};
 use super::{Rule, Target};
-use crate::http::parent_domains::Depths;
+use crate::base::parent_domains::Depths;
 use crate::router::matcher::wildcard_parent;
 
 /// A route, before it is in a table.

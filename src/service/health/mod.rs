@@ -81,7 +81,7 @@ impl Health {
     fn set_checked(&self, said: &str, news: bool) {
         let mut checked = self.checked.lock();
         let since = checked.as_ref().map(|checked| checked.since).filter(|_| !news);
-        let since = since.unwrap_or_else(|| crate::clock::now().as_secs());
+        let since = since.unwrap_or_else(|| crate::base::clock::now().as_secs());
         *checked = Some(Checked { said: said.into(), since });
     }
 

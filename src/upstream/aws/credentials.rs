@@ -21,9 +21,9 @@ use tokio::sync::Mutex;
 
 use super::profile::{Origin, Profiles, Role, Sso};
 use super::{Error, Keys, Service, endpoint, patiently, variable};
-use crate::clock;
+use crate::base::clock;
+use crate::base::hex;
 use crate::config::value::{ClientTls, Secret};
-use crate::hex;
 use crate::upstream::{Server, Transport};
 
 /// Longest wait for the machine's own answer: where there is none, nobody answers.

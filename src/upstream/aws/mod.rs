@@ -12,8 +12,8 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use time::OffsetDateTime;
 
 use super::{FetchError, Server, Transport};
-use crate::backoff::Backoff;
-use crate::clock;
+use crate::base::backoff::Backoff;
+use crate::base::clock;
 use crate::config::value::ClientTls;
 
 pub(crate) use credentials::{Credentials, region};

@@ -7,8 +7,8 @@ use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
 use super::Call;
+use crate::base::hex;
 use crate::config::value::Secret;
-use crate::hex;
 
 const DATE: HeaderName = HeaderName::from_static("x-amz-date");
 const TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");

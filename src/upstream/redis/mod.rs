@@ -26,7 +26,7 @@ pub(crate) use self::reply::Reply;
 use self::reply::put_command;
 use self::slot::Redirect;
 use super::{BuildError, Options, StreamTransport};
-use crate::{cores, hex};
+use crate::base::{cores, hex};
 
 /// Redirects that one command follows.
 const REDIRECTS_MAX: usize = 4;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::reply::{self, REPLY_BYTES_MAX, Reply};
 use super::{Error, Settings};
-use crate::cores;
+use crate::base::cores;
 use crate::upstream::{ServerStream, StreamServer};
 
 /// A connection that was idle for longer is closed, as the client that Traefik uses does.

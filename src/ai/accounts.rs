@@ -1,0 +1,525 @@
+//! Limits on amounts that are known only afterwards: a request reserves an estimate, and settles it.
+//!
+//! It reserves from what its peer has on lease. A peer that wants more writes that into its ledger, shows the ledger to a majority, and
+//! keeps what fits beside all that they know (`control::ai::budgets`). Of two peers that do so at once, one at least hears of the
+//! other, so leases never add up to more than is left. No leader takes part.
+
+use std::collections::HashMap;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::ledger::{Budget, Ledger};
+use crate::replica::limits::OnNoQuorum;
+
+const ACCOUNTS_MAX: usize = 100_000;
+/// Longest wait of a request for a lease.
+const LEASE_WAIT: Duration = Duration::from_secs(4);
+/// Longest wait for what other requests have reserved: most give much of it back.
+const RESERVED_WAIT: Duration = Duration::from_secs(20);
+/// Peers that want the last of a budget at once may all step back; each tries so often.
+const TRIES: u32 = 5;
+/// A lease that nobody draws on goes back after this time; one that is in use is told again.
+const LEASE_IDLE: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// More than the whole limit.
+    TooLarge,
+    /// There is enough again after this time.
+    Spent(Duration),
+    /// Requests that are under way hold the rest.
+    Reserved,
+    NoQuorum,
+}
+
+/// What accounts and the exchange with other peers tell each other.
+#[derive(Default)]
+pub(crate) struct Link {
+    /// Peers beside this one.
+    pub(crate) others: AtomicU64,
+    /// No majority has answered for a while.
+    pub(crate) is_isolated: AtomicBool,
+    pub(crate) wanted: Notify,
+    busy: Mutex<Vec<Weak<Account>>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Budgets {
+    pub(crate) link: Arc<Link>,
+    accounts: Mutex<HashMap<Arc<str>, Arc<Account>>>,
+}
+
+/// A ledger on its way to another peer.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Statement {
+    pub(crate) account: Arc<str>,
+    pub(crate) ledger: Ledger,
+    /// Requests wait for more than is free: the others give back what they do not use.
+    pub(crate) recalls: bool,
+}
+
+impl Budgets {
+    /// The account of this name, which all peers know it by; `None` while there are too many.
+    pub(crate) fn account(&self, name: &str, budget: Budget) -> Option<Arc<Account>> {
+        let mut accounts = self.accounts.lock();
+        if let Some(known) = accounts.get(name) {
+            return Some(known.clone());
+        }
+        (accounts.len() < ACCOUNTS_MAX).then(|| {
+            let state = Mutex::new(State::new(budget));
+            let account = Arc::new(Account {
+                name: name.into(),
+                link: self.link.clone(),
+                state,
+                leased: Notify::new(),
+            });
+            accounts.insert(account.name.clone(), account.clone());
+            account
+        })
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Account>> {
+        self.accounts.lock().values().cloned().collect()
+    }
+
+    /// Accounts that other peers have to hear of, or will.
+    pub(crate) fn busy(&self) -> Vec<Arc<Account>> {
+        let listed = std::mem::take(&mut *self.link.busy.lock());
+        let stays = |account: &Arc<Account>| {
+            let mut state = account.state();
+            state.is_listed = state.is_untold || state.wanted > 0 || state.held() > 0;
+            state.is_listed
+        };
+        let busy: Vec<_> = listed.iter().filter_map(Weak::upgrade).filter(stays).collect();
+        self.link.busy.lock().extend(busy.iter().map(Arc::downgrade));
+        busy
+    }
+
+    /// Takes in what another peer knows, and gives all that is known here.
+    pub(crate) fn merge(&self, statement: Statement) -> Option<Statement> {
+        let Statement { account: name, ledger, recalls } = statement;
+        let account = self.account(&name, ledger.budget)?;
+        let mut state = account.state();
+        if ledger.is_confirmed && state.held() == 0 {
+            state.ledger.budget = ledger.budget;
+        }
+        state.is_unsaved |= state.ledger.merge(ledger);
+        if recalls && state.credit > 0 {
+            state.credit = 0;
+            state.write(0);
+        }
+        Some(Statement { account: name, ledger: state.ledger.clone(), recalls: false })
+    }
+
+    /// Forgets accounts on which nothing counts; near the bound also those that have used least.
+    pub(crate) fn sweep(&self) {
+        let mut all: Vec<_> =
+            self.all().iter().map(|account| (account.worth(), account.name.clone())).collect();
+        all.sort_unstable();
+        let surplus = all.len().saturating_sub(ACCOUNTS_MAX / 10 * 9);
+        for (_, (worth, name)) in
+            all.iter().enumerate().take_while(|(place, (worth, _))| *place < surplus || *worth == 0)
+        {
+            let mut accounts = self.accounts.lock();
+            if accounts
+                .get(name)
+                .is_some_and(|account| Arc::strong_count(account) == 1 && account.worth() <= *worth)
+            {
+                accounts.remove(name);
+            }
+        }
+    }
+}
+
+/// One budget of one source.
+pub(crate) struct Account {
+    pub(crate) name: Arc<str>,
+    link: Arc<Link>,
+    state: Mutex<State>,
+    leased: Notify,
+}
+
+struct State {
+    ledger: Ledger,
+    /// What the ledger's ages count from.
+    at: Instant,
+    row: u64,
+    /// By requests under way.
+    reserved: u64,
+    /// On lease, and not reserved.
+    credit: u64,
+    /// Shown to the others, who have not answered yet.
+    claimed: u64,
+    /// By requests that wait.
+    wanted: u64,
+    /// Since the last lease: the next one is for twice as much.
+    drawn: u64,
+    drawn_at: Instant,
+    told_at: Instant,
+    /// When it last took its share without a majority.
+    shared_at: Option<Instant>,
+    /// What the last claim has to bring for those who wait.
+    needed: u64,
+    is_short: bool,
+    is_untold: bool,
+    is_unsaved: bool,
+    is_listed: bool,
+}
+
+impl State {
+    fn new(budget: Budget) -> Self {
+        let at = Instant::now();
+        Self {
+            ledger: Ledger::new(budget),
+            at,
+            row: 0,
+            reserved: 0,
+            credit: 0,
+            claimed: 0,
+            wanted: 0,
+            drawn: 0,
+            drawn_at: at,
+            told_at: at,
+            shared_at: None,
+            needed: 0,
+            is_short: false,
+            is_untold: false,
+            is_unsaved: false,
+            is_listed: false,
+        }
+    }
+
+    fn held(&self) -> u64 {
+        self.reserved + self.credit + self.claimed
+    }
+
+    fn free(&self) -> u64 {
+        self.ledger.left_for(self.row).saturating_sub(self.held())
+    }
+
+    fn write(&mut self, spent: i64) {
+        // Others forget an old row, and would count all of it again.
+        if !self.ledger.is_current(self.row) {
+            self.row = rand::random();
+        }
+        self.ledger.write(self.row, spent, self.held());
+        (self.is_untold, self.is_unsaved) = (true, true);
+    }
+}
+
+impl Account {
+    fn state(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        if let Ok(elapsed_ms @ 1..) = u64::try_from(state.at.elapsed().as_millis()) {
+            state.at += Duration::from_millis(elapsed_ms);
+            state.ledger.advance(elapsed_ms);
+        }
+        state
+    }
+
+    /// Its budget, and how much of it is spent.
+    pub(crate) fn standing(&self) -> (Budget, u64) {
+        let ledger = &self.state().ledger;
+        (ledger.budget, ledger.used())
+    }
+
+    /// Until all that is spent is back.
+    pub(crate) fn reset(&self) -> Duration {
+        self.state().ledger.wait_for(u64::MAX)
+    }
+
+    /// What is lost by forgetting it: 0 for nothing, else by the part that is used.
+    fn worth(&self) -> u64 {
+        let State { ledger, is_listed, .. } = &*self.state();
+        if ledger.is_empty() && !is_listed {
+            0
+        } else {
+            1 + ledger.used().min(1 << 50) * 1000 / ledger.budget.limit.max(1)
+        }
+    }
+
+    /// The ledger, if it has changed since this was last asked.
+    pub(crate) fn unsaved(&self) -> Option<Ledger> {
+        let mut state = self.state();
+        std::mem::take(&mut state.is_unsaved).then(|| state.ledger.clone())
+    }
+
+    fn tell(self: &Arc<Self>, state: &mut State, is_urgent: bool) {
+        let is_new = !std::mem::replace(&mut state.is_listed, true);
+        if is_new {
+            self.link.busy.lock().push(Arc::downgrade(self));
+        }
+        if is_new || is_urgent {
+            self.link.wanted.notify_one();
+        }
+    }
+
+    /// Reserves the end of `amount`, or what is left of `limit`, or half of that at least; never less than its start.
+    pub(crate) async fn reserve(
+        self: Arc<Self>,
+        limit: u64,
+        amount: RangeInclusive<u64>,
+        policy: OnNoQuorum,
+    ) -> Result<Reservation, Refusal> {
+        let mut since = None;
+        loop {
+            match self.lease(limit, &amount, policy).await {
+                Err(Refusal::Reserved)
+                    if since.get_or_insert_with(Instant::now).elapsed() < RESERVED_WAIT =>
+                {
+                    let pause = Duration::from_millis(rand::random_range(20..200));
+                    sleep(pause).await;
+                }
+                leased => {
+                    return leased.map(|amount| Reservation {
+                        account: self,
+                        amount,
+                        spent: 0,
+                        settled: 0,
+                    });
+                }
+            }
+        }
+    }
+
+    async fn lease(
+        self: &Arc<Self>,
+        limit: u64,
+        amount: &RangeInclusive<u64>,
+        policy: OnNoQuorum,
+    ) -> Result<u64, Refusal> {
+        let (mut deadline, mut tries) = (None, 0);
+        loop {
+            let leased = self.leased.notified();
+            if let Some(amount) = self.draw(limit, amount, policy, tries)? {
+                return Ok(amount);
+            }
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + LEASE_WAIT);
+            timeout_at(deadline, leased).await.map_err(|_elapsed| Refusal::NoQuorum)?;
+            let is_short = self.state().is_short;
+            tries += u32::from(is_short);
+            if is_short && tries < TRIES {
+                let jitter = Duration::from_millis(rand::random_range(0..20));
+                sleep(jitter).await;
+            }
+        }
+    }
+
+    /// `None`: a lease is asked for. `tries` of them have brought too little.
+    fn draw(
+        self: &Arc<Self>,
+        limit: u64,
+        amount: &RangeInclusive<u64>,
+        policy: OnNoQuorum,
+        tries: u32,
+    ) -> Result<Option<u64>, Refusal> {
+        let (state, least) = (&mut *self.state(), *amount.start());
+        state.ledger.budget.limit = limit;
+        let (others, unspent) =
+            (self.link.others.load(Relaxed), limit.saturating_sub(state.ledger.used()));
+        let is_isolated = others > 0 && self.link.is_isolated.load(Relaxed);
+        if least > limit {
+            return Err(Refusal::TooLarge);
+        }
+        if least > unspent {
+            return Err(Refusal::Spent(state.ledger.wait_for(least)));
+        }
+        let (most, period) =
+            (unspent.min(*amount.end()), Duration::from_millis(state.ledger.budget.period_ms));
+        if others == 0 || (is_isolated && policy == OnNoQuorum::Allow) {
+            state.credit = most.min(state.credit + state.free());
+        } else if is_isolated
+            && policy == OnNoQuorum::Share
+            && state.shared_at.is_none_or(|at| at.elapsed() >= period)
+        {
+            state.credit = (state.credit + state.free() + state.claimed) / (others + 1);
+            state.shared_at = Some(state.at);
+        }
+        state.credit = state.credit.min(unspent.saturating_sub(state.reserved));
+        state.drawn_at = state.at;
+        // What a dead peer holds does not come back with the end of a request.
+        let abandoned = state.ledger.abandoned(3 * LEASE_IDLE);
+        let enough = if is_isolated {
+            least
+        } else {
+            least.max(most.min(unspent.saturating_sub(abandoned)) / 2)
+        };
+        let is_all = others == 0 || is_isolated || tries >= TRIES;
+        if state.credit >= most || (state.credit >= enough && (is_all || tries >= 2)) {
+            let drawn = state.credit.min(most);
+            state.credit -= drawn;
+            state.reserved += drawn;
+            state.drawn = state.drawn.saturating_add(drawn);
+            return Ok(Some(drawn));
+        }
+        if is_all && !is_isolated {
+            let needed = least.saturating_add(abandoned);
+            return Err(if needed > unspent {
+                Refusal::Spent(state.ledger.wait_for(needed))
+            } else {
+                Refusal::Reserved
+            });
+        }
+        state.wanted = state.wanted.saturating_add(most);
+        self.tell(state, true);
+        if is_isolated { Err(Refusal::NoQuorum) } else { Ok(None) }
+    }
+
+    /// What to show the others, with a claim where more is wanted; `None` where they know all.
+    pub(crate) fn claim(&self) -> Option<Statement> {
+        let state = &mut *self.state();
+        if state.drawn_at.elapsed() > LEASE_IDLE && state.shared_at.is_none() {
+            state.is_untold |= state.credit > 0;
+            (state.credit, state.drawn) = (0, 0);
+        }
+        let wanted = std::mem::take(&mut state.wanted);
+        let runs_low = wanted > 0 || state.credit < state.drawn;
+        if !runs_low && !state.is_untold && state.told_at.elapsed() < LEASE_IDLE {
+            return None;
+        }
+        let free = state.free();
+        state.needed = wanted.saturating_sub(state.credit);
+        if runs_low {
+            // All peers together keep no more than an eighth of what is free in stock.
+            let stock_max =
+                free.saturating_sub(state.needed) / 8 / (self.link.others.load(Relaxed) + 1);
+            let stock =
+                std::mem::take(&mut state.drawn).saturating_mul(2).max(wanted.saturating_mul(8));
+            state.claimed =
+                state.needed.min(free) + stock.min(stock_max.saturating_sub(state.credit));
+        }
+        state.write(0);
+        (state.is_untold, state.told_at) = (false, state.at);
+        Some(Statement {
+            account: self.name.clone(),
+            ledger: state.ledger.clone(),
+            recalls: state.needed > free,
+        })
+    }
+
+    /// The answers to [`Self::claim`] are merged: what still fits is on lease now.
+    pub(crate) fn conclude(&self, has_quorum: bool) {
+        let mut state = self.state();
+        let claimed = std::mem::take(&mut state.claimed);
+        let granted = if has_quorum { claimed.min(state.free()) } else { 0 };
+        state.credit += granted;
+        state.is_short = has_quorum && granted < state.needed;
+        state.ledger.is_confirmed |= has_quorum;
+        let ends_share = has_quorum && state.shared_at.take().is_some();
+        if ends_share {
+            state.credit = granted;
+        }
+        if granted < claimed || ends_share || !has_quorum {
+            state.write(0);
+        }
+        // All who wait wake up, and say again what they want.
+        state.wanted = 0;
+        self.leased.notify_waiters();
+    }
+}
+
+/// Settled with `spent` when it is dropped, however its request ends.
+pub(crate) struct Reservation {
+    pub(crate) account: Arc<Account>,
+    amount: u64,
+    pub(crate) spent: u64,
+    /// What the ledger has of it already.
+    settled: u64,
+}
+
+impl Reservation {
+    /// What its request may spend in all.
+    pub(crate) fn amount(&self) -> u64 {
+        self.settled + self.amount
+    }
+
+    /// Takes over another one of its account.
+    pub(crate) fn absorb(&mut self, mut more: Self) {
+        self.amount += std::mem::take(&mut more.amount);
+    }
+
+    /// Writes `spent` into the ledger, and gives back the rest. A later call corrects it, either way.
+    pub(crate) fn settle(&mut self) {
+        if self.amount == 0 && self.spent == self.settled {
+            return;
+        }
+        let (state, is_alone) =
+            (&mut *self.account.state(), self.account.link.others.load(Relaxed) == 0);
+        state.reserved -= self.amount;
+        state.credit =
+            if is_alone { 0 } else { (state.credit + self.amount()).saturating_sub(self.spent) };
+        state.write(self.spent.checked_signed_diff(self.settled).unwrap_or(i64::MAX));
+        if !is_alone {
+            self.account.tell(state, self.spent > self.amount());
+        }
+        (self.amount, self.settled) = (0, self.spent);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.settle();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const BUDGET: Budget = Budget { limit: 900, period_ms: 3_600_000, refills: false };
+
+    fn peer() -> (Budgets, Arc<Account>) {
+        let budgets = Budgets::default();
+        budgets.link.others.store(2, Relaxed);
+        let account = budgets.account("a", BUDGET).unwrap();
+        (budgets, account)
+    }
+
+    #[test]
+    fn without_a_majority_the_policy_decides() {
+        for (policy, expected) in
+            [(OnNoQuorum::Deny, 0), (OnNoQuorum::Share, 300), (OnNoQuorum::Allow, 900)]
+        {
+            let (budgets, account) = peer();
+            budgets.link.is_isolated.store(true, Relaxed);
+            let drawn =
+                (0..20).filter_map(|_| account.draw(900, &(100..=100), policy, 0).ok().flatten());
+            assert_eq!(drawn.sum::<u64>(), expected, "{policy:?}");
+        }
+    }
+
+    proptest! {
+        /// Each step is one of: a request, a claim, one other peer hears it, its answer arrives.
+        #[test]
+        fn leases_never_add_up_to_more_than_the_limit(steps in prop::collection::vec((0..3_usize, 1..3_usize, 1..500_u64), 1..120)) {
+            let peers = [peer(), peer(), peer()];
+            let (mut asked, mut answered, mut spent) = ([None, None, None], [None, None, None], 0);
+            for (who, other, amount) in steps {
+                let (budgets, account) = &peers[who];
+                if let Some(answer) = answered[who].take() {
+                    budgets.merge(answer);
+                    account.conclude(true);
+                } else if let Some(question) = asked[who].take() {
+                    answered[who] = peers[(who + other) % 3].0.merge(question);
+                } else if let Ok(Some(amount)) = account.draw(900, &(1..=amount), OnNoQuorum::Deny, 2) {
+                    spent += amount;
+                    drop(Reservation { account: account.clone(), amount, spent: amount, settled: 0 });
+                } else {
+                    asked[who] = account.claim();
+                }
+                let leased: u64 = peers.iter().map(|(_, account)| account.state().credit).sum();
+                prop_assert!(spent + leased <= BUDGET.limit, "{spent} + {leased}");
+            }
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The middlewares of the AI gateway, under the names and with the options of Traefik Hub. docs/AI.md has them all.
+
+mod api_key;
+mod cache;
+mod client;
+mod completion;
+mod content_guard;
+mod deny;
+mod jwt;
+mod limit;
+mod llm_guard;
+mod mcp;
+mod predicate;
+mod resource;
+mod step;
+mod strip_credentials;
+
+use std::sync::Arc;
+
+use pontoon_ai::Format;
+use serde_json::Value;
+
+use self::step::Context;
+use crate::ai::gateway::Gateway;
+use crate::middleware::plugin::config::typed;
+use crate::middleware::plugin::{Builder, hub_names};
+use crate::middleware::{BuildContext, BuildError, Shared};
+
+/// Builds the middlewares of one gateway.
+pub(crate) struct Middlewares(pub(crate) Arc<Gateway>);
+
+impl Builder for Middlewares {
+    fn names(&self) -> Vec<String> {
+        hub_names::ALL.map(str::to_owned).into()
+    }
+
+    fn build(
+        &self,
+        name: &str,
+        options: &Value,
+        context: &BuildContext<'_>,
+    ) -> Option<Result<Shared, BuildError>> {
+        Some(build(hub_names::find(name)?, options, &Context { core: context, gateway: &self.0 }))
+    }
+}
+
+/// `name` is one of [`hub_names::ALL`].
+fn build(name: &str, options: &Value, context: &Context<'_>) -> Result<Shared, BuildError> {
+    let built = || match name.trim_start_matches("chat-completion-") {
+        "ai-quota" => limit::build(typed(options)?, false, context),
+        "ai-rate-limit" => limit::build(typed(options)?, true, context),
+        "api-key" | "apiKey" => api_key::build(typed(options)?, context),
+        "chat-completion" => completion::build(typed(options)?, Format::Chat, context),
+        "content-guard" => content_guard::build(typed(options)?, context),
+        "jwt" => jwt::build(typed(options)?),
+        "llm-guard" | "llm-guard-custom" => llm_guard::build(typed(options)?, context),
+        "mcp" => mcp::build(typed(options)?, context),
+        "messages-api" => completion::build(typed(options)?, Format::Messages, context),
+        "parallel-llm-guard" => llm_guard::build_parallel(&typed(options)?, context),
+        "responses-api" => completion::build(typed(options)?, Format::Responses, context),
+        "semantic-cache" => cache::build(typed(options)?, context),
+        _ => Err("unknown plugin type".to_owned()),
+    };
+    built().map_err(|problem| BuildError::Other(format!("option `plugin.{name}`: {problem}")))
+}

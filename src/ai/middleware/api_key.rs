@@ -1,0 +1,204 @@
+//! `api-key`: lets in who has a key, and holds each key to its own limits.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use ::http::HeaderName;
+use ::http::header::AUTHORIZATION;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use super::limit::Cashier;
+use super::resource::unauthorized;
+use super::step::{Context, Halt, Place, Step};
+use super::strip_credentials;
+use crate::ai::caller::Caller;
+use crate::ai::keys::{GROUP, Key, KeyOptions, Keys};
+use crate::base::hex;
+use crate::base::task::run_blocking;
+use crate::config::value::Secret;
+use crate::http::{Request, Response};
+use crate::middleware::basic_auth::hash::Hash;
+use crate::middleware::basic_auth::{COMPARISONS_MAX, PASSWORD_BYTES_MAX};
+use crate::middleware::claimed::{Names, claim};
+use crate::middleware::user_field::UserField;
+use crate::middleware::{Next, Shared};
+use crate::replica::limits::OnNoQuorum;
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct Options {
+    key_source: KeySource,
+    group: String,
+    keys: Vec<KeyOptions>,
+    secret_values: Vec<Secret>,
+    secret_non_base64_encoded: bool,
+    header_field: String,
+    on_no_quorum: OnNoQuorum,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct KeySource {
+    header: String,
+    header_auth_scheme: String,
+    query: String,
+    cookie: String,
+}
+
+pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, String> {
+    let source = options.key_source;
+    let headers = if source == KeySource::default() {
+        // Where the SDKs of the providers put it.
+        let plain = ["x-api-key", "api-key", "x-goog-api-key"]
+            .map(|name| (HeaderName::from_static(name), String::new()));
+        plain.into_iter().chain([(AUTHORIZATION, "Bearer".to_owned())]).collect()
+    } else if source.header.is_empty() {
+        Vec::new()
+    } else {
+        vec![(
+            source
+                .header
+                .parse()
+                .map_err(|_invalid| "`keySource.header` is no name of a header")?,
+            source.header_auth_scheme.clone(),
+        )]
+    };
+    let secret = |secret: &Secret| {
+        let hash = Hash::parse(secret.expose().trim()).ok_or(
+            "`secretValues` are hashes, as `htpasswd -nbB '' KEY | cut -c 2-` prints them",
+        )?;
+        let name = format!("secret-{:.8}", hex::lower(&Sha256::digest(secret.expose())));
+        Ok::<_, &str>((
+            hash,
+            Arc::new(Key { name: name.into(), group: String::new(), limits: Vec::new() }),
+        ))
+    };
+    // A route that lists its keys must not open to one that somebody makes for another.
+    let is_listed = !options.keys.is_empty() || !options.secret_values.is_empty();
+    let guard = Guard {
+        names: headers.iter().map(|(name, _)| name.clone()).collect(),
+        headers,
+        source,
+        group: if options.group.is_empty() && !is_listed {
+            GROUP.to_owned()
+        } else {
+            options.group
+        },
+        keys: options
+            .keys
+            .iter()
+            .map(|key| key.build(context.core.name))
+            .collect::<Result<_, _>>()?,
+        secrets: options.secret_values.iter().map(secret).collect::<Result<_, _>>()?,
+        is_encoded: !options.secret_non_base64_encoded,
+        compared: Mutex::default(),
+        comparisons: Arc::new(Semaphore::new(COMPARISONS_MAX)),
+        field: UserField::parse(&options.header_field)?,
+        cashier: Cashier::of_keys(Place::of(context), options.on_no_quorum),
+    };
+    Ok(guard.shared())
+}
+
+struct Guard {
+    /// Each with its scheme.
+    headers: Vec<(HeaderName, String)>,
+    names: Names,
+    source: KeySource,
+    /// Of the cluster's keys; empty for none.
+    group: String,
+    keys: Keys,
+    secrets: Arc<[(Hash, Arc<Key>)]>,
+    is_encoded: bool,
+    /// For each slow hash, by its key's name, the quick one of what has last fitted it.
+    compared: Mutex<HashMap<Arc<str>, String>>,
+    comparisons: Arc<Semaphore>,
+    field: Option<UserField>,
+    cashier: Cashier,
+}
+
+impl Guard {
+    async fn find(&self, given: String, sha256: String) -> Option<Arc<Key>> {
+        let made = || {
+            self.cashier
+                .place
+                .gateway
+                .keys
+                .load()
+                .get(&sha256)
+                .filter(|key| key.group == self.group)
+                .cloned()
+        };
+        let compared = || {
+            self.secrets
+                .iter()
+                .map(|(_, key)| key)
+                .find(|key| self.compared.lock().get(&key.name) == Some(&sha256))
+                .cloned()
+        };
+        let known = self.keys.get(&sha256).cloned().or_else(made).or_else(compared);
+        if known.is_some() || self.secrets.is_empty() || given.len() > PASSWORD_BYTES_MAX {
+            return known;
+        }
+        let given = if self.is_encoded { STANDARD.decode(given).ok()? } else { given.into_bytes() };
+        let (runtime, secrets) = (Handle::current(), self.secrets.clone());
+        let fitting = run_blocking(&runtime, &self.comparisons, move || {
+            secrets.iter().find(|(hash, _)| hash.fits(&given)).map(|(_, key)| key.clone())
+        });
+        let key = fitting.await.ok()??;
+        self.compared.lock().insert(key.name.clone(), sha256);
+        Some(key)
+    }
+}
+
+impl Step for Guard {
+    async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
+        let given = self
+            .headers
+            .iter()
+            .find_map(|(name, scheme)| {
+                strip_credentials::in_header(request.headers(), name, scheme)
+            })
+            .map(str::to_owned);
+        let given =
+            given.or_else(|| strip_credentials::take_parameter(&mut request, &self.source.query));
+        let Some(given) =
+            given.or_else(|| strip_credentials::take_cookie(&mut request, &self.source.cookie))
+        else {
+            return Ok(unauthorized(
+                &request,
+                next.annotation(),
+                "missing_api_key",
+                "the request has no API key",
+            ));
+        };
+        let sha256: [u8; 32] = Sha256::digest(&given).into();
+        let Some(key) = self.find(given, hex::lower(&sha256)).await else {
+            return Ok(unauthorized(
+                &request,
+                next.annotation(),
+                "invalid_api_key",
+                "the API key is unknown, or was revoked",
+            ));
+        };
+        claim(&mut request, &self.names, |_| ());
+        if let Some(field) = &self.field
+            && let Ok(name) = key.name.parse()
+        {
+            field.put(&mut request, name);
+        }
+        request.exchange().record().username = Some(key.name.to_string());
+        Caller::note(request.exchange(), |caller| {
+            (caller.key, caller.key_sha256) = (Some(key.name.clone()), Some(sha256));
+        });
+        if key.limits.is_empty() {
+            return Ok(next.run(request).await?);
+        }
+        Box::pin(self.cashier.charge(&key.limits, &key.name, request, next)).await
+    }
+}

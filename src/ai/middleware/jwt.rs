@@ -1,0 +1,228 @@
+//! `jwt`: lets in who has a signed token (RFC 7519) with the right claims.
+
+mod issuer;
+mod key;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ::http::HeaderName;
+use ::http::header::AUTHORIZATION;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use pontoon_ai::Failure;
+use pontoon_ai::json::{items, printed, text};
+use serde::Deserialize;
+use serde_json::Value;
+
+use self::issuer::Issuer;
+use self::key::{Key, Token};
+use super::client::{self, Client};
+use super::predicate::{Facts, Predicate};
+use super::resource::unauthorized;
+use super::step::{Halt, Step};
+use super::strip_credentials;
+use crate::ai::caller::{Caller, member};
+use crate::base::clock;
+use crate::config::value::{Duration, Secret};
+use crate::http::{Request, Response};
+use crate::middleware::claimed::{Names, claim};
+use crate::middleware::{Next, Shared, in_a_header};
+
+const TOKEN_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct Options {
+    signing_secret: Secret,
+    signing_secret_base64_encoded: bool,
+    public_key: String,
+    jwks_file: String,
+    jwks_url: String,
+    trusted_issuers: Vec<Trusted>,
+    client_config: client::Options,
+    issuer: String,
+    audience: String,
+    leeway: Duration,
+    claims: Option<Predicate>,
+    token_key: String,
+    forward_authorization: bool,
+    forward_headers: BTreeMap<String, String>,
+    username_claim: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct Trusted {
+    issuer: String,
+    jwks_url: String,
+}
+
+fn keys(options: &Options) -> Result<Vec<Key>, &'static str> {
+    let mut keys = Key::of_pem(&options.public_key);
+    if keys.is_empty() && !options.public_key.is_empty() {
+        return Err(
+            "`publicKey` is a public key or a certificate in PEM; only a configuration file may name its file",
+        );
+    }
+    let set = Key::of_set(&serde_json::from_str(&options.jwks_file).unwrap_or_default());
+    if set.is_empty() && !options.jwks_file.is_empty() {
+        return Err(
+            "`jwksFile` is a JWK set with a public key; only a configuration file may name its file",
+        );
+    }
+    keys.extend(set);
+    match options.signing_secret.expose() {
+        "" => {}
+        secret if secret.starts_with("urn:k8s:secret:") => {
+            return Err("`signingSecret` names a secret that Kubernetes has not given");
+        }
+        secret if options.signing_secret_base64_encoded => {
+            let key = STANDARD.decode(secret.trim()).ok().and_then(|secret| Key::secret(&secret));
+            keys.push(key.ok_or("`signingSecret` is not in Base64")?);
+        }
+        secret => keys.extend(Key::secret(secret.as_bytes())),
+    }
+    Ok(keys)
+}
+
+pub(super) fn build(options: Options) -> Result<Shared, String> {
+    let own = (!options.jwks_url.is_empty()).then_some((&options.issuer, &options.jwks_url));
+    let mut issuers = Vec::new();
+    for (name, url) in
+        options.trusted_issuers.iter().map(|one| (&one.issuer, &one.jwks_url)).chain(own)
+    {
+        // A path counts from the configured issuer, never from what a token says.
+        let url = if url.starts_with('/') {
+            format!("{}{url}", name.trim_end_matches('/'))
+        } else {
+            url.clone()
+        };
+        issuers.push(Arc::new(Issuer::new(
+            name.clone(),
+            Client::new("jwksUrl", &url, options.client_config.clone())?,
+        )));
+    }
+    let keys = keys(&options)?;
+    if keys.is_empty() && issuers.is_empty() {
+        return Err(
+            "set one of `jwksUrl`, `trustedIssuers`, `jwksFile`, `publicKey` and `signingSecret`"
+                .to_owned(),
+        );
+    }
+    let mut forwarded: Vec<(HeaderName, String)> = Vec::new();
+    for (name, path) in &options.forward_headers {
+        forwarded.push((
+            name.parse()
+                .map_err(|_invalid| format!("`forwardHeaders`: `{name}` is no name of a header"))?,
+            path.clone(),
+        ));
+    }
+    let names = forwarded
+        .iter()
+        .map(|(name, _)| name.clone())
+        .chain((!options.forward_authorization).then_some(AUTHORIZATION))
+        .collect();
+    Ok(Guard { options, keys, issuers, forwarded, names }.shared())
+}
+
+struct Guard {
+    options: Options,
+    keys: Vec<Key>,
+    issuers: Vec<Arc<Issuer>>,
+    forwarded: Vec<(HeaderName, String)>,
+    /// What a client must not say to the server.
+    names: Names,
+}
+
+impl Guard {
+    async fn verify(&self, token: Option<String>) -> Result<Value, Failure> {
+        let invalid = |message| Failure::new(401, "invalid_token", message);
+        let token = token
+            .filter(|token| token.len() <= TOKEN_BYTES_MAX)
+            .ok_or_else(|| invalid("the request has no bearer token"))?;
+        let token = Token::parse(&token).ok_or_else(|| invalid("the token is no JWT"))?;
+        let claims = &token.claims;
+        let mut is_signed = Some(token.is_signed_by(&self.keys));
+        for issuer in &self.issuers {
+            if is_signed != Some(true)
+                && (issuer.name.is_empty() || issuer.name == text(&claims["iss"]))
+            {
+                is_signed = issuer.has_signed(&token).await;
+            }
+        }
+        let is_signed = is_signed.ok_or_else(|| {
+            Failure::new(503, "keys_unavailable", "the issuer's keys cannot be had just now")
+        })?;
+        let Options { issuer, audience, leeway, .. } = &self.options;
+        let (now, leeway) =
+            (clock::now().as_secs_f64(), std::time::Duration::from(*leeway).as_secs_f64());
+        let holds = |name: &str, test: &dyn Fn(f64) -> bool| {
+            claims.get(name).is_none_or(|time| time.as_f64().is_some_and(test))
+        };
+        let checks = [
+            (is_signed, "the token is not signed by a known key"),
+            (holds("exp", &|time| now - leeway < time), "the token has expired"),
+            (holds("nbf", &|time| now + leeway >= time), "the token is not valid yet"),
+            (issuer.is_empty() || claims["iss"] == *issuer, "the token is of another issuer"),
+            (
+                audience.is_empty()
+                    || items(&claims["aud"])
+                        .iter()
+                        .chain([&claims["aud"]])
+                        .any(|one| one == audience),
+                "the token is for another audience",
+            ),
+        ];
+        checks
+            .iter()
+            .find(|(passes, _)| !passes)
+            .map_or(Ok(token.claims), |(_, message)| Err(invalid(message)))
+    }
+}
+
+impl Step for Guard {
+    async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
+        let token = strip_credentials::in_header(request.headers(), &AUTHORIZATION, "Bearer")
+            .map(str::to_owned);
+        let token = token
+            .or_else(|| strip_credentials::take_parameter(&mut request, &self.options.token_key));
+        let claims = match self.verify(token).await {
+            Err(Failure { status: 401, code, message }) => {
+                return Ok(unauthorized(&request, next.annotation(), &code, &message));
+            }
+            verified => verified?,
+        };
+        let user = member(&claims, self.options.username_claim.as_deref().unwrap_or("sub"));
+        request.exchange().record().username = user.map(|user| in_a_header(&printed(user)));
+        if self
+            .options
+            .claims
+            .as_ref()
+            .is_some_and(|wanted| !wanted.holds(Facts::of(&claims), false))
+        {
+            return Err(Failure::new(
+                403,
+                "insufficient_scope",
+                "the claims of the token do not allow this",
+            )
+            .into());
+        }
+        claim(&mut request, &self.names, |headers| {
+            for (name, path) in &self.forwarded {
+                let values = member(&claims, path).map(|value| {
+                    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+                });
+                for value in values
+                    .unwrap_or_default()
+                    .iter()
+                    .filter_map(|value| in_a_header(&printed(value)).parse().ok())
+                {
+                    headers.append(name, value);
+                }
+            }
+        });
+        Caller::note(request.exchange(), |caller| caller.claims = Some(Arc::new(claims)));
+        Ok(next.run(request).await?)
+    }
+}

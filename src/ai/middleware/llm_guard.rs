@@ -1,0 +1,303 @@
+//! `llm-guard` and `parallel-llm-guard`: other models judge prompts and answers. A judge that does not answer lets nothing pass.
+
+use ::http::Method;
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use pontoon_ai::guard::prose;
+use pontoon_ai::{Answer, Call, Failure, Format, json};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tracing::warn;
+
+use super::client::{self, Client, Error};
+use super::deny::{ClientFormat, Deny};
+use super::predicate::{Facts, Predicate};
+use super::step::{Context, Halt, Place, Step};
+use crate::ai::statistics::Kind;
+use crate::ai::{body, credentials};
+use crate::base::log_throttle;
+use crate::config::value::Secret;
+use crate::http::{Exchange, Request, Response};
+use crate::middleware::plugin::config::typed;
+use crate::middleware::plugin::{OnFailure, hub_names};
+use crate::middleware::{Next, Shared};
+use crate::template::Template;
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct Options {
+    endpoint: String,
+    model: String,
+    token: Secret,
+    token_file: String,
+    token_env: String,
+    format: Value,
+    client_config: client::Options,
+    client_request_format: ClientFormat,
+    request: Option<Side>,
+    response: Option<Side>,
+    send_reason_as_error: bool,
+    on_failure: OnFailure,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct Side {
+    system_prompt: Option<String>,
+    prompt_template: Option<Template>,
+    template: Option<Template>,
+    block_conditions: Vec<Condition>,
+    trace_conditions: Vec<Condition>,
+    send_reason_as_error: bool,
+    on_deny_response: Deny,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Condition {
+    reason: Option<String>,
+    condition: Predicate,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct ParallelOptions {
+    middlewares: Vec<Named>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Named {
+    name: String,
+}
+
+pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, String> {
+    Ok(Panel(vec![Judge::new(options, Place::of(context))?]).shared())
+}
+
+pub(super) fn build_parallel(
+    options: &ParallelOptions,
+    context: &Context<'_>,
+) -> Result<Shared, String> {
+    let judge = |Named { name }: &Named| {
+        let options =
+            context.core.lookup.middleware_options(name).map_err(|error| error.to_string())?;
+        let is_guard = |kind: &str| {
+            hub_names::find(kind).is_some_and(|kind| {
+                kind.trim_start_matches("chat-completion-").starts_with("llm-guard")
+            })
+        };
+        let guard = options
+            .plugin
+            .as_ref()
+            .and_then(|plugin| plugin.only().ok())
+            .filter(|(kind, _)| is_guard(kind));
+        let (_, options) = guard.ok_or_else(|| format!("`{name}` is no `llm-guard`"))?;
+        // Its mistakes are shown with itself.
+        context.core.lookup.middleware(name).map_err(|error| error.to_string())?;
+        Judge::new(typed(&options)?, Place::of(context))
+    };
+    if options.middlewares.is_empty() {
+        return Err(
+            "name the guards, such as `middlewares: [{name: topics}, {name: safety}]`".to_owned()
+        );
+    }
+    Ok(Panel(options.middlewares.iter().map(judge).collect::<Result<_, String>>()?).shared())
+}
+
+struct Judge {
+    place: Place,
+    client: Client,
+    /// What it is asked in, unless a `template` makes the whole question.
+    format: Format,
+    options: Options,
+}
+
+/// What is judged.
+struct Case<'a> {
+    call: &'a Call,
+    exchange: &'a Exchange,
+    body: Value,
+    is_answer: bool,
+}
+
+impl Judge {
+    fn new(mut options: Options, place: Place) -> Result<Self, String> {
+        let sides = || options.request.iter().chain(&options.response);
+        if sides().count() == 0
+            || sides()
+                .any(|side| side.block_conditions.is_empty() && side.trace_conditions.is_empty())
+        {
+            return Err("set a condition, such as `request: {blockConditions: [{condition: 'Contains(\"unsafe\")'}]}`".to_owned());
+        }
+        sides().try_for_each(|side| side.on_deny_response.clone().checked().map(drop))?;
+        let mut client = options.client_config.clone();
+        let token =
+            credentials::token(options.token.expose(), &options.token_file, &options.token_env)?;
+        client.headers.extend(
+            (!token.is_empty())
+                .then(|| ("Authorization".to_owned(), format!("Bearer {token}").into())),
+        );
+        let format = if json::option(&options.format, "responsesAPI").is_some() {
+            Format::Responses
+        } else {
+            Format::Chat
+        };
+        if let Some(model) = ["ccr", "responsesAPI"]
+            .into_iter()
+            .find_map(|name| json::option(json::option(&options.format, name)?, "model"))
+        {
+            options.model = json::printed(model).into_owned();
+        }
+        Ok(Self {
+            place,
+            client: Client::new("endpoint", &options.endpoint, client)?,
+            format,
+            options,
+        })
+    }
+
+    fn side(&self, is_answer: bool) -> Option<&Side> {
+        if is_answer { self.options.response.as_ref() } else { self.options.request.as_ref() }
+    }
+
+    /// The judge's whole answer, and what it says in it.
+    async fn ask(&self, side: &Side, case: &Case<'_>) -> Result<(Value, Value), Error> {
+        if let Some(template) = &side.template {
+            let question = template.render_json(case.body.clone()).map_err(Error::Unusable)?;
+            let answer = self.client.ask(Method::POST, question.into()).await?;
+            let said = json::printed(&answer).into();
+            return Ok((answer, said));
+        }
+        let text = match &side.prompt_template {
+            Some(template) => template.render_text(case.body.clone()).map_err(Error::Unusable)?,
+            None => prose(case.body.clone()),
+        };
+        let system =
+            side.system_prompt.iter().map(|prompt| json!({"role": "system", "content": prompt}));
+        let messages: Value = system.chain([json!({"role": "user", "content": text})]).collect();
+        let list = if self.format == Format::Chat { "messages" } else { "input" };
+        let answer = self
+            .client
+            .ask(
+                Method::POST,
+                json!({"model": self.options.model, list: messages}).to_string().into(),
+            )
+            .await?;
+        let read = Answer::read(self.format, &answer.to_string().into(), case.call)
+            .map(|read| read.text());
+        let said = read
+            .ok()
+            .filter(|said| !said.trim().is_empty())
+            .ok_or_else(|| Error::Unusable("its answer has no text".to_owned()))?;
+        Ok((answer, said.into()))
+    }
+
+    /// Why and how the case is refused, if it is.
+    async fn judge(&self, case: &Case<'_>) -> Option<(Failure, Deny)> {
+        let side = self.side(case.is_answer)?;
+        let counter = self.place.counter(Kind::LlmGuard, case.exchange, &case.call.model);
+        let (answer, said) = match self.ask(side, case).await {
+            Ok(both) => both,
+            Err(error) => {
+                counter.count("failed", "");
+                if let Some(left_out) = log_throttle::due(&self.place.name, "no verdict") {
+                    warn!(middleware = %self.place.name, %error, left_out, "a guarding model gives no verdict");
+                }
+                let failure =
+                    Failure::new(503, "guard_unavailable", "the guarding model gives no verdict");
+                return (self.options.on_failure == OnFailure::Closed)
+                    .then(|| (failure, Deny::default()));
+            }
+        };
+        // A model that is asked for JSON writes it into its text.
+        let inner = json::parse(json::text(&said).as_bytes()).ok().filter(Value::is_object);
+        let mut root = answer;
+        if let (Value::Object(all), Some(Value::Object(more))) = (&mut root, inner) {
+            all.extend(more);
+        }
+        let met = |one: &Condition| {
+            one.condition
+                .holds(Facts { said: &said, ..Facts::of(&root) }, false)
+                .then(|| one.reason.clone().unwrap_or_else(|| "flagged".to_owned()))
+        };
+        side.trace_conditions
+            .iter()
+            .filter_map(met)
+            .for_each(|reason| counter.count("traced", &reason));
+        let Some(reason) = side.block_conditions.iter().find_map(met) else {
+            counter.count("passed", "");
+            return None;
+        };
+        counter.count("refused", &reason);
+        let message = if side.send_reason_as_error || self.options.send_reason_as_error {
+            &reason
+        } else {
+            "blocked by a guarding model"
+        };
+        Some((Failure::new(403, "content_blocked", message), side.on_deny_response.clone()))
+    }
+}
+
+/// Judges that are asked at once; the first refusal counts.
+struct Panel(Vec<Judge>);
+
+impl Panel {
+    async fn judge(
+        &self,
+        call: &Call,
+        exchange: &Exchange,
+        body: &Bytes,
+        is_answer: bool,
+    ) -> Option<(Failure, Deny)> {
+        if body.is_empty() {
+            return None;
+        }
+        let body = json::parse(body).unwrap_or_else(|_text| String::from_utf8_lossy(body).into());
+        let case = Case { call, exchange, body, is_answer };
+        let mut verdicts: FuturesUnordered<_> =
+            self.0.iter().map(|judge| judge.judge(&case)).collect();
+        loop {
+            if let Some(refusal) = verdicts.next().await? {
+                return Some(refusal);
+            }
+        }
+    }
+}
+
+impl Step for Panel {
+    async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
+        let format = self
+            .0
+            .first()
+            .map(|judge| judge.options.client_request_format)
+            .unwrap_or_default()
+            .of(&request);
+        let (call, exchange) =
+            (body::any_call(&mut request, format).await?, request.exchange().clone());
+        if let Some((failure, deny)) = self.judge(&call, &exchange, &call.bytes, false).await {
+            return Ok(deny.answer(failure, &call));
+        }
+        body::forward(&mut request, call.bytes.clone());
+        let mut response = next.run(request).await?;
+        let has_text = response.status().is_success()
+            && !call.bytes.is_empty()
+            && call.format != Format::Embeddings;
+        if !has_text || self.0.iter().all(|judge| judge.side(true).is_none()) {
+            return Ok(response);
+        }
+        let whole = body::of_response(&mut response).await?;
+        // A stream is judged as the whole answer that it comes to.
+        let judged = if body::is_stream(&response) && call.format != Format::Custom {
+            Answer::read(call.format, &whole, &call)?
+                .write(&Call { streams: false, ..call.clone() }, 0)
+        } else {
+            whole.clone()
+        };
+        Ok(match self.judge(&call, &exchange, &judged, true).await {
+            Some((failure, deny)) => deny.withhold(failure, &call, &response, &whole),
+            None => response,
+        })
+    }
+}

@@ -1,0 +1,105 @@
+//! Budgets outlive a restart of all peers: the leader writes ledgers that have changed into the log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_cluster::{Cluster, Expected, PatchDocument, Reply, Revision};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+use tracing::warn;
+
+use crate::ai::accounts::Statement;
+use crate::ai::gateway::Gateway;
+use crate::ai::ledger::Ledger;
+use crate::base::clock;
+use crate::base::log_throttle;
+use crate::control::documents::Store;
+
+/// By the names of accounts.
+const DOCUMENT: &str = ".budgets";
+const INTERVAL: Duration = Duration::from_secs(5);
+/// What is back within this time is not worth a write.
+const PERIOD_MS_MIN: u64 = 60_000;
+/// All documents share one limit, and configuration must find room.
+const ENTRIES_MAX: usize = 10_000;
+
+#[derive(Serialize, Deserialize)]
+struct Checkpoint {
+    /// Since the Unix epoch.
+    seconds: u64,
+    ledger: Ledger,
+}
+
+/// Merges what was written after `known`, and gives the revision that is known now.
+pub(super) fn restore(gateway: &Gateway, store: &Store, known: Revision) -> Revision {
+    let Some(document) = store.document(DOCUMENT).filter(|document| document.revision != known)
+    else {
+        return known;
+    };
+    for (name, entry) in document.entries.iter().filter(|(_, entry)| entry.revision > known) {
+        if let Ok(Checkpoint { seconds, mut ledger }) = serde_json::from_slice(&entry.bytes) {
+            ledger.is_confirmed = false;
+            ledger.advance(clock::coarse_seconds().saturating_sub(seconds).saturating_mul(1000));
+            gateway.budgets.merge(Statement { account: name.clone(), ledger, recalls: false });
+        }
+    }
+    document.revision
+}
+
+pub(super) async fn run(gateway: Arc<Gateway>, store: Store, cluster: Cluster) {
+    let (leadership, mut unwritten) = (cluster.leadership(), BTreeMap::new());
+    loop {
+        sleep(INTERVAL).await;
+        let (leads, term) = (leadership.borrow().me, leadership.borrow().term);
+        if !leads {
+            unwritten.clear();
+            continue;
+        }
+        let accounts: BTreeMap<_, _> = gateway
+            .budgets
+            .all()
+            .into_iter()
+            .map(|account| (account.name.clone(), account))
+            .collect();
+        let entries = &store.document(DOCUMENT).unwrap_or_default().entries.clone();
+        for (name, account) in &accounts {
+            let has_room =
+                entries.len() + unwritten.len() < ENTRIES_MAX || entries.contains_key(name);
+            if has_room
+                && let Some(ledger) =
+                    account.unsaved().filter(|ledger| ledger.budget.period_ms > PERIOD_MS_MIN)
+            {
+                let checkpoint = Checkpoint { seconds: clock::coarse_seconds(), ledger };
+                unwritten
+                    .insert(name.to_string(), serde_json::to_vec(&checkpoint).unwrap_or_default());
+            }
+        }
+        unwritten.retain(|name, _| accounts.contains_key(name.as_str()));
+        let patch = PatchDocument {
+            provider: DOCUMENT.to_owned(),
+            set: unwritten
+                .iter()
+                .map(|(name, bytes)| (name.clone(), bytes.clone().into(), Expected::Any))
+                .collect(),
+            delete: entries
+                .keys()
+                .filter(|name| !accounts.contains_key(*name))
+                .map(|name| (name.to_string(), Expected::Any))
+                .collect(),
+            expected_document: Expected::Any,
+            fence: Some(term),
+        };
+        drop(accounts);
+        if patch.set.is_empty() && patch.delete.is_empty() {
+            continue;
+        }
+        match store.patch(patch, "budgets").await {
+            Ok(Reply::Stored { .. } | Reply::Unchanged) => unwritten.clear(),
+            outcome if log_throttle::due(DOCUMENT, "unwritten").is_some() => {
+                warn!(?outcome, "AI budgets are not written to the log");
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Where `pontoon healthcheck` asks whether this process is well, whatever its configuration says: a socket in the abstract
+//! space of names, which needs no folder that can be written to and goes with the process.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::UnixStream;
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::systemd::all_answer;
+use crate::base::task::Group;
+
+/// The purpose of the socket that health checks ask.
+pub(crate) const HEALTH: &str = "alive";
+/// What a process that is well answers.
+pub(crate) const WELL: &str = "OK";
+/// A core that has run nothing for so long hangs.
+const HANGS_AFTER: Duration = Duration::from_secs(1);
+/// Longest wait until the answer is taken.
+const WRITE_MAX: Duration = Duration::from_secs(1);
+
+/// What the names of sockets for `purpose` begin with, among processes that see each other: containers may share a network.
+pub(crate) fn prefix(purpose: &str) -> io::Result<String> {
+    let space = std::fs::read_link("/proc/self/ns/pid")?;
+    Ok(format!("pontoon/{purpose}/{}/", space.display()))
+}
+
+/// What the kernel says of sockets; where it says nothing, none is found.
+pub(crate) fn sockets(purpose: &str) -> BTreeSet<String> {
+    let listed = std::fs::read_to_string("/proc/self/net/unix").unwrap_or_default();
+    prefix(purpose).map(|prefix| named(&listed, &prefix)).unwrap_or_default()
+}
+
+/// The sockets in `listed` whose names begin with `prefix`. Each connection has a line with the same name.
+pub(crate) fn named(listed: &str, prefix: &str) -> BTreeSet<String> {
+    let names = listed.lines().filter_map(|line| line.split_once(" @").map(|(_, name)| name));
+    names.filter(|name| name.starts_with(prefix)).map(ToOwned::to_owned).collect()
+}
+
+/// The socket `name`, which stands behind `@` in `/proc/net/unix`.
+pub(crate) fn address(name: &str) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(name)
+}
+
+/// Answers whoever asks, until told to stop: that all cores get on with their work, or what is wrong.
+pub(crate) async fn answer(
+    cores: Vec<Handle>,
+    draining: impl Fn() -> bool + Send + Sync,
+    stop: CancellationToken,
+) {
+    let listener = match listen(HEALTH, &std::process::id().to_string()) {
+        Ok(listener) => listener,
+        Err(error) => {
+            debug!(%error, "`pontoon healthcheck` needs the flags of this process: there is no socket for it");
+            return;
+        }
+    };
+    let cores: Vec<Group> = cores.into_iter().map(Group::new).collect();
+    while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
+        let Ok((mut asks, _)) = accepted else {
+            // Out of open files: those that come next are asked to wait, too.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let state = if draining() {
+            "it is about to end"
+        } else if tokio::time::timeout(HANGS_AFTER, all_answer(&cores)).await.is_err() {
+            "a core hangs"
+        } else {
+            WELL
+        };
+        tell(&mut asks, state).await;
+    }
+}
+
+/// Makes the socket `name` for `purpose`.
+pub(crate) fn listen(purpose: &str, name: &str) -> io::Result<tokio::net::UnixListener> {
+    let name = format!("{}{name}", prefix(purpose)?);
+    let listener = UnixListener::bind_addr(&address(&name)?)?;
+    listener.set_nonblocking(true)?;
+    tokio::net::UnixListener::from_std(listener)
+}
+
+/// Whoever asks and goes away before the answer needs none.
+async fn tell(asks: &mut UnixStream, state: &str) {
+    drop(tokio::time::timeout(WRITE_MAX, asks.write_all(state.as_bytes())).await);
+}

@@ -1,0 +1,368 @@
+//! `IngressRoute`, `IngressRouteTCP` and `IngressRouteUDP`.
+
+use serde_json::{Value, json};
+
+use super::Context;
+use super::resources::{
+    Backend, IngressRoute, IngressRouteTcp, IngressRouteUdp, Middleware, MiddlewareTcp, Reference,
+    Route, RouteSpec, RouteTls, ServersTransportTcp, TlsOption,
+};
+use super::services::{Parent, Target};
+use super::tls::DEFAULT;
+use crate::kubernetes::backends::Wish;
+use crate::kubernetes::core::Service;
+use crate::kubernetes::draft::{
+    Draft, MIDDLEWARES, Place, ROUTERS, SERVICES, TCP_MIDDLEWARES, TCP_ROUTERS, TCP_SERVICES,
+    TCP_TRANSPORTS, TLS_OPTIONS, UDP_ROUTERS, UDP_SERVICES, object,
+};
+use crate::kubernetes::names::Bearer;
+use crate::kubernetes::objects::{Meta, Object, Resource};
+use crate::kubernetes::references::hashed;
+use crate::provider::labels::normalized;
+
+/// A route of an object.
+#[derive(Clone, Copy)]
+struct Spot<'a> {
+    /// Of the object.
+    kind: &'static str,
+    meta: &'a Meta,
+    spec: &'a RouteSpec,
+    route: &'a Route,
+    number: usize,
+}
+
+/// The routes of an object.
+fn spots<'a, T: Resource>(
+    meta: &'a Meta,
+    spec: &'a RouteSpec,
+) -> impl Iterator<Item = Spot<'a>> + use<'a, T> {
+    let routes = spec.routes.iter().enumerate();
+    routes.map(move |(number, route)| Spot { kind: T::KIND.name, meta, spec, route, number })
+}
+
+impl Spot<'_> {
+    fn tell(self, problem: impl std::fmt::Display, draft: &mut Draft) {
+        let problem = format!("route `{}`: {problem}", self.route.rule);
+        draft.problem(self.kind, &self.meta.namespace, &self.meta.name, problem);
+    }
+
+    /// What nobody knows of a route cannot let anybody in: without it, it does less for those who may come.
+    fn tell_unknown(self, draft: &mut Draft) {
+        let of_services = self.route.services.iter().flat_map(|service| service.unknown.keys());
+        for key in self.spec.unknown.keys().chain(self.route.unknown.keys()).chain(of_services) {
+            self.tell(format!("`{key}` is unknown and left out"), draft);
+        }
+    }
+}
+
+impl Context<'_> {
+    /// The name of a router, or of its service: from that of its object and its rule, and under `safeNaming` from its
+    /// number.
+    fn route_name(&self, place: Place, spot: Spot<'_>) -> String {
+        let Spot { kind, meta, route, number, .. } = spot;
+        let safe = format!("{}_{}_{number}", meta.namespace, meta.name);
+        let joined = format!("{}-{}", meta.namespace, meta.name);
+        let usual = match kind {
+            "IngressRouteUDP" => format!("{joined}-{number}"),
+            "IngressRouteTCP" => hashed(&joined, &route.rule),
+            _ => normalized(&hashed(&joined, &route.rule)),
+        };
+        let by_rule = !self.names.is_safe() && kind != "IngressRouteUDP";
+        let part = if by_rule { route.rule.clone() } else { number.to_string() };
+        self.names.of(place, Bearer::of(kind, meta).part(part), usual, &safe)
+    }
+
+    pub(super) fn http(&self, object: &Object<IngressRoute>, draft: &mut Draft) {
+        let meta = &object.meta;
+        let tell = |draft: &mut Draft, problem: String| {
+            draft.problem("IngressRoute", &meta.namespace, &meta.name, problem);
+        };
+        if let Some(problem) = self.certificate(meta, &object.spec, draft).err() {
+            tell(draft, problem);
+        }
+        let parents = match self.parents(meta, &object.spec) {
+            Ok(parents) => parents,
+            Err(problem) => return tell(draft, problem),
+        };
+        for spot in spots::<IngressRoute>(meta, &object.spec) {
+            spot.tell_unknown(draft);
+            match self.http_router(spot, &parents, draft) {
+                Ok(made) => draft.put(ROUTERS, self.route_name(ROUTERS, spot), made),
+                Err(problem) => spot.tell(problem, draft),
+            }
+        }
+    }
+
+    fn http_router(
+        &self,
+        spot: Spot<'_>,
+        parents: &[String],
+        draft: &mut Draft,
+    ) -> Result<Value, String> {
+        let Spot { meta, spec, route, .. } = spot;
+        if !matches!(route.kind.as_str(), "" | "Rule") {
+            return Err(format!("`{}` is no kind of route: use Rule", route.kind));
+        }
+        if route.rule.is_empty() {
+            return Err("has no `match`".to_owned());
+        }
+        let middlewares = self.middlewares(&meta.namespace, &route.middlewares)?;
+        let tls = spec.tls.as_ref().map(|tls| self.router_tls(meta, tls)).transpose()?;
+        let service = match route.services.as_slice() {
+            [] => String::new(),
+            [one] => match self.backend(&meta.namespace, one)? {
+                Target::New(_, made) => {
+                    let name = self.route_name(SERVICES, spot);
+                    draft.put(SERVICES, name.clone(), made);
+                    name
+                }
+                Target::Known(name) => name,
+            },
+            several => {
+                let name = self.route_name(SERVICES, spot);
+                let parent = Parent { namespace: &meta.namespace, name: &name, kind: "wrr" };
+                let services = self.weighted(parent, several, draft)?;
+                draft.put(SERVICES, name.clone(), json!({"weighted": {"services": services}}));
+                name
+            }
+        };
+        Ok(object([
+            ("entryPoints", spec.entry_points.clone().into()),
+            ("rule", route.rule.as_str().into()),
+            ("ruleSyntax", route.syntax.as_str().into()),
+            ("priority", route.priority.into()),
+            ("middlewares", middlewares.into()),
+            ("service", service.into()),
+            ("parentRefs", parents.into()),
+            ("observability", route.observability.clone()),
+            ("respondingTimeouts", route.responding_timeouts.clone()),
+            ("tls", tls.into()),
+        ]))
+    }
+
+    /// Routers that this object's routers stand below.
+    fn parents(&self, meta: &Meta, spec: &RouteSpec) -> Result<Vec<String>, String> {
+        let mut names = Vec::new();
+        for parent in &spec.parent_refs {
+            let namespace = self.references.namespace(&meta.namespace, &parent.namespace)?;
+            let found = self.objects.get::<IngressRoute>(namespace, &parent.name);
+            let found = found.ok_or_else(|| {
+                format!("its parent `{namespace}/{}` does not exist", parent.name)
+            })?;
+            let routes = spots::<IngressRoute>(&found.meta, &found.spec);
+            names.extend(routes.map(|spot| self.route_name(ROUTERS, spot)));
+        }
+        Ok(names)
+    }
+
+    /// Adds the certificate of a secret that a route names.
+    fn certificate(&self, meta: &Meta, spec: &RouteSpec, draft: &mut Draft) -> Result<(), String> {
+        match &spec.tls {
+            Some(tls) if !tls.secret_name.is_empty() && !tls.passthrough => {
+                draft.certificate_of(self.objects, &meta.namespace, &tls.secret_name, &[])
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// `tls` of a router; it is there even where it says nothing.
+    fn router_tls(&self, meta: &Meta, tls: &RouteTls) -> Result<Value, String> {
+        // It may say who may come.
+        if let Some(key) = tls.unknown.keys().next() {
+            return Err(format!("`tls.{key}` is unknown"));
+        }
+        let options = match tls.options.as_ref().filter(|options| !options.name.is_empty()) {
+            None => String::new(),
+            Some(options) => self.tls_options(&meta.namespace, options)?,
+        };
+        let mut made = object([
+            ("options", options.into()),
+            ("certResolver", tls.cert_resolver.as_str().into()),
+            ("domains", tls.domains.clone()),
+        ]);
+        if let (true, Value::Object(made)) = (tls.passthrough, &mut made) {
+            made.insert("passthrough".to_owned(), true.into());
+        }
+        Ok(made)
+    }
+
+    pub(super) fn tcp(&self, object: &Object<IngressRouteTcp>, draft: &mut Draft) {
+        let meta = &object.meta;
+        if let Some(problem) = self.certificate(meta, &object.spec, draft).err() {
+            draft.problem("IngressRouteTCP", &meta.namespace, &meta.name, problem);
+        }
+        for spot in spots::<IngressRouteTcp>(meta, &object.spec) {
+            spot.tell_unknown(draft);
+            match self.tcp_router(spot, draft) {
+                Ok(made) => draft.put(TCP_ROUTERS, self.route_name(TCP_ROUTERS, spot), made),
+                Err(problem) => spot.tell(problem, draft),
+            }
+        }
+    }
+
+    fn tcp_router(&self, spot: Spot<'_>, draft: &mut Draft) -> Result<Value, String> {
+        let Spot { meta, spec, route, .. } = spot;
+        if route.rule.is_empty() {
+            return Err("has no `match`".to_owned());
+        }
+        let middlewares = route.middlewares.iter().map(|one| {
+            self.refer::<MiddlewareTcp>(TCP_MIDDLEWARES, &meta.namespace, one)
+                .map_err(|problem| format!("middleware `{}`: {problem}", one.name))
+        });
+        let middlewares = middlewares.collect::<Result<Vec<_>, String>>()?;
+        let tls = spec.tls.as_ref().map(|tls| self.router_tls(meta, tls)).transpose()?;
+        let balancer = |backend: &Backend| self.tcp_balancer(&meta.namespace, backend);
+        let service = self.streams(spot, TCP_SERVICES, &balancer, draft);
+        Ok(object([
+            ("entryPoints", spec.entry_points.clone().into()),
+            ("rule", route.rule.as_str().into()),
+            ("ruleSyntax", route.syntax.as_str().into()),
+            ("priority", route.priority.into()),
+            ("middlewares", middlewares.into()),
+            ("service", service.into()),
+            ("tls", tls.into()),
+        ]))
+    }
+
+    pub(super) fn udp(&self, object: &Object<IngressRouteUdp>, draft: &mut Draft) {
+        let meta = &object.meta;
+        for spot in spots::<IngressRouteUdp>(meta, &object.spec) {
+            spot.tell_unknown(draft);
+            let balancer = |backend: &Backend| {
+                let addresses = self.stream_servers(&meta.namespace, backend)?;
+                let servers = addresses.iter().map(|address| json!({"address": address}));
+                Ok(json!({"loadBalancer": {"servers": servers.collect::<Value>()}}))
+            };
+            let service = self.streams(spot, UDP_SERVICES, &balancer, draft);
+            let entry_points = object.spec.entry_points.clone().into();
+            let router = [("entryPoints", entry_points), ("service", service.into())];
+            draft.put(UDP_ROUTERS, self.route_name(UDP_ROUTERS, spot), self::object(router));
+        }
+    }
+
+    /// Adds the services of a route of TCP or UDP, and returns the name of the one for all. One that cannot be made is told and
+    /// left out. Where none is left, the router names a service that does not exist, so that the API shows it with that error.
+    fn streams(
+        &self,
+        spot: Spot<'_>,
+        place: Place,
+        balancer: &dyn Fn(&Backend) -> Result<Value, String>,
+        draft: &mut Draft,
+    ) -> String {
+        let name = self.route_name(place, spot);
+        let is_alone = spot.route.services.len() == 1;
+        let mut children = Vec::new();
+        for (number, backend) in spot.route.services.iter().enumerate() {
+            let child = if is_alone {
+                name.clone()
+            } else {
+                let own = &spot.meta.namespace;
+                let namespace = if backend.namespace.is_empty() { own } else { &backend.namespace };
+                let bearer = Bearer::find::<Service>(self.objects, namespace, &backend.name);
+                let bearer = bearer.part(format!("{} of {name}", backend.port));
+                let usual = format!("{name}-{}-{}", backend.name, backend.port);
+                let safe =
+                    format!("{name}_wrr_{number}_{namespace}_{}_{}", backend.name, backend.port);
+                self.names.of(place, bearer, usual, &safe)
+            };
+            match balancer(backend) {
+                Ok(made) => {
+                    draft.put(place, child.clone(), made);
+                    children.push(json!({"name": child, "weight": backend.weight.unwrap_or(1)}));
+                }
+                Err(problem) => {
+                    let Spot { kind, meta, .. } = spot;
+                    let problem = format!("router `{name}`: {problem}");
+                    draft.problem(kind, &meta.namespace, &meta.name, problem);
+                }
+            }
+        }
+        if !is_alone && !children.is_empty() {
+            draft.put(place, name.clone(), json!({"weighted": {"services": children}}));
+        }
+        name
+    }
+
+    fn stream_servers(&self, own: &str, backend: &Backend) -> Result<Vec<String>, String> {
+        let namespace = self.references.namespace(own, &backend.namespace)?;
+        let wish =
+            Wish { native: backend.native_lb, node_ports: backend.node_port_lb, ready: true };
+        let found = self.backends.find(namespace, &backend.name, &backend.port, wish)?;
+        Ok(found.addresses)
+    }
+
+    fn tcp_balancer(&self, own: &str, backend: &Backend) -> Result<Value, String> {
+        let addresses = self.stream_servers(own, backend)?;
+        let servers = addresses.iter().map(|address| {
+            if backend.tls {
+                json!({"address": address, "tls": true})
+            } else {
+                json!({"address": address})
+            }
+        });
+        let transport = match backend.servers_transport.as_str() {
+            "" => String::new(),
+            name => {
+                let to = Reference { name: name.to_owned(), ..Reference::default() };
+                self.refer::<ServersTransportTcp>(TCP_TRANSPORTS, own, &to)?
+            }
+        };
+        // The transport says it where there is one.
+        let delay = backend.termination_delay.filter(|_| transport.is_empty());
+        let balancer = object([
+            ("servers", servers.collect()),
+            ("proxyProtocol", backend.proxy_protocol.clone()),
+            ("terminationDelay", delay.into()),
+            ("serversTransport", transport.into()),
+        ]);
+        Ok(json!({"loadBalancer": balancer}))
+    }
+
+    /// Our names of middlewares.
+    pub(super) fn middlewares(
+        &self,
+        own: &str,
+        references: &[Reference],
+    ) -> Result<Vec<String>, String> {
+        let names = references.iter().map(|reference| {
+            let resolved = self.refer::<Middleware>(MIDDLEWARES, own, reference);
+            resolved.map_err(|problem| format!("middleware `{}`: {problem}", reference.name))
+        });
+        names.collect()
+    }
+
+    /// Our name of an object that one of the namespace `own` refers to.
+    pub(super) fn refer<T: Resource>(
+        &self,
+        place: Place,
+        own: &str,
+        to: &Reference,
+    ) -> Result<String, String> {
+        if to.name.contains('@') {
+            return self.references.check_absolute(own, &to.name).map(|()| to.name.clone());
+        }
+        let namespace = self.references.namespace(own, &to.namespace)?;
+        Ok(self.name::<T>(place, namespace, &to.name))
+    }
+
+    /// Our name of an object, whether or not it exists.
+    pub(super) fn name<T: Resource>(&self, place: Place, namespace: &str, name: &str) -> String {
+        self.names.object::<T>(self.objects, place, namespace, name)
+    }
+
+    /// Our name of TLS options. Those that are called `default` are so for all.
+    ///
+    /// Differs: who names options `default` that do not count, since others are the default, is not served by those others.
+    fn tls_options(&self, own: &str, options: &Reference) -> Result<String, String> {
+        let about = |problem| format!("TLS options `{}`: {problem}", options.name);
+        if options.name != DEFAULT {
+            return self.refer::<TlsOption>(TLS_OPTIONS, own, options).map_err(about);
+        }
+        let namespace = self.references.namespace(own, &options.namespace).map_err(about)?;
+        let named = self.objects.get::<TlsOption>(namespace, DEFAULT);
+        if named.is_some_and(|named| !self.is_default(named)) {
+            return Err(about(format!("those of `{namespace}` are not the default ones")));
+        }
+        Ok(DEFAULT.to_owned())
+    }
+}

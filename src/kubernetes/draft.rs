@@ -1,0 +1,271 @@
+//! A document in the making: objects as values, decoded in the end, so that a bad one leaves the others alone.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::{Map, Value, json};
+
+use super::objects::Objects;
+use super::references::hashed;
+use super::secrets;
+use crate::config::node::{Document, Node, Source};
+use crate::dynamic::Configuration;
+
+pub(crate) const ROUTERS: (&str, &str) = ("http", "routers");
+pub(crate) const SERVICES: (&str, &str) = ("http", "services");
+pub(crate) const MIDDLEWARES: (&str, &str) = ("http", "middlewares");
+pub(crate) const TRANSPORTS: (&str, &str) = ("http", "serversTransports");
+pub(crate) const TCP_ROUTERS: (&str, &str) = ("tcp", "routers");
+pub(crate) const TCP_SERVICES: (&str, &str) = ("tcp", "services");
+pub(crate) const TCP_MIDDLEWARES: (&str, &str) = ("tcp", "middlewares");
+pub(crate) const TCP_TRANSPORTS: (&str, &str) = ("tcp", "serversTransports");
+pub(crate) const UDP_ROUTERS: (&str, &str) = ("udp", "routers");
+pub(crate) const UDP_SERVICES: (&str, &str) = ("udp", "services");
+pub(crate) const TLS_OPTIONS: (&str, &str) = ("tls", "options");
+pub(crate) const TLS_STORES: (&str, &str) = ("tls", "stores");
+
+/// Section and kind.
+pub(crate) type Place = (&'static str, &'static str);
+
+/// What a provider has made of the cluster's objects so far.
+#[derive(Default)]
+pub(crate) struct Draft {
+    objects: BTreeMap<Place, BTreeMap<String, Value>>,
+    /// By what they are known as, such as the name of their secret.
+    certificates: BTreeMap<String, Value>,
+    /// What is wrong: a sentence each, which names the object.
+    pub(crate) problems: Vec<String>,
+    is_pruned: bool,
+}
+
+impl Draft {
+    /// One for objects whose options users write, perhaps for another release. Unknown ones are told. They are left out, as the
+    /// API of Kubernetes prunes what its definitions do not have, but for those of guards: see [`is_guard`].
+    pub(crate) fn pruned() -> Self {
+        Self { is_pruned: true, ..Self::default() }
+    }
+
+    /// Adds an object. The last one with a name counts.
+    pub(crate) fn put(&mut self, place: Place, name: impl Into<String>, object: Value) {
+        self.objects.entry(place).or_default().insert(name.into(), object);
+    }
+
+    /// Adds an object that others may use, too, and returns its name: `name`, with a hash of the object behind it where
+    /// something else is called so.
+    pub(crate) fn share(&mut self, place: Place, name: String, object: Value) -> String {
+        let objects = self.objects.entry(place).or_default();
+        let is_taken = objects.get(&name).is_some_and(|other| *other != object);
+        let name = if is_taken { hashed(&name, &object.to_string()) } else { name };
+        objects.insert(name.clone(), object);
+        name
+    }
+
+    /// Gives an object that is there another value of a member.
+    pub(crate) fn set(&mut self, place: Place, name: &str, key: &str, value: Value) {
+        self.change(place, name, |object| object[key] = value);
+    }
+
+    /// Changes an object that is there.
+    pub(crate) fn change(&mut self, place: Place, name: &str, change: impl FnOnce(&mut Value)) {
+        let object = self.objects.get_mut(&place).and_then(|objects| objects.get_mut(name));
+        if let Some(object) = object {
+            change(object);
+        }
+    }
+
+    pub(crate) fn has(&self, place: Place, name: &str) -> bool {
+        self.objects.get(&place).is_some_and(|objects| objects.contains_key(name))
+    }
+
+    /// Adds a certificate, unless it is there already.
+    pub(crate) fn certificate(
+        &mut self,
+        key: String,
+        chain: &str,
+        private_key: &str,
+        stores: &[String],
+    ) {
+        self.certificates.entry(key).or_insert_with(
+            || json!({"certFile": chain, "keyFile": private_key, "stores": stores}),
+        );
+    }
+
+    /// Adds the certificate of a secret, which is read once however many name it.
+    pub(crate) fn certificate_of(
+        &mut self,
+        objects: &Objects,
+        namespace: &str,
+        secret: &str,
+        stores: &[String],
+    ) -> Result<(), String> {
+        let key = format!("{namespace}/{secret}");
+        if !self.certificates.contains_key(&key) {
+            let (chain, private_key) = secrets::pair(objects, namespace, secret)?;
+            self.certificate(key, &chain, &private_key, stores);
+        }
+        Ok(())
+    }
+
+    /// Notes what is wrong with an object.
+    pub(crate) fn problem(
+        &mut self,
+        kind: &str,
+        namespace: &str,
+        name: &str,
+        problem: impl std::fmt::Display,
+    ) {
+        self.problems.push(format!("{kind} `{namespace}/{name}`: {problem}"));
+    }
+
+    /// The document, and all that is wrong.
+    pub(crate) fn finish(self) -> (Configuration, Vec<String>) {
+        let Self { objects, certificates, mut problems, is_pruned } = self;
+        let has_default = |all: &Configuration| {
+            all.tls.as_ref().is_some_and(|tls| tls.options.contains_key("default"))
+        };
+        let wants_default =
+            objects.get(&TLS_OPTIONS).is_some_and(|all| all.contains_key("default"));
+        let (mut guards, mut others) = (Map::new(), Map::new());
+        for ((section, kind), objects) in objects {
+            for (name, object) in objects {
+                let is_guard = !is_pruned || is_guard(kind, &object);
+                let root = if is_guard { &mut guards } else { &mut others };
+                member(member(root, section), kind).insert(name, object);
+            }
+        }
+        if !certificates.is_empty() {
+            let certificates = certificates.into_values().collect();
+            member(&mut guards, "tls").insert("certificates".to_owned(), certificates);
+        }
+        let mut configuration = decoded(guards, false, &mut problems);
+        configuration.merge(decoded(others, true, &mut problems));
+        if wants_default && !has_default(&configuration) {
+            let root = json!({"tls": {"options": {"default": closed()}}});
+            let Value::Object(root) = root else { return (configuration, problems) };
+            configuration.merge(decoded(root, false, &mut problems));
+        }
+        (configuration, problems)
+    }
+}
+
+/// True for what may keep somebody out, or check a server. One with an option that we do not know is not used, nor is who
+/// names it: without that option, more might be let through than its author wanted. Of the others, the rest counts.
+fn is_guard(kind: &str, object: &Value) -> bool {
+    // They shape answers, and decide when a request is sent again.
+    const HARMLESS: [&str; 6] =
+        ["circuitBreaker", "compress", "contentType", "errors", "grpcWeb", "retry"];
+    let harmless = |key: &String| HARMLESS.iter().any(|one| one.eq_ignore_ascii_case(key));
+    match kind {
+        "routers" | "services" => false,
+        "middlewares" => !object.as_object().is_some_and(|kinds| kinds.keys().all(harmless)),
+        _ => true,
+    }
+}
+
+/// Options of TLS by which nobody is let in: they stand for those with a mistake where having none lets in everybody.
+pub(crate) fn closed() -> Value {
+    json!({"clientAuth": {"clientAuthType": "unusable: see the log of the provider"}})
+}
+
+fn member<'a>(root: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String, Value> {
+    let member = root.entry(key).or_insert_with(|| json!({}));
+    if !member.is_object() {
+        *member = json!({});
+    }
+    member.as_object_mut().expect("it was made one")
+}
+
+fn decoded(root: Map<String, Value>, is_pruned: bool, problems: &mut Vec<String>) -> Configuration {
+    let source = Arc::new(Source::new("kubernetes", ""));
+    let document = Document::new(source, Node::from(Value::Object(root)));
+    let document = if is_pruned { document.pruned() } else { document };
+    let (configuration, errors) = Configuration::decode_each(&document);
+    problems.extend(errors.into_iter().map(|error| {
+        let hint = error.hint.map(|hint| format!("; did you mean `{hint}`?"));
+        format!("{}: {}{}", error.path, error.message, hint.unwrap_or_default())
+    }));
+    configuration
+}
+
+/// An object of those members that say something.
+pub(crate) fn object<const N: usize>(members: [(&str, Value); N]) -> Value {
+    let says = |value: &Value| match value {
+        Value::Null => false,
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        Value::Bool(_) | Value::Number(_) | Value::Object(_) => true,
+    };
+    let members = members.into_iter().filter(|(_, value)| says(value));
+    members.map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_object_is_named_and_leaves_the_others() {
+        let mut draft = Draft::default();
+        draft.put(MIDDLEWARES, "good", json!({"addPrefix": {"prefix": "/a"}}));
+        draft.put(MIDDLEWARES, "bad", json!({"addPrefix": {"prefx": "/a"}}));
+        draft.certificate("b".to_owned(), "C1\n", "K1\n", &[]);
+        draft.certificate("a".to_owned(), "C2\n", "K2\n", &[]);
+        let (configuration, problems) = draft.finish();
+        let names: Vec<String> = configuration.http.unwrap().middlewares.into_keys().collect();
+        assert_eq!(names, ["good"]);
+        assert_eq!(problems.len(), 1);
+        assert!(problems[0].starts_with("http.middlewares.bad"), "{problems:?}");
+        let certificates = configuration.tls.unwrap().certificates;
+        assert_eq!(certificates[0].cert_file.as_str(), "C2\n");
+    }
+
+    #[test]
+    fn unknown_options_end_an_object_unless_it_is_pruned_and_no_guard() {
+        let mut compress = [Draft::default(), Draft::pruned()];
+        let mut headers = [Draft::default(), Draft::pruned()];
+        for draft in &mut compress {
+            draft.put(MIDDLEWARES, "m", json!({"compress": {"foo": 1}}));
+        }
+        for draft in &mut headers {
+            draft.put(MIDDLEWARES, "m", json!({"headers": {"frameDeny": true, "foo": 1}}));
+        }
+        let left = compress.into_iter().chain(headers).map(|draft| {
+            let (configuration, problems) = draft.finish();
+            assert!(problems[0].starts_with("http.middlewares.m"), "{problems:?}");
+            assert!(problems[0].contains("foo") && problems.len() == 1, "{problems:?}");
+            configuration.http.map_or(0, |http| http.middlewares.len())
+        });
+        assert_eq!(left.collect::<Vec<_>>(), [0, 1, 0, 0]);
+    }
+
+    /// A server that lacks its default options of TLS asks nobody for a certificate.
+    #[test]
+    fn default_options_of_tls_with_a_mistake_let_nobody_in() {
+        let mut draft = Draft::pruned();
+        draft.put(TLS_OPTIONS, "default", json!({"minVersion": "VersionTLS13", "foo": 1}));
+        let (configuration, problems) = draft.finish();
+        assert!(problems[0].contains("foo"), "{problems:?}");
+        let options = serde_json::to_value(&configuration.tls.unwrap().options["default"]).unwrap();
+        assert_eq!(options, closed());
+    }
+
+    #[test]
+    fn objects_share_a_name_as_long_as_they_are_alike() {
+        let mut draft = Draft::default();
+        let mut share = |prefix: &str| {
+            let object = json!({"addPrefix": {"prefix": prefix}});
+            draft.share(MIDDLEWARES, "m".to_owned(), object)
+        };
+        assert_eq!([share("/a"), share("/a")], ["m", "m"]);
+        let other = share("/b");
+        assert!(other.starts_with("m-") && other == share("/b"), "{other}");
+        assert_eq!(share("/a"), "m");
+    }
+
+    #[test]
+    fn an_object_leaves_out_what_is_empty() {
+        let made =
+            object([("a", json!("")), ("b", json!([])), ("c", Value::Null), ("d", json!(0))]);
+        assert_eq!(made, json!({"d": 0}));
+    }
+}

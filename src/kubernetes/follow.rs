@@ -1,0 +1,224 @@
+//! Follows a cluster for one of the providers: from changes of objects to documents and statuses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+use tracing::error;
+
+use super::access::Access;
+use super::client::Client;
+use super::draft::Draft;
+use super::objects::{Objects, Watched};
+use super::status::{self, Pace, Status};
+use super::watches::Watches;
+use crate::dynamic::Configuration;
+use crate::provider::kubernetes_options::CommonOptions;
+use crate::provider::retry::Retry;
+use crate::provider::{
+    Entries, Provider, ProviderError, Sent, Updates, entries_after, source_errors,
+};
+
+/// What comes within this time is looked at together.
+const SETTLE: Duration = Duration::from_millis(10);
+const SETTLE_MAX: Duration = Duration::from_millis(100);
+/// After a document has been made, nothing is made for so many times as long as it took: a source that never rests
+/// costs a bounded share of a core.
+const REST: u32 = 5;
+
+/// What a provider makes of a cluster's objects. It is pure.
+pub(crate) trait Translate: Send + Sync + 'static {
+    /// As in `NAME@provider`.
+    fn name(&self) -> &'static str;
+
+    fn source(&self) -> Source;
+
+    /// The kinds of objects that it needs.
+    fn watched(&self) -> Vec<Watched>;
+
+    fn translate(&self, objects: &Objects) -> Translation;
+}
+
+/// Where a provider looks, and how often.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Source {
+    pub(crate) access: Access,
+    /// Empty: all.
+    pub(crate) namespaces: Vec<String>,
+    /// Shortest time between two documents.
+    pub(crate) throttle: Duration,
+    pub(crate) pace: Pace,
+}
+
+impl Source {
+    pub(crate) fn new(options: CommonOptions, namespaces: Vec<String>) -> Self {
+        let CommonOptions { endpoint, token, cert_auth_file_path, throttle_duration } = options;
+        let access = Access { endpoint, token, authorities: cert_auth_file_path };
+        Self { access, namespaces, throttle: throttle_duration.into(), pace: Pace::default() }
+    }
+}
+
+/// What has become of the objects.
+#[derive(Default)]
+pub(crate) struct Translation {
+    pub(crate) configuration: Configuration,
+    /// A sentence each, which names the object.
+    pub(crate) problems: Vec<String>,
+    pub(crate) statuses: Vec<Status>,
+}
+
+impl Translation {
+    pub(crate) fn of(draft: Draft) -> Self {
+        let (configuration, problems) = draft.finish();
+        Self { configuration, problems, statuses: Vec::new() }
+    }
+}
+
+/// A provider that watches a cluster.
+pub(crate) struct KubernetesProvider {
+    translate: Arc<dyn Translate>,
+    source: Source,
+}
+
+/// What follows from what is known now.
+struct Made {
+    entries: Entries,
+    problems: BTreeSet<String>,
+    statuses: Vec<Status>,
+}
+
+/// A document, and the statuses that tell of it.
+type Told = (Entries, Vec<Status>);
+
+/// Hands on statuses once the document that they tell of is in force: whoever reads that a route is served may use it.
+async fn hand_on(
+    mut made: watch::Receiver<Told>,
+    updates: Updates,
+    statuses: watch::Sender<Vec<Status>>,
+) {
+    while made.changed().await.is_ok() {
+        let (entries, newest) = made.borrow_and_update().clone();
+        tokio::select! {
+            () = updates.stored(&entries) => drop(statuses.send_replace(newest)),
+            Ok(()) = made.changed() => made.mark_changed(),
+        }
+    }
+}
+
+impl KubernetesProvider {
+    /// Does not connect yet.
+    #[expect(
+        clippy::unnecessary_wraps,
+        reason = "as other providers, which can refuse their options"
+    )]
+    pub(crate) fn new(options: &(impl Translate + Clone)) -> Result<Self, ProviderError> {
+        Ok(Self { source: options.source(), translate: Arc::new(options.clone()) })
+    }
+
+    async fn follow(
+        &self,
+        client: &Client,
+        updates: Updates,
+        statuses: watch::Sender<Told>,
+    ) -> Result<(), ProviderError> {
+        let mut watches = Watches::new(client, self.translate.watched(), &self.source.namespaces);
+        let mut objects = Arc::new(Objects::default());
+        let mut sent = Sent::new(updates);
+        let mut entries = Entries::new();
+        let mut told = BTreeSet::new();
+        // When the document is due, and since when something has changed.
+        let mut due: Option<(Instant, Instant)> = None;
+        let mut earliest = Instant::now();
+        while !sent.has_ended() {
+            let next = watches.next(Arc::make_mut(&mut objects));
+            let changed = match due {
+                None => next.await,
+                Some((due, _)) => timeout_at(due, next).await.unwrap_or_default(),
+            };
+            let now = Instant::now();
+            let problems: Vec<String> = watches.problems().chain(told.iter().cloned()).collect();
+            source_errors::note(self.translate.name(), &problems);
+            if changed && watches.are_complete() {
+                let since = due.map_or(now, |(_, since)| since);
+                let settled = (now + SETTLE).min(since + SETTLE_MAX);
+                due = Some((settled.max(earliest), since));
+                continue;
+            }
+            if due.is_none_or(|(due, _)| now < due) {
+                continue;
+            }
+            due = None;
+            let started = now;
+            let Some(made) = self.make(objects.clone(), entries.clone()).await else { continue };
+            entries = made.entries;
+            sent.send(&entries);
+            for problem in made.problems.difference(&told) {
+                error!(provider = self.translate.name(), "{problem}");
+            }
+            told = made.problems;
+            if !(made.statuses.is_empty() && statuses.borrow().1.is_empty()) {
+                statuses.send_replace((entries.clone(), made.statuses));
+            }
+            earliest = Instant::now() + (started.elapsed() * REST).max(self.source.throttle);
+        }
+        Err(ProviderError::Ended)
+    }
+
+    /// Makes the document. Large clusters keep a core busy for a while, so this happens beside the runtime.
+    async fn make(&self, objects: Arc<Objects>, last: Entries) -> Option<Made> {
+        let translate = self.translate.clone();
+        let made = tokio::task::spawn_blocking(move || {
+            let made = translate.translate(&objects);
+            Made {
+                entries: entries_after(&last, made.configuration.entries()),
+                problems: made.problems.into_iter().chain(objects.problems()).collect(),
+                statuses: made.statuses,
+            }
+        });
+        made.await.ok()
+    }
+
+    async fn client(&self) -> Client {
+        let mut retry = Retry::new(self.translate.name());
+        loop {
+            match self.source.access.client().await {
+                Ok(client) => {
+                    retry.works();
+                    return client;
+                }
+                Err(error) => retry.failed(&error),
+            }
+            retry.wait().await;
+        }
+    }
+}
+
+#[async_trait]
+impl Provider for KubernetesProvider {
+    fn name(&self) -> &'static str {
+        self.translate.name()
+    }
+
+    async fn run(&self, updates: Updates, stop: CancellationToken) -> Result<(), ProviderError> {
+        let Some(client) = stop.run_until_cancelled(self.client()).await else { return Ok(()) };
+        let (statuses, wanted) = watch::channel(Vec::new());
+        let writes = status::write(client.clone(), wanted, self.source.pace);
+        let (told, made) = watch::channel(Told::default());
+        let handing_on = hand_on(made, updates.clone(), statuses);
+        tokio::select! {
+            () = stop.cancelled() => Ok(()),
+            ended = self.follow(&client, updates, told) => ended,
+            () = handing_on => Err(ProviderError::Ended),
+            () = writes => Err(ProviderError::Ended),
+        }
+    }
+
+    /// All peers see the same cluster.
+    async fn digest(&self) -> Option<String> {
+        None
+    }
+}

@@ -1,0 +1,45 @@
+//! Authorities that gateways and policies name, and what is wrong with a reference to one.
+
+use super::resources::ObjectRef;
+use crate::kubernetes::objects::Objects;
+use crate::kubernetes::secrets;
+
+/// Why there is no authority where one is named: a sentence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Unusable {
+    /// Objects of this kind hold none.
+    Kind(String),
+    /// The object is not there, or holds nothing.
+    Object(String),
+}
+
+impl Unusable {
+    pub(super) fn why(self) -> String {
+        match self {
+            Self::Kind(why) | Self::Object(why) => why,
+        }
+    }
+}
+
+/// The certificates, as PEM text.
+pub(super) fn authority(
+    objects: &Objects,
+    namespace: &str,
+    to: &ObjectRef,
+) -> Result<String, Unusable> {
+    let found = match (to.group.as_str(), to.kind.as_str()) {
+        ("" | "core", "" | "ConfigMap") => {
+            secrets::authorities_of_map(objects, namespace, &to.name)
+        }
+        ("" | "core", "Secret") => secrets::authorities(objects, namespace, &to.name),
+        (_, other) => {
+            let why = format!("`{other}` holds no authorities: use ConfigMap or Secret");
+            return Err(Unusable::Kind(why));
+        }
+    };
+    let text = found.map_err(Unusable::Object)?;
+    if text.contains("-----BEGIN") {
+        return Ok(text);
+    }
+    Err(Unusable::Object(format!("`{namespace}/{}` holds no certificate in PEM", to.name)))
+}

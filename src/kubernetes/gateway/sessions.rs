@@ -1,0 +1,49 @@
+//! `sessionPersistence` of a rule: a cookie that names the backend, and the server of it.
+//!
+//! Gateway API: GEP-1619. Header sessions, where the answer names a header for the client to send back, are not built.
+
+use serde_json::{Value, json};
+
+use super::resources::SessionPersistence;
+use crate::config::value::Duration;
+use crate::kubernetes::draft::{Draft, SERVICES};
+
+/// Makes the service of a rule, and those that it spreads requests over, sticky. The error is a sentence.
+pub(super) fn keep(
+    asked: &SessionPersistence,
+    service: &str,
+    draft: &mut Draft,
+) -> Result<(), String> {
+    if !matches!(asked.kind.as_str(), "" | "Cookie") {
+        return Err(format!("sessionPersistence of the type `{}` is not supported", asked.kind));
+    }
+    let is_permanent = asked.cookie_config.lifetime_type == "Permanent";
+    let age = Some(asked.absolute_timeout.as_str()).filter(|text| is_permanent && !text.is_empty());
+    let age = age.map(str::parse::<Duration>).transpose();
+    let age = age.map_err(|_error| {
+        format!("sessionPersistence.absoluteTimeout `{}` is no duration", asked.absolute_timeout)
+    })?;
+    let age = age.map_or(0, |age| std::time::Duration::from(age).as_secs());
+    let cookie = |name: String| json!({"cookie": {"name": name, "maxAge": age, "httpOnly": true}});
+    let mut children = Vec::new();
+    draft.change(SERVICES, service, |service| {
+        let services = &mut service["weighted"];
+        let named = services["services"].as_array().into_iter().flatten();
+        children.extend(named.filter_map(|one| Some(one["name"].as_str()?.to_owned())));
+        if children.len() > 1 {
+            let name = match asked.session_name.as_str() {
+                "" => String::new(),
+                name => format!("{name}-backend"),
+            };
+            services["sticky"] = cookie(name);
+        }
+    });
+    for child in children {
+        draft.change(SERVICES, &child, |service: &mut Value| {
+            if service["loadBalancer"].is_object() {
+                service["loadBalancer"]["sticky"] = cookie(asked.session_name.clone());
+            }
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,90 @@
+//! Gateways that are served: who may add listeners, what they show to backends, and where they are reached.
+
+use std::net::IpAddr;
+
+use serde_json::Value;
+
+use super::addresses::Placed;
+use super::conditions::Condition;
+use super::grants::{is_among, pair};
+use super::resources::{GROUP, Gateway, ListenerSet};
+use crate::kubernetes::names::Age;
+use crate::kubernetes::objects::{Object, Objects};
+
+/// A gateway.
+pub(super) struct Site<'a> {
+    pub(super) gateway: &'a Object<Gateway>,
+    /// Why it is not accepted.
+    pub(super) refused: Option<Condition>,
+    /// Those that may add listeners, the oldest first.
+    pub(super) sets: Vec<&'a Object<ListenerSet>>,
+    /// What backends that a policy is for are shown.
+    pub(super) certificate: Shown,
+    /// Where it is, or why it is not where it is to be.
+    pub(super) addresses: Result<Vec<Value>, Condition>,
+    /// Addresses that are its alone.
+    pub(super) own: Vec<IpAddr>,
+}
+
+/// The certificate that a gateway shows to backends.
+pub(super) enum Shown {
+    Nothing,
+    /// Certificate and key.
+    Pair(String, String),
+    /// It cannot be used.
+    Broken(Condition),
+}
+
+impl<'a> Site<'a> {
+    pub(super) fn new(gateway: &'a Object<Gateway>, objects: &'a Objects, placed: Placed) -> Self {
+        let Placed { told: addresses, own } = placed;
+        let parameters = gateway.spec.infrastructure.parameters_ref.as_ref().map(|to| {
+            let why =
+                format!("infrastructure.parametersRef: {}/{} is not known", to.group, to.kind);
+            Condition::fails("Accepted", "InvalidParameters", why)
+        });
+        let misplaced = addresses.as_ref().err().filter(|problem| problem.kind == "Accepted");
+        Self {
+            refused: parameters.or_else(|| misplaced.cloned()),
+            sets: sets(gateway, objects),
+            certificate: shown(gateway, objects),
+            gateway,
+            addresses,
+            own,
+        }
+    }
+}
+
+/// The certificate for backends.
+fn shown(gateway: &Object<Gateway>, objects: &Objects) -> Shown {
+    let Some(to) = &gateway.spec.tls.backend.client_certificate_ref else { return Shown::Nothing };
+    match pair(objects, "Gateway", &gateway.meta.namespace, to, "ClientCertificateRef") {
+        Ok((_, (certificate, key))) => Shown::Pair(certificate, key),
+        Err((is_allowed, why)) => {
+            let reason = if is_allowed { "InvalidClientCertificateRef" } else { "RefNotPermitted" };
+            Shown::Broken(Condition::fails("ResolvedRefs", reason, why))
+        }
+    }
+}
+
+/// True if the set is meant for the gateway.
+pub(super) fn names(set: &Object<ListenerSet>, gateway: &Object<Gateway>) -> bool {
+    let parent = &set.spec.parent_ref;
+    let namespace =
+        if parent.namespace.is_empty() { &set.meta.namespace } else { &parent.namespace };
+    parent.group.as_ref().is_none_or(|group| group == GROUP)
+        && parent.kind.as_ref().is_none_or(|kind| kind == "Gateway")
+        && (namespace, &parent.name) == (&gateway.meta.namespace, &gateway.meta.name)
+}
+
+/// Who adds listeners to a gateway that lets him.
+fn sets<'a>(gateway: &Object<Gateway>, objects: &'a Objects) -> Vec<&'a Object<ListenerSet>> {
+    let allowed = &gateway.spec.allowed_listeners.namespaces;
+    let is_allowed = |set: &&Object<ListenerSet>| {
+        let (namespace, own) = (set.meta.namespace.as_str(), gateway.meta.namespace.as_str());
+        names(set, gateway) && is_among(allowed, &allowed.from, objects, namespace, own)
+    };
+    let mut sets: Vec<_> = objects.all::<ListenerSet>().filter(is_allowed).collect();
+    sets.sort_by_cached_key(|set| Age::of(&set.meta));
+    sets
+}

@@ -1,0 +1,162 @@
+//! What annotations say: `traefik.ingress.kubernetes.io/router.…` of an ingress, `…/service.…` of a service. They are
+//! options of the dynamic configuration, and are decoded as such.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::config::node::{Dotted, segments};
+use crate::dynamic::Configuration;
+
+const PREFIX: &str = "traefik.ingress.kubernetes.io/";
+/// The object that annotations are about while they are decoded.
+const IT: &str = "it";
+
+/// What an ingress says of its routers.
+#[derive(Debug, PartialEq, Default)]
+pub(super) struct OfRouter {
+    /// A router without rule and service.
+    pub(super) router: Value,
+    /// Matcher of paths whose type leaves it open, as it is written. Default: `PathPrefix`.
+    pub(super) path_matcher: String,
+}
+
+/// What a service says of itself.
+#[derive(Debug, PartialEq, Default)]
+pub(super) struct OfService {
+    /// A load balancer without servers.
+    pub(super) balancer: Value,
+    pub(super) middlewares: Vec<String>,
+    pub(super) scheme: String,
+    pub(super) native: Option<bool>,
+    pub(super) node_ports: bool,
+}
+
+/// The annotations that begin so, without that.
+fn about<'a>(
+    annotations: &'a BTreeMap<String, String>,
+    kind: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    annotations.iter().filter_map(move |(key, value)| {
+        let option = key.strip_prefix(PREFIX)?.strip_prefix(kind)?.strip_prefix('.')?;
+        Some((option, value.trim()))
+    })
+}
+
+fn decode(dotted: Dotted) -> Result<Configuration, String> {
+    Configuration::decode(&dotted.ordered().finish("annotations")).map_err(|errors| {
+        let texts = errors.iter().map(|error| {
+            let annotation = error.excerpt.as_deref().unwrap_or(&error.path);
+            let hint = error.hint.as_ref().map(|hint| format!("; did you mean `{hint}`?"));
+            format!("annotation `{annotation}`: {}{}", error.message, hint.unwrap_or_default())
+        });
+        texts.collect::<Vec<_>>().join("; ")
+    })
+}
+
+impl OfRouter {
+    pub(super) fn read(annotations: &BTreeMap<String, String>) -> Result<Self, String> {
+        let mut dotted = Dotted::default();
+        let mut path_matcher = "PathPrefix".to_owned();
+        for (option, value) in about(annotations, "router") {
+            if option.eq_ignore_ascii_case("pathmatcher") {
+                if !value.is_empty() {
+                    value.clone_into(&mut path_matcher);
+                }
+                continue;
+            }
+            let path = ["http", "routers", IT].into_iter().chain(segments(option));
+            dotted.insert(path, value, format!("router.{option}"))?;
+        }
+        let http = decode(dotted)?.http.unwrap_or_default();
+        let router = http.routers.get(IT).map_or(Ok(json!({})), serde_json::to_value);
+        Ok(Self { router: router.map_err(|error| error.to_string())?, path_matcher })
+    }
+}
+
+impl OfService {
+    pub(super) fn read(annotations: &BTreeMap<String, String>) -> Result<Self, String> {
+        let mut dotted = Dotted::default();
+        let mut read = Self::default();
+        for (option, value) in about(annotations, "service") {
+            let flag = || {
+                let flag = value.to_ascii_lowercase().parse::<bool>();
+                flag.map_err(|_error| {
+                    format!("annotation `service.{option}`: `{value}` is neither true nor false")
+                })
+            };
+            let place = match option.to_ascii_lowercase().as_str() {
+                "serversscheme" => {
+                    value.clone_into(&mut read.scheme);
+                    continue;
+                }
+                "nativelb" => {
+                    read.native = Some(flag()?);
+                    continue;
+                }
+                "nodeportlb" => {
+                    read.node_ports = flag()?;
+                    continue;
+                }
+                "middlewares" => None,
+                _ => Some("loadBalancer"),
+            };
+            let path = ["http", "services", IT].into_iter().chain(place).chain(segments(option));
+            dotted.insert(path, value, format!("service.{option}"))?;
+        }
+        let http = decode(dotted)?.http.unwrap_or_default();
+        if let Some(service) = http.services.get(IT) {
+            read.middlewares.clone_from(&service.middlewares);
+            let balancer = service.load_balancer.as_ref().map(serde_json::to_value).transpose();
+            read.balancer = balancer.map_err(|error| error.to_string())?.into();
+        }
+        Ok(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn annotations(list: &[(&str, &str)]) -> BTreeMap<String, String> {
+        let all = list.iter().map(|(key, value)| (format!("{PREFIX}{key}"), (*value).to_owned()));
+        all.chain([("other.test/router.rule".to_owned(), "x".to_owned())]).collect()
+    }
+
+    #[test]
+    fn annotations_are_options_of_routers_and_services() {
+        let read = OfRouter::read(&annotations(&[
+            ("router.entrypoints", "web, websecure"),
+            ("router.pathmatcher", "Path"),
+            ("router.tls", "true"),
+            ("router.tls.domains.0.main", "a.test"),
+            ("router.priority", "42"),
+        ]));
+        let read = read.unwrap();
+        assert_eq!(read.path_matcher, "Path");
+        assert_eq!(
+            read.router,
+            json!({"entryPoints": ["web", "websecure"], "priority": 42, "tls": {"domains": [{"main": "a.test"}]}})
+        );
+        let read = OfService::read(&annotations(&[
+            ("service.serversscheme", "h2c"),
+            ("service.nativelb", "true"),
+            ("service.sticky.cookie.name", "c"),
+            ("service.passhostheader", "false"),
+            ("service.middlewares", "a-b@kubernetescrd"),
+        ]));
+        let read = read.unwrap();
+        assert_eq!((&*read.scheme, read.native), ("h2c", Some(true)));
+        assert_eq!(read.middlewares, ["a-b@kubernetescrd"]);
+        assert_eq!(read.balancer["sticky"]["cookie"]["name"], "c");
+        assert_eq!(read.balancer["passHostHeader"], false);
+    }
+
+    #[test]
+    fn mistakes_name_the_annotation() {
+        let error = OfRouter::read(&annotations(&[("router.entrypoint", "web")])).unwrap_err();
+        assert!(error.contains("`router.entrypoint`") && error.contains("entryPoints"), "{error}");
+        let error = OfService::read(&annotations(&[("service.nativelb", "yes")])).unwrap_err();
+        assert!(error.contains("neither true nor false"), "{error}");
+    }
+}

@@ -1,0 +1,338 @@
+//! Ingresses to a document.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::KubernetesIngress;
+use super::annotations::{OfRouter, OfService};
+use super::resources::{Backend, HttpPath, Ingress, IngressClass, status};
+use crate::config::quote::quoted;
+use crate::kubernetes::backends::{Backends, Rules, Wish};
+use crate::kubernetes::core::{EndpointSlice, Node, Outside, Secret, Service};
+use crate::kubernetes::crd::services::servers;
+use crate::kubernetes::draft::{Draft, ROUTERS, SERVICES};
+use crate::kubernetes::follow::{Source, Translate, Translation};
+use crate::kubernetes::names::{Age, Bearer, Names};
+use crate::kubernetes::objects::{Object, Objects, Watched};
+use crate::kubernetes::references::{References, hashed};
+use crate::kubernetes::status::Status;
+use crate::kubernetes::{CLASS, NOT_OF_HELM, published};
+use crate::provider::labels::normalized;
+
+/// The controller of the classes that are ours.
+const CONTROLLER: &str = "traefik.io/ingress-controller";
+const DEFAULT_BACKEND: &str = "default-backend";
+/// After all rules.
+const LAST: i64 = i32::MIN as i64;
+
+/// The provider's options, and the syntax of rules that do not name theirs.
+#[derive(Clone)]
+pub(crate) struct Ingresses {
+    pub(crate) options: KubernetesIngress,
+    /// `v2`; all else is the present one.
+    pub(crate) rule_syntax: String,
+}
+
+struct Context<'a> {
+    options: &'a KubernetesIngress,
+    rule_syntax: &'a str,
+    objects: &'a Objects,
+    names: &'a Names,
+    backends: Backends<'a>,
+    references: References,
+}
+
+impl Translate for Ingresses {
+    fn name(&self) -> &'static str {
+        "kubernetes"
+    }
+
+    fn source(&self) -> Source {
+        Source::new(self.options.common(), self.options.namespaces.clone())
+    }
+
+    fn watched(&self) -> Vec<Watched> {
+        let mut watched = vec![
+            Watched::all::<Ingress>().selected(&self.options.label_selector),
+            Watched::all::<Service>(),
+            Watched::all::<EndpointSlice>(),
+            Watched::all::<Secret>().selected(NOT_OF_HELM),
+        ];
+        if !self.options.disable_cluster_scope_resources {
+            watched.push(Watched::all::<Node>().optional());
+        }
+        if knows_classes(&self.options) {
+            watched.push(Watched::all::<IngressClass>());
+        }
+        watched
+    }
+
+    fn translate(&self, objects: &Objects) -> Translation {
+        let names = Names::default();
+        let ((mut draft, statuses), told) = names.settled(|names| self.draft(objects, names));
+        draft.problems.extend(told);
+        Translation { statuses, ..Translation::of(draft) }
+    }
+}
+
+impl Ingresses {
+    fn draft(&self, objects: &Objects, names: &Names) -> (Draft, Vec<Status>) {
+        let options = &self.options;
+        let rules = Rules {
+            external_names: options.allow_external_name_services,
+            native: options.native_lb_by_default,
+            empty: options.allow_empty_services,
+            no_nodes: options.disable_cluster_scope_resources,
+        };
+        let context = Context {
+            options,
+            rule_syntax: &self.rule_syntax,
+            objects,
+            names,
+            backends: Backends::new(objects, rules),
+            references: References {
+                cross_namespace: true,
+                cross_provider: options.cross_provider_namespaces.clone(),
+            },
+        };
+        let mut draft = Draft::default();
+        let outside = context.outside(&mut draft);
+        let mut statuses = Vec::new();
+        let mut ours: Vec<_> =
+            objects.all::<Ingress>().filter(|ingress| context.is_ours(ingress)).collect();
+        // There is one default backend: the oldest gets it.
+        ours.sort_by_cached_key(|ingress| Age::of(&ingress.meta));
+        for ingress in ours {
+            context.ingress(ingress, &mut draft);
+            statuses.extend(outside.as_deref().and_then(|outside| status(ingress, outside)));
+        }
+        (draft, statuses)
+    }
+}
+
+fn knows_classes(options: &KubernetesIngress) -> bool {
+    !options.disable_ingress_class_lookup && !options.disable_cluster_scope_resources
+}
+
+impl Context<'_> {
+    /// Differs: where classes are not looked up, an ingress with the class of the options, or `traefik`, is ours.
+    fn is_ours(&self, ingress: &Object<Ingress>) -> bool {
+        let wanted = self.options.ingress_class.as_str();
+        match &ingress.spec.ingress_class_name {
+            Some(class) if knows_classes(self.options) => {
+                let found = self.objects.get::<IngressClass>("", class);
+                let ours = found.is_some_and(|found| found.spec.controller == CONTROLLER);
+                ours && (wanted.is_empty() || class == wanted)
+            }
+            Some(class) => class == if wanted.is_empty() { "traefik" } else { wanted },
+            None => {
+                let class = ingress.meta.annotations.get(CLASS).map_or("", String::as_str);
+                class == wanted || (wanted.is_empty() && class == "traefik")
+            }
+        }
+    }
+
+    fn ingress(&self, ingress: &Object<Ingress>, draft: &mut Draft) {
+        let (namespace, name) = (&ingress.meta.namespace, &ingress.meta.name);
+        let annotations = match self.annotations(ingress) {
+            Ok(annotations) => annotations,
+            Err(problem) => return draft.problem("Ingress", namespace, name, problem),
+        };
+        for tls in ingress.spec.tls.iter().filter(|tls| !tls.secret_name.is_empty()) {
+            if let Err(problem) =
+                draft.certificate_of(self.objects, namespace, &tls.secret_name, &[])
+            {
+                draft.problem("Ingress", namespace, name, problem);
+            }
+        }
+        if ingress.spec.rules.is_empty()
+            && let Some(backend) = &ingress.spec.default_backend
+            && let Err(problem) = self.default_backend(ingress, backend, &annotations, draft)
+        {
+            draft.problem("Ingress", namespace, name, format!("default backend: {problem}"));
+        }
+        let mut routers = BTreeMap::<String, Vec<(String, Value)>>::new();
+        for rule in &ingress.spec.rules {
+            for path in &rule.http.paths {
+                let made = self
+                    .rule(&rule.host, path, &annotations)
+                    .and_then(|text| Ok((text, self.service(namespace, &path.backend, draft)?)));
+                let (text, service) = match made {
+                    Ok(made) => made,
+                    Err(problem) => {
+                        let place = format!("`{}{}`: {problem}", rule.host, path.path);
+                        draft.problem("Ingress", namespace, name, place);
+                        continue;
+                    }
+                };
+                let mut router = annotations.router.clone();
+                router["rule"] = text.as_str().into();
+                router["service"] = service.into();
+                router["observability"]["metadata"] = metadata(ingress, &path.backend);
+                let place = format!("{}{}", rule.host, path.path);
+                let key = normalized(&format!("{namespace}-{name}-{place}"));
+                let safe = format!("{namespace}_{name}_{}", normalized(&place));
+                let key = self.names.of(ROUTERS, Bearer::of("Ingress", &ingress.meta), key, &safe);
+                routers.entry(key).or_default().push((text, router));
+            }
+        }
+        for (key, mut routers) in routers {
+            if routers.len() == 1 {
+                draft.put(ROUTERS, key, routers.remove(0).1);
+                continue;
+            }
+            for (rule, router) in routers {
+                draft.put(ROUTERS, hashed(&key, &rule), router);
+            }
+        }
+    }
+
+    /// What an ingress says of its routers, if it may say so.
+    fn annotations(&self, ingress: &Object<Ingress>) -> Result<OfRouter, String> {
+        let read = OfRouter::read(&ingress.meta.annotations)?;
+        let middlewares = read.router["middlewares"].as_array().into_iter().flatten();
+        let options = &read.router["tls"]["options"];
+        for name in middlewares.chain([options]).filter_map(Value::as_str) {
+            if name.contains('@') {
+                self.references.check_absolute(&ingress.meta.namespace, name)?;
+            }
+        }
+        Ok(read)
+    }
+
+    /// The rule of a path; it is empty, and no rule, where neither host nor path is named.
+    ///
+    /// Differs: a path matcher that is more than a name is refused, since it could be a rule for the hosts of others.
+    fn rule(&self, host: &str, path: &HttpPath, says: &OfRouter) -> Result<String, String> {
+        let syntax = says.router["ruleSyntax"].as_str().unwrap_or(self.rule_syntax);
+        let host = match host.strip_prefix("*.") {
+            _ if host.is_empty() => None,
+            Some(rest) if syntax == "v2" => {
+                let pattern = format!("{{subdomain:[a-zA-Z0-9-]+}}.{rest}");
+                Some(format!("HostRegexp({})", quoted(&pattern)))
+            }
+            _ => Some(format!("Host({})", quoted(host))),
+        };
+        let matcher = match path.path_type.as_str() {
+            "" | "ImplementationSpecific" => says.path_matcher.as_str(),
+            "Exact" => "Path",
+            _ => "PathPrefix",
+        };
+        if !matcher.chars().all(|letter| letter.is_ascii_alphanumeric()) {
+            return Err(
+                "annotation `router.pathmatcher`: is more than the name of a matcher".to_owned()
+            );
+        }
+        let strict = self.options.strict_prefix_matching && matcher == "PathPrefix";
+        let path = match path.path.as_str() {
+            "" => None,
+            text if strict && text != "/" => {
+                let text = text.strip_suffix('/').unwrap_or(text);
+                let (exact, below) = (quoted(text), quoted(&format!("{text}/")));
+                Some(format!("(Path({exact}) || PathPrefix({below}))"))
+            }
+            text => Some(format!("{matcher}({})", quoted(text))),
+        };
+        Ok(host.into_iter().chain(path).collect::<Vec<_>>().join(" && "))
+    }
+
+    fn default_backend(
+        &self,
+        ingress: &Object<Ingress>,
+        backend: &Backend,
+        annotations: &OfRouter,
+        draft: &mut Draft,
+    ) -> Result<(), String> {
+        if draft.has(SERVICES, DEFAULT_BACKEND) {
+            return Err("another ingress has one already, and there can be only one".to_owned());
+        }
+        let (_, service) = self.balancer(&ingress.meta.namespace, backend)?;
+        let mut router = json!({
+            "rule": r#"PathPrefix("/")"#, "ruleSyntax": "default", "priority": LAST, "service": DEFAULT_BACKEND,
+        });
+        for key in ["entryPoints", "middlewares", "tls", "observability"] {
+            if let Some(value) = annotations.router.get(key) {
+                router[key] = value.clone();
+            }
+        }
+        router["observability"]["metadata"] = metadata(ingress, backend);
+        let meta = &ingress.meta;
+        let bearer = Bearer::of("Ingress", meta).part("default backend");
+        let safe = format!("{}_{}_default-router", meta.namespace, meta.name);
+        let name = self.names.of(ROUTERS, bearer, "default-router".to_owned(), &safe);
+        draft.put(ROUTERS, name, router);
+        draft.put(SERVICES, DEFAULT_BACKEND, service);
+        Ok(())
+    }
+
+    /// Adds the service of a path, and returns its name.
+    fn service(
+        &self,
+        namespace: &str,
+        backend: &Backend,
+        draft: &mut Draft,
+    ) -> Result<String, String> {
+        let (name, service) = self.balancer(namespace, backend)?;
+        draft.put(SERVICES, name.clone(), service);
+        Ok(name)
+    }
+
+    fn balancer(&self, namespace: &str, backend: &Backend) -> Result<(String, Value), String> {
+        let wanted = backend.service.as_ref();
+        let wanted = wanted.ok_or("names no service; other resources cannot be backends")?;
+        let service = self.backends.service(namespace, &wanted.name)?;
+        let about = |problem| format!("service `{namespace}/{}`: {problem}", wanted.name);
+        let says = OfService::read(&service.meta.annotations).map_err(about)?;
+        let wish = Wish { native: says.native, node_ports: says.node_ports, ready: false };
+        let port = wanted.port.wanted();
+        let found = self.backends.find(namespace, &wanted.name, &port, wish)?;
+        let mut balancer = match says.balancer {
+            Value::Null => json!({}),
+            balancer => balancer,
+        };
+        let transport = balancer["serversTransport"].as_str().filter(|name| name.contains('@'));
+        let absolute =
+            says.middlewares.iter().map(String::as_str).filter(|name| name.contains('@'));
+        for name in absolute.chain(transport) {
+            self.references.check_absolute(namespace, name).map_err(about)?;
+        }
+        balancer["servers"] = servers(&found, &says.scheme).map_err(about)?;
+        let name = normalized(&format!("{namespace}-{}-{port}", wanted.name));
+        let bearer = Bearer::of("Service", &service.meta).part(port.to_string());
+        let safe = format!("{namespace}_{}_{port}", wanted.name);
+        let name = self.names.of(SERVICES, bearer, name, &safe);
+        Ok((name, json!({"loadBalancer": balancer, "middlewares": says.middlewares})))
+    }
+
+    /// Where ingresses are reached, as their status is to say; `None` where that is not to be told or not known yet.
+    fn outside(&self, draft: &mut Draft) -> Option<Vec<Outside>> {
+        if self.options.report_node_internal_ips {
+            return published::nodes(self.objects);
+        }
+        let told = self.options.ingress_endpoint.as_ref()?;
+        if told.published_service.is_empty() {
+            if told.ip.is_empty() && told.hostname.is_empty() {
+                draft
+                    .problems
+                    .push("ingressEndpoint: set `publishedService`, `ip` or `hostname`".to_owned());
+                return None;
+            }
+            return Some(vec![Outside { ip: told.ip.clone(), hostname: told.hostname.clone() }]);
+        }
+        published::outside(self.objects, &told.published_service)
+            .map_err(|problem| draft.problems.push(format!("publishedService: {problem}")))
+            .ok()?
+    }
+}
+
+/// What a router tells of where it comes from.
+pub(crate) fn metadata(ingress: &Object<Ingress>, backend: &Backend) -> Value {
+    let service = backend.service.as_ref();
+    json!({"ingress": {
+        "namespace": ingress.meta.namespace,
+        "ingressName": ingress.meta.name,
+        "serviceName": service.map(|service| &service.name),
+        "servicePort": service.map(|service| service.port.wanted().to_string()),
+    }})
+}

@@ -1,0 +1,100 @@
+//! How servers are spoken to: protocol, TLS, times, and who stays with which server.
+
+use serde_json::{Value, json};
+
+use super::middlewares::{Place, reference};
+use crate::kubernetes::draft::object;
+use crate::kubernetes::secrets;
+
+/// The transport to the servers.
+pub(super) fn transport(place: &Place<'_>, scheme: &str) -> Result<Value, String> {
+    let (annotations, options) = (place.annotations, place.options);
+    let seconds = |annotation, default| annotations.number(annotation).unwrap_or(default);
+    let times = json!({
+        "dialTimeout": seconds("proxy-connect-timeout", options.proxy_connect_timeout),
+        "responseHeaderTimeout": seconds("proxy-read-timeout", options.proxy_read_timeout),
+        "idleConnTimeout": options.upstream_keepalive_timeout,
+    });
+    let mut made = json!({"forwardingTimeouts": times});
+    if scheme != "https" {
+        return Ok(made);
+    }
+    // As nginx does: who wants servers to be checked says so.
+    let verified = annotations.text("proxy-ssl-verify") == Some("on");
+    made["insecureSkipVerify"] = (!verified).into();
+    let sends_name = annotations.text("proxy-ssl-server-name") == Some("on") || verified;
+    if let Some(name) = annotations.text("proxy-ssl-name").filter(|_| sends_name) {
+        made["serverName"] = name.into();
+    }
+    if let Some(secret) = annotations.text("proxy-ssl-secret") {
+        let (namespace, name) = reference(place, "proxy-ssl-secret", secret)?;
+        // Often there is nothing but the authority that servers are checked by.
+        if secrets::has_pair(place.objects, namespace, name)? {
+            let (certificate, key) = secrets::pair(place.objects, namespace, name)?;
+            made["certificates"] = json!([{"certFile": certificate, "keyFile": key}]);
+        }
+        if verified {
+            made["rootCAs"] = json!([secrets::authorities(place.objects, namespace, name)?]);
+        }
+    }
+    Ok(made)
+}
+
+/// How requests are spread, and who stays where: members of a load balancer.
+pub(super) fn balancing(place: &Place<'_>) -> Value {
+    let hash = place.annotations.text("upstream-hash-by").map(|text| place.filled(text));
+    let strategy = hash.as_ref().map_or("", |_hash| "hrw");
+    // That is how clients are told apart anyway.
+    let hash = hash.filter(|hash| !matches!(&**hash, "$remote_addr" | "$binary_remote_addr"));
+    object([
+        ("strategy", strategy.into()),
+        ("nginxUpstreamHashBy", hash.into()),
+        ("sticky", sticky(place, "")),
+    ])
+}
+
+/// `sticky`, where the affinity is one of cookies.
+pub(super) fn sticky(place: &Place<'_>, suffix: &str) -> Value {
+    let annotations = place.annotations;
+    if annotations.text("affinity") != Some("cookie") {
+        return Value::Null;
+    }
+    let name = annotations.text("session-cookie-name").unwrap_or("INGRESSCOOKIE");
+    let same_site = annotations.text("session-cookie-samesite").unwrap_or_default().to_lowercase();
+    let expires = annotations.number("session-cookie-expires");
+    let age = annotations.number("session-cookie-max-age").or(expires);
+    let cookie = object([
+        ("name", format!("{name}{suffix}").into()),
+        ("httpOnly", true.into()),
+        ("secure", annotations.is_true("session-cookie-secure").into()),
+        ("sameSite", same_site.into()),
+        ("maxAge", age.unwrap_or_default().into()),
+        ("expires", expires.unwrap_or_default().into()),
+        ("path", annotations.text("session-cookie-path").unwrap_or("/").into()),
+        ("domain", annotations.text("session-cookie-domain").unwrap_or_default().into()),
+    ]);
+    json!({"cookie": cookie})
+}
+
+/// What clients must show: the secret with its authorities, how they are asked, and the options of TLS that say so.
+pub(super) type ClientAuth<'a> = ((&'a str, &'a str), &'static str, Value);
+
+/// What clients must show, if anything.
+pub(super) fn client_auth<'a>(place: &Place<'a>) -> Result<Option<ClientAuth<'a>>, String> {
+    let annotations = place.annotations;
+    let Some(secret) = annotations.text("auth-tls-secret") else { return Ok(None) };
+    let kind = match annotations.text("auth-tls-verify-client").unwrap_or("on") {
+        "on" => "RequireAndVerifyClientCert",
+        "optional" => "VerifyClientCertIfGiven",
+        "optional_no_ca" => "RequestClientCert",
+        "off" => return Ok(None),
+        other => {
+            return Err(format!("annotation `auth-tls-verify-client`: `{other}` is not known"));
+        }
+    };
+    let (namespace, name) = reference(place, "auth-tls-secret", secret)?;
+    let authorities = secrets::authorities(place.objects, namespace, name)
+        .map_err(|why| format!("annotation `auth-tls-secret`: {why}"))?;
+    let options = json!({"clientAuth": {"caFiles": [authorities], "clientAuthType": kind}});
+    Ok(Some(((namespace, name), kind, options)))
+}

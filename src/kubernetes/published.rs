@@ -1,0 +1,126 @@
+//! Where we are reached, as the status of ingresses and gateways says: at a service in front of us.
+//!
+//! Traefik's providers choose different addresses of one service, and other programs make DNS names of them. Each function
+//! returns `None` while there is nothing to tell.
+
+use super::core::{Node, Outside, Service};
+use super::objects::{Object, Objects};
+
+type Places = Result<Option<Vec<Outside>>, String>;
+
+/// For gateways: where its load balancer is.
+pub(crate) fn balanced(objects: &Objects, service: &str) -> Places {
+    Ok(known(find(objects, service)?.status.load_balancer.ingress.clone()))
+}
+
+/// For `kubernetesIngress`: where it is from outside of the cluster.
+pub(crate) fn outside(objects: &Objects, service: &str) -> Places {
+    let service = find(objects, service)?;
+    Ok(known(match service.spec.kind.as_str() {
+        "ExternalName" => vec![hostname(&service.spec.external_name)],
+        "ClusterIP" => service.spec.external_ips.iter().map(|address| ip(address)).collect(),
+        "NodePort" => {
+            let addresses = objects.all::<Node>().flat_map(|node| &node.status.addresses);
+            let outer = addresses.filter(|address| address.kind == "ExternalIP");
+            outer.map(|address| ip(&address.address)).collect()
+        }
+        _ => service.status.load_balancer.ingress.clone(),
+    }))
+}
+
+/// For `kubernetesIngress` with `reportNodeInternalIPs`: the addresses of all nodes within their network.
+pub(crate) fn nodes(objects: &Objects) -> Option<Vec<Outside>> {
+    let addresses = objects.all::<Node>().flat_map(|node| &node.status.addresses);
+    let inner = addresses.filter(|address| address.kind == "InternalIP");
+    let mut places: Vec<Outside> = inner.map(|address| ip(&address.address)).collect();
+    places.sort();
+    places.dedup();
+    known(places)
+}
+
+/// For `kubernetesIngressNGINX`: where nginx says that it is, which may be an address of the cluster.
+pub(crate) fn as_nginx(objects: &Objects, service: &str) -> Places {
+    let service = find(objects, service)?;
+    let spec = &service.spec;
+    let external = spec.external_ips.iter().map(|address| ip(address));
+    Ok(known(match spec.kind.as_str() {
+        "ExternalName" => vec![hostname(&spec.external_name)],
+        "NodePort" if !spec.external_ips.is_empty() => external.collect(),
+        // Without an address of its own.
+        "ClusterIP" | "NodePort" if matches!(&*spec.cluster_ip, "" | "None") => Vec::new(),
+        "ClusterIP" | "NodePort" => vec![ip(&spec.cluster_ip)],
+        _ => service.status.load_balancer.ingress.iter().cloned().chain(external).collect(),
+    }))
+}
+
+fn find<'a>(objects: &'a Objects, service: &str) -> Result<&'a Object<Service>, String> {
+    let (namespace, name) =
+        service.split_once('/').ok_or_else(|| format!("`{service}`: write `NAMESPACE/NAME`"))?;
+    let found = objects.get::<Service>(namespace, name);
+    found.ok_or_else(|| format!("service `{service}` not found"))
+}
+
+fn known(places: Vec<Outside>) -> Option<Vec<Outside>> {
+    Some(places).filter(|places| !places.is_empty())
+}
+
+fn ip(address: &str) -> Outside {
+    Outside { ip: address.to_owned(), ..Outside::default() }
+}
+
+fn hostname(name: &str) -> Outside {
+    Outside { hostname: name.to_owned(), ..Outside::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kubernetes::objects::{Watched, of_yaml};
+
+    const NODES: &str = "
+apiVersion: v1
+kind: Node
+metadata: {name: one}
+status: {addresses: [{type: InternalIP, address: 10.1.0.1}, {type: ExternalIP, address: 192.0.2.1}]}
+---
+";
+
+    /// What the three functions say of a service: of its load balancer, from outside, as nginx.
+    fn told(spec: &str, status: &str) -> [String; 3] {
+        let service = format!(
+            "apiVersion: v1\nkind: Service\nmetadata: {{name: edge}}\nspec: {{{spec}}}\nstatus: {{loadBalancer: {{ingress: [{status}]}}}}"
+        );
+        let watched = [Watched::all::<Service>(), Watched::all::<Node>()];
+        let objects = of_yaml(&watched, &(NODES.to_owned() + &service));
+        [balanced, outside, as_nginx].map(|choose| {
+            let places = choose(&objects, "default/edge").unwrap().unwrap_or_default();
+            let texts = places.into_iter().map(|place| place.ip + &place.hostname);
+            texts.collect::<Vec<_>>().join(" ")
+        })
+    }
+
+    #[test]
+    fn the_type_of_a_service_says_where_it_is() {
+        let own = "clusterIP: 10.96.0.1";
+        let more = format!("{own}, externalIPs: [192.0.2.8]");
+        let balanced = "{ip: 192.0.2.9}, {hostname: lb.test}";
+        for (kind, spec, status, expected) in [
+            ("LoadBalancer", own, balanced, ["192.0.2.9 lb.test"; 3]),
+            (
+                "LoadBalancer",
+                &more,
+                balanced,
+                ["192.0.2.9 lb.test", "192.0.2.9 lb.test", "192.0.2.9 lb.test 192.0.2.8"],
+            ),
+            ("LoadBalancer", own, "", [""; 3]),
+            ("ClusterIP", own, "", ["", "", "10.96.0.1"]),
+            ("ClusterIP", &more, "", ["", "192.0.2.8", "10.96.0.1"]),
+            ("ClusterIP", "clusterIP: None", "", [""; 3]),
+            ("NodePort", own, "", ["", "192.0.2.1", "10.96.0.1"]),
+            ("NodePort", &more, "", ["", "192.0.2.1", "192.0.2.8"]),
+            ("ExternalName", "externalName: a.test", "", ["", "a.test", "a.test"]),
+        ] {
+            assert_eq!(told(&format!("type: {kind}, {spec}"), status), expected, "{kind}, {spec}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! What is written into a status, and what of others stays there.
+
+use std::sync::Arc;
+
+use ::http::Method;
+use parking_lot::Mutex;
+
+use super::*;
+use crate::kubernetes::core::Service;
+use crate::kubernetes::objects::Resource as _;
+
+const LIST: List = List { name: "parents", place: "parentRef", controller: "ours", most: 3 };
+
+fn entry(controller: &str, place: &str, says: &str) -> Value {
+    let conditions = json!([{"reason": says, "lastTransitionTime": NOW}]);
+    json!({"controllerName": controller, "parentRef": {"name": place}, "conditions": conditions})
+}
+
+fn object(status: &Value) -> DynamicObject {
+    let data = json!({"spec": {"size": 1}, "status": status});
+    DynamicObject { metadata: Value::Null, data }
+}
+
+#[test]
+fn only_what_is_ours_changes_in_a_status() {
+    let known = json!({"parents": [entry("ours", "a", "old"), entry("theirs", "a", "x")]});
+    let told = vec![entry("ours", "a", "new")];
+    let subject = Subject { kind: Service::KIND, meta: &Meta::default(), status: &known };
+    let status = Status::in_shared_list(subject, LIST, &told, |_| true).unwrap();
+    // Meanwhile somebody else has written.
+    let mut newest = object(&json!({
+        "parents": [entry("theirs", "a", "y"), entry("ours", "a", "old"), entry("ours", "b", "x")],
+        "size": 1,
+    }));
+    assert!(status.tell(&mut newest, "noon"));
+    let mut wanted = json!({
+        "parents": [entry("theirs", "a", "y"), entry("ours", "a", "new"), entry("ours", "b", "x")],
+        "size": 1,
+    });
+    stamp(&mut wanted, "noon");
+    assert_eq!(newest.data, json!({"spec": {"size": 1}, "status": wanted}));
+    assert!(!status.tell(&mut newest, "later"), "it says so already");
+}
+
+#[test]
+fn a_status_that_is_not_there_yet_is_made() {
+    let status = Status::of(Service::KIND, &Meta::default(), json!({"a": [1]}));
+    let mut bare = object(&Value::Null);
+    assert!(status.tell(&mut bare, "noon"));
+    assert_eq!(bare.data["status"], json!({"a": [1]}));
+}
+
+/// An API with one object, where somebody else writes before our first write comes. It refuses `update` or `patch`.
+fn api(object: &Arc<Mutex<Value>>, refused: &'static Method) -> Client {
+    let object = object.clone();
+    Client::mock(move |request| {
+        let (parts, sent) = request.into_parts();
+        let mut object = object.lock();
+        let fails = |code: u16| (code, json!({"kind": "Status", "code": code, "message": "no"}));
+        let (code, answer) = if parts.method == Method::GET {
+            (200, json!({"metadata": {}, "items": [object.clone()]}))
+        } else if parts.method == refused {
+            fails(403)
+        } else {
+            let sent: Value = serde_json::from_slice(&sent).unwrap();
+            let theirs = object["status"]["parents"].as_array_mut().unwrap();
+            if theirs.is_empty() {
+                theirs.push(entry("theirs", "a", "x"));
+                object["metadata"]["resourceVersion"] = "2".into();
+            }
+            if sent["metadata"]["resourceVersion"] == object["metadata"]["resourceVersion"] {
+                object["status"] = sent["status"].clone();
+                (200, object.clone())
+            } else {
+                fails(409)
+            }
+        };
+        (code, answer.to_string())
+    })
+}
+
+/// A writer, and the object that its API has.
+fn writer(refused: &'static Method) -> (Writer, Arc<Mutex<Value>>) {
+    let metadata = json!({"name": "x", "uid": "1", "resourceVersion": "1"});
+    let object = json!({"metadata": metadata, "status": {"parents": []}});
+    let object = Arc::new(Mutex::new(object));
+    (Writer::new(api(&object, refused), Pace::default()), object)
+}
+
+fn says(text: &str, uid: &str) -> Status {
+    let meta = Meta { name: "x".to_owned(), uid: uid.to_owned(), ..Meta::default() };
+    let told = vec![entry("ours", "a", text)];
+    let subject = Subject { kind: Service::KIND, meta: &meta, status: &Value::Null };
+    Status::in_shared_list(subject, LIST, &told, |_| true).unwrap()
+}
+
+#[tokio::test]
+async fn what_others_write_meanwhile_stays() {
+    for refused in [&Method::PATCH, &Method::PUT] {
+        let (mut writer, object) = writer(refused);
+        assert!(matches!(writer.put(&says("new", "1")).await, Ok(true)), "{refused}");
+        let status = object.lock()["status"].clone();
+        assert_eq!(status["parents"][0]["controllerName"], "theirs");
+        assert_eq!(status["parents"][1]["controllerName"], "ours");
+    }
+}
+
+/// Such objects waited for five seconds, as if somebody had changed their status back.
+#[tokio::test]
+async fn what_is_new_is_told_at_once() {
+    let (mut writer, object) = writer(&Method::PATCH);
+    let (_sender, wanted) = watch::channel(Vec::new());
+    let said = || object.lock()["status"]["parents"][1]["conditions"][0]["reason"].clone();
+    writer.write(&[says("one", "1")], &wanted).await;
+    writer.write(&[says("two", "1")], &wanted).await;
+    assert_eq!(said(), "two");
+    // It is deleted, and made again under its name.
+    let bare = json!({"parents": [entry("theirs", "a", "x")]});
+    object.lock()["metadata"]["uid"] = "2".into();
+    object.lock()["status"] = bare.clone();
+    writer.write(&[says("two", "2")], &wanted).await;
+    assert_eq!(said(), "two");
+    // Somebody else takes it away: those two take turns, but not at full speed.
+    object.lock()["status"] = bare;
+    let again = writer.write(&[says("two", "2")], &wanted).await.unwrap();
+    assert_eq!(said(), Value::Null);
+    assert!(again > Instant::now());
+    writer.told.values_mut().for_each(|told| told.until = Instant::now());
+    writer.write(&[says("two", "2")], &wanted).await;
+    assert_eq!(said(), "two");
+}
