@@ -16,41 +16,40 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use pontoon_api::parts::SettledLater;
+use pontoon_api::ping::{Draining, Readiness};
+use pontoon_api::{ControlPlane, calls};
+use pontoon_base::cores::Cores;
+use pontoon_base::task::Group;
+use pontoon_compile::{Compiled, Settings};
+use pontoon_control as control;
+use pontoon_control::acme::{Answers, Resolvers};
+use pontoon_control::documents::Store;
+use pontoon_control::follow::{self, Follower};
+use pontoon_control::leader::{self, Duty};
+use pontoon_control::limit_sync;
+use pontoon_control::metrics::Numbers;
+use pontoon_control::ocsp::Stapler;
+use pontoon_control::orphaned_documents::{self, Leftovers};
+use pontoon_control::tickets;
+use pontoon_control::traffic::Everywhere;
+use pontoon_entrypoint::host_resolver::HostResolver;
+use pontoon_entrypoint::{self as entrypoint, Bound};
+use pontoon_http::SharedHandler;
+use pontoon_observe::{self as observe, Observer, Observers};
+use pontoon_plan as plan;
+use pontoon_plugins as plugins;
+use pontoon_provider::file::FileProvider;
+use pontoon_provider::{Entries, Providers};
+use pontoon_replica::challenges::Challenges;
+use pontoon_replica::limits::Limits;
+use pontoon_replica::sessions::Sessions;
+use pontoon_startup::{self as startup, Loaded, Startup};
+use pontoon_upstream::{self as upstream, Transport};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use crate::api::parts::SettledLater;
-use crate::api::ping::{Draining, Readiness};
-use crate::api::{ControlPlane, calls};
-use crate::app::allocator;
-use crate::app::liveness;
 use crate::app::systemd::Manager;
-use crate::base::cores::Cores;
-use crate::base::task::Group;
-use crate::compile::{Compiled, Settings};
-use crate::control::acme::{Answers, Resolvers};
-use crate::control::follow::{self, Follower};
-use crate::control::leader::{self, Duty};
-use crate::control::limit_sync;
-use crate::control::metrics::Numbers;
-use crate::control::ocsp::Stapler;
-use crate::control::orphaned_documents::{self, Leftovers};
-use crate::control::tickets;
-use crate::control::traffic::Everywhere;
-use crate::control::{self, documents::Store};
-use crate::entrypoint::host_resolver::HostResolver;
-use crate::entrypoint::{self, Bound};
-use crate::http::SharedHandler;
-use crate::observe::{self, Observer, Observers};
-use crate::plan;
-use crate::plugins;
-use crate::provider::file::FileProvider;
-use crate::provider::{Entries, Providers};
-use crate::replica::challenges::Challenges;
-use crate::replica::limits::Limits;
-use crate::replica::sessions::Sessions;
-use crate::startup::{self, Loaded, Startup};
-use crate::upstream::{self, Transport};
 use extensions::Extensions;
 use ports::Ports;
 use shutdown::{Told, leave, serve_until, watch_signals};
@@ -118,7 +117,7 @@ fn run_logged(start: Start<'_>, log: observe::log::Handle) -> Result<()> {
     let cores = Cores::start().context("starting the data plane's runtimes")?;
     for core in cores.handles() {
         // It ends with its core, after the last connection.
-        Group::new(core.clone()).spawn(crate::http::batch::run());
+        Group::new(core.clone()).spawn(pontoon_http::batch::run());
     }
     let result = control.block_on(serve(start, &cores, log, observers.clone()));
     cores.end();
@@ -434,7 +433,7 @@ fn bind(startup: &Startup, shared: &entrypoint::Shared) -> Result<Vec<Bound>> {
 
 /// The files that the file provider would read, and what it cannot read.
 pub(crate) fn files_of(
-    options: &crate::provider::file::options::File,
+    options: &pontoon_provider::file::options::File,
 ) -> (Vec<std::path::PathBuf>, Vec<String>) {
     let found = FileProvider::new(options, startup::unknown).and_then(|provider| provider.files());
     let (files, problems) = found.unwrap_or_else(|error| (Vec::new(), vec![error.to_string()]));

@@ -1,7 +1,12 @@
-//! The command line: arguments in, exit code out.
+//! Pontoon: an edge proxy that stays up. Traefik's configuration on equal peers that agree through Raft.
+//!
+//! This package has the command line and the wiring; docs/ARCHITECTURE.md is the map of all other crates.
+
+mod app;
+mod cli;
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    pontoon::main()
+    cli::main()
 }

@@ -191,10 +191,17 @@ fn rust_files(folder: &str) -> Vec<(String, String)> {
 }
 
 fn sources() -> Vec<(String, String)> {
-    ["src", "ai/src", "cluster/src", "jepsen-like/src", "waf/src", "wasm/src"]
-        .into_iter()
-        .flat_map(rust_files)
-        .collect()
+    [
+        "src",
+        "src/ai/formats",
+        "cluster/src",
+        "jepsen-like/src",
+        "src/plugins/firewall/engine",
+        "src/plugins/host",
+    ]
+    .into_iter()
+    .flat_map(rust_files)
+    .collect()
 }
 
 /// The module of `src/` that a file belongs to.
@@ -324,7 +331,7 @@ fn no_comment_begins_with_the_same() {
 #[test]
 fn every_middleware_and_matcher_is_registered() {
     for (folder, registry) in [
-        ("src/middleware", "src/middleware/mod.rs"),
+        ("src/middleware", "src/middleware/lib.rs"),
         ("src/router/matcher", "src/router/matcher/mod.rs"),
     ] {
         let listed = fs::read_to_string(root().join(registry)).unwrap();

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use pontoon_state::level;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,7 +28,6 @@ use crate::membership::Identity;
 use crate::raft::log::LogStore;
 use crate::raft::state_machine::Shared;
 use crate::raft::{Peer, Raft};
-use crate::state::level;
 use crate::status::{Role, Standing};
 use crate::transport::client::{Failure, Links};
 use crate::{Options, membership};

@@ -1,10 +1,10 @@
 //! Backups: all documents in one sealed file.
 
+use pontoon_state::command::Restore;
 use prost::Message as _;
 
 use crate::codec::{self, proto};
 use crate::secret::{self, Keyring};
-use crate::state::command::Restore;
 
 const MAGIC: &[u8; 17] = b"pontoon backup 1\n";
 const CHECKSUM: usize = 32;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_state::command::Revision;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -14,7 +15,6 @@ use crate::raft::log::LogStore;
 use crate::raft::state_machine::Shared;
 use crate::raft::{LogId, Raft};
 use crate::reads::Reads;
-use crate::state::command::Revision;
 use crate::status::Start;
 use crate::timing::{RETRY_PAUSE, Timing};
 

@@ -9,19 +9,19 @@ use bytes::Bytes;
 use openraft::{
     CommittedLeaderId, EntryPayload, LogId, Membership, StoredMembership, Vote as RaftVote,
 };
-use prost::Message as _;
-
-use crate::raft::{Peer, RaftEntry};
-use crate::state::command::{
+use pontoon_state::command::{
     Command, Expected, Idempotency, Operation, Outcome, PatchDocument, Proposal, Proposer,
     PutDocument, Refusal, Reply, Restore, Revision,
 };
-use crate::state::level;
-use crate::state::value::Value;
-use crate::state::{
+use pontoon_state::level;
+use pontoon_state::value::Value;
+use pontoon_state::{
     Answers, Change, ChangeKind, Document, Entry, History, KeyChange, PeerAnswers, Remembered,
     State, Store,
 };
+use prost::Message as _;
+
+use crate::raft::{Peer, RaftEntry};
 
 /// Messages as prost makes them; `tests/generated.rs` regenerates the file.
 #[expect(

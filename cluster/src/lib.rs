@@ -31,7 +31,6 @@ mod reports;
 mod rounds;
 mod secret;
 mod start;
-mod state;
 #[cfg(test)]
 mod state_tests;
 mod status;
@@ -49,19 +48,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use self::backup::Error as BackupError;
 
-pub use self::state::command::{
+pub use pontoon_state::command::{
     COMMAND_BYTES_MAX, Command, Expected, Idempotency, LearnScope, LearnSessions, NewSession,
     Operation, PatchDocument, PutDocument, Refusal, Reply, Restore, Revision,
 };
+pub use pontoon_state::known_fault;
 
-pub use self::state::map::{Difference, Iter, Map};
+pub use pontoon_state::map::{Difference, Iter, Map};
 
 pub use self::members::{Change as MemberChange, ChangeError};
 
@@ -89,7 +88,7 @@ pub use self::secret::{Error as SecretError, check_secrets, new_secret};
 
 pub use self::start::Error;
 
-pub use self::state::{
+pub use pontoon_state::{
     Change, ChangeKind, Compacted, Document, Documents, Entry, KeyChange, PEOPLE, SESSIONS_MAX,
     Scope, Session, Sessions, is_internal,
 };
@@ -102,7 +101,7 @@ pub use self::store::Error as StoreError;
 
 pub use self::transport::tls::Error as TlsError;
 
-pub use self::state::value::Value;
+pub use pontoon_state::value::Value;
 
 /// Longest wait for the peer port to close and the files to be let go.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -342,7 +341,7 @@ impl Cluster {
 
     /// All documents, sealed, with a checksum.
     pub fn backup(&self) -> Result<Vec<u8>, BackupError> {
-        let documents = state::exported(&self.0.core.base.shared.read().state.store);
+        let documents = pontoon_state::exported(&self.0.core.base.shared.read().state.store);
         backup::encode(&self.0.keyring, &Restore { documents, force: false })
     }
 

@@ -5,8 +5,8 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 
-use crate::state::Answers;
-use crate::state::command::Proposer;
+use pontoon_state::Answers;
+use pontoon_state::command::Proposer;
 
 /// The last number that was given.
 pub(crate) struct Numbering(Proposer);
@@ -33,8 +33,9 @@ impl Numbering {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_state::PeerAnswers;
+
     use super::*;
-    use crate::state::PeerAnswers;
 
     #[test]
     fn two_starts_with_one_boot_share_no_number() {

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use bytes::Bytes;
+use parking_lot::Mutex;
+use pontoon_state::command::{COMMAND_BYTES_MAX, Command, Outcome, Proposal, Reply, Revision};
+use pontoon_state::level;
 use prost::Message as _;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -21,8 +22,6 @@ use crate::numbering::Numbering;
 use crate::raft::network::LARGE_BYTES;
 use crate::raft::state_machine::Shared;
 use crate::raft::{Encoded, Raft};
-use crate::state::command::{COMMAND_BYTES_MAX, Command, Outcome, Proposal, Reply, Revision};
-use crate::state::level;
 use crate::timing::{RETRY_PAUSE, Timing};
 use crate::transport::client::{Failure, Purpose};
 

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_state::command::Revision;
+use pontoon_state::known_fault::{self, KnownFault};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::base::Base;
@@ -12,8 +14,6 @@ use crate::lead::Lead;
 use crate::raft::Raft;
 use crate::raft::state_machine::Shared;
 use crate::rounds::Rounds;
-use crate::state::command::Revision;
-use crate::state::known_fault::{self, KnownFault};
 use crate::timing::{RETRY_PAUSE, Timing};
 
 /// Why a linearizable read is not possible.

@@ -6,11 +6,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use pontoon_state::command::Revision;
+
 use crate::membership::{self, Identity};
 use crate::raft::Peer;
 use crate::raft::recovery::Whole;
 use crate::secret::{self, Keyring};
-use crate::state::command::Revision;
 use crate::store::disk::Disk;
 use crate::store::{self, Backend};
 

@@ -4,6 +4,9 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pontoon_state::command::{Command, Idempotency, Outcome, Proposal, Proposer, Reply, Revision};
+use pontoon_state::map::Map;
+use pontoon_state::{Change, Compacted, Documents, Entry, Position, Sessions, State};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -13,9 +16,6 @@ use crate::proposals::{Applied, ProposeError};
 use crate::raft::log_id;
 use crate::raft::state_machine::{Replicated, Shared};
 use crate::reads::ReadError;
-use crate::state::command::{Command, Idempotency, Outcome, Proposal, Proposer, Reply, Revision};
-use crate::state::map::Map;
-use crate::state::{Change, Compacted, Documents, Entry, Position, Sessions, State};
 
 /// The term of a peer without others.
 const TERM: u64 = 0;
@@ -167,9 +167,10 @@ impl Alone {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_state::PEOPLE;
+    use pontoon_state::command::{Expected, PatchDocument, PutDocument};
+
     use super::*;
-    use crate::state::PEOPLE;
-    use crate::state::command::{Expected, PatchDocument, PutDocument};
 
     fn patch(provider: &str, value: &str, expected: Expected) -> Command {
         let set = vec![("key".to_owned(), value.into(), expected)];

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use pontoon_state::command::Revision;
+use pontoon_state::level;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -22,8 +23,6 @@ use crate::membership::Identity;
 use crate::raft::Raft;
 use crate::raft::log::LogStore;
 use crate::raft::state_machine::Shared;
-use crate::state::command::Revision;
-use crate::state::level;
 use crate::status::{PeerStatus, Role, Seen, Status, in_force, report_to};
 use crate::transport::client::{Link, Links};
 

@@ -1,12 +1,13 @@
 //! What applying commands does to the state.
 
+use pontoon_state::command::{
+    Command, Expected, Idempotency, Operation, PatchDocument, Proposal, Proposer, PutDocument,
+    Reply, Restore,
+};
+use pontoon_state::*;
 use proptest::prelude::*;
 
 use crate::codec;
-use crate::state::command::{
-    Expected, LearnScope, LearnSessions, NewSession, PatchDocument, Proposer,
-};
-use crate::state::*;
 
 fn position(index: u64) -> Position {
     Position { index, term: 1 }

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pontoon_state::command::Revision;
+use pontoon_state::level;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::codec::proto;
-use crate::state::command::Revision;
-use crate::state::level;
 
 /// What the user of this package tells about this peer; the other peers hear each change at once.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_state::command::{Command, Operation};
 use tokio::time::{sleep, timeout};
 
 use crate::base::Base;
@@ -11,7 +12,6 @@ use crate::members::Changes;
 use crate::proposals::Proposals;
 use crate::raft::state_machine::Shared;
 use crate::reports::Reports;
-use crate::state::command::{Command, Operation};
 
 /// How often the leader looks whether there is something to finish.
 const LOOK: Duration = Duration::from_secs(1);

@@ -5,40 +5,40 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use pontoon_cluster::{Documents, Revision};
+use pontoon_state::{Documents, Revision};
 use tokio::sync::watch;
 
 /// Why something could not be stored. Nothing is wrong with the certificate: it is tried again soon.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct BookError(pub(crate) String);
+pub struct BookError(pub String);
 
 /// Changes of entries of one document: all of them, or none.
 #[derive(Debug, Default)]
-pub(crate) struct Changes {
-    pub(crate) set: Vec<(String, Bytes)>,
-    pub(crate) delete: Vec<String>,
+pub struct Changes {
+    pub set: Vec<(String, Bytes)>,
+    pub delete: Vec<String>,
 }
 
 impl Changes {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.set.is_empty() && self.delete.is_empty()
     }
 }
 
 /// Which certificates are asked for.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Asked {
+pub struct Asked {
     /// Resolver and names of each, the main name first.
-    pub(crate) wanted: BTreeSet<(String, Vec<String>)>,
+    pub wanted: BTreeSet<(String, Vec<String>)>,
     /// Names of certificates that are served, are good, and come from no resolver.
-    pub(crate) others: BTreeSet<String>,
+    pub others: BTreeSet<String>,
 }
 
 /// The documents that all peers share. What is stored carries the term of the leader that works here, so that one which
 /// has been replaced can do no harm.
 #[async_trait]
-pub(crate) trait Book: Send + Sync {
+pub trait Book: Send + Sync {
     /// As applied here.
     fn documents(&self) -> Arc<Documents>;
 

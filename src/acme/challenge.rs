@@ -9,11 +9,11 @@ use sha2::{Digest as _, Sha256};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Challenge {
     /// The name in lower case, without `*.`.
-    pub(crate) name: String,
+    pub name: String,
     /// The authority's.
-    pub(crate) token: String,
+    pub token: String,
     /// Token and thumbprint of the account's key (RFC 8555 §8.1).
-    pub(crate) key_authorization: String,
+    pub key_authorization: String,
 }
 
 impl Challenge {
@@ -31,7 +31,7 @@ impl Challenge {
 /// Why a challenge could not be answered. The text is shown to operators: it names the object, and holds no secret.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct SolveError(pub(crate) String);
+pub(crate) struct SolveError(pub String);
 
 /// Answers challenges of one kind.
 #[async_trait]

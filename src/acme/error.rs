@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use http::StatusCode;
 use instant_acme::Problem;
+use pontoon_upstream::FetchError;
 use tokio::time::Instant;
 
 use super::keys::KeyError;
-use crate::upstream::FetchError;
 
 /// Longest text of a problem that is kept: it goes to the log, and to every peer. A link in it, as for a paused account, has
 /// some hundred bytes for each name.
@@ -156,9 +156,9 @@ impl From<instant_acme::Error> for Error {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Refusal {
     /// The last part of its type.
-    pub(crate) kind: String,
+    pub kind: String,
     /// The details, in the words of the CA.
-    pub(crate) text: String,
+    pub text: String,
 }
 
 impl Refusal {

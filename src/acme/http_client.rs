@@ -8,22 +8,21 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderValue, LINK, RETRY_AFTER, USER_AGENT};
 use http::{Method, Request, Response, Uri};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
+use parking_lot::{Mutex, MutexGuard};
+use pontoon_config::value::FileOrContent;
+use pontoon_http::retry_after;
+use pontoon_upstream::{self as upstream, Server, Transport, system_authorities};
 use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::error::{Error, Refusal};
 use super::options::Acme;
 use super::rsa::RsaKey;
-use crate::config::value::FileOrContent;
-use crate::http::retry_after;
-use crate::upstream::{self, Server, Transport, system_authorities};
 
 /// Largest answer: a chain of certificates has some kilobytes.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -257,8 +256,9 @@ pub(crate) fn links(headers: &HeaderMap, relation: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_config::value;
+
     use super::*;
-    use crate::config::value;
 
     #[test]
     fn links_are_found_by_their_relation() {

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der};
 use aws_lc_rs::error;
 use aws_lc_rs::rsa::{KeyPair as RsaKeyPair, KeySize};
+use pontoon_config::value::Secret;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, RsaKeySize, SanType};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 
 use super::options::Acme;
-use crate::config::value::Secret;
 
 /// Longest common name (RFC 5280, `ub-common-name`).
 const COMMON_NAME_MAX: usize = 64;

@@ -2,19 +2,18 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use pontoon_tls::certificate::names_of;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
-
-use crate::tls::certificate::names_of;
 
 /// The first certificate of a chain. Times are in seconds since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Leaf {
     /// In lower case.
-    pub(crate) names: Vec<String>,
-    pub(crate) not_before: u64,
-    pub(crate) not_after: u64,
+    pub names: Vec<String>,
+    pub not_before: u64,
+    pub not_after: u64,
     /// RFC 9773 §4.1; empty where the certificate does not name its issuer's key.
     pub(crate) identifier: String,
 }

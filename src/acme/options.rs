@@ -2,58 +2,57 @@
 //!
 //! Traefik v3: certificate resolvers. Same keys, same defaults.
 
+use pontoon_config::value::{Duration, FileOrContent, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::config::value::{Duration, FileOrContent, Secret};
 
 /// An entry of `certificatesResolvers`: `acme` or `tailscale`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "CertificatesResolver")]
-pub(crate) struct Resolver {
+pub struct Resolver {
     /// Certificates from an ACME authority.
-    pub(crate) acme: Option<Acme>,
+    pub acme: Option<Acme>,
     /// Certificates for `*.ts.net` from the local tailscale daemon.
-    pub(crate) tailscale: Option<Tailscale>,
+    pub tailscale: Option<Tailscale>,
 }
 
 /// `tailscale`: presence is all there is.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Tailscale {}
+pub struct Tailscale {}
 
 /// `acme` of a resolver.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Acme {
+pub struct Acme {
     /// Address that the authority may write to. Default: none.
-    pub(crate) email: String,
+    pub email: String,
     /// Directory of the authority. Default: Let's Encrypt.
     #[default("https://acme-v02.api.letsencrypt.org/directory".to_owned())]
-    pub(crate) ca_server: String,
+    pub ca_server: String,
     /// Authorities to go on with after repeated failures, in this order. Default: none.
     pub(crate) ca_servers: Vec<String>,
     /// Common name of the root to prefer. Default: the authority's choice.
     pub(crate) preferred_chain: String,
     /// Certificate profile to ask for. Default: the authority's choice.
-    pub(crate) profile: String,
+    pub profile: String,
     /// Addresses put into certificate requests. Default: none.
     pub(crate) email_addresses: Vec<String>,
     /// Leaves the common name out of certificate requests. Default: false.
     pub(crate) disable_common_name: bool,
     /// File for account and certificates where no cluster is configured. Default: acme.json.
     #[default("acme.json".to_owned())]
-    pub(crate) storage: String,
+    pub storage: String,
     /// `EC256`, `EC384`, `RSA2048`, `RSA4096` or `RSA8192`. Default: RSA4096.
     #[default("RSA4096".to_owned())]
-    pub(crate) key_type: String,
+    pub key_type: String,
     /// Lifetime that certificates have, in hours; says when they are renewed. Default: 2160.
     #[default(2160)]
-    pub(crate) certificates_duration: i64,
+    pub certificates_duration: i64,
     /// How long names that no router asks for are still renewed. Default: 30 days.
     #[default(Duration::from_secs(30 * 24 * 3600))]
     pub(crate) keep_unused: Duration,
@@ -75,9 +74,9 @@ pub(crate) struct Acme {
     /// External account binding.
     pub(crate) eab: Option<Eab>,
     /// Proves names by HTTP-01.
-    pub(crate) http_challenge: Option<HttpChallenge>,
+    pub http_challenge: Option<HttpChallenge>,
     /// Proves names by TLS-ALPN-01.
-    pub(crate) tls_challenge: Option<TlsChallenge>,
+    pub tls_challenge: Option<TlsChallenge>,
     /// Proves names by DNS-01; needed for wildcards.
     pub(crate) dns_challenge: Option<DnsChallenge>,
 }
@@ -86,7 +85,7 @@ pub(crate) struct Acme {
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Eab {
+pub struct Eab {
     /// Identifier of the key.
     pub(crate) kid: String,
     /// The key, base64url.
@@ -97,31 +96,31 @@ pub(crate) struct Eab {
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct HttpChallenge {
+pub struct HttpChallenge {
     /// Entry point that the authority reaches on port 80. Required.
-    pub(crate) entry_point: String,
+    pub entry_point: String,
     /// Time to wait before the authority is told to look. Default: 0.
-    pub(crate) delay: Duration,
+    pub delay: Duration,
 }
 
 /// `acme.tlsChallenge`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct TlsChallenge {
+pub struct TlsChallenge {
     /// Time to wait before the authority is told to look. Default: 0.
-    pub(crate) delay: Duration,
+    pub delay: Duration,
 }
 
 /// `acme.dnsChallenge`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct DnsChallenge {
+pub struct DnsChallenge {
     /// Code of the DNS provider; its credentials are in the environment. Required.
-    pub(crate) provider: String,
+    pub provider: String,
     /// Name servers to ask instead of the system's, `host:port`. Default: the system's.
-    pub(crate) resolvers: Vec<String>,
+    pub resolvers: Vec<String>,
     /// When the record counts as visible.
     pub(crate) propagation: Option<Propagation>,
     /// Deprecated: `propagation.delayBeforeChecks`.
@@ -134,7 +133,7 @@ pub(crate) struct DnsChallenge {
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Propagation {
+pub struct Propagation {
     /// Does not look whether the record is visible. Default: false.
     pub(crate) disable_checks: bool,
     /// Does not ask the authoritative name servers. Default: false.

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use instant_acme::{AuthorizationStatus, ChallengeStatus, Order as Placed, OrderStatus};
+use pontoon_base::clock;
+use pontoon_tls::Pair;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, warn};
 
@@ -19,8 +21,6 @@ use super::options::Acme;
 use super::resolver::{self, Authority, Resolver, Way};
 use super::session::{Session, looks, patiently};
 use super::state::{self, DOCUMENT, Issued, Key, Order, Record, encoded};
-use crate::base::clock;
-use crate::tls::Pair;
 
 /// Longest wait for an authority to look at the answers.
 const VALIDATION_MAX: Duration = Duration::from_mins(5);
@@ -140,18 +140,18 @@ pub(crate) enum Outcome {
 
 /// A certificate that is to be had.
 pub(crate) struct Job {
-    pub(crate) resolver: Arc<Resolver>,
-    pub(crate) id: String,
+    pub resolver: Arc<Resolver>,
+    pub id: String,
     /// With the names, and an order that is on its way.
-    pub(crate) record: Record,
+    pub record: Record,
     /// How the authority calls the certificate that it follows; empty where there is none.
     pub(crate) replaces: String,
 }
 
 /// What jobs need.
 pub(crate) struct Desk {
-    pub(crate) book: Arc<dyn Book>,
-    pub(crate) accounts: Accounts,
+    pub book: Arc<dyn Book>,
+    pub accounts: Accounts,
 }
 
 /// A challenge that is answered, or was by another leader.
@@ -500,10 +500,10 @@ async fn issued(session: &Session, job: &Job, order: &mut Placed) -> Result<Issu
 #[cfg(test)]
 mod tests {
     use instant_acme::Problem;
+    use pontoon_config::value;
     use rcgen::{CertificateParams, DnType, KeyPair};
 
     use super::*;
-    use crate::config::value;
 
     #[test]
     fn an_authority_has_as_long_as_the_options_say() {

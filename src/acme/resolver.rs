@@ -17,32 +17,32 @@ const NO_CHALLENGE: &str = "it needs `httpChallenge`, `tlsChallenge` or `dnsChal
 const TRIES: u32 = 3;
 
 /// A resolver that can order.
-pub(crate) struct Resolver {
-    pub(crate) name: String,
-    pub(crate) options: Acme,
+pub struct Resolver {
+    pub name: String,
+    pub options: Acme,
     solvers: Vec<Way>,
 }
 
 /// A way to prove a name.
 #[derive(Clone)]
-pub(crate) struct Way {
+pub struct Way {
     pub(crate) solver: Arc<dyn Solver>,
     /// Between the answer and the request to look at it.
-    pub(crate) delay: Duration,
+    pub delay: Duration,
 }
 
 /// Who is asked next.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Authority<'a> {
+pub struct Authority<'a> {
     /// The URL of its directory.
-    pub(crate) directory: &'a str,
+    pub directory: &'a str,
     /// It only has to say that the names are proved: nothing is served of it.
     pub(crate) rehearsal: bool,
 }
 
 impl Resolver {
     /// What is wrong with the options, if they cannot work at all.
-    pub(crate) fn new(name: &str, options: &Acme, book: &Arc<dyn Book>) -> Result<Self, String> {
+    pub fn new(name: &str, options: &Acme, book: &Arc<dyn Book>) -> Result<Self, String> {
         let mut solvers: Vec<Way> = Vec::new();
         if let Some(http) = &options.http_challenge {
             let solver = Arc::new(Shared::new(HTTP_01, book.clone()));
@@ -63,7 +63,7 @@ impl Resolver {
     }
 
     /// What a start would say of the options. Variables that are missing here may be there: they are secrets.
-    pub(crate) fn check(options: &Acme) -> Result<(), String> {
+    pub fn check(options: &Acme) -> Result<(), String> {
         match &options.dns_challenge {
             Some(dns) => match Dns::new(dns) {
                 Ok(_) | Err(dns::Error::Missing { .. } | dns::Error::File { .. }) => Ok(()),
@@ -82,7 +82,7 @@ impl Resolver {
     }
 
     /// The first way whose kind is among those that an authority offers.
-    pub(crate) fn way(&self, offered: &[Challenge]) -> Option<(&Way, ChallengeType)> {
+    pub fn way(&self, offered: &[Challenge]) -> Option<(&Way, ChallengeType)> {
         self.solvers.iter().find_map(|way| {
             let one = offered.iter().find(|one| kind(&one.r#type) == way.solver.kind())?;
             Some((way, one.r#type.clone()))
@@ -92,7 +92,7 @@ impl Resolver {
     /// Whom to ask after so many `failures`; the next one at once where one does not answer. Each of `caServer` and
     /// `caServers` gets some tries. Where one of `caServers` is for tests (its URL says `staging`), the names are proved
     /// there first, so that what is wrong with them does not use up what the others allow.
-    pub(crate) fn authorities(&self, failures: u32, rehearsed: bool) -> Vec<Authority<'_>> {
+    pub fn authorities(&self, failures: u32, rehearsed: bool) -> Vec<Authority<'_>> {
         let staging = |url: &&String| url.contains("staging");
         let others = &self.options.ca_servers;
         let real = std::iter::once(&self.options.ca_server)
@@ -111,7 +111,7 @@ impl Resolver {
 }
 
 /// As authorities call it.
-pub(crate) fn kind(of: &ChallengeType) -> &str {
+pub fn kind(of: &ChallengeType) -> &str {
     match of {
         ChallengeType::Http01 => HTTP_01,
         ChallengeType::TlsAlpn01 => TLS_ALPN_01,
@@ -124,7 +124,7 @@ pub(crate) fn kind(of: &ChallengeType) -> &str {
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;
-    use pontoon_cluster::{Documents, Revision};
+    use pontoon_state::{Documents, Revision};
     use tokio::sync::watch;
 
     use super::super::book::{Asked, BookError, Changes};
@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn a_way_waits_as_its_options_say() {
-        let (entry_point, delay) = ("web".to_owned(), crate::config::value::Duration::from_secs(3));
+        let (entry_point, delay) =
+            ("web".to_owned(), pontoon_config::value::Duration::from_secs(3));
         let options = Acme {
             http_challenge: Some(HttpChallenge { entry_point, delay }),
             tls_challenge: Some(TlsChallenge { delay }),

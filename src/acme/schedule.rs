@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use pontoon_base::backoff::Backoff;
 use sha2::{Digest as _, Sha256};
 
 use super::leaf::Leaf;
 use super::state::{Place, Record, State, WAIT_MAX, id};
-use crate::base::backoff::Backoff;
 
 /// Exponential backoff after failures: the first pause, in seconds.
 const PAUSE: u64 = 60;
@@ -20,18 +20,18 @@ const AGAIN: u64 = 24 * 3600;
 /// What the decision goes by.
 pub(crate) struct Facts<'a> {
     /// Resolver and names of each certificate that is asked for.
-    pub(crate) wanted: &'a BTreeSet<(String, Vec<String>)>,
+    pub wanted: &'a BTreeSet<(String, Vec<String>)>,
     /// What resolvers have got, by resolver and id.
-    pub(crate) held: &'a BTreeMap<Place, Leaf>,
+    pub held: &'a BTreeMap<Place, Leaf>,
     /// Names of certificates that are served and come from elsewhere.
-    pub(crate) others: &'a BTreeSet<String>,
-    pub(crate) state: &'a State,
+    pub others: &'a BTreeSet<String>,
+    pub state: &'a State,
     /// When each is renewed, where the authority has said so.
     pub(crate) advised: &'a BTreeMap<Place, u64>,
     /// Those whose authority has still to say so, since this leader began.
     pub(crate) unadvised: &'a BTreeSet<Place>,
     /// Orders that are being carried out.
-    pub(crate) running: &'a BTreeMap<Place, Vec<String>>,
+    pub running: &'a BTreeMap<Place, Vec<String>>,
     /// How long what nobody asks for is renewed, by resolver; only resolvers that work are here.
     pub(crate) keep_unused: &'a BTreeMap<String, u64>,
     /// Resolvers that can prove wildcards.
@@ -39,20 +39,20 @@ pub(crate) struct Facts<'a> {
     /// The longest lifetime that is counted with, by resolver.
     pub(crate) lifetimes: &'a BTreeMap<String, u64>,
     /// Seconds since 1970.
-    pub(crate) now: u64,
+    pub now: u64,
 }
 
 /// What is to be done.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decision {
     /// To be ordered now, with their names.
-    pub(crate) due: Vec<(Place, Vec<String>)>,
+    pub due: Vec<(Place, Vec<String>)>,
     /// Records that are to be stored otherwise than they are; `None`: removed.
-    pub(crate) records: BTreeMap<Place, Option<Record>>,
+    pub records: BTreeMap<Place, Option<Record>>,
     /// Certificates that have ended and that nobody has asked for in long.
-    pub(crate) ended: Vec<Place>,
+    pub ended: Vec<Place>,
     /// When something changes by itself, in seconds since 1970.
-    pub(crate) next: Option<u64>,
+    pub next: Option<u64>,
 }
 
 impl Decision {

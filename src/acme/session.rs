@@ -13,6 +13,7 @@ use instant_acme::{
     Account, CertificateIdentifier, ChallengeHandle, ExternalAccountKey, Identifier, NewAccount,
     NewOrder, Order, OrderStatus, RetryPolicy,
 };
+use pontoon_config::value::Secret;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -25,7 +26,6 @@ use super::list::{List, Open};
 use super::options::{Acme, Eab};
 use super::rsa::RsaKey;
 use super::state;
-use crate::config::value::Secret;
 
 /// An authority may refuse a nonce at any time (RFC 8555 §6.5). The crate itself tries three times, which is not enough
 /// for pebble, that can be told to refuse every third.
@@ -43,10 +43,9 @@ macro_rules! patiently {
         let mut tries = 0;
         loop {
             tries += 1;
-            match $call.await.map_err($crate::acme::error::Error::from) {
+            match $call.await.map_err($crate::error::Error::from) {
                 Err(error)
-                    if tries < $crate::acme::session::NONCE_TRIES && error.kind() == "badNonce" => {
-                }
+                    if tries < $crate::session::NONCE_TRIES && error.kind() == "badNonce" => {}
                 result => break result,
             }
         }

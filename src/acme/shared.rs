@@ -8,17 +8,17 @@ use super::book::{Book, BookError, Changes};
 use super::challenge::{Challenge, SolveError, Solver};
 use super::state::{Answer, DOCUMENT, Key, encoded};
 
-pub(crate) const HTTP_01: &str = "http-01";
-pub(crate) const TLS_ALPN_01: &str = "tls-alpn-01";
+pub const HTTP_01: &str = "http-01";
+pub const TLS_ALPN_01: &str = "tls-alpn-01";
 
 /// Gives the answer to all peers, and waits until they have it.
-pub(crate) struct Shared {
+pub struct Shared {
     kind: &'static str,
     book: Arc<dyn Book>,
 }
 
 impl Shared {
-    pub(crate) fn new(kind: &'static str, book: Arc<dyn Book>) -> Self {
+    pub fn new(kind: &'static str, book: Arc<dyn Book>) -> Self {
         Self { kind, book }
     }
 

@@ -16,21 +16,20 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
-use pontoon_cluster::{Documents, Entry};
+use pontoon_base::hex;
+use pontoon_config::entry_key::entry_key;
+use pontoon_config::value::{FileOrContent, Secret, is_default};
+use pontoon_state::{Documents, Entry};
+use pontoon_tls::certificate::names_of;
+use pontoon_tls::options::CertificateOptions;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::base::hex;
-use crate::config::entry_key::entry_key;
-use crate::config::value::{FileOrContent, Secret, is_default};
-use crate::tls::certificate::names_of;
-use crate::tls::options::CertificateOptions;
-
 /// The document that holds all but the certificates themselves.
-pub(crate) const DOCUMENT: &str = ".acme";
+pub const DOCUMENT: &str = ".acme";
 /// What follows the resolver's name in the name of the document with its certificates.
 const SUFFIX: &str = ".acme";
 const CERTIFICATES: &str = "tls/certificates";
@@ -38,86 +37,86 @@ const CERTIFICATES: &str = "tls/certificates";
 pub(crate) const WAIT_MAX: u64 = 7 * 24 * 3600;
 
 /// The document with the certificates of a resolver. Its objects are `ID@RESOLVER.acme`.
-pub(crate) fn document_of(resolver: &str) -> String {
+pub fn document_of(resolver: &str) -> String {
     format!("{resolver}{SUFFIX}")
 }
 
 /// An account at an authority.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Account {
+pub struct Account {
     /// Its authority: the URL of the directory.
-    pub(crate) directory: String,
+    pub directory: String,
     /// The account itself, at the authority.
-    pub(crate) url: String,
+    pub url: String,
     /// As it was registered.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(crate) email: String,
+    pub email: String,
     /// In base64: PKCS#8 of a P-256 key, or PKCS#1 of an RSA key that Traefik has made.
-    pub(crate) key: Secret,
+    pub key: Secret,
 }
 
 /// A certificate with its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Issued {
+pub struct Issued {
     /// The main name first.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     /// PEM, the leaf first.
-    pub(crate) chain: String,
+    pub chain: String,
     /// PEM.
-    pub(crate) key: Secret,
+    pub key: Secret,
 }
 
 /// What is stored of one resolver where no cluster is configured, and what can be taken over from Traefik.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Stored {
-    pub(crate) account: Option<Account>,
-    pub(crate) certificates: Vec<Issued>,
+pub struct Stored {
+    pub account: Option<Account>,
+    pub certificates: Vec<Issued>,
 }
 
 /// What is known of a certificate that is wanted or was: its order, failures and renewal. Times are in seconds since
 /// 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Record {
+pub struct Record {
     /// The main name first.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     /// The authority that issued what is there: the URL of its directory.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) directory: String,
+    pub directory: String,
     /// The order that is on its way.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) order: Option<Order>,
+    pub order: Option<Order>,
     /// Failures since the last success.
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) failures: u32,
+    pub failures: u32,
     /// Not before this time is it tried again: [`Record::not_before`] tells whether that can be believed.
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) next_try: u64,
+    pub next_try: u64,
     /// When the last try failed, by the clock of the leader; 0: an earlier release has not noted it.
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) failed_at: u64,
+    pub failed_at: u64,
     /// Why the last try failed.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) last_error: String,
+    pub last_error: String,
     /// After these failures, an authority for tests has accepted the names.
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) rehearsed: bool,
+    pub rehearsed: bool,
     /// When the certificate that is there was issued, by the clock of the leader; 0: not here.
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) issued_at: u64,
+    pub issued_at: u64,
     /// When the certificate that is there is renewed.
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) renew_at: u64,
+    pub renew_at: u64,
     /// Since when no router has asked for it; 0: one does.
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) unused_since: u64,
+    pub unused_since: u64,
 }
 
 impl Record {
     /// Before this time it is not tried again. What a clock that was ahead has stored does not count: it is a failure of
     /// the future, or a pause that is longer than any.
-    pub(crate) fn not_before(&self, now: u64) -> u64 {
+    pub fn not_before(&self, now: u64) -> u64 {
         let is_wrong = self.failed_at > now || self.next_try > now.saturating_add(WAIT_MAX);
         if is_wrong { 0 } else { self.next_try }
     }
@@ -126,36 +125,36 @@ impl Record {
 /// An order, with all that another leader needs to go on with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Order {
+pub struct Order {
     /// Its authority: the URL of the directory.
-    pub(crate) directory: String,
+    pub directory: String,
     /// Empty between the decision to order and the authority's answer.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) url: String,
+    pub url: String,
     /// The key that the certificate will have: PEM.
-    pub(crate) key: Secret,
-    pub(crate) since: u64,
+    pub key: Secret,
+    pub since: u64,
 }
 
 /// What any peer answers to an authority that looks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Answer {
+pub struct Answer {
     /// The name that is proved.
-    pub(crate) name: String,
-    pub(crate) key_authorization: String,
+    pub name: String,
+    pub key_authorization: String,
 }
 
 impl Answer {
     /// SHA-256 of the key authorization.
-    pub(crate) fn digest(&self) -> [u8; 32] {
+    pub fn digest(&self) -> [u8; 32] {
         Sha256::digest(&self.key_authorization).into()
     }
 }
 
 /// Names a certificate in its resolver: the main name, and, where there are others, a digest of all. The order of the
 /// others does not matter.
-pub(crate) fn id(names: &[String]) -> String {
+pub fn id(names: &[String]) -> String {
     let Some((main, others)) = names.split_first() else { return String::new() };
     if others.is_empty() {
         return main.clone();
@@ -168,7 +167,7 @@ pub(crate) fn id(names: &[String]) -> String {
 }
 
 /// Key and value of the entry that serves a certificate which is new here.
-pub(crate) fn certificate_entry(issued: &Issued) -> (String, Bytes) {
+pub fn certificate_entry(issued: &Issued) -> (String, Bytes) {
     (certificate_key(&id(&issued.names)), certificate_value(issued))
 }
 
@@ -188,17 +187,17 @@ pub(crate) fn certificate_key(id: &str) -> String {
 }
 
 /// The entry of `.acme` that asks the leader to renew a certificate now.
-pub(crate) fn renewal_wanted(resolver: &str, id: &str, now: u64) -> (String, Bytes) {
+pub fn renewal_wanted(resolver: &str, id: &str, now: u64) -> (String, Bytes) {
     (Key::Renewal { resolver, id }.to_string(), encoded(&now))
 }
 
 /// JSON, equal for equal values.
-pub(crate) fn encoded(value: &impl Serialize) -> Bytes {
+pub fn encoded(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("these types have text keys and no own failures").into()
 }
 
 /// The key of an entry of `.acme`.
-pub(crate) enum Key<'a> {
+pub enum Key<'a> {
     /// By the URL of the authority's directory.
     Account {
         resolver: &'a str,
@@ -241,23 +240,23 @@ fn joined(kind: &str, within: &str, name: &str) -> String {
 
 /// What `.acme` holds. An entry that cannot be read counts as none: a newer release may have written it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct State {
+pub struct State {
     /// By resolver and digest of the directory.
-    pub(crate) accounts: BTreeMap<Place, Account>,
+    pub accounts: BTreeMap<Place, Account>,
     /// By resolver and id.
-    pub(crate) records: BTreeMap<Place, Record>,
+    pub records: BTreeMap<Place, Record>,
     /// By kind and what they are found by.
-    pub(crate) answers: BTreeMap<Place, Answer>,
+    pub answers: BTreeMap<Place, Answer>,
     /// Renewals that were asked for, by resolver and id, with the time of that.
-    pub(crate) renewals: BTreeMap<Place, u64>,
+    pub renewals: BTreeMap<Place, u64>,
 }
 
 /// The two names in a key of `.acme`.
-pub(crate) type Place = (String, String);
+pub type Place = (String, String);
 
 impl State {
     /// Reads it from all documents.
-    pub(crate) fn of(documents: &Documents) -> Self {
+    pub fn of(documents: &Documents) -> Self {
         let mut state = Self::default();
         let Some(document) = documents.documents.get(DOCUMENT) else { return state };
         for (key, entry) in &document.entries {
@@ -284,7 +283,7 @@ fn put<T: DeserializeOwned>(map: &mut BTreeMap<Place, T>, place: Place, bytes: &
 }
 
 /// What a resolver has got, as it is stored: id, revision and value of each.
-pub(crate) fn entries<'a>(
+pub fn entries<'a>(
     documents: &'a Documents,
     resolver: &str,
 ) -> impl Iterator<Item = (String, &'a Entry)> {
@@ -297,7 +296,7 @@ pub(crate) fn entries<'a>(
 }
 
 /// The certificates that a resolver has got, by id.
-pub(crate) fn issued(documents: &Documents, resolver: &str) -> BTreeMap<String, Issued> {
+pub fn issued(documents: &Documents, resolver: &str) -> BTreeMap<String, Issued> {
     let one = |(id, entry): (String, &Entry)| {
         let issued = Issued::read(&id, &entry.bytes)?;
         Some((id, issued))
@@ -307,7 +306,7 @@ pub(crate) fn issued(documents: &Documents, resolver: &str) -> BTreeMap<String, 
 
 impl Issued {
     /// Reads an entry of a resolver's document; `None` where there is no certificate in it.
-    pub(crate) fn read(id: &str, value: &[u8]) -> Option<Self> {
+    pub fn read(id: &str, value: &[u8]) -> Option<Self> {
         let options: CertificateOptions = serde_json::from_slice(value).ok()?;
         let leaf = CertificateDer::from_pem_slice(options.cert_file.as_str().as_bytes()).ok()?;
         let mut names = names_of(&leaf)?;
@@ -323,7 +322,7 @@ impl Issued {
 mod tests {
     use std::sync::Arc;
 
-    use pontoon_cluster::{Document, Map, Revision};
+    use pontoon_state::{Document, Map, Revision};
 
     use super::*;
 

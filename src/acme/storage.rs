@@ -37,7 +37,7 @@ const P256: &str = "P256";
 
 /// Why the file cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("reading `{path}`: {source}", path = path.display())]
     Read { path: PathBuf, source: std::io::Error },
     #[error("permissions {mode:o} for {path} are too open, please use 600", path = path.display())]
@@ -49,15 +49,15 @@ pub(crate) enum Error {
 }
 
 /// What a file holds, by resolver. Accounts do not say which directory they belong to: it is empty.
-pub(crate) type Resolvers = BTreeMap<String, Stored>;
+pub type Resolvers = BTreeMap<String, Stored>;
 
 /// Reads a file; one that is empty or not there holds nothing. Blocks.
-pub(crate) fn read(path: &Path) -> Result<Resolvers, Error> {
+pub fn read(path: &Path) -> Result<Resolvers, Error> {
     Ok(Content::read(path)?.resolvers())
 }
 
 /// Makes an empty file where there is none, as Traefik does. Blocks.
-pub(crate) fn create(path: &Path) -> Result<(), Error> {
+pub fn create(path: &Path) -> Result<(), Error> {
     let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     match made {
         Err(source) if source.kind() != ErrorKind::AlreadyExists => {
@@ -69,15 +69,15 @@ pub(crate) fn create(path: &Path) -> Result<(), Error> {
 
 /// A certificate that a file has, and that cannot be read.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Unread {
-    pub(crate) resolver: String,
+pub struct Unread {
+    pub resolver: String,
     /// Empty where it has no name.
-    pub(crate) id: String,
-    pub(crate) reason: String,
+    pub id: String,
+    pub reason: String,
 }
 
 /// Reads what a file holds, and says what of it cannot be read.
-pub(crate) fn parse(bytes: &[u8]) -> Result<(Resolvers, Vec<Unread>), serde_json::Error> {
+pub fn parse(bytes: &[u8]) -> Result<(Resolvers, Vec<Unread>), serde_json::Error> {
     let content = Content::parse(bytes)?;
     let alone = content.0.get("Certificates").is_some_and(Value::is_array);
     if alone || content.0.contains_key("DomainsCertificate") {
@@ -90,7 +90,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<(Resolvers, Vec<Unread>), serde_json
 
 /// Puts what resolvers have now in place of what the file has of them; all else in it stays. The file is written whole or
 /// not at all, for its owner only. Blocks until it is on the disk.
-pub(crate) fn write(path: &Path, resolvers: &Resolvers) -> Result<(), Error> {
+pub fn write(path: &Path, resolvers: &Resolvers) -> Result<(), Error> {
     let mut content = Content::read(path)?;
     for (name, stored) in resolvers {
         content.put(name, stored);
@@ -106,7 +106,7 @@ pub(crate) fn write(path: &Path, resolvers: &Resolvers) -> Result<(), Error> {
 }
 
 /// A file with these resolvers and nothing else.
-pub(crate) fn to_bytes(resolvers: &Resolvers) -> Vec<u8> {
+pub fn to_bytes(resolvers: &Resolvers) -> Vec<u8> {
     let mut content = Content::default();
     for (name, stored) in resolvers {
         content.put(name, stored);
@@ -195,7 +195,7 @@ fn is_full(error: &std::io::Error) -> bool {
 }
 
 /// Puts a file in place of the one at `path`, whole or not at all; its owner alone may read it. Blocks until it is on the disk.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+pub fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     let folder = folder.unwrap_or(Path::new("."));
     // Mode 0600 from the start.

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use pontoon_cluster::{Document, Documents, Revision};
+use pontoon_base::clock;
+use pontoon_state::{Document, Documents, Revision};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -21,7 +22,6 @@ use super::order::{Desk, Failure, Job, Outcome};
 use super::resolver::Resolver;
 use super::schedule::{Decision, Facts, decide, pause, share};
 use super::state::{self, DOCUMENT, Issued, Key, Place, Record, State, encoded};
-use crate::base::clock;
 
 /// Orders at the same time.
 const JOBS_MAX: usize = 20;
@@ -43,14 +43,14 @@ const ADVICE_MAX: Duration = Duration::from_hours(24);
 
 /// Orders that have ended, by result.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
-    pub(crate) issued: AtomicU64,
-    pub(crate) renewed: AtomicU64,
-    pub(crate) failed: AtomicU64,
+pub struct Counts {
+    pub issued: AtomicU64,
+    pub renewed: AtomicU64,
+    pub failed: AtomicU64,
 }
 
 /// Orders and renews.
-pub(crate) struct Worker {
+pub struct Worker {
     resolvers: BTreeMap<String, Arc<Resolver>>,
     book: Arc<dyn Book>,
     desk: Desk,
@@ -118,7 +118,7 @@ enum Done {
 type Task<'a> = Pin<Box<dyn Future<Output = Done> + Send + 'a>>;
 
 impl Worker {
-    pub(crate) fn new(resolvers: Vec<Resolver>, book: Arc<dyn Book>, counts: Arc<Counts>) -> Self {
+    pub fn new(resolvers: Vec<Resolver>, book: Arc<dyn Book>, counts: Arc<Counts>) -> Self {
         let of = |value: fn(&Resolver) -> u64| {
             resolvers.iter().map(|one| (one.name.clone(), value(one))).collect()
         };
@@ -138,7 +138,7 @@ impl Worker {
     }
 
     /// Works until `stop`; what is on its way then is left to the next leader.
-    pub(crate) async fn run(&self, stop: CancellationToken) {
+    pub async fn run(&self, stop: CancellationToken) {
         stop.run_until_cancelled(self.work()).await;
     }
 

@@ -11,13 +11,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-
+use pontoon_replica::limits::OnNoQuorum;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::ledger::{Budget, Ledger};
-use crate::replica::limits::OnNoQuorum;
 
 const ACCOUNTS_MAX: usize = 100_000;
 /// Longest wait of a request for a lease.
@@ -42,25 +41,25 @@ pub(crate) enum Refusal {
 
 /// What accounts and the exchange with other peers tell each other.
 #[derive(Default)]
-pub(crate) struct Link {
+pub struct Link {
     /// Peers beside this one.
-    pub(crate) others: AtomicU64,
+    pub others: AtomicU64,
     /// No majority has answered for a while.
     pub(crate) is_isolated: AtomicBool,
-    pub(crate) wanted: Notify,
+    pub wanted: Notify,
     busy: Mutex<Vec<Weak<Account>>>,
 }
 
 #[derive(Default)]
-pub(crate) struct Budgets {
-    pub(crate) link: Arc<Link>,
+pub struct Budgets {
+    pub link: Arc<Link>,
     accounts: Mutex<HashMap<Arc<str>, Arc<Account>>>,
 }
 
 /// A ledger on its way to another peer.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Statement {
-    pub(crate) account: Arc<str>,
+pub struct Statement {
+    pub account: Arc<str>,
     pub(crate) ledger: Ledger,
     /// Requests wait for more than is free: the others give back what they do not use.
     pub(crate) recalls: bool,
@@ -68,7 +67,7 @@ pub(crate) struct Statement {
 
 impl Budgets {
     /// The account of this name, which all peers know it by; `None` while there are too many.
-    pub(crate) fn account(&self, name: &str, budget: Budget) -> Option<Arc<Account>> {
+    pub fn account(&self, name: &str, budget: Budget) -> Option<Arc<Account>> {
         let mut accounts = self.accounts.lock();
         if let Some(known) = accounts.get(name) {
             return Some(known.clone());
@@ -86,12 +85,12 @@ impl Budgets {
         })
     }
 
-    pub(crate) fn all(&self) -> Vec<Arc<Account>> {
+    pub fn all(&self) -> Vec<Arc<Account>> {
         self.accounts.lock().values().cloned().collect()
     }
 
     /// Accounts that other peers have to hear of, or will.
-    pub(crate) fn busy(&self) -> Vec<Arc<Account>> {
+    pub fn busy(&self) -> Vec<Arc<Account>> {
         let listed = std::mem::take(&mut *self.link.busy.lock());
         let stays = |account: &Arc<Account>| {
             let mut state = account.state();
@@ -104,7 +103,7 @@ impl Budgets {
     }
 
     /// Takes in what another peer knows, and gives all that is known here.
-    pub(crate) fn merge(&self, statement: Statement) -> Option<Statement> {
+    pub fn merge(&self, statement: Statement) -> Option<Statement> {
         let Statement { account: name, ledger, recalls } = statement;
         let account = self.account(&name, ledger.budget)?;
         let mut state = account.state();
@@ -140,8 +139,8 @@ impl Budgets {
 }
 
 /// One budget of one source.
-pub(crate) struct Account {
-    pub(crate) name: Arc<str>,
+pub struct Account {
+    pub name: Arc<str>,
     link: Arc<Link>,
     state: Mutex<State>,
     leased: Notify,
@@ -226,7 +225,7 @@ impl Account {
     }
 
     /// Its budget, and how much of it is spent.
-    pub(crate) fn standing(&self) -> (Budget, u64) {
+    pub fn standing(&self) -> (Budget, u64) {
         let ledger = &self.state().ledger;
         (ledger.budget, ledger.used())
     }
@@ -428,7 +427,7 @@ impl Account {
 
 /// Settled with `spent` when it is dropped, however its request ends.
 pub(crate) struct Reservation {
-    pub(crate) account: Arc<Account>,
+    pub account: Arc<Account>,
     amount: u64,
     pub(crate) spent: u64,
     /// What the ledger has of it already.

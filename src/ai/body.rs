@@ -11,16 +11,15 @@ use bytes::Bytes;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use percent_encoding::percent_decode_str;
-use pontoon_ai::json::{self, Members};
-use pontoon_ai::{Call, Failure, Format};
+use pontoon_ai_formats::json::{self, Members};
+use pontoon_ai_formats::{Call, Failure, Format};
+use pontoon_http::{Body, BodyError, ProxyError, Reason, Request, Response};
+use pontoon_observe::Protocol;
+use pontoon_router::ModelReader;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::http::{Body, BodyError, ProxyError, Reason, Request, Response};
-use crate::observe::Protocol;
-use crate::router::ModelReader;
-
 /// What providers take, pictures included.
-pub(crate) const REQUEST_BYTES: usize = 32 << 20;
+pub const REQUEST_BYTES: usize = 32 << 20;
 /// A full batch of embeddings, as numbers.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -110,7 +109,7 @@ pub(crate) async fn of_request(
     Ok(bytes)
 }
 
-pub(crate) async fn call(request: &mut Request, format: Format) -> Result<Call, Failure> {
+pub async fn call(request: &mut Request, format: Format) -> Result<Call, Failure> {
     Call::parse(format, of_request(request, &AI_BYTES_MAX).await?)
 }
 
@@ -148,7 +147,7 @@ pub(crate) async fn may_have_object(request: &mut Request) -> Result<bool, Proxy
 }
 
 /// Gives routing what the matcher `Model` compares.
-pub(crate) const MODEL_READER: ModelReader = ModelReader::new(|request| Box::pin(model(request)));
+pub const MODEL_READER: ModelReader = ModelReader::new(|request| Box::pin(model(request)));
 
 /// Empty if the request names no model.
 async fn model(request: &mut Request) -> Result<String, ProxyError> {
@@ -188,7 +187,7 @@ pub(crate) async fn of_response(response: &mut Response) -> Result<Bytes, Failur
 }
 
 /// Gives an answer another body.
-pub(crate) fn replace(response: &mut Response, body: impl FnOnce(Body) -> Body) {
+pub fn replace(response: &mut Response, body: impl FnOnce(Body) -> Body) {
     response.headers_mut().remove(CONTENT_LENGTH);
     *response.body_mut() = body(std::mem::take(response.body_mut()));
 }
@@ -205,7 +204,7 @@ pub(crate) fn is_stream(response: &Response) -> bool {
 }
 
 /// By its path as servers read it.
-pub(crate) fn format(request: &Request) -> Format {
+pub fn format(request: &Request) -> Format {
     Format::of_path(&percent_decode_str(request.uri().path()).decode_utf8_lossy())
 }
 
@@ -217,7 +216,7 @@ pub(crate) fn dialect(request: &Request) -> Format {
     }
 }
 
-pub(crate) fn answer(media_type: HeaderValue, body: impl Into<Body>) -> Response {
+pub fn answer(media_type: HeaderValue, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     response.headers_mut().insert(CONTENT_TYPE, media_type);
     response
@@ -227,7 +226,7 @@ fn status(failure: &Failure) -> StatusCode {
     StatusCode::from_u16(failure.status).unwrap_or(StatusCode::BAD_GATEWAY)
 }
 
-pub(crate) fn refusal(format: Format, failure: Failure) -> Response {
+pub fn refusal(format: Format, failure: Failure) -> Response {
     let mut response = answer(JSON, failure.body(format).to_string());
     *response.status_mut() = status(&failure);
     response.extensions_mut().insert(Reason(failure.message.into()));

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use ::http::{HeaderMap, HeaderValue};
 use futures_util::future::BoxFuture;
-use pontoon_ai::json::{self, Query};
-use pontoon_ai::{Call, Failure, Format, Progress, Usage};
+use pontoon_ai_formats::json::{self, Query};
+use pontoon_ai_formats::{Call, Failure, Format, Progress, Usage};
+use pontoon_config::value;
 use pontoon_options::options;
+use pontoon_replica::limits::OnNoQuorum;
+use pontoon_service::ai::Price;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::{Account, Budgets, Refusal, Reservation};
 use super::ledger::Budget;
 use super::meter::Meter;
 use super::price::{self, PARTS, whole};
-use crate::config::value;
-use crate::replica::limits::OnNoQuorum;
-use crate::service::ai::Price;
 
 /// Tokens that a stream reserves at a time, at least.
 const STREAM_TOKENS: u64 = 16;
@@ -29,25 +29,25 @@ const RETRY_WAIT_MAX: Duration = Duration::from_mins(1);
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct LimitOptions {
-    pub(crate) limit: f64,
+pub struct LimitOptions {
+    pub limit: f64,
     /// Default: a minute for a bucket, a day for a window.
-    pub(crate) period: Option<value::Duration>,
-    pub(crate) json_query: String,
+    pub period: Option<value::Duration>,
+    pub json_query: String,
 }
 
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(crate) struct LimitsOptions {
+pub struct LimitsOptions {
     #[serde(rename = "inputTokenLimit")]
-    pub(crate) input: Option<LimitOptions>,
+    pub input: Option<LimitOptions>,
     #[serde(rename = "outputTokenLimit")]
-    pub(crate) output: Option<LimitOptions>,
+    pub output: Option<LimitOptions>,
     #[serde(rename = "totalTokenLimit")]
-    pub(crate) total: Option<LimitOptions>,
+    pub total: Option<LimitOptions>,
     #[serde(rename = "costLimit")]
-    pub(crate) cost: Option<LimitOptions>,
+    pub cost: Option<LimitOptions>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl Measure {
             Self::Input => usage.input,
             Self::Output => usage.output,
             Self::Total => usage.total(),
-            Self::Cost => price::cost(&price, usage),
+            Self::Cost => price::cost(price, usage),
         }
     }
 
@@ -78,7 +78,7 @@ impl Measure {
 }
 
 #[derive(Debug)]
-pub(crate) struct Limit {
+pub struct Limit {
     /// What the names of its accounts begin with; see [`Standing`].
     prefix: String,
     /// For refusals.
@@ -90,7 +90,7 @@ pub(crate) struct Limit {
 
 impl LimitsOptions {
     /// `owner` tells its accounts from those of others. A new amount keeps what is spent; a new period begins anew.
-    pub(crate) fn build(&self, owner: &str, refills: bool) -> Result<Vec<Arc<Limit>>, String> {
+    pub fn build(&self, owner: &str, refills: bool) -> Result<Vec<Arc<Limit>>, String> {
         let all = [
             (&self.input, Measure::Input, "input tokens"),
             (&self.output, Measure::Output, "output tokens"),
@@ -165,9 +165,9 @@ impl Limit {
 
 /// Among a request's extensions: what budgets leave for a whole answer.
 #[derive(Clone)]
-pub(crate) struct Ceiling {
+pub struct Ceiling {
     /// For each choice, whatever is configured behind the budget.
-    pub(crate) tokens: u64,
+    pub tokens: u64,
     /// As it came to the first budget.
     pub(crate) original: Call,
 }
@@ -182,28 +182,28 @@ impl Ceiling {
 
 /// Among a response's extensions: the model that was asked for in the place of the client's.
 #[derive(Clone)]
-pub(crate) struct Asked(pub(crate) String);
+pub struct Asked(pub String);
 
-pub(crate) struct Denied {
-    pub(crate) failure: Failure,
-    pub(crate) wait: Duration,
+pub struct Denied {
+    pub failure: Failure,
+    pub wait: Duration,
     pub(crate) is_worth_retry: bool,
 }
 
 /// An account as the API shows it.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub struct Standing {
     pub(crate) owner: String,
-    pub(crate) kind: String,
+    pub kind: String,
     pub(crate) unit: String,
-    pub(crate) period: String,
-    pub(crate) source: String,
-    pub(crate) limit: f64,
-    pub(crate) used: f64,
+    pub period: String,
+    pub source: String,
+    pub limit: f64,
+    pub used: f64,
 }
 
 impl Standing {
-    pub(crate) fn of(account: &Account) -> Self {
+    pub fn of(account: &Account) -> Self {
         let mut words = account.name.splitn(5, '|');
         let [owner, kind, unit, period, source] =
             std::array::from_fn(|_| words.next().unwrap_or_default().to_owned());
@@ -222,9 +222,9 @@ impl Standing {
 }
 
 /// What one call has reserved of each of its limits.
-pub(crate) struct Tab {
+pub struct Tab {
     lines: Vec<(Arc<Limit>, Reservation)>,
-    pub(crate) price: Price,
+    pub price: Price,
     policy: OnNoQuorum,
     /// Tokens of output that all lines cover.
     pub(crate) room: u64,
@@ -233,7 +233,7 @@ pub(crate) struct Tab {
 
 impl Tab {
     /// For a call that hopes for `output` tokens.
-    pub(crate) fn new(price: Price, policy: OnNoQuorum, output: u64) -> Self {
+    pub fn new(price: Price, policy: OnNoQuorum, output: u64) -> Self {
         Self { lines: Vec::new(), price, policy, room: output, drawing: None }
     }
 
@@ -247,7 +247,7 @@ impl Tab {
     }
 
     /// Reserves the prompt, and as much of the output as there is.
-    pub(crate) async fn open(
+    pub async fn open(
         &mut self,
         budgets: &Budgets,
         limits: &[Arc<Limit>],
@@ -310,7 +310,7 @@ impl Tab {
     }
 
     /// The account of tokens that clients are told of.
-    pub(crate) fn account(&self) -> Option<Arc<Account>> {
+    pub fn account(&self) -> Option<Arc<Account>> {
         let tokens = self
             .lines
             .iter()
@@ -329,7 +329,7 @@ fn left(account: &Account) -> u64 {
 pub(crate) fn tell(account: &Account, format: Format, headers: &mut HeaderMap) {
     let (left, seconds) = (left(account), account.reset().as_secs() + 1);
     let ([limit, remaining, reset], time) = if format == Format::Messages {
-        let time = i64::try_from(crate::base::clock::coarse_seconds() + seconds)
+        let time = i64::try_from(pontoon_base::clock::coarse_seconds() + seconds)
             .ok()
             .and_then(|time| jiff::Timestamp::from_second(time).ok());
         let names = [

@@ -3,9 +3,8 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use hashring::HashRing;
+use parking_lot::Mutex;
 use pontoon_cluster::Cluster;
 use tokio::time::Instant;
 
@@ -25,9 +24,9 @@ struct Ring {
 }
 
 #[derive(Default)]
-pub(crate) struct Cache {
+pub struct Cache {
     pub(crate) shard: Mutex<Shard>,
-    pub(crate) cluster: OnceLock<Cluster>,
+    pub cluster: OnceLock<Cluster>,
     ring: Mutex<Option<Ring>>,
 }
 
@@ -77,7 +76,7 @@ impl Cache {
     }
 
     /// The replies of all peers in reach, by their names.
-    pub(crate) async fn ask_all(&self, own_name: &str, question: Question) -> Vec<(String, Reply)> {
+    pub async fn ask_all(&self, own_name: &str, question: Question) -> Vec<(String, Reply)> {
         let bytes = serde_json::to_vec(&question).unwrap_or_default();
         let mut replies = vec![(own_name.to_owned(), self.shard.lock().answer(question))];
         if let Some(cluster) = self.cluster.get() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use pontoon_ai::question::distance;
+use pontoon_ai_formats::question::distance;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -15,36 +15,36 @@ const LISTED_MAX: usize = 500;
 /// What the API shows of an entry: nothing that was asked or answered.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct About {
+pub struct About {
     /// The hash of the tenant and the whole request.
-    pub(crate) id: String,
-    pub(crate) middleware: String,
-    pub(crate) key: String,
-    pub(crate) model: String,
-    pub(crate) bytes: usize,
+    pub id: String,
+    pub middleware: String,
+    pub key: String,
+    pub model: String,
+    pub bytes: usize,
     pub(crate) hits: u64,
     pub(crate) age_seconds: u64,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Entry {
-    pub(crate) about: About,
+pub struct Entry {
+    pub about: About,
     /// The hash of the tenant and of all that must be equal: vectors are compared only within it.
     pub(crate) scope: String,
     /// Empty for an answer to this very request alone.
     pub(crate) vector: Vec<f32>,
     pub(crate) ttl: Option<Duration>,
     pub(crate) media_type: String,
-    pub(crate) body: String,
+    pub body: String,
 }
 
 /// Which entries; what is `None` may be anything.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Filter {
-    pub(crate) id: Option<String>,
-    pub(crate) middleware: Option<String>,
-    pub(crate) key: Option<String>,
-    pub(crate) model: Option<String>,
+pub struct Filter {
+    pub id: Option<String>,
+    pub middleware: Option<String>,
+    pub key: Option<String>,
+    pub model: Option<String>,
 }
 
 impl Filter {
@@ -60,7 +60,7 @@ impl Filter {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Question {
+pub enum Question {
     Find { scope: String, id: String, vector: Vec<f32>, distance_max: f32 },
     Put(Box<Entry>),
     List(Filter),
@@ -68,19 +68,19 @@ pub(crate) enum Question {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Hit {
-    pub(crate) id: String,
+pub struct Hit {
+    pub id: String,
     pub(crate) distance: f32,
     pub(crate) media_type: String,
-    pub(crate) body: String,
+    pub body: String,
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Reply {
-    pub(crate) hit: Option<Hit>,
+pub struct Reply {
+    pub hit: Option<Hit>,
     /// The most recently used of those that are counted.
-    pub(crate) entries: Vec<About>,
-    pub(crate) count: usize,
+    pub entries: Vec<About>,
+    pub count: usize,
 }
 
 struct Stored {
@@ -99,7 +99,7 @@ impl Stored {
 }
 
 #[derive(Default)]
-pub(crate) struct Shard {
+pub struct Shard {
     /// By the turn in which they were last used.
     entries: BTreeMap<u64, Stored>,
     scopes: HashMap<String, Vec<u64>>,
@@ -108,7 +108,7 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    pub(crate) fn answer(&mut self, question: Question) -> Reply {
+    pub fn answer(&mut self, question: Question) -> Reply {
         let (mut reply, now) = (Reply::default(), Instant::now());
         match question {
             Question::Find { scope, id, vector, distance_max } => {

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
+use pontoon_http::Exchange;
 use serde_json::Value;
-
-use crate::http::Exchange;
 
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct Caller {
-    pub(crate) key: Option<Arc<str>>,
+    pub key: Option<Arc<str>>,
     /// The hash of the key: a name may be given again, to somebody else.
     pub(crate) key_sha256: Option<[u8; 32]>,
     pub(crate) claims: Option<Arc<Value>>,

@@ -1,11 +1,10 @@
 //! Credentials among the gateway's options: where they stand, and how the API shows them.
 
-use pontoon_ai::json;
+use pontoon_ai_formats::json;
+use pontoon_base::hex;
+use pontoon_middleware::plugin::hub_names;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-
-use crate::base::hex;
-use crate::middleware::plugin::hub_names;
 
 const SECRETS: [&str; 7] =
     ["token", "apiKey", "headers", "signingSecret", "secretValues", "password", "jwksFile"];
@@ -49,7 +48,7 @@ pub(crate) fn token<'a>(token: &'a str, file: &str, variable: &str) -> Result<&'
 }
 
 /// Shows `visit` each credential in the member `kind` of a service or a middleware.
-pub(crate) fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
+pub fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
     fn walk(value: &mut Value, is_secret: bool, visit: &mut dyn FnMut(&mut Value)) {
         match value {
             Value::Array(items) => items.iter_mut().for_each(|item| walk(item, is_secret, visit)),
@@ -85,17 +84,17 @@ pub(crate) fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut V
 }
 
 /// Shows `visit` each credential of a service or a middleware.
-pub(crate) fn each_in(object: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
+pub fn each_in(object: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
     for (kind, options) in object.as_object_mut().into_iter().flatten() {
         each(kind, options, visit);
     }
 }
 
 /// What stands for a credential in a document that is read, and keeps it when the document is written back.
-pub(crate) fn placeholder(credential: &Value) -> Value {
+pub fn placeholder(credential: &Value) -> Value {
     format!("{PLACEHOLDER}{:.8}", hex::lower(&Sha256::digest(credential.to_string()))).into()
 }
 
-pub(crate) fn has_placeholder(text: &str) -> bool {
+pub fn has_placeholder(text: &str) -> bool {
     text.contains(PLACEHOLDER)
 }

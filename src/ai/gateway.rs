@@ -8,10 +8,10 @@ use super::targets::Targets;
 
 /// All of it is empty until something uses it. `control::ai` keeps it in line with the other peers.
 #[derive(Default)]
-pub(crate) struct Gateway {
-    pub(crate) budgets: Budgets,
-    pub(crate) cache: Cache,
-    pub(crate) keys: arc_swap::ArcSwap<Keys>,
-    pub(crate) statistics: Statistics,
-    pub(crate) targets: Targets,
+pub struct Gateway {
+    pub budgets: Budgets,
+    pub cache: Cache,
+    pub keys: arc_swap::ArcSwap<Keys>,
+    pub statistics: Statistics,
+    pub targets: Targets,
 }

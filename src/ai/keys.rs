@@ -9,34 +9,34 @@ use serde::{Deserialize, Serialize};
 use super::budget::{Limit, LimitsOptions};
 
 /// Of keys and middlewares that name none.
-pub(crate) const GROUP: &str = "default";
+pub const GROUP: &str = "default";
 
 /// A key as it is configured, or stored in the log.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct KeyOptions {
-    pub(crate) name: String,
-    pub(crate) sha256: String,
-    pub(crate) group: String,
-    pub(crate) rate_limit: LimitsOptions,
-    pub(crate) quota: LimitsOptions,
-    pub(crate) created: String,
-    pub(crate) by: String,
+pub struct KeyOptions {
+    pub name: String,
+    pub sha256: String,
+    pub group: String,
+    pub rate_limit: LimitsOptions,
+    pub quota: LimitsOptions,
+    pub created: String,
+    pub by: String,
 }
 
-pub(crate) struct Key {
-    pub(crate) name: Arc<str>,
-    pub(crate) group: String,
-    pub(crate) limits: Vec<Arc<Limit>>,
+pub struct Key {
+    pub name: Arc<str>,
+    pub group: String,
+    pub limits: Vec<Arc<Limit>>,
 }
 
 /// By their hashes, in lower-case hex.
-pub(crate) type Keys = HashMap<String, Arc<Key>>;
+pub type Keys = HashMap<String, Arc<Key>>;
 
 impl KeyOptions {
     /// `owner` is who has the key: a middleware, or the cluster.
-    pub(crate) fn build(&self, owner: &str) -> Result<(String, Arc<Key>), String> {
+    pub fn build(&self, owner: &str) -> Result<(String, Arc<Key>), String> {
         let is_plain = |letter: char| letter.is_alphanumeric() || "-_.@".contains(letter);
         if !self.name.starts_with(char::is_alphanumeric)
             || self.name.len() > 64

@@ -12,8 +12,8 @@ const SLOTS: u64 = 60;
 const ROWS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Budget {
-    pub(crate) limit: u64,
+pub struct Budget {
+    pub limit: u64,
     pub(crate) period_ms: u64,
     /// A token bucket that fills within the period; otherwise a sliding window.
     pub(crate) refills: bool,
@@ -32,7 +32,7 @@ struct Row {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Ledger {
-    pub(crate) budget: Budget,
+    pub budget: Budget,
     /// A majority has seen it: it is neither new nor from a checkpoint.
     pub(crate) is_confirmed: bool,
     /// Age and amount of what still counts, oldest first. A bucket has one, which drains.

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
-use pontoon_ai::{Answer, Call, Failure, Format, Progress, Relay, Stop, Usage};
+use pontoon_ai_formats::{Answer, Call, Failure, Format, Progress, Relay, Stop, Usage};
+use pontoon_base::clock;
+use pontoon_base::timer::Timer;
+use pontoon_http::{Body, BodyError, Response};
+use pontoon_service::ai::Price;
 
 use super::body;
-use crate::base::clock;
-use crate::base::timer::Timer;
-use crate::http::{Body, BodyError, Response};
-use crate::service::ai::Price;
 
 /// Events without output that are held back, so that another target can still take over.
 const OPENING_BYTES_MAX: usize = 256 << 10;

@@ -17,17 +17,17 @@ mod strip_credentials;
 
 use std::sync::Arc;
 
-use pontoon_ai::Format;
+use pontoon_ai_formats::Format;
+use pontoon_middleware::plugin::config::typed;
+use pontoon_middleware::plugin::{Builder, hub_names};
+use pontoon_middleware::{BuildContext, BuildError, Shared};
 use serde_json::Value;
 
 use self::step::Context;
-use crate::ai::gateway::Gateway;
-use crate::middleware::plugin::config::typed;
-use crate::middleware::plugin::{Builder, hub_names};
-use crate::middleware::{BuildContext, BuildError, Shared};
+use crate::gateway::Gateway;
 
 /// Builds the middlewares of one gateway.
-pub(crate) struct Middlewares(pub(crate) Arc<Gateway>);
+pub struct Middlewares(pub Arc<Gateway>);
 
 impl Builder for Middlewares {
     fn names(&self) -> Vec<String> {

@@ -1,8 +1,7 @@
 //! What tokens cost.
 
-use pontoon_ai::Usage;
-
-use crate::service::ai::Price;
+use pontoon_ai_formats::Usage;
+use pontoon_service::ai::Price;
 
 /// Money is counted in billionths of its unit.
 pub(crate) const PARTS: f64 = 1e9;

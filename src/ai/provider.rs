@@ -6,12 +6,12 @@ use std::sync::Arc;
 use ::http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use bytes::Bytes;
-use pontoon_ai::{Failure, Format};
+use pontoon_ai_formats::{Failure, Format};
+use pontoon_config::value::Secret;
+use pontoon_service::ai::Provider;
+use pontoon_upstream::{Server, Transport};
 
 use super::body::JSON;
-use crate::config::value::Secret;
-use crate::service::ai::Provider;
-use crate::upstream::{Server, Transport};
 
 pub(crate) const ANTHROPIC_VERSION: &str = "2023-06-01";
 
@@ -50,8 +50,8 @@ pub(crate) fn server_format(provider: Provider, client: Format) -> Format {
 
 /// The API of one provider, with our credentials.
 pub(crate) struct Endpoint {
-    pub(crate) provider: Provider,
-    pub(crate) server: Server,
+    pub provider: Provider,
+    pub server: Server,
     path: String,
     /// With its `?`.
     query: String,
@@ -60,10 +60,10 @@ pub(crate) struct Endpoint {
 
 /// What is asked of an endpoint.
 pub(crate) struct Operation<'a> {
-    pub(crate) client: Format,
-    pub(crate) server: Format,
-    pub(crate) model: &'a str,
-    pub(crate) streams: bool,
+    pub client: Format,
+    pub server: Format,
+    pub model: &'a str,
+    pub streams: bool,
 }
 
 /// Headers of options; their values may be credentials.

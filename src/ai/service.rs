@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use ::http::Method;
 use percent_encoding::percent_decode_str;
-use pontoon_ai::{Call, Cause, Failure, Format};
+use pontoon_ai_formats::{Call, Cause, Failure, Format};
+use pontoon_base::backoff::Backoff;
+use pontoon_base::wildcard;
+use pontoon_http::{Answering, Handler, Request, Response, pinned};
+use pontoon_service::ai;
+use pontoon_service::ai::Fallback;
+use pontoon_service::{BuildError, Lookup, Service};
 use serde_json::{Value, json};
 
 use self::target::{Setback, Target};
-use crate::ai::body;
-use crate::ai::gateway::Gateway;
-use crate::ai::telemetry::Origin;
-use crate::base::backoff::Backoff;
-use crate::base::wildcard;
-use crate::http::{Answering, Handler, Request, Response, pinned};
-use crate::service::ai;
-use crate::service::ai::Fallback;
-use crate::service::{BuildError, Lookup, Service};
+use crate::body;
+use crate::gateway::Gateway;
+use crate::telemetry::Origin;
 
 const RETRIES_MAX: u8 = 10;
 /// Before the first further round; it doubles.
@@ -30,7 +30,7 @@ const BACKOFF: Duration = Duration::from_millis(200);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Builds the services of one gateway.
-pub(crate) struct Services(pub(crate) Arc<Gateway>);
+pub struct Services(pub Arc<Gateway>);
 
 impl ai::Builder for Services {
     fn build(

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::Uri;
-use pontoon_ai::Usage;
+use pontoon_ai_formats::Usage;
+use pontoon_base::cores::PerCore;
+use pontoon_observe::family::{Durations, Family, Label, Point, Value, sorted};
 use serde::{Deserialize, Serialize};
 
 use super::price::PARTS;
-use crate::base::cores::PerCore;
-use crate::observe::family::{Durations, Family, Label, Point, Value, sorted};
 
 /// Series of one core. Clients choose names of models, so further ones count as `other`.
 const SERIES_MAX: usize = 2000;
@@ -21,7 +21,7 @@ const SECONDS: Scale = [0.01, 2.0];
 const TOKENS: Scale = [1.0, 4.0];
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// A model was asked.
     #[default]
     Call,
@@ -33,27 +33,27 @@ pub(crate) enum Kind {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Labels {
-    pub(crate) kind: Kind,
-    pub(crate) operation: &'static str,
-    pub(crate) provider: &'static str,
+pub struct Labels {
+    pub kind: Kind,
+    pub operation: &'static str,
+    pub provider: &'static str,
     /// What the client has asked for; of MCP, its method.
-    pub(crate) model: String,
+    pub model: String,
     pub(crate) response_model: String,
     /// The target, or the middleware.
-    pub(crate) target: Arc<str>,
-    pub(crate) url: Arc<str>,
-    pub(crate) key: Arc<str>,
+    pub target: Arc<str>,
+    pub url: Arc<str>,
+    pub key: Arc<str>,
     /// The type of an error, the status of a cache, the reason of a guard.
-    pub(crate) outcome: String,
+    pub outcome: String,
 }
 
 #[derive(Default)]
-pub(crate) struct Sample {
+pub struct Sample {
     pub(crate) duration: Duration,
     pub(crate) first_token: Option<Duration>,
-    pub(crate) usage: Option<Usage>,
-    pub(crate) cost: u64,
+    pub usage: Option<Usage>,
+    pub cost: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -98,7 +98,7 @@ struct Series {
     cost: f64,
 }
 
-pub(crate) struct Statistics(PerCore<HashMap<Labels, Box<Series>>>);
+pub struct Statistics(PerCore<HashMap<Labels, Box<Series>>>);
 
 impl Default for Statistics {
     fn default() -> Self {
@@ -108,7 +108,7 @@ impl Default for Statistics {
 
 /// Sums by `models`, `keys` and `targets`, then by name, then by what is counted.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Summary(pub(crate) BTreeMap<String, BTreeMap<String, BTreeMap<String, f64>>>);
+pub struct Summary(pub BTreeMap<String, BTreeMap<String, BTreeMap<String, f64>>>);
 
 impl Summary {
     fn add<'a>(&mut self, table: &str, name: &str, figures: impl Iterator<Item = (&'a str, f64)>) {
@@ -118,7 +118,7 @@ impl Summary {
         }
     }
 
-    pub(crate) fn merge(&mut self, other: &Self) {
+    pub fn merge(&mut self, other: &Self) {
         for (table, rows) in &other.0 {
             for (name, figures) in rows {
                 self.add(
@@ -132,7 +132,7 @@ impl Summary {
 }
 
 impl Statistics {
-    pub(crate) fn count(&self, mut labels: Labels, sample: &Sample) {
+    pub fn count(&self, mut labels: Labels, sample: &Sample) {
         for text in [&mut labels.model, &mut labels.response_model, &mut labels.outcome] {
             text.truncate(text.floor_char_boundary(128));
         }
@@ -168,7 +168,7 @@ impl Statistics {
         all
     }
 
-    pub(crate) fn summary(&self) -> Summary {
+    pub fn summary(&self) -> Summary {
         let mut summary = Summary::default();
         for (labels, series) in self.all() {
             let count = series.duration.count as f64;
@@ -199,7 +199,7 @@ impl Statistics {
         summary
     }
 
-    pub(crate) fn families(&self) -> Vec<Family> {
+    pub fn families(&self) -> Vec<Family> {
         let mut all = Families::default();
         for (labels, series) in self.all() {
             let count = Value::Counter(series.duration.count as f64);

@@ -6,11 +6,11 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
-use pontoon_ai::Failure;
-use pontoon_ai::sse::Splitter;
+use pontoon_ai_formats::Failure;
+use pontoon_ai_formats::sse::Splitter;
+use pontoon_http::{Body, BodyError, Response};
 
 use super::body;
-use crate::http::{Body, BodyError, Response};
 
 /// `Break` ends the stream, and with it the server's.
 pub(crate) type Flow = ControlFlow<()>;

@@ -6,33 +6,32 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
+use pontoon_base::cores::is_sweep_due;
+use pontoon_base::wildcard;
+use pontoon_service::ai::Price;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::price;
-use crate::base::cores::is_sweep_due;
-use crate::base::wildcard;
-use crate::service::ai::Price;
 
 /// However long a provider asks to be left alone.
 const REST_MAX: Duration = Duration::from_mins(10);
 
 /// What is told of a target.
 #[derive(Debug, Default)]
-pub(crate) struct Profile {
+pub struct Profile {
     /// `SERVICE/TARGET`
-    pub(crate) id: Arc<str>,
+    pub id: Arc<str>,
     /// What clients ask for; it may have `*`.
-    pub(crate) model: String,
+    pub model: String,
     /// `gen_ai.provider.name`
-    pub(crate) provider: &'static str,
-    pub(crate) url: Arc<str>,
-    pub(crate) price: Option<Price>,
+    pub provider: &'static str,
+    pub url: Arc<str>,
+    pub price: Option<Price>,
 }
 
 #[derive(Default)]
-pub(crate) struct Targets {
+pub struct Targets {
     /// Plans hold them.
     profiles: Mutex<Vec<Weak<Profile>>>,
     rests: Mutex<BTreeMap<Arc<str>, Instant>>,
@@ -43,7 +42,7 @@ pub(crate) struct Targets {
 }
 
 impl Targets {
-    pub(crate) fn add(&self, profile: Profile) -> Arc<Profile> {
+    pub fn add(&self, profile: Profile) -> Arc<Profile> {
         let (mut profiles, profile) = (self.profiles.lock(), Arc::new(profile));
         if is_sweep_due(profiles.len()) {
             profiles.retain(|known| known.strong_count() > 0);
@@ -52,7 +51,7 @@ impl Targets {
         profile
     }
 
-    pub(crate) fn all(&self) -> Vec<Arc<Profile>> {
+    pub fn all(&self) -> Vec<Arc<Profile>> {
         self.profiles.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
@@ -66,7 +65,7 @@ impl Targets {
     }
 
     /// True where the target did not rest before.
-    pub(crate) fn rest(&self, id: Arc<str>, time: Duration) -> bool {
+    pub fn rest(&self, id: Arc<str>, time: Duration) -> bool {
         let (mut rests, now) = (self.rests.lock(), Instant::now());
         self.has_rests.store(true, Relaxed);
         let until = rests.entry(id).or_insert(now);
@@ -74,7 +73,7 @@ impl Targets {
     }
 
     /// Those that rest, and for how much longer.
-    pub(crate) fn resting(&self) -> BTreeMap<Arc<str>, Duration> {
+    pub fn resting(&self) -> BTreeMap<Arc<str>, Duration> {
         if !self.has_rests.load(Relaxed) {
             return BTreeMap::new();
         }

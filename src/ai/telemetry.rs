@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use pontoon_ai::{Call, Failure, Progress};
+use pontoon_ai_formats::{Call, Failure, Progress};
+use pontoon_http::{Exchange, Request};
+use pontoon_observe::trace::InSpan as _;
+use pontoon_observe::trace::{Context, Kind, Span};
+use pontoon_service::ai::Price;
 use tokio::time::Instant;
 
 use super::caller::Caller;
@@ -11,14 +15,10 @@ use super::meter::Meter;
 use super::price;
 use super::statistics::{Labels, Sample, server};
 use super::targets::Profile;
-use crate::http::{Exchange, Request};
-use crate::observe::trace::InSpan as _;
-use crate::observe::trace::{Context, Kind, Span};
-use crate::service::ai::Price;
 
 /// The request that a call is made for, without its body.
 pub(crate) struct Origin<'a> {
-    pub(crate) headers: &'a ::http::HeaderMap,
+    pub headers: &'a ::http::HeaderMap,
     pub(crate) exchange: &'a Arc<Exchange>,
     span: Option<&'a Context>,
 }
@@ -31,7 +31,7 @@ impl<'a> Origin<'a> {
 
 /// Told when it is dropped: without an end, its client has gone.
 pub(crate) struct Report {
-    pub(crate) gateway: Arc<Gateway>,
+    pub gateway: Arc<Gateway>,
     /// `None` once another one tells of this call.
     pub(crate) labels: Option<Labels>,
     pub(crate) span: Option<Box<Span>>,

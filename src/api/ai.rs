@@ -1,8 +1,16 @@
 //! `/api/ai`: what the AI gateway does on all peers, its keys, and its cache.
 
 use http::{HeaderValue, StatusCode, header};
-use pontoon_ai::json::set;
+use pontoon_ai::budget::Standing;
+use pontoon_ai::cache_shard::{Filter, Question};
+use pontoon_ai::gateway::Gateway;
+use pontoon_ai::keys::KeyOptions;
+use pontoon_ai::peers::{KEY_OWNER, KEYS, keys, summary};
+use pontoon_ai_formats::json::set;
+use pontoon_base::{clock, hex};
 use pontoon_cluster::{Expected, PatchDocument, Reply};
+use pontoon_config::decode;
+use pontoon_http::Response;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -10,14 +18,6 @@ use super::list::Query;
 use super::parts::{Asked, Head, Inner};
 use super::problem::Problem;
 use super::{answer, certificates};
-use crate::ai::budget::Standing;
-use crate::ai::cache_shard::{Filter, Question};
-use crate::ai::gateway::Gateway;
-use crate::ai::keys::KeyOptions;
-use crate::ai::peers::{KEY_OWNER, KEYS, keys, summary};
-use crate::base::{clock, hex};
-use crate::config::decode;
-use crate::http::Response;
 
 /// Accounts that are shown: those nearest to their limits.
 const STANDINGS_MAX: usize = 100;

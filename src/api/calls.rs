@@ -10,6 +10,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::diagnosis::{self, cache::Diagnosis};
@@ -18,7 +19,6 @@ use super::parts::{Asked, Head, Inner, Parts, broken};
 use super::problem::Problem;
 use super::route::Row;
 use super::tokens::{self, Tokens};
-use crate::http::{Body, Handler, ProxyError, Request, Response};
 
 /// Longest wait for a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,15 +32,15 @@ const WATCHES_MAX: usize = 64;
 
 /// Answers the calls. Clones share everything.
 #[derive(Clone)]
-pub(crate) struct Calls(Arc<Inner>);
+pub struct Calls(Arc<Inner>);
 
 /// Marks a request of the user that this process runs as, or of root: it may read without a token.
 #[derive(Clone, Copy)]
-pub(crate) struct Owner;
+pub struct Owner;
 
 /// Why the calls cannot be offered.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("api.tokenFile")]
     Tokens(#[source] tokens::Error),
     #[error("api.writable needs api.tokenFile: `pontoon token NAME` makes a token")]
@@ -48,12 +48,12 @@ pub(crate) enum Error {
 }
 
 /// Why a token file cannot be used.
-pub(crate) fn check_tokens(path: &Path) -> Result<(), Error> {
+pub fn check_tokens(path: &Path) -> Result<(), Error> {
     tokens::check_file(path).map_err(Error::Tokens)
 }
 
 impl Calls {
-    pub(crate) fn new(parts: Parts) -> Result<Self, Error> {
+    pub fn new(parts: Parts) -> Result<Self, Error> {
         let tokens = parts.token_file.as_deref().map(Tokens::open);
         let tokens = tokens.transpose().map_err(Error::Tokens)?;
         if parts.writable && tokens.is_none() {

@@ -6,16 +6,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pontoon_acme::state::{Place, Record, State};
+use pontoon_base::hex;
+use pontoon_tls::Pair;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 use x509_parser::public_key::PublicKey;
-
-use crate::acme::state::{Place, Record, State};
-use crate::base::hex;
-use crate::tls::Pair;
 
 /// Less than this many seconds before its end a certificate is a warning: 30 days. Of one that lives shorter than four times
 /// that, it is the last quarter: whoever renews has begun to by then.
@@ -42,7 +41,7 @@ pub(super) fn life_left(one: &Value) -> i64 {
 
 /// Seconds since 1970.
 pub(super) fn now() -> i64 {
-    i64::try_from(crate::base::clock::now().as_secs()).unwrap_or(i64::MAX)
+    i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or(i64::MAX)
 }
 
 pub(super) fn all(pairs: &[Arc<Pair>]) -> Vec<Value> {

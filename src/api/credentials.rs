@@ -1,10 +1,10 @@
 //! Credentials of the AI gateway can be written and not read: a document has placeholders for them, which a write may hand back.
 
+use pontoon_ai::credentials::{each_in, has_placeholder, placeholder};
 use serde_json::Value;
 
 use super::document::{Stored, Wanted, path_of};
 use super::problem::{Mistake, Problem};
-use crate::ai::credentials::{each_in, has_placeholder, placeholder};
 
 pub(super) fn hide_in_object(object: &mut Value) {
     each_in(object, &mut |credential| *credential = placeholder(credential));

@@ -10,12 +10,12 @@ use std::sync::OnceLock;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+use pontoon_base::hex;
+use pontoon_http::accept_encoding::takes_gzip;
+use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use sha2::{Digest as _, Sha256};
 
 use super::support;
-use crate::base::hex;
-use crate::http::accept_encoding::takes_gzip;
-use crate::http::{Body, Handler, ProxyError, Request, Response};
 
 /// All that the page may load is beside it.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -126,7 +126,7 @@ impl File {
 }
 
 /// `dashboard@internal`: what is in front has taken `/dashboard` off the path.
-pub(crate) struct Dashboard;
+pub struct Dashboard;
 
 #[async_trait]
 impl Handler for Dashboard {
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn the_table_has_all_files_and_each_is_loaded() {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/api/dashboard");
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/dashboard");
         let entries = walkdir::WalkDir::new(folder).into_iter().map(Result::unwrap);
         let there: BTreeSet<String> = entries
             .filter(|entry| entry.file_type().is_file())

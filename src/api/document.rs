@@ -7,13 +7,13 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use pontoon_cluster::{Entry, Map as Entries};
+use pontoon_config::decode::nearest;
+use pontoon_config::entry_key::entry_key;
+use pontoon_config::node::{self, Document, Format, Node};
+use pontoon_dynamic::{Configuration, for_all_kinds};
 use serde_json::{Map, Value, json};
 
 use super::problem::{Mistake, Problem};
-use crate::config::decode::nearest;
-use crate::config::entry_key::entry_key;
-use crate::config::node::{self, Document, Format, Node};
-use crate::dynamic::{Configuration, for_all_kinds};
 
 /// Entries by key, as the log holds them.
 pub(crate) type Stored = Entries<Arc<str>, Entry>;
@@ -23,7 +23,7 @@ pub(crate) type Wanted = BTreeMap<String, Bytes>;
 macro_rules! kinds {
     ($($place:literal $section:ident.$field:ident $source:ident: $options:ty;)*) => {
         /// Kinds of objects that have a path of their own.
-        pub(crate) const OBJECT_KINDS: &[&str] = &[$($place,)* "tls/certificates"];
+        pub const OBJECT_KINDS: &[&str] = &[$($place,)* "tls/certificates"];
     };
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct Object {
     kind: String,
     name: String,
     /// Its key in the document.
-    pub(crate) key: String,
+    pub key: String,
 }
 
 /// What is written.
@@ -99,7 +99,7 @@ fn map(key: &str, node: Node) -> Node {
     Node::new(node::Value::Map(vec![entry]), position)
 }
 
-fn mistakes(errors: Vec<crate::config::decode::Error>) -> Problem {
+fn mistakes(errors: Vec<pontoon_config::decode::Error>) -> Problem {
     Problem::invalid(&errors.into_iter().map(Mistake::from).collect::<Vec<_>>())
 }
 
@@ -294,8 +294,8 @@ pub(crate) fn keep_names(wanted: Wanted, stored: &Stored) -> Wanted {
 /// What a write would change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Difference {
-    pub(crate) set: Wanted,
-    pub(crate) created: BTreeSet<String>,
+    pub set: Wanted,
+    pub created: BTreeSet<String>,
     pub(crate) deleted: Vec<String>,
 }
 

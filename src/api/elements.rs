@@ -5,16 +5,18 @@
 
 use std::sync::Arc;
 
+use pontoon_compile::source::{qualify, split};
+use pontoon_compile::{
+    ObjectReport, Report, RouterReport, ServiceReport, StreamServiceReport, Streams,
+};
+use pontoon_middleware as middleware;
+use pontoon_service::{ServerStatus, State, cookie_name};
+use pontoon_tcp as tcp;
+use pontoon_udp as udp;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::support::HIDDEN;
-use crate::compile::source::{qualify, split};
-use crate::compile::{
-    ObjectReport, Report, RouterReport, ServiceReport, StreamServiceReport, Streams,
-};
-use crate::service::{ServerStatus, State, cookie_name};
-use crate::{middleware, tcp, udp};
 
 type Fields = Map<String, Value>;
 
@@ -147,7 +149,7 @@ fn raw_object<O: Serialize>(report: &ObjectReport<O>) -> Fields {
     let mut fields = fields(&*report.options);
     hide_files(&mut fields);
     for (kind, options) in &mut fields {
-        crate::ai::credentials::each(kind, options, &mut |credential| *credential = HIDDEN.into());
+        pontoon_ai::credentials::each(kind, options, &mut |credential| *credential = HIDDEN.into());
     }
     fields.insert("status".to_owned(), json!(report.status));
     if !report.used_by.is_empty() {

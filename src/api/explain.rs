@@ -3,19 +3,19 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use pontoon_compile::explain::{Explanation, Question, explain};
+use pontoon_compile::{Compiled, Settings};
+use pontoon_router::{Late, Target};
 use serde_json::{Value, json};
 
 use super::flow::{Addresses, Flow};
-use crate::compile::explain::{Explanation, Question, explain};
-use crate::compile::{Compiled, Settings};
-use crate::router::{Late, Target};
 
 /// Most headers of a request that is asked about.
 const HEADERS_MAX: usize = 100;
 
 /// A request that is only asked about.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub struct Asked {
     method: Method,
     uri: Uri,
     headers: HeaderMap,
@@ -27,7 +27,7 @@ pub(crate) struct Asked {
 impl Asked {
     /// `headers` are `Name: value`. The host is that of the URL, unless one of them says another. A URL without scheme
     /// is one with `http://`, as for curl.
-    pub(crate) fn new(
+    pub fn new(
         method: &str,
         url: &str,
         headers: &[&str],
@@ -63,7 +63,7 @@ impl Asked {
         if !map.contains_key(header::HOST)
             && let Some(authority) = uri.authority()
         {
-            let host = crate::http::url::host_of(authority.as_str());
+            let host = pontoon_http::url::host_of(authority.as_str());
             let host = HeaderValue::from_str(host).map_err(|error| error.to_string())?;
             map.insert(header::HOST, host);
         }
@@ -71,12 +71,13 @@ impl Asked {
     }
 
     /// With the model that its body names, for the matcher `Model`.
-    pub(crate) fn with_model(self, model: Option<&str>) -> Self {
+    #[must_use]
+    pub fn with_model(self, model: Option<&str>) -> Self {
         Self { model: model.map(str::to_owned), ..self }
     }
 
     /// The answer, for the plan in force or one that was only compiled.
-    pub(crate) fn answer(
+    pub fn answer(
         &self,
         compiled: &Compiled,
         settings: &Settings,

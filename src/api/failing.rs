@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_cluster::Question;
+use pontoon_control::follow::View;
 
 use super::items::Kind;
 use super::parts::Parts;
-use crate::control::follow::View;
 
 /// Of questions to other peers: the name of a service there, a JSON list of its failing servers back.
 const TOPIC: &str = "failing-servers";

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pontoon_compile::explain::{Explanation, Middleware, Server, Service, Way};
+use pontoon_compile::source::qualify;
+use pontoon_compile::{Compiled, Report};
+use pontoon_service::ServerStatus;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::certificates::instant;
 use super::items::{Item, Kind};
-use crate::compile::explain::{Explanation, Middleware, Server, Service, Way};
-use crate::compile::source::qualify;
-use crate::compile::{Compiled, Report};
-use crate::service::ServerStatus;
 
 /// Most servers of a service, and most parts of one, that are shown.
 const SHOWN_MAX: usize = 8;
@@ -19,7 +19,7 @@ const SHOWN_MAX: usize = 8;
 const DEPTH_MAX: usize = 4;
 
 /// Where entry points listen, as it is configured, by name.
-pub(crate) type Addresses = Arc<BTreeMap<String, String>>;
+pub type Addresses = Arc<BTreeMap<String, String>>;
 
 /// The way of one request.
 #[derive(Serialize)]

@@ -60,8 +60,8 @@ mod tests {
     use http::HeaderMap;
 
     use super::*;
-    use crate::api::document::Object;
-    use crate::api::list::Query;
+    use crate::document::Object;
+    use crate::list::Query;
 
     fn head(query: &str, headers: &[(&'static str, &str)]) -> Head {
         let mut map = HeaderMap::new();

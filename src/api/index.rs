@@ -6,12 +6,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
+use pontoon_compile::Report;
 use tokio::runtime;
 use tokio::time::Instant;
 
 use super::items::{Item, Kind};
-use crate::compile::Report;
 
 /// Nobody has asked for so long: the memory is given back.
 const KEPT: Duration = Duration::from_mins(1);

@@ -3,19 +3,21 @@
 
 use std::sync::Arc;
 
+use pontoon_compile::source::split;
+use pontoon_compile::{
+    Compiled, ObjectReport, Report, RouterReport, ServiceReport, Status, StreamServiceReport,
+};
+use pontoon_config::entry_key::entry_key;
+use pontoon_config::reason::Reason;
+use pontoon_config::text::Text;
+use pontoon_middleware as middleware;
+use pontoon_provider::{Place, Providers};
+use pontoon_service::{LoadBalancer, ServerStatus};
+use pontoon_tcp as tcp;
+use pontoon_udp as udp;
 use serde_json::Value;
 
 use super::elements;
-use crate::compile::source::split;
-use crate::compile::{
-    Compiled, ObjectReport, Report, RouterReport, ServiceReport, Status, StreamServiceReport,
-};
-use crate::config::entry_key::entry_key;
-use crate::config::reason::Reason;
-use crate::config::text::Text;
-use crate::provider::{Place, Providers};
-use crate::service::{LoadBalancer, ServerStatus};
-use crate::{middleware, tcp, udp};
 
 /// A kind of objects that has a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,15 +4,15 @@ use std::num::IntErrorKind;
 
 use http::{HeaderValue, StatusCode};
 use percent_encoding::percent_decode_str;
+use pontoon_compile::Report;
+use pontoon_control::traffic::Rates;
+use pontoon_http::Response;
 use serde_json::Value;
 
 use super::certificates::life_left;
 use super::index::{By, Prepared};
 use super::items::{Item, Kind};
 use super::{answer, refusal};
-use crate::compile::Report;
-use crate::control::traffic::Rates;
-use crate::http::Response;
 
 /// Parameters of a list call.
 #[derive(Debug, Default)]

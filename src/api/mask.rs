@@ -112,7 +112,7 @@ fn without_query(text: &str) -> String {
 
 /// A URL without the name and the password in it.
 fn without_login(text: &str) -> String {
-    crate::http::url::replace_login(text, &format!("{HIDDEN}@")).into_owned()
+    pontoon_http::url::replace_login(text, &format!("{HIDDEN}@")).into_owned()
 }
 
 #[cfg(test)]

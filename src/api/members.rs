@@ -2,12 +2,12 @@
 
 use http::StatusCode;
 use pontoon_cluster::MemberChange;
+use pontoon_http::Response;
 use serde_json::json;
 
 use super::answer;
 use super::parts::{Head, Inner};
 use super::problem::Problem;
-use crate::http::Response;
 
 /// What is wished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,10 @@
 //! `/api/overview`: counters.
 
+use pontoon_compile::{Status, Streams};
+use pontoon_control::follow::InForce;
 use serde_json::{Value, json};
 
 use super::{Facts, certificates};
-use crate::compile::{Status, Streams};
-use crate::control::follow::InForce;
 
 fn count(statuses: impl Iterator<Item = Status>) -> Value {
     let (mut total, mut warnings, mut errors) = (0, 0, 0);

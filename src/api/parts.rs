@@ -7,7 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
+use pontoon_ai::gateway::Gateway;
 use pontoon_cluster::{Cluster, Replica};
+use pontoon_compile::Settings;
+use pontoon_compile::validation::Verdict;
+use pontoon_control::documents::Store;
+use pontoon_control::traffic::Everywhere;
+use pontoon_plugins::Loader;
+use pontoon_provider::Providers;
 use serde_json::json;
 use tokio::runtime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -21,44 +28,37 @@ use super::ping::Readiness;
 use super::problem::{Mistake, Problem};
 use super::summary::cache::Shared;
 use super::tokens::{Role, Tokens};
-use crate::ai::gateway::Gateway;
-use crate::compile::Settings;
-use crate::compile::validation::Verdict;
-use crate::control::documents::Store;
-use crate::control::traffic::Everywhere;
-use crate::plugins::Loader;
-use crate::provider::Providers;
 
 /// Set once everything is there: the calls are a part of what these settings hold.
-pub(crate) type SettledLater = Arc<OnceLock<Weak<Settings>>>;
+pub type SettledLater = Arc<OnceLock<Weak<Settings>>>;
 
 /// What the calls work on.
-pub(crate) struct Parts {
+pub struct Parts {
     /// `api.basePath`, without a slash at its end.
-    pub(crate) base_path: String,
-    pub(crate) store: Store,
+    pub base_path: String,
+    pub store: Store,
     /// What this peer is called.
-    pub(crate) name: String,
-    pub(crate) plugins: Arc<Loader>,
-    pub(crate) gateway: Arc<Gateway>,
-    pub(crate) traffic: Arc<Everywhere>,
+    pub name: String,
+    pub plugins: Arc<Loader>,
+    pub gateway: Arc<Gateway>,
+    pub traffic: Arc<Everywhere>,
     /// Those that the plan is made with, so that a compilation without effect finds everything as it was left.
-    pub(crate) settings: SettledLater,
-    pub(crate) readiness: Readiness,
+    pub settings: SettledLater,
+    pub readiness: Readiness,
     /// The control plane's threads.
-    pub(crate) control: runtime::Handle,
+    pub control: runtime::Handle,
     /// `api.writable`
-    pub(crate) writable: bool,
+    pub writable: bool,
     /// `api.tokenFile`
-    pub(crate) token_file: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
     /// Longest wait until a write is in force here.
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
     /// Certificate resolvers, with the directory of their authority.
-    pub(crate) resolvers: BTreeMap<String, String>,
+    pub resolvers: BTreeMap<String, String>,
     /// Has this peer drain, leave the cluster, and end.
-    pub(crate) leave: CancellationToken,
-    pub(crate) providers: Providers,
-    pub(crate) addresses: Addresses,
+    pub leave: CancellationToken,
+    pub providers: Providers,
+    pub addresses: Addresses,
 }
 
 impl Parts {

@@ -7,29 +7,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use http::StatusCode;
 use pontoon_cluster::{Cluster, Standing, Start};
-
-use crate::control::follow::{InForce, View};
-use crate::http::{Body, Handler, ProxyError, Request, Response, plain_text};
+use pontoon_control::follow::{InForce, View};
+use pontoon_http::{Body, Handler, ProxyError, Request, Response, plain_text};
 
 /// Set once, when shutdown begins.
 #[derive(Clone, Default)]
-pub(crate) struct Draining(Arc<AtomicBool>);
+pub struct Draining(Arc<AtomicBool>);
 
 impl Draining {
-    pub(crate) fn begin(&self) {
+    pub fn begin(&self) {
         self.0.store(true, Ordering::Release);
     }
 
-    pub(crate) fn now(&self) -> bool {
+    pub fn now(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
 }
 
 /// `ping@internal`: 200 `OK` for any method; below it, `/ready`.
-pub(crate) struct Ping {
-    pub(crate) draining: Draining,
+pub struct Ping {
+    pub draining: Draining,
     /// While draining.
-    pub(crate) terminating: StatusCode,
+    pub terminating: StatusCode,
 }
 
 #[async_trait]
@@ -48,17 +47,17 @@ impl Handler for Ping {
 
 /// Whether this peer may get traffic, and if not, why.
 #[derive(Clone)]
-pub(crate) struct Readiness {
-    pub(crate) draining: Draining,
-    pub(crate) view: View,
+pub struct Readiness {
+    pub draining: Draining,
+    pub view: View,
     /// Where one is configured: until it has heard what is in force there, a peer has nothing to serve.
-    pub(crate) cluster: Option<Cluster>,
+    pub cluster: Option<Cluster>,
     /// Providers are configured: a cluster without documents will have some in a moment.
-    pub(crate) has_providers: bool,
+    pub has_providers: bool,
 }
 
 impl Readiness {
-    pub(crate) fn check(&self) -> Result<(), Cow<'static, str>> {
+    pub fn check(&self) -> Result<(), Cow<'static, str>> {
         let now = self.view.load();
         if self.draining.now() {
             return Err("draining".into());

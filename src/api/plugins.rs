@@ -1,14 +1,14 @@
 //! `/api/plugins` and `/api/waf`: what plugins and firewalls do on all peers, and the installation of a rule set.
 
 use http::StatusCode;
+use pontoon_control::documents::PublishError;
+use pontoon_http::Response;
+use pontoon_plugins::Error;
 use serde_json::json;
 
 use super::answer;
 use super::parts::{Asked, Inner};
 use super::problem::Problem;
-use crate::control::documents::PublishError;
-use crate::http::Response;
-use crate::plugins::Error;
 
 impl Inner {
     pub(super) async fn plugins(&self) -> Response {

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use pontoon_cluster::{ChangeError, ProposeError, ReadError, Revision};
+use pontoon_config::decode;
+use pontoon_http::Response;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::answer;
-use crate::config::decode;
-use crate::http::Response;
 
 /// Why a call was not carried out.
 #[derive(Debug, Clone)]
-pub(crate) struct Problem(Box<Content>);
+pub struct Problem(Box<Content>);
 
 #[derive(Debug, Clone)]
 struct Content {
@@ -28,15 +28,15 @@ struct Content {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Mistake {
     /// Keys from the root, with dots between; empty for the whole.
-    pub(crate) path: String,
-    pub(crate) message: String,
+    pub path: String,
+    pub message: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) hint: Option<String>,
+    pub hint: Option<String>,
     /// From 1, in the body that was sent.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) line: Option<usize>,
+    pub line: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) column: Option<usize>,
+    pub column: Option<usize>,
 }
 
 impl Mistake {
@@ -64,7 +64,7 @@ impl From<decode::Error> for Mistake {
 }
 
 impl Problem {
-    pub(crate) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
+    pub fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         Self(Box::new(Content { status, detail: detail.into(), more: Map::new(), header: None }))
     }
 
@@ -106,27 +106,27 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, detail).header(header::RETRY_AFTER, seconds)
     }
 
-    pub(crate) fn with(mut self, name: &str, value: Value) -> Self {
+    pub fn with(mut self, name: &str, value: Value) -> Self {
         self.0.more.insert(name.to_owned(), value);
         self
     }
 
-    pub(crate) fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
+    pub fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.0.header = Some((name, value));
         self
     }
 
     /// The list of mistakes of a 422.
-    pub(crate) fn mistakes(&self) -> Option<&Value> {
+    pub fn mistakes(&self) -> Option<&Value> {
         self.0.more.get("errors")
     }
 
     #[cfg(test)]
-    pub(crate) fn status(&self) -> StatusCode {
+    pub fn status(&self) -> StatusCode {
         self.0.status
     }
 
-    pub(crate) fn into_response(self) -> Response {
+    pub fn into_response(self) -> Response {
         let Content { status, detail, more, header: field } = *self.0;
         let mut body = json!({
             "type": "about:blank",

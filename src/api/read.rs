@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{StatusCode, header};
 use pontoon_cluster::{Cluster, Compacted, Documents, Revision};
+use pontoon_http::{Body, Response};
 use serde_json::{Value, json};
 
 use super::changes::Changes;
@@ -19,7 +20,6 @@ use super::problem::{Problem, with_causes};
 use super::tokens::Role;
 use super::watch::{self, PROVIDER};
 use super::{answer, credentials};
-use crate::http::{Body, Response};
 
 /// Changes that history tells of, unless asked for more.
 const HISTORY_DEFAULT: usize = 100;

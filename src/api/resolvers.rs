@@ -7,19 +7,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
+use pontoon_acme::state::{
+    self, Account, DOCUMENT, Issued, Key, State, Stored, certificate_entry, encoded,
+};
+use pontoon_acme::storage::{self, Unread};
+use pontoon_base::clock;
 use pontoon_cluster::{Documents, Expected, PatchDocument, Reply, Revision};
+use pontoon_http::{Body, Response};
+use pontoon_tls::Pair;
 use serde_json::{Value, json};
 
 use super::parts::{Head, Inner};
 use super::problem::Problem;
 use super::{answer, certificates};
-use crate::acme::state::{
-    self, Account, DOCUMENT, Issued, Key, State, Stored, certificate_entry, encoded,
-};
-use crate::acme::storage::{self, Unread};
-use crate::base::clock;
-use crate::http::{Body, Response};
-use crate::tls::Pair;
 
 /// Bytes of entries that are stored in one step.
 const BATCH_BYTES: usize = 1 << 20;

@@ -10,17 +10,17 @@ use std::time::Duration;
 use async_trait::async_trait;
 use http::{HeaderValue, Method, StatusCode, header};
 use pontoon_cluster::Revision;
+use pontoon_config::decode;
+use pontoon_control::documents::{PublishError, Store};
+use pontoon_control::follow::View;
+use pontoon_dynamic::Configuration;
+use pontoon_http::{Handler, ProxyError, Request, Response};
 use tokio::runtime;
 use tokio::sync::Semaphore;
 
 use super::answer;
 use super::calls::gather;
 use super::problem::Problem;
-use crate::config::decode;
-use crate::control::documents::{PublishError, Store};
-use crate::control::follow::View;
-use crate::dynamic::Configuration;
-use crate::http::{Handler, ProxyError, Request, Response};
 
 const PROVIDER: &str = "rest";
 /// Largest configuration.
@@ -31,7 +31,7 @@ const BODIES_MAX: usize = 4;
 const APPLY_MAX: Duration = Duration::from_secs(5);
 
 /// Takes configurations of the provider `rest`.
-pub(crate) struct Rest {
+pub struct Rest {
     base_path: String,
     store: Store,
     view: View,
@@ -41,7 +41,7 @@ pub(crate) struct Rest {
 
 impl Rest {
     /// `base_path` is `api.basePath`, without a slash at its end. To be called on the control plane's runtime.
-    pub(crate) fn new(base_path: String, store: Store, view: View) -> Self {
+    pub fn new(base_path: String, store: Store, view: View) -> Self {
         let (control, bodies) = (runtime::Handle::current(), Semaphore::new(BODIES_MAX));
         Self { base_path, store, view, control, bodies }
     }

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode, header};
+use pontoon_http::Response;
+use pontoon_plugins::artifacts;
 
 use super::document::{Object, Write};
 use super::members::Wish;
@@ -11,8 +13,6 @@ use super::parts::{Asked, Callers, Inner, Values, broken};
 use super::problem::Problem;
 use super::servers::Named;
 use super::tokens::Role;
-use crate::http::Response;
-use crate::plugins::artifacts;
 
 /// Largest body of what only reads: anybody may ask for that.
 const CHECKED_BYTES_MAX: usize = 8 << 20;

@@ -6,6 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::StatusCode;
 use pontoon_cluster::{Document, Expected, PatchDocument, Reply, Revision};
+use pontoon_compile::Report;
+use pontoon_control::servers::{DOCUMENT, Decision, decisions, key};
+use pontoon_http::Response;
+use pontoon_service::health::Checked;
+use pontoon_service::{ServerStatus, State};
 use serde_json::{Value, json};
 
 use super::condition::{Condition, check, etag};
@@ -13,11 +18,6 @@ use super::failing::{self, Failing};
 use super::parts::{Head, Inner};
 use super::problem::Problem;
 use super::{answer, certificates, decoded, list};
-use crate::compile::Report;
-use crate::control::servers::{DOCUMENT, Decision, decisions, key};
-use crate::http::Response;
-use crate::service::health::Checked;
-use crate::service::{ServerStatus, State};
 
 /// Most servers that are drained or down at once; entries of servers that are gone count, too.
 const DECISIONS_MAX: usize = 10_000;
@@ -283,7 +283,7 @@ impl Inner {
                 state,
                 by: head.author.clone(),
                 since: certificates::instant(
-                    i64::try_from(crate::base::clock::now().as_secs()).unwrap_or(0),
+                    i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or(0),
                 ),
             };
             if !dry {

@@ -7,6 +7,9 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use pontoon_cluster::{Standing, Status};
+use pontoon_compile::Report;
+use pontoon_http::Response;
+use pontoon_observe::traffic::Series;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -15,9 +18,6 @@ use super::diagnosis::FRESH;
 use super::parts::Inner;
 use super::problem::Problem;
 use super::{answer, traffic};
-use crate::compile::Report;
-use crate::http::Response;
-use crate::observe::traffic::Series;
 
 impl Inner {
     pub(super) async fn summary(self: &Arc<Self>) -> Result<Response, Problem> {

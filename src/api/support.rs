@@ -7,9 +7,8 @@ use std::io::Write as _;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderValue, header};
+use pontoon_http::{Body, Response};
 use serde_json::{Map, Value};
-
-use crate::http::{Body, Response};
 
 /// What stands for a text that is not shown.
 pub(super) const HIDDEN: &str = "xxxx";
@@ -45,7 +44,7 @@ const KEYS_HIDDEN: [&str; 2] = ["serverStatus", "serverState"];
 
 /// `value` with its texts hidden, but for those under [`SHOWN`] keys and durations. Numbers, truth values and the names
 /// of objects stay.
-pub(crate) fn anonymous(value: &Value) -> Value {
+pub fn anonymous(value: &Value) -> Value {
     hide("", value)
 }
 

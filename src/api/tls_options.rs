@@ -1,11 +1,11 @@
 //! `GET /api/tls/options`: the TLS options of all providers.
 
+use pontoon_config::entry_key::entry_key;
+use pontoon_control::follow::InForce;
+use pontoon_provider::Providers;
 use serde_json::{Value, json};
 
 use super::mask::masked;
-use crate::config::entry_key::entry_key;
-use crate::control::follow::InForce;
-use crate::provider::Providers;
 
 const KIND: &str = "tls/options";
 

@@ -8,16 +8,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::Mutex;
-
 use http::{HeaderMap, HeaderValue, StatusCode, header};
+use parking_lot::Mutex;
+use pontoon_config::value::text_of;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
 use tracing::{error, info};
 
 use super::problem::Problem;
-use crate::config::value::text_of;
 
 /// Largest token file in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -30,7 +29,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a token allows; each role may do what the ones before it may.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Role {
+pub enum Role {
     Read,
     Write,
     Admin,
@@ -65,7 +64,7 @@ struct Token {
 
 /// Why a token file cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("reading {path}")]
     Read {
         path: PathBuf,
@@ -77,7 +76,7 @@ pub(crate) enum Error {
 }
 
 /// Whether a token can have this name: the file takes it for one word, and for no comment.
-pub(crate) fn is_name(name: &str) -> bool {
+pub fn is_name(name: &str) -> bool {
     let odd = |character: char| character.is_whitespace() || character == '#';
     !name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.contains(odd)
 }
@@ -89,7 +88,7 @@ pub(crate) fn check_file(path: &Path) -> Result<(), Error> {
 }
 
 /// The tokens of one file.
-pub(crate) struct Tokens {
+pub struct Tokens {
     path: PathBuf,
     state: Mutex<State>,
 }
@@ -103,7 +102,7 @@ struct State {
 
 impl Tokens {
     /// Reads the file. Mistakes in it are logged, now and later.
-    pub(crate) fn open(path: &Path) -> Result<Self, Error> {
+    pub fn open(path: &Path) -> Result<Self, Error> {
         let stamp = stamp(path);
         let (tokens, mistakes) = read(path)?;
         tell(&mistakes);
@@ -112,7 +111,7 @@ impl Tokens {
     }
 
     /// The name of the token that the request carries, if it allows `role`.
-    pub(crate) fn check(&self, headers: &HeaderMap, role: Role) -> Result<Arc<str>, Problem> {
+    pub fn check(&self, headers: &HeaderMap, role: Role) -> Result<Arc<str>, Problem> {
         let tokens = self.current();
         let token = bearer(headers)
             .and_then(|token| find(&tokens, token))
@@ -284,7 +283,7 @@ mod tests {
     use super::*;
 
     fn line(name: &str, role: &str, token: &str) -> String {
-        let hex = crate::base::hex::lower(&Sha256::digest(token));
+        let hex = pontoon_base::hex::lower(&Sha256::digest(token));
         format!("{name} {role} sha256:{hex}")
     }
 

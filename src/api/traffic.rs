@@ -1,13 +1,13 @@
 //! `GET /api/traffic`: the last hour of up to 100 things, summed over all peers.
 
 use http::StatusCode;
+use pontoon_http::Response;
+use pontoon_observe::traffic::{Kind, NAMES_MAX, POINTS_MAX, Series};
 use serde_json::{Map, Value, json};
 
 use super::answer;
 use super::parts::{Head, Inner, number};
 use super::problem::Problem;
-use crate::http::Response;
-use crate::observe::traffic::{Kind, NAMES_MAX, POINTS_MAX, Series};
 
 const POINTS_DEFAULT: usize = 60;
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
 use http_body::Frame;
 use pontoon_cluster::{Change, ChangeKind, PEOPLE, Replica, Revision};
+use pontoon_http::{Body, BodyError, Response};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -18,7 +19,6 @@ use tokio::time::Instant;
 use super::document::path_of;
 use super::ping::Draining;
 use super::problem::Problem;
-use crate::http::{Body, BodyError, Response};
 
 /// The provider whose document these calls are about.
 pub(crate) const PROVIDER: &str = PEOPLE;

@@ -10,6 +10,11 @@ use pontoon_cluster::{
     Applied, Command, Document, Expected, Idempotency, Operation, PatchDocument, PutDocument,
     Refusal, Reply, RestoreError, Revision, is_internal,
 };
+use pontoon_compile::Source;
+use pontoon_compile::named_files::named_files;
+use pontoon_compile::validation::{Verdict, judge};
+use pontoon_control::orphaned_documents;
+use pontoon_http::Response;
 use serde_json::{Value, json};
 
 use super::answer;
@@ -21,11 +26,6 @@ use super::idempotency;
 use super::parts::{self, Head, Inner, mistakes, number};
 use super::problem::{Problem, with_causes};
 use super::watch::{self, PROVIDER};
-use crate::compile::Source;
-use crate::compile::named_files::named_files;
-use crate::compile::validation::{Verdict, judge};
-use crate::control::orphaned_documents;
-use crate::http::Response;
 
 /// Tries of a merge patch while others write, too.
 const TRIES_MAX: usize = 8;
@@ -439,7 +439,7 @@ impl Inner {
                 if head.query.get("wait").is_none() && warnings.is_empty() {
                     headers.remove(header::CONTENT_TYPE);
                     *response.status_mut() = StatusCode::NO_CONTENT;
-                    *response.body_mut() = crate::http::Body::Empty;
+                    *response.body_mut() = pontoon_http::Body::Empty;
                 }
                 return Ok(response);
             }

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::ai::body::MODEL_READER;
-use crate::ai::gateway::Gateway;
-use crate::ai::middleware::Middlewares;
-use crate::ai::service::Services;
-use crate::base::task::Group;
-use crate::control::documents::Store;
-use crate::middleware::plugin::Registry;
-use crate::plugins::{self, Loader, Plugins};
-use crate::router::ModelReader;
-use crate::service::ai::Builder as AiBuilder;
-use crate::startup::Startup;
+use pontoon_ai::body::MODEL_READER;
+use pontoon_ai::gateway::Gateway;
+use pontoon_ai::middleware::Middlewares;
+use pontoon_ai::service::Services;
+use pontoon_base::task::Group;
+use pontoon_control::documents::Store;
+use pontoon_middleware::plugin::Registry;
+use pontoon_plugins::{self as plugins, Loader, Plugins};
+use pontoon_router::ModelReader;
+use pontoon_service::ai::Builder as AiBuilder;
+use pontoon_startup::Startup;
 
 /// The state of those features on this peer.
 pub(super) struct Extensions {
@@ -37,7 +37,7 @@ impl Extensions {
         store: &Store,
         tasks: &Group,
     ) -> Result<Arc<Loader>, plugins::Error> {
-        crate::ai::peers::start(&self.gateway, startup, store, tasks);
+        pontoon_ai::peers::start(&self.gateway, startup, store, tasks);
         Loader::start(self.plugins.clone(), startup, store, tasks).await
     }
 

@@ -7,6 +7,7 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::time::Duration;
 
+use pontoon_base::task::Group;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
@@ -14,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::systemd::all_answer;
-use crate::base::task::Group;
 
 /// The purpose of the socket that health checks ask.
 pub(crate) const HEALTH: &str = "alive";

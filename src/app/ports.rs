@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pontoon_base::cores::Cores;
+use pontoon_base::task::Group;
+use pontoon_control::follow::View;
+use pontoon_entrypoint::{self as entrypoint, Serving, ports};
 use tokio::time::Instant;
 use tracing::{error, info, warn};
-
-use crate::base::cores::Cores;
-use crate::base::task::Group;
-use crate::control::follow::View;
-use crate::entrypoint::{self, Serving, ports};
 
 /// Pause between two looks while a port could not be had, or is there for nobody.
 const AGAIN: Duration = Duration::from_secs(1);

@@ -5,6 +5,18 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use http::StatusCode;
+use pontoon_api::calls::Calls;
+use pontoon_api::dashboard::Dashboard;
+use pontoon_api::flow::Addresses;
+use pontoon_api::parts::{Parts, SettledLater};
+use pontoon_api::ping::Ping;
+use pontoon_api::rest::Rest;
+use pontoon_api::{Api, ControlPlane, Facts, Reads, support};
+use pontoon_control::documents::Store;
+use pontoon_control::follow;
+use pontoon_http::{Handler, SharedHandler};
+use pontoon_observe as observe;
+use pontoon_startup::Startup;
 use serde_json::json;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -13,18 +25,6 @@ use tracing::warn;
 
 use super::socket::MakeApi;
 use super::{CONTROL_GRACE, api_base_path, base_path, http_challenges};
-use crate::api::calls::Calls;
-use crate::api::dashboard::Dashboard;
-use crate::api::flow::Addresses;
-use crate::api::parts::{Parts, SettledLater};
-use crate::api::ping::Ping;
-use crate::api::rest::Rest;
-use crate::api::{Api, ControlPlane, Facts, Reads, support};
-use crate::control::documents::Store;
-use crate::control::follow;
-use crate::http::{Handler, SharedHandler};
-use crate::observe;
-use crate::startup::Startup;
 
 /// Handlers that answer nothing, for a compilation that is only looked at.
 pub(crate) fn names_of_internal_services(startup: &Startup) -> HashMap<String, SharedHandler> {
@@ -80,7 +80,7 @@ pub(super) fn internal_services(
             }),
             providers: startup.providers.names(),
             started: OffsetDateTime::from_unix_timestamp(
-                i64::try_from(crate::base::clock::now().as_secs()).unwrap_or(0),
+                i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or(0),
             )
             .ok()
             .and_then(|time| time.format(&Rfc3339).ok())
@@ -125,9 +125,9 @@ struct Noop;
 impl Handler for Noop {
     async fn handle(
         &self,
-        _: crate::http::Request,
-    ) -> Result<crate::http::Response, crate::http::ProxyError> {
-        let mut response = crate::http::Response::default();
+        _: pontoon_http::Request,
+    ) -> Result<pontoon_http::Response, pontoon_http::ProxyError> {
+        let mut response = pontoon_http::Response::default();
         *response.status_mut() = StatusCode::IM_A_TEAPOT;
         Ok(response)
     }

@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use pontoon_compile::Settings;
+use pontoon_config::value::FileOrContent;
+use pontoon_control::internal::{self, Wanted};
+use pontoon_http::SharedHandler;
+use pontoon_replica::limits::Limits;
+use pontoon_replica::sessions::Sessions;
+use pontoon_router::Syntax;
+use pontoon_startup::{self as startup, Startup};
+use pontoon_tcp as tcp;
+use pontoon_upstream::{self as upstream, Identity, Transport};
 
 use super::extensions::Extensions;
 use super::{api_base_path, base_path, http_challenges};
-use crate::compile::Settings;
-use crate::config::value::FileOrContent;
-use crate::control::internal::{self, Wanted};
-use crate::http::SharedHandler;
-use crate::replica::limits::Limits;
-use crate::replica::sessions::Sessions;
-use crate::router::Syntax;
-use crate::startup::{self, Startup};
-use crate::tcp;
-use crate::upstream::{self, Identity, Transport};
 
 /// What the compiler is told by the startup configuration.
 pub(crate) fn settings(

@@ -3,6 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use pontoon_api::ping::Draining;
+use pontoon_base::task::Group;
+use pontoon_control as control;
+use pontoon_control::documents::Store;
+use pontoon_startup::{self as startup, Startup};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -10,11 +15,6 @@ use tracing::{info, warn};
 use super::CONTROL_GRACE;
 use super::ports::Ports;
 use super::systemd::Manager;
-use crate::api::ping::Draining;
-use crate::base::task::Group;
-use crate::control;
-use crate::control::documents::Store;
-use crate::startup::{self, Startup};
 
 /// Longest wait for the control plane's tasks where somebody has asked twice.
 const CONTROL_GRACE_HURRIED: Duration = Duration::from_millis(500);
@@ -126,7 +126,7 @@ async fn is_scaled_down(options: &startup::Cluster) -> bool {
     if set.is_empty() {
         return false;
     }
-    let asked = crate::kubernetes::stateful_set::has_dropped(set, &options.name).await;
+    let asked = pontoon_kubernetes::stateful_set::has_dropped(set, &options.name).await;
     asked.unwrap_or_else(|error| {
         warn!(%error, set, "cannot tell whether this pod comes back: it stays a member of the cluster");
         false

@@ -13,6 +13,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::StatusCode;
 use http::request::Parts;
+use pontoon_api::calls::Owner;
+use pontoon_base::task::Group;
+use pontoon_http::{
+    Body, Connection, Drain, Exchange, Informational, ProxyError, Request, Response, SharedHandler,
+    h1, plain_text,
+};
 use rustix::fs::{MemfdFlags, memfd_create};
 use subtle::ConstantTimeEq as _;
 use tokio::net::UnixStream;
@@ -20,12 +26,6 @@ use tokio::sync::Semaphore;
 use tracing::warn;
 
 use super::liveness;
-use crate::api::calls::Owner;
-use crate::base::task::Group;
-use crate::http::{
-    Body, Connection, Drain, Exchange, Informational, ProxyError, Request, Response, SharedHandler,
-    h1, plain_text,
-};
 
 /// The header with the key.
 pub(crate) const KEY_FIELD: &str = "pontoon-key";
@@ -64,8 +64,9 @@ impl Socket {
 /// Gives the API, when the first command asks.
 pub(super) type MakeApi = Box<dyn FnOnce() -> Option<SharedHandler> + Send>;
 
+#[derive(Clone)]
 struct Server {
-    api: LazyLock<Option<SharedHandler>, MakeApi>,
+    api: Arc<LazyLock<Option<SharedHandler>, MakeApi>>,
     /// `api.basePath`, which commands need not know.
     base_path: String,
     key: String,
@@ -74,13 +75,13 @@ struct Server {
 /// Answers commands until `tasks` end. The proxy does without a socket that cannot be made.
 pub(super) fn serve(api: MakeApi, base_path: String, tasks: &Group) {
     let key = format!("{:032x}", rand::random::<u128>());
-    if let Err(error) = listen(Arc::new(Server { api: LazyLock::new(api), base_path, key }), tasks)
+    if let Err(error) = listen(Server { api: Arc::new(LazyLock::new(api)), base_path, key }, tasks)
     {
         warn!(%error, "commands on this machine need `--api`: there is no socket for them");
     }
 }
 
-fn listen(server: Arc<Server>, tasks: &Group) -> io::Result<()> {
+fn listen(server: Server, tasks: &Group) -> io::Result<()> {
     let user = UnixStream::pair()?.0.peer_cred()?.uid();
     let key = memfd_create(format!("{KEY_PREFIX}{}", server.key), MemfdFlags::CLOEXEC)?;
     let listener =
@@ -112,7 +113,7 @@ fn listen(server: Arc<Server>, tasks: &Group) -> io::Result<()> {
     Ok(())
 }
 
-impl h1::Service for Arc<Server> {
+impl h1::Service for Server {
     async fn call(&self, mut parts: Box<Parts>, body: Body, _: Option<Informational>) -> Response {
         let key = parts.headers.remove(KEY_FIELD);
         if !key.is_some_and(|key| key.as_bytes().ct_eq(self.key.as_bytes()).into()) {
@@ -121,7 +122,8 @@ impl h1::Service for Arc<Server> {
                 "this socket is for the commands of `pontoon`\n",
             );
         }
-        let (Some(api), Ok(uri)) = (&*self.api, format!("{}{}", self.base_path, parts.uri).parse())
+        let (Some(api), Ok(uri)) =
+            (&**self.api, format!("{}{}", self.base_path, parts.uri).parse())
         else {
             return ProxyError::NotFound.into_response();
         };

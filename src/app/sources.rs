@@ -3,32 +3,32 @@
 use std::sync::Arc;
 
 #[cfg(feature = "docker")]
-use crate::control;
+use pontoon_control as control;
 #[cfg(feature = "kubernetes")]
-use crate::kubernetes::KubernetesProvider;
+use pontoon_kubernetes::KubernetesProvider;
 #[cfg(feature = "kubernetes")]
-use crate::kubernetes::gateway::{EntryPoint, Gateways};
+use pontoon_kubernetes::gateway::{EntryPoint, Gateways};
 #[cfg(feature = "kubernetes")]
-use crate::kubernetes::ingress::Ingresses;
+use pontoon_kubernetes::ingress::Ingresses;
 #[cfg(feature = "kubernetes")]
-use crate::kubernetes::ingress_nginx::NginxIngresses;
+use pontoon_kubernetes::ingress_nginx::NginxIngresses;
 #[cfg(feature = "catalogs")]
-use crate::provider::consul_catalog::ConsulCatalogProvider;
+use pontoon_provider::consul_catalog::ConsulCatalogProvider;
 #[cfg(feature = "docker")]
-use crate::provider::docker::DockerProvider;
+use pontoon_provider::docker::DockerProvider;
 #[cfg(feature = "catalogs")]
-use crate::provider::ecs::EcsProvider;
-use crate::provider::file::FileProvider;
-use crate::provider::http::HttpProvider;
+use pontoon_provider::ecs::EcsProvider;
+use pontoon_provider::file::FileProvider;
+use pontoon_provider::http::HttpProvider;
 #[cfg(feature = "stores")]
-use crate::provider::kv::KvProvider;
+use pontoon_provider::kv::KvProvider;
 #[cfg(feature = "catalogs")]
-use crate::provider::nomad::NomadProvider;
+use pontoon_provider::nomad::NomadProvider;
 #[cfg(feature = "docker")]
-use crate::provider::swarm::SwarmProvider;
-use crate::provider::{Provider, ProviderError};
-use crate::startup::Startup;
-use crate::startup::unknown as unknown_keys;
+use pontoon_provider::swarm::SwarmProvider;
+use pontoon_provider::{Provider, ProviderError};
+use pontoon_startup::Startup;
+use pontoon_startup::unknown as unknown_keys;
 
 /// The providers that are configured, and why some of them cannot be used.
 pub(crate) fn providers(startup: &Startup) -> (Vec<Arc<dyn Provider>>, Vec<ProviderError>) {
@@ -90,7 +90,7 @@ fn add_kubernetes(startup: &Startup, providers: &mut Built) {
         entry_points: ports(startup),
         custom_resources: options.kubernetes_crd.clone(),
         given: Default::default(),
-        opened: crate::entrypoint::ports::get,
+        opened: pontoon_entrypoint::ports::get,
     });
     providers.add(gateway.as_ref().map(KubernetesProvider::new));
     let nginx = options.kubernetes_ingress_nginx.as_ref();

@@ -6,12 +6,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
+use pontoon_base::task::Group;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
-
-use crate::base::task::Group;
 
 /// The service manager, where there is one.
 pub(crate) struct Manager {

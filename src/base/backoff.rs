@@ -9,7 +9,7 @@ const DEFAULT_JITTER: f64 = 0.25;
 
 /// A delay that doubles with each retry, up to a maximum.
 #[derive(Debug, Clone)]
-pub(crate) struct Backoff {
+pub struct Backoff {
     initial: Duration,
     max: Duration,
     jitter: f64,
@@ -17,46 +17,46 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    pub(crate) const fn new(initial: Duration, max: Duration) -> Self {
+    pub const fn new(initial: Duration, max: Duration) -> Self {
         Self { initial, max, jitter: DEFAULT_JITTER, retries: 0 }
     }
 
     /// Lets jitter remove up to this share of a delay, from 0 to 1: 0.5 is "equal jitter", 1 is "full jitter".
     #[must_use]
-    pub(crate) const fn with_jitter(self, jitter: f64) -> Self {
+    pub const fn with_jitter(self, jitter: f64) -> Self {
         Self { jitter, ..self }
     }
 
     /// The delay after `retries` earlier retries, without jitter.
-    pub(crate) fn base_delay(&self, retries: u32) -> Duration {
+    pub fn base_delay(&self, retries: u32) -> Duration {
         self.initial.saturating_mul(2_u32.saturating_pow(retries)).min(self.max)
     }
 
     /// The delay after `retries` earlier retries, for callers that count them.
-    pub(crate) fn delay(&self, retries: u32) -> Duration {
+    pub fn delay(&self, retries: u32) -> Duration {
         self.jittered(self.base_delay(retries))
     }
 
     /// Counts a retry and returns its delay, without jitter.
-    pub(crate) fn next_base_delay(&mut self) -> Duration {
+    pub fn next_base_delay(&mut self) -> Duration {
         let delay = self.base_delay(self.retries);
         self.retries = self.retries.saturating_add(1);
         delay
     }
 
     /// Counts a retry and returns its delay.
-    pub(crate) fn next_delay(&mut self) -> Duration {
+    pub fn next_delay(&mut self) -> Duration {
         let delay = self.next_base_delay();
         self.jittered(delay)
     }
 
     /// Applies jitter to a base delay.
-    pub(crate) fn jittered(&self, delay: Duration) -> Duration {
+    pub fn jittered(&self, delay: Duration) -> Duration {
         self.shortened(delay, rand::random())
     }
 
     /// Starts again at the initial delay, after a success.
-    pub(crate) fn reset(&mut self) {
+    pub fn reset(&mut self) {
         self.retries = 0;
     }
 

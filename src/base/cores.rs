@@ -9,7 +9,6 @@ use std::sync::OnceLock;
 use std::thread::{self, JoinHandle};
 
 use parking_lot::{Mutex, MutexGuard};
-
 use tokio::runtime::{Builder, Handle};
 use tokio::time::{Duration, timeout};
 use tokio_util::sync::CancellationToken;
@@ -30,12 +29,12 @@ thread_local! {
 static COUNT: OnceLock<usize> = OnceLock::new();
 
 /// Whether a shared table of weak references drops its dead ones before it grows: at each insert that would take quadratic time.
-pub(crate) fn is_sweep_due(entries: usize) -> bool {
+pub fn is_sweep_due(entries: usize) -> bool {
     entries.is_power_of_two()
 }
 
 /// Number of data-plane cores: `PONTOON_CORES` or the machine's parallelism.
-pub(crate) fn count() -> usize {
+pub fn count() -> usize {
     *COUNT.get_or_init(|| {
         let asked = std::env::var(COUNT_VARIABLE).ok().and_then(|text| text.trim().parse().ok());
         asked
@@ -45,23 +44,23 @@ pub(crate) fn count() -> usize {
 }
 
 /// The core that the calling thread stands for. Threads outside the data plane share core 0.
-pub(crate) fn current() -> usize {
+pub fn current() -> usize {
     CURRENT.get().unwrap_or(0)
 }
 
 /// The core that the calling thread stands for; `None` outside the data plane.
-pub(crate) fn here() -> Option<usize> {
+pub fn here() -> Option<usize> {
     CURRENT.get()
 }
 
 /// Makes the calling thread the runtime of `core`.
-pub(crate) fn enter(core: usize) {
+pub fn enter(core: usize) {
     CURRENT.set(Some(core));
 }
 
 /// One `T` per core. A lock is taken by its own core and almost never by anybody else, so it does not wait.
 #[derive(Debug)]
-pub(crate) struct PerCore<T> {
+pub struct PerCore<T> {
     cells: Box<[Padded<T>]>,
 }
 
@@ -71,20 +70,20 @@ pub(crate) struct PerCore<T> {
 struct Padded<T>(Mutex<T>);
 
 impl<T> PerCore<T> {
-    pub(crate) fn new(make: impl FnMut() -> T) -> Self {
+    pub fn new(make: impl FnMut() -> T) -> Self {
         let mut make = make;
         Self { cells: (0..count()).map(|_| Padded(Mutex::new(make()))).collect() }
     }
 
     /// The calling core's cell. Do not hold it across an await.
-    pub(crate) fn local(&self) -> MutexGuard<'_, T> {
+    pub fn local(&self) -> MutexGuard<'_, T> {
         let cell = self.cells.get(current()).or_else(|| self.cells.first());
         let cell = cell.expect("there is at least one core");
         cell.0.lock()
     }
 
     /// All cells in turn, for sums and clean-up.
-    pub(crate) fn each(&self, mut look: impl FnMut(&mut T)) {
+    pub fn each(&self, mut look: impl FnMut(&mut T)) {
         for cell in &self.cells {
             look(&mut cell.0.lock());
         }
@@ -92,7 +91,7 @@ impl<T> PerCore<T> {
 }
 
 /// The running data plane: a thread and a runtime for each core.
-pub(crate) struct Cores {
+pub struct Cores {
     cores: Vec<Core>,
     stop: CancellationToken,
 }
@@ -104,20 +103,20 @@ struct Core {
 
 impl Cores {
     /// Starts [`count`] runtimes, each on a thread of its own named `core-N`.
-    pub(crate) fn start() -> io::Result<Self> {
+    pub fn start() -> io::Result<Self> {
         let stop = CancellationToken::new();
         let cores = (0..count()).map(|core| start(core, stop.clone())).collect::<Result<_, _>>()?;
         Ok(Self { cores, stop })
     }
 
     /// The runtimes, in the order of their cores.
-    pub(crate) fn handles(&self) -> impl Iterator<Item = &Handle> {
+    pub fn handles(&self) -> impl Iterator<Item = &Handle> {
         self.cores.iter().map(|core| &core.handle)
     }
 
     /// Ends all runtimes; what still runs on them is cut off. Blocks until the threads have ended, which takes as long
     /// as tasks take to reach their next await.
-    pub(crate) fn end(self) {
+    pub fn end(self) {
         self.stop.cancel();
         for (number, core) in self.cores.into_iter().enumerate() {
             if core.thread.join().is_err() {

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
 /// A map by keys of 64 bits or more, whose first ones nobody can choose.
-pub(crate) type Map<K, V> = HashMap<K, V, BuildHasherDefault<First>>;
+pub type Map<K, V> = HashMap<K, V, BuildHasherDefault<First>>;
 
 /// The first 64 bits of a key.
 #[derive(Default)]
-pub(crate) struct First(u64);
+pub struct First(u64);
 
 impl Hasher for First {
     fn finish(&self) -> u64 {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
 use tokio::time::Instant;
 
 /// From one line about a cause to the next.
@@ -14,7 +13,7 @@ const CAUSES_MAX: usize = 100;
 
 /// Whether `cause` is to be logged for `object` (a service, a server): `None` while that was done a moment ago, else how
 /// many times it was left out since.
-pub(crate) fn due(object: &str, cause: &str) -> Option<u64> {
+pub fn due(object: &str, cause: &str) -> Option<u64> {
     static SEEN: Mutex<Seen> = Mutex::new(Seen(BTreeMap::new()));
     let mut seen = SEEN.lock();
     seen.due(object, cause, Instant::now())

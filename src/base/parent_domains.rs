@@ -2,23 +2,24 @@
 
 /// How many labels the names of a table have.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Depths(u128);
+pub struct Depths(u128);
 
 impl Depths {
     /// Notes the depth of `name`. False for one that is too deep to be a name at all (RFC 1035 §2.3.4).
-    pub(crate) fn add(&mut self, name: &str) -> bool {
+    pub fn add(&mut self, name: &str) -> bool {
         let bit = bit(labels(name));
         self.0 |= bit;
         bit != 0
     }
 
     /// The depths of both tables.
-    pub(crate) fn and(self, other: Self) -> Self {
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
     /// The names above `host` that have a depth of the table, nearest first. A long host costs one pass.
-    pub(crate) fn above(self, host: &str) -> impl Iterator<Item = &str> {
+    pub fn above(self, host: &str) -> impl Iterator<Item = &str> {
         let mut rest = (self.0 != 0).then_some(host);
         let mut left = if self.0 == 0 { 0 } else { labels(host) };
         std::iter::from_fn(move || {

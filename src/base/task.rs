@@ -13,7 +13,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// Starts tasks and ends them. Clones share the same group.
 #[derive(Clone)]
-pub(crate) struct Group {
+pub struct Group {
     tracker: TaskTracker,
     stop: CancellationToken,
     runtime: Handle,
@@ -21,22 +21,22 @@ pub(crate) struct Group {
 
 impl Group {
     /// A group whose tasks run on `runtime`.
-    pub(crate) fn new(runtime: Handle) -> Self {
+    pub fn new(runtime: Handle) -> Self {
         Self { tracker: TaskTracker::new(), stop: CancellationToken::new(), runtime }
     }
 
     /// Cancelled when the group is told to end; every task of the group watches it.
-    pub(crate) fn stop_token(&self) -> CancellationToken {
+    pub fn stop_token(&self) -> CancellationToken {
         self.stop.clone()
     }
 
     /// Tells all tasks to end, and others may still be started: [`Group::end`] waits for them.
-    pub(crate) fn tell_to_end(&self) {
+    pub fn tell_to_end(&self) {
         self.stop.cancel();
     }
 
     /// Starts `task`. It should end soon after [`Group::stop_token`] is cancelled.
-    pub(crate) fn spawn<F>(&self, task: F)
+    pub fn spawn<F>(&self, task: F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -44,18 +44,18 @@ impl Group {
     }
 
     /// Starts `task`, which is dropped when the group is told to end.
-    pub(crate) fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
         let (stop, task) = (self.stop_token(), Box::pin(task));
         self.spawn(async move { stop.run_until_cancelled(task).await.unwrap_or(()) });
     }
 
     /// Keeps [`Group::end`] waiting as a task would, for what outlives the task that began it.
-    pub(crate) fn hold(&self) -> TaskTrackerToken {
+    pub fn hold(&self) -> TaskTrackerToken {
         self.tracker.token()
     }
 
     /// Tells all tasks to end and waits for at most `grace`; false if some were still running then.
-    pub(crate) async fn end(&self, grace: Duration) -> bool {
+    pub async fn end(&self, grace: Duration) -> bool {
         self.tell_to_end();
         self.tracker.close();
         tokio::time::timeout(grace, self.tracker.wait()).await.is_ok()
@@ -64,7 +64,7 @@ impl Group {
 
 /// Runs `work` on a blocking thread of `runtime` once one of `slots` is free. The work holds the slot, not its caller: it goes on
 /// when a client hangs up, and such clients would else start any amount of it.
-pub(crate) async fn run_blocking<T: Send + 'static>(
+pub async fn run_blocking<T: Send + 'static>(
     runtime: &Handle,
     slots: &Arc<Semaphore>,
     work: impl FnOnce() -> T + Send + 'static,

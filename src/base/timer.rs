@@ -33,7 +33,7 @@ thread_local! {
 }
 
 /// Now or up to a tick later, to count timeouts from. A core reads the exact clock once a tick, whatever its requests.
-pub(crate) fn coarse_now() -> Instant {
+pub fn coarse_now() -> Instant {
     if cores::here().is_none() {
         return Instant::now();
     }
@@ -87,29 +87,29 @@ impl Alarms {
 
 /// A deadline that can be moved cheaply. Belongs to one task.
 #[derive(Default)]
-pub(crate) struct Timer {
+pub struct Timer {
     deadline: Option<Instant>,
     alarm: Option<(Instant, Alarm)>,
 }
 
 impl Timer {
     /// Sets the time at which [`Timer::poll`] is ready; `None` for never.
-    pub(crate) fn set(&mut self, deadline: Option<Instant>) {
+    pub fn set(&mut self, deadline: Option<Instant>) {
         self.deadline = deadline;
     }
 
     /// Sets the timer to `after` from now; `None` for never.
-    pub(crate) fn set_after(&mut self, after: Option<Duration>) {
+    pub fn set_after(&mut self, after: Option<Duration>) {
         self.deadline = after.and_then(|after| coarse_now().checked_add(after));
     }
 
     /// When the timer is due.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
+    pub fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
     /// Ready once the deadline has passed, and from then on until it is moved.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(deadline) = self.deadline else {
             return Poll::Pending;
         };

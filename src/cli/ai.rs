@@ -3,14 +3,14 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use pontoon_ai::json::{items, printed, text};
+use pontoon_ai::budget::{LimitOptions, LimitsOptions};
+use pontoon_ai::keys::{GROUP, KeyOptions};
+use pontoon_ai_formats::json::{items, printed, text};
 use serde_json::{Value, json};
 
 use super::client::{Api, Read, escape};
 use super::http::Call;
 use super::output;
-use crate::ai::budget::{LimitOptions, LimitsOptions};
-use crate::ai::keys::{GROUP, KeyOptions};
 
 const EXAMPLES: &str = "\
 Give a router a middleware with `plugin: {api-key: {}}`, then:

@@ -5,12 +5,12 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use pontoon_acme::storage;
 use serde_json::Value;
 
 use super::client::{Api, escape, print};
 use super::http::Call;
 use super::output;
-use crate::acme::storage;
 
 const EXAMPLES: &str = "Examples:
   pontoon certificate list                   what is served, what is on order

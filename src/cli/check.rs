@@ -12,20 +12,19 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::Args;
+use pontoon_compile::source::split;
+use pontoon_compile::validation::judge;
+use pontoon_compile::{Compiled, HINTS_MAX, Settings, Source, Sources, Status, compile};
+use pontoon_config::decode::Error;
+use pontoon_config::entry_key::entry_key;
+use pontoon_config::node::Document;
+use pontoon_config::reason::{About, Kind, Reason};
+use pontoon_dynamic::Configuration;
+use pontoon_plan::near_name;
+use pontoon_startup::{Inputs, Loaded, Startup, load, not_built};
 
 use super::output;
 use crate::app;
-use crate::compile::source::split;
-use crate::compile::validation::judge;
-use crate::compile::{Compiled, HINTS_MAX, Settings, Source, Sources, Status, compile};
-use crate::config::decode::Error;
-use crate::config::entry_key::entry_key;
-use crate::config::node::Document;
-use crate::config::reason::{About, Kind, Reason};
-use crate::dynamic::Configuration;
-use crate::plan::near_name;
-use crate::startup::{Inputs, Loaded, Startup, load, not_built};
-
 use findings::{Findings, add};
 
 pub(super) use installation::Installation;

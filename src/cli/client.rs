@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use pontoon_config::value::read_text;
 use serde_json::Value;
 
 use super::http::{Answer, Call, Client};
 use super::output;
 use crate::app::socket::Socket;
-use crate::config::value::read_text;
 
 /// Where `api.insecure` opens the API.
 const USUAL_ADDRESS: &str = "http://127.0.0.1:8080";

@@ -5,13 +5,13 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use pontoon_acme::storage;
 use serde_json::Value;
 
 use super::client::{Api, print};
 use super::http::Call;
 use super::recover::Recover;
 use super::{members, output, recover, secret};
-use crate::acme::storage;
 
 const EXAMPLES: &str = "Examples:
   pontoon cluster secret > cluster.secret    once; the same file on every peer

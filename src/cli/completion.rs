@@ -2,8 +2,7 @@
 
 use clap::{Arg, ArgAction, Command};
 use clap_complete::Shell;
-
-use crate::startup::flags::{self, Flag, NAME};
+use pontoon_startup::flags::{self, Flag, NAME};
 
 /// Bash puts a space behind a word, where a flag goes on with `=`.
 const WITHOUT_SPACE: &str = r#"

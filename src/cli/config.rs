@@ -6,13 +6,13 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use pontoon_api::OBJECT_KINDS;
+use pontoon_config::decode::nearest;
 use serde_json::Value;
 
 use super::client::{Api, escape, parsed, print};
 use super::http::{Answer, Call};
 use super::output;
-use crate::api::OBJECT_KINDS;
-use crate::config::decode::nearest;
 
 const EXAMPLES: &str = "Examples:
   pontoon config get                              the whole document

@@ -19,11 +19,11 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use pontoon_base::task::Group;
 use serde_json::{Value, json};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::output::{self, quoted};
-use crate::base::task::Group;
 use peers::{Peer, Peers};
 use sample::Sample;
 

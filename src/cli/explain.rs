@@ -5,15 +5,15 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::Args;
+use pontoon_api::explain::Asked;
+use pontoon_compile::{Compiled, Source, Sources, compile};
 use serde_json::Value;
 
 use super::check::{self, Installation};
 use super::client::{Api, escape, print};
 use super::http::Call;
 use super::output;
-use crate::api::explain::Asked;
 use crate::app;
-use crate::compile::{Compiled, Source, Sources, compile};
 
 const EXAMPLES: &str = "Examples:
   pontoon explain http://shop.example/cart

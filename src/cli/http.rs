@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use http::Uri;
+use pontoon_upstream::verifier_of_commands;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName};
 
 use crate::app::liveness;
 use crate::app::socket::{KEY_FIELD, Socket};
-use crate::upstream::verifier_of_commands;
 
 /// Longest wait for a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,8 +1,7 @@
 //! `pontoon man`: the manual page, in man(7)'s markup, made of the help texts and of the options' descriptions.
 
 use clap::{Arg, Command};
-
-use crate::startup::flags;
+use pontoon_startup::flags;
 
 const END: &str = r".SH ENVIRONMENT
 .TP

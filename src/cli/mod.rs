@@ -27,9 +27,8 @@ mod waf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-
-use crate::config::value::read_text;
-use crate::startup::{self, Inputs, LoadError, Loaded};
+use pontoon_config::value::read_text;
+use pontoon_startup::{self as startup, Inputs, LoadError, Loaded};
 
 /// Largest configuration file that is read.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -101,7 +100,7 @@ enum Command {
 }
 
 /// Runs what the arguments say.
-pub fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let mut arguments: Vec<String> =
         std::env::args_os().skip(1).map(|one| one.to_string_lossy().into_owned()).collect();
     // Traefik takes its own name for a command: compose files have `command: traefik --api`.

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use pontoon_plugins::artifacts::{self, Digest};
+use pontoon_plugins::package;
 use pontoon_wasm::Module;
 
 use super::output;
-use crate::plugins::artifacts::{self, Digest};
-use crate::plugins::package;
 
 #[derive(Args)]
 pub(super) struct Arguments {

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use pontoon_entrypoint as entrypoint;
+use pontoon_provider::file::entries_of;
+use pontoon_startup::{Inputs, load};
 
 use super::output::{self, quoted};
 use crate::app::{self, Start, Started};
-use crate::entrypoint;
-use crate::provider::file::entries_of;
-use crate::startup::{Inputs, load};
 use addresses::Site;
 
 const EXAMPLES: &str = "Examples:

@@ -7,11 +7,11 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use pontoon_cluster::Survivor;
+use pontoon_control as control;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::output;
-use crate::control;
 
 #[derive(Args)]
 pub(super) struct Recover {

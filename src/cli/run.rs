@@ -8,10 +8,11 @@ use std::io::{self, IsTerminal as _, stdin, stdout};
 use std::path::Path;
 use std::process::ExitCode;
 
+use pontoon_compile::Compiled;
+use pontoon_startup::{Inputs, Loaded, Origin, folders, load};
+
 use super::output;
 use crate::app::{self, Start, Started};
-use crate::compile::Compiled;
-use crate::startup::{Inputs, Loaded, Origin, folders, load};
 
 /// Objects with mistakes that are named.
 const NAMED_MAX: usize = 5;

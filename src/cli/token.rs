@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
+use pontoon_api::tokens::is_name;
+use pontoon_base::hex;
 use sha2::{Digest as _, Sha256};
 
 use super::output;
-use crate::api::tokens::is_name;
-use crate::base::hex;
 
 #[derive(Args)]
 pub(super) struct Arguments {

@@ -5,14 +5,14 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use pontoon_plugins::artifacts::{self, Digest};
+use pontoon_plugins::firewall::incidents::{Incident, Proposal};
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::client::{Api, Read, escape};
 use super::http::Call;
 use super::output;
-use crate::plugins::artifacts::{self, Digest};
-use crate::plugins::firewall::incidents::{Incident, Proposal};
 
 const EXAMPLES: &str = "\
 From nothing to a firewall that blocks:

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pontoon_config::reason::{About, Reason};
+use pontoon_config::text::Text;
+use pontoon_service::SAME_SITES;
+use pontoon_tls::VERSIONS;
+
 use super::compilation::Compiled;
 use super::routers::compiled::Kept;
 use super::source::INTERNAL;
-use crate::config::reason::{About, Reason};
-use crate::config::text::Text;
-use crate::service::SAME_SITES;
-use crate::tls::VERSIONS;
 
 /// Rules that take every request.
 const CATCH_ALLS: [&str; 5] =
@@ -17,19 +18,19 @@ const CATCH_ALLS: [&str; 5] =
 
 /// Something about one object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Advice {
+pub struct Advice {
     /// It cannot work as it is written.
-    pub(crate) is_error: bool,
+    pub is_error: bool,
     /// `http/routers`, `tcp/services` …
-    pub(crate) kind: &'static str,
+    pub kind: &'static str,
     /// Qualified, as written.
-    pub(crate) name: Arc<str>,
-    pub(crate) reason: Reason,
+    pub name: Arc<str>,
+    pub reason: Reason,
 }
 
 impl Compiled {
     /// Looks at all objects but internal ones.
-    pub(crate) fn advice(&self) -> Vec<Advice> {
+    pub fn advice(&self) -> Vec<Advice> {
         let mut found = Vec::new();
         for router in self.memory.routers.iter().filter(|one| one.provider() != INTERNAL) {
             hosts(router, &mut found);
@@ -43,7 +44,7 @@ impl Compiled {
     }
 
     /// The qualified name that a router was written under: an entry point may have made another one of it.
-    pub(crate) fn written_as<'a>(&'a self, router: &'a str) -> &'a str {
+    pub fn written_as<'a>(&'a self, router: &'a str) -> &'a str {
         self.memory.routers.get(router).map_or(router, |router| router.origin())
     }
 

@@ -1,7 +1,7 @@
 //! Names as certificates have them, and names that no certificate can have.
 
-use crate::config::reason::{About, Reason};
-use crate::config::value::Domain;
+use pontoon_config::reason::{About, Reason};
+use pontoon_config::value::Domain;
 
 /// Why no certificate is got for a router, where its names are such that none can have.
 pub(super) fn no_certificate(

@@ -10,8 +10,8 @@ use super::source::{Objects, Source, Sources};
 /// Another object that one holds, or an object that has changed: `KIND` and qualified name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Key {
-    pub(crate) kind: Kind,
-    pub(crate) name: Arc<str>,
+    pub kind: Kind,
+    pub name: Arc<str>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,11 +50,11 @@ impl Key {
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     /// Services, middlewares and transports.
-    pub(crate) objects: BTreeSet<Key>,
+    pub objects: BTreeSet<Key>,
     /// Qualified names.
-    pub(crate) routers: Vec<Arc<str>>,
+    pub routers: Vec<Arc<str>>,
     /// Something of certificates, stores or options.
-    pub(crate) tls: bool,
+    pub tls: bool,
 }
 
 impl Changes {

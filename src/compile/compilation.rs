@@ -2,27 +2,28 @@
 
 use std::sync::Arc;
 
+use pontoon_plan::Plan;
+use pontoon_service::health::Checker;
+
 use super::report::{self, Report};
 use super::settings::Settings;
 use super::source::{self, Sources};
 use super::streams::{self, Streams};
 use super::{change, digest, objects, routers, tables, tls};
-use crate::plan::Plan;
-use crate::service::health::Checker;
 
 /// The result of a compilation, and what the next one keeps of it.
 #[derive(Clone, Default)]
-pub(crate) struct Compiled {
-    pub(crate) plan: Arc<Plan>,
-    pub(crate) report: Arc<Report>,
+pub struct Compiled {
+    pub plan: Arc<Plan>,
+    pub report: Arc<Report>,
     /// Equal on every peer that compiled the same documents: hex of a SHA-256.
-    pub(crate) digest: Arc<str>,
+    pub digest: Arc<str>,
     /// Health checks that must run while this plan is in force.
-    pub(crate) checkers: Vec<Arc<Checker>>,
+    pub checkers: Vec<Arc<Checker>>,
     /// Certificates that are served.
-    pub(crate) certificates: Arc<[Arc<crate::tls::Pair>]>,
+    pub certificates: Arc<[Arc<pontoon_tls::Pair>]>,
     /// Those of them that metrics and the API tell of.
-    pub(crate) listed_certificates: Arc<[Arc<crate::tls::Pair>]>,
+    pub listed_certificates: Arc<[Arc<pontoon_tls::Pair>]>,
     pub(super) memory: Arc<Memory>,
 }
 
@@ -43,27 +44,27 @@ pub(super) struct Memory {
 
 impl Compiled {
     /// False where a plugin or a rule set has been loaded since.
-    pub(crate) fn has_plugins_of(&self, settings: &Settings) -> bool {
+    pub fn has_plugins_of(&self, settings: &Settings) -> bool {
         self.memory.plugins == settings.plugins.generation()
     }
 
     /// What is wrong with certificates and TLS options.
-    pub(crate) fn tls_problems(&self) -> &[tls::Problem] {
+    pub fn tls_problems(&self) -> &[tls::Problem] {
         &self.memory.tls.problems
     }
 
     /// The certificates of providers that `wanted` says yes to, by the provider's name.
-    pub(crate) fn certificates_of(
+    pub fn certificates_of(
         &self,
         wanted: impl Fn(&str) -> bool,
-    ) -> impl Iterator<Item = &Arc<crate::tls::Pair>> {
+    ) -> impl Iterator<Item = &Arc<pontoon_tls::Pair>> {
         let named = self.memory.tls.named();
         named.filter(move |(name, _)| wanted(source::split(name).1)).map(|(_, pair)| pair)
     }
 }
 
 /// Compiles `sources`. `previous` is empty, or was compiled with these `settings`.
-pub(crate) fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> Compiled {
+pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> Compiled {
     let memory = &previous.memory;
     let mut sources = sources.clone();
     sources.insert(source::INTERNAL.into(), settings.internal.clone());

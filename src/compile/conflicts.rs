@@ -8,13 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pontoon_config::reason::{Kind, Reason};
+use pontoon_config::text::Text;
+use pontoon_router::Rule;
+
 use super::object_report::Status;
 use super::routers::compiled::Kept;
 use super::routers::draft::{Context, Draft};
 use super::tls::{Agreed, DEFAULT};
-use crate::config::reason::{Kind, Reason};
-use crate::config::text::Text;
-use crate::router::Rule;
 
 /// How each message begins, as in Traefik.
 const CONFLICT: &str = "router's TLSOptions configuration is conflicting with other routers on the same entrypoint and host";

@@ -10,7 +10,7 @@ use super::routers::compiled::Kept;
 
 /// The sum of the hashes of all objects, which can be changed object by object.
 #[derive(Clone, Default, PartialEq, Debug)]
-pub(crate) struct Sum([u64; 4]);
+pub struct Sum([u64; 4]);
 
 impl Sum {
     pub(crate) fn add_router(&mut self, router: &Kept) {
@@ -52,7 +52,7 @@ impl Sum {
     }
 
     /// The digest of everything, in hex; `streams` is that of TCP and UDP.
-    pub(crate) fn text(&self, problems: &[String], streams: &Self) -> Arc<str> {
+    pub fn text(&self, problems: &[String], streams: &Self) -> Arc<str> {
         let mut hash = Sha256::new();
         for word in self.0.iter().chain(&streams.0) {
             hash.update(word.to_le_bytes());
@@ -61,7 +61,7 @@ impl Sum {
             hash.update(problem.as_bytes());
             hash.update([0]);
         }
-        crate::base::hex::lower(&hash.finalize()).into()
+        pontoon_base::hex::lower(&hash.finalize()).into()
     }
 }
 

@@ -3,6 +3,9 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use pontoon_config::reason::Reason;
+use pontoon_router::Target;
+use pontoon_service::{ServerStatus, State};
 use serde::{Serialize, Serializer};
 
 use super::compilation::Compiled;
@@ -11,9 +14,6 @@ use super::report::Report;
 use super::routers::compiled::Kept;
 use super::settings::Settings;
 use super::source::{INTERNAL, qualify, split};
-use crate::config::reason::Reason;
-use crate::router::Target;
-use crate::service::{ServerStatus, State};
 
 /// Most other routers that are told of, an entry point.
 const OTHERS_MAX: usize = 200;
@@ -23,80 +23,80 @@ const DEPTH_MAX: usize = 8;
 const MIDDLEWARES_MAX: usize = 256;
 
 /// What is asked.
-pub(crate) struct Question<'a> {
-    pub(crate) target: Target<'a>,
+pub struct Question<'a> {
+    pub target: Target<'a>,
     /// The request came over TLS.
-    pub(crate) secure: bool,
+    pub secure: bool,
     /// `None`: all entry points that have a router for it.
-    pub(crate) entry_point: Option<&'a str>,
+    pub entry_point: Option<&'a str>,
 }
 
 /// What one entry point does with the request.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Explanation {
-    pub(crate) entry_point: String,
+pub struct Explanation {
+    pub entry_point: String,
     /// The router that takes the request; `None`: 404.
-    pub(crate) router: Option<Router>,
+    pub router: Option<Router>,
     /// Routers that it passes before that one, where they stand in layers, outermost first. The rules of those below
     /// are asked about the request as it came: what middlewares change of it is not known here.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) through: Vec<Router>,
+    pub through: Vec<Router>,
     /// In the order in which they are passed; chains are followed by their parts.
-    pub(crate) middlewares: Vec<Middleware>,
-    pub(crate) service: Option<Service>,
+    pub middlewares: Vec<Middleware>,
+    pub service: Option<Service>,
     /// The other routers, those that nearly take the request first, else in the order in which they would be tried.
-    pub(crate) others: Vec<Other>,
+    pub others: Vec<Other>,
     /// Routers that are left out of `others`.
-    pub(crate) omitted: usize,
+    pub omitted: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Router {
-    pub(crate) name: Arc<str>,
-    pub(crate) rule: String,
-    pub(crate) priority: i64,
+pub struct Router {
+    pub name: Arc<str>,
+    pub rule: String,
+    pub priority: i64,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Middleware {
-    pub(crate) name: String,
+pub struct Middleware {
+    pub name: String,
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Service {
-    pub(crate) name: String,
+pub struct Service {
+    pub name: String,
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) servers: Vec<Server>,
+    pub servers: Vec<Server>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) services: Vec<Service>,
+    pub services: Vec<Service>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Server {
-    pub(crate) url: String,
-    pub(crate) up: bool,
+pub struct Server {
+    pub url: String,
+    pub up: bool,
     /// What an operator decided.
-    pub(crate) state: State,
+    pub state: State,
 }
 
 /// A router that does not take the request.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Other {
-    pub(crate) name: Arc<str>,
-    pub(crate) rule: String,
-    pub(crate) priority: i64,
-    pub(crate) reason: String,
-    pub(crate) near: Near,
+pub struct Other {
+    pub name: Arc<str>,
+    pub rule: String,
+    pub priority: i64,
+    pub reason: String,
+    pub near: Near,
 }
 
 /// How little is missing for a router to take the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Near {
+pub enum Near {
     /// It asks for another host.
     Far,
     /// It takes requests for the host.
@@ -112,17 +112,17 @@ impl Serialize for Near {
 }
 
 /// What a request passes behind a router.
-pub(crate) struct Way {
+pub struct Way {
     /// Those that the router's rule names.
-    pub(crate) hosts: Vec<String>,
-    pub(crate) middlewares: Vec<Middleware>,
+    pub hosts: Vec<String>,
+    pub middlewares: Vec<Middleware>,
     /// `None`: other routers are below it.
-    pub(crate) service: Option<Service>,
+    pub service: Option<Service>,
 }
 
 impl Compiled {
     /// The way behind an HTTP router, whether it works or not.
-    pub(crate) fn way(&self, router: &str) -> Option<Way> {
+    pub fn way(&self, router: &str) -> Option<Way> {
         let router = self.memory.routers.get(router)?;
         let (options, provider) = (&router.report.options, router.provider());
         let mut middlewares = Vec::new();
@@ -137,7 +137,7 @@ impl Compiled {
 }
 
 /// Explains what is in force.
-pub(crate) fn explain(
+pub fn explain(
     compiled: &Compiled,
     settings: &Settings,
     question: &Question<'_>,

@@ -5,20 +5,21 @@
 
 use std::sync::Arc;
 
+use pontoon_config::decode::nearest_of;
+use pontoon_config::reason::{Kind, Reason};
+use pontoon_router as router;
+
 use super::compilation::Compiled;
 use super::source::{Source, split};
-use crate::config::decode::nearest_of;
-use crate::config::reason::{Kind, Reason};
-use crate::router;
 
 /// Most messages at once that a hint is looked for: each has a missing name compared with many.
-pub(crate) const HINTS_MAX: usize = 100;
+pub const HINTS_MAX: usize = 100;
 /// Most names of a kind that a missing one is compared with.
 const NAMES_MAX: usize = 20_000;
 
 impl Compiled {
     /// The known name that is nearest to the one that leads nowhere; `None` if all do, or none is near.
-    pub(crate) fn hint(&self, reason: &Reason) -> Option<String> {
+    pub fn hint(&self, reason: &Reason) -> Option<String> {
         let (kind, name) = reason.missing_name()?;
         let nearest = match kind {
             Kind::EntryPoint => nearest_of(name, self.plan.entry_points.keys().map(|one| &**one)),
@@ -75,7 +76,7 @@ fn names(source: &Source, kind: Kind) -> Vec<Arc<str>> {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::super::tests::{compiled, example};
+    use super::super::testing::{compiled, example};
     use super::*;
 
     #[test]

@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, LazyLock};
 
+use pontoon_config::text::Pool;
+
 use super::object_report::Applied;
-use crate::config::text::Pool;
 
 static APPLIED: LazyLock<Pool<Applied>> = LazyLock::new(Pool::default);
 

@@ -9,10 +9,11 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use pontoon_config::reason::{About, Kind, Reason};
+use pontoon_config::text::Text;
+
 use super::object_report::Status;
 use super::routers::draft::Draft;
-use crate::config::reason::{About, Kind, Reason};
-use crate::config::text::Text;
 
 /// How deep routers may be nested. Differs: Traefik has no limit, and a deep one ends in its stack.
 pub(crate) const LAYERS_MAX: usize = 32;
@@ -20,7 +21,7 @@ pub(crate) const LAYERS_MAX: usize = 32;
 /// What came of looking at all routers that stand in layers.
 pub(crate) struct Layers {
     /// Places of drafts, those below before those above.
-    pub(crate) order: Vec<usize>,
+    pub order: Vec<usize>,
     /// By the place of a draft: the places of those directly below it.
     below: HashMap<usize, Vec<usize>>,
 }

@@ -6,12 +6,13 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use pontoon_config::text::Text;
+use pontoon_router::options::{Observability, Options};
+
 use super::object_report::Status;
 use super::routers::draft::{Context, Draft};
 use super::settings::{Model, Settings};
 use super::tls::DEFAULT;
-use crate::config::text::Text;
-use crate::router::options::{Observability, Options};
 
 /// One draft for a router, or one for each entry point whose model changes it.
 pub(super) fn draft(

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_dynamic::{Configuration, Http, Tcp, Tls};
+use pontoon_tls::options::CertificateOptions;
+
 use super::source::{Objects, Source};
 use super::validation::Fault;
-use crate::dynamic::{Configuration, Http, Tcp, Tls};
-use crate::tls::options::CertificateOptions;
 
 /// A fault for each object, of those that `keys` name, that has the name of a file in the place of its content.
-pub(crate) fn named_files(source: &Source, keys: &[&str]) -> Vec<Fault> {
+pub fn named_files(source: &Source, keys: &[&str]) -> Vec<Fault> {
     let mut faults = Vec::new();
     for &key in keys {
         let Some(mut object) = object(source, key) else { continue };

@@ -2,18 +2,20 @@
 
 use std::sync::Arc;
 
-use pontoon_cluster::Map;
+use pontoon_config::reason::{Reason, Reasons};
+use pontoon_config::text::{Text, Texts};
+use pontoon_router as router;
+use pontoon_router::options::Observability;
+use pontoon_service as service;
+use pontoon_state::Map;
+use pontoon_tcp as tcp;
 use serde::{Serialize, Serializer};
 
 use super::source::{qualify, split};
-use crate::config::reason::{Reason, Reasons};
-use crate::config::text::{Text, Texts};
-use crate::router::options::Observability;
-use crate::{router, service, tcp};
 
 /// Traefik's status of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) enum Status {
+pub enum Status {
     #[default]
     Enabled,
     /// Works, but not as it was written.
@@ -22,7 +24,7 @@ pub(crate) enum Status {
 }
 
 impl Status {
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Enabled => "enabled",
             Self::Warning => "warning",
@@ -42,31 +44,31 @@ pub(crate) type Users = Map<Arc<str>, ()>;
 
 /// What became of a router.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct RouterReport<O = router::Options> {
+pub struct RouterReport<O = router::Options> {
     /// As written, or with what the entry point's model adds.
-    pub(crate) options: Arc<O>,
+    pub options: Arc<O>,
     /// Of HTTP routers.
-    pub(crate) applied: Option<Arc<Applied>>,
-    pub(crate) status: Status,
+    pub applied: Option<Arc<Applied>>,
+    pub status: Status,
     /// Entry points on which it listens.
-    pub(crate) using: Texts,
-    pub(crate) errors: Reasons,
-    pub(crate) priority: i64,
+    pub using: Texts,
+    pub errors: Reasons,
+    pub priority: i64,
 }
 
 /// What is in force for a router and does not stand in its options. Many routers have it alike.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Applied {
-    pub(crate) entry_points: Texts,
-    pub(crate) observability: Observability,
+pub struct Applied {
+    pub entry_points: Texts,
+    pub observability: Observability,
     /// Qualified name of the TLS options that its names are shaken with; `None` without TLS.
-    pub(crate) tls: Option<Text>,
+    pub tls: Option<Text>,
 }
 
 impl RouterReport {
     /// The options as in force: entry points and observability resolved, names of middlewares qualified. `name` is the
     /// router's, qualified.
-    pub(crate) fn in_force(&self, name: &str) -> router::Options {
+    pub fn in_force(&self, name: &str) -> router::Options {
         let mut options = router::Options::clone(&self.options);
         let provider = split(name).1;
         let middlewares = options.middlewares.iter();
@@ -82,16 +84,16 @@ impl RouterReport {
 
 /// What became of a service or a middleware.
 #[derive(Clone)]
-pub(crate) struct ObjectReport<O> {
-    pub(crate) options: Arc<O>,
-    pub(crate) status: Status,
+pub struct ObjectReport<O> {
+    pub options: Arc<O>,
+    pub status: Status,
     /// Routers that use it, qualified.
-    pub(crate) used_by: Users,
-    pub(crate) errors: Vec<Reason>,
+    pub used_by: Users,
+    pub errors: Vec<Reason>,
 }
 
 impl<O> ObjectReport<O> {
-    pub(crate) fn new(options: Arc<O>) -> Self {
+    pub fn new(options: Arc<O>) -> Self {
         Self { options, status: Status::Enabled, used_by: Users::new(), errors: Vec::new() }
     }
 
@@ -105,7 +107,8 @@ impl<O> ObjectReport<O> {
     }
 
     /// Notes that the object cannot work, and why.
-    pub(crate) fn disabled(mut self, error: Option<&Reason>) -> Self {
+    #[must_use]
+    pub fn disabled(mut self, error: Option<&Reason>) -> Self {
         if let Some(error) = error {
             self.status = Status::Disabled;
             self.errors.push(error.clone());
@@ -116,15 +119,15 @@ impl<O> ObjectReport<O> {
 
 /// A service's report, with what the API asks it for.
 #[derive(Clone)]
-pub(crate) struct ServiceReport {
-    pub(crate) object: ObjectReport<service::Options>,
+pub struct ServiceReport {
+    pub object: ObjectReport<service::Options>,
     /// Present where a router has made it.
-    pub(crate) built: Option<Arc<dyn service::Service>>,
+    pub built: Option<Arc<dyn service::Service>>,
 }
 
 /// A TCP service's report, with what the API asks it for.
-pub(crate) struct StreamServiceReport {
-    pub(crate) object: ObjectReport<tcp::options::Service>,
+pub struct StreamServiceReport {
+    pub object: ObjectReport<tcp::options::Service>,
     /// Present where a router has made it.
-    pub(crate) built: Option<Arc<dyn tcp::Service>>,
+    pub built: Option<Arc<dyn tcp::Service>>,
 }

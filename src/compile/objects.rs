@@ -7,15 +7,16 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use pontoon_config::reason::{self, Reason};
+use pontoon_http::SharedHandler;
+use pontoon_middleware::{self as middleware, Chain, Link, Lookup as MiddlewareLookup, Shared};
+use pontoon_replica::sessions::Sessions;
+use pontoon_service::{self as service, Lookup as ServiceLookup, Service};
+use pontoon_upstream::Transport;
+
 use super::change::{Key, Kind};
 use super::settings::Settings;
 use super::source::{Source, Sources, qualify, split};
-use crate::config::reason::{self, Reason};
-use crate::http::SharedHandler;
-use crate::middleware::{self, Chain, Link, Lookup as MiddlewareLookup, Shared};
-use crate::replica::sessions::Sessions;
-use crate::service::{self, Lookup as ServiceLookup, Service};
-use crate::upstream::Transport;
 
 pub(crate) use built::Built;
 
@@ -257,7 +258,7 @@ impl ServiceLookup for Recorder<'_, '_> {
         self.objects.transport(&name).map_err(service::BuildError::Other)
     }
 
-    fn ai(&self) -> Option<&dyn service::ai::options::Builder> {
+    fn ai(&self) -> Option<&dyn service::ai::Builder> {
         self.objects.settings.ai.as_deref()
     }
 

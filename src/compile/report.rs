@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Index;
 use std::sync::Arc;
 
-use pontoon_cluster::Map;
+use pontoon_middleware as middleware;
+use pontoon_service::State;
+use pontoon_state::Map;
 
 use super::change::{Key, Kind};
 use super::digest::Sum;
@@ -15,28 +17,26 @@ use super::routers::compiled::Kept;
 use super::source::{Sources, qualify, split};
 use super::streams::Streams;
 use super::tls::Tls;
-use crate::middleware;
-use crate::service::State;
 
 /// What became of routers, by qualified name: compile's own routers, shown.
 #[derive(Clone, Default)]
-pub(crate) struct Routers(Map<Arc<str>, Arc<Kept>>);
+pub struct Routers(Map<Arc<str>, Arc<Kept>>);
 
 impl Routers {
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&RouterReport> {
+    pub fn get(&self, name: &str) -> Option<&RouterReport> {
         self.0.get(name).map(|router| &router.report)
     }
 
-    pub(crate) fn contains_key(&self, name: &str) -> bool {
+    pub fn contains_key(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
 
     /// By rising names.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &RouterReport)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &RouterReport)> {
         self.0.iter().map(|(name, router)| (name, &router.report))
     }
 }
@@ -52,24 +52,24 @@ impl Index<&str> for Routers {
 
 /// What became of all objects, by qualified name.
 #[derive(Clone, Default)]
-pub(crate) struct Report {
-    pub(crate) routers: Routers,
+pub struct Report {
+    pub routers: Routers,
     /// Those of them that are not just enabled.
-    pub(crate) faulty: Routers,
-    pub(crate) services: Map<Arc<str>, ServiceReport>,
-    pub(crate) middlewares: Map<Arc<str>, ObjectReport<middleware::Options>>,
+    pub faulty: Routers,
+    pub services: Map<Arc<str>, ServiceReport>,
+    pub middlewares: Map<Arc<str>, ObjectReport<middleware::Options>>,
     /// TCP and UDP.
-    pub(crate) streams: Arc<Streams>,
+    pub streams: Arc<Streams>,
     /// What is wrong beside the objects above: entries that do not decode, certificates, TLS options. Each line names
     /// its object.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
     /// Those of HTTP.
     disabled: usize,
 }
 
 impl Report {
     /// Has a server of a service, HTTP, TCP or UDP, obey what an operator decided.
-    pub(crate) fn rule(&self, service: &str, server: &str, state: State) {
+    pub fn rule(&self, service: &str, server: &str, state: State) {
         let Streams { tcp, udp, .. } = &*self.streams;
         if let Some(built) = self.services.get(service).and_then(|found| found.built.as_ref()) {
             built.rule(server, state);
@@ -83,12 +83,12 @@ impl Report {
     }
 
     /// Objects that do not work.
-    pub(crate) fn disabled(&self) -> usize {
+    pub fn disabled(&self) -> usize {
         self.disabled + self.streams.disabled
     }
 
     /// All objects.
-    pub(crate) fn objects(&self) -> usize {
+    pub fn objects(&self) -> usize {
         self.routers.len() + self.services.len() + self.middlewares.len() + self.streams.objects()
     }
 
@@ -116,11 +116,11 @@ impl Report {
 
 /// What a report is made of.
 pub(crate) struct Input<'a> {
-    pub(crate) sources: &'a Sources,
-    pub(crate) built: &'a Built,
-    pub(crate) tls: &'a Tls,
-    pub(crate) routers: &'a Outcome,
-    pub(crate) streams: &'a Arc<Streams>,
+    pub sources: &'a Sources,
+    pub built: &'a Built,
+    pub tls: &'a Tls,
+    pub routers: &'a Outcome,
+    pub streams: &'a Arc<Streams>,
     /// Services and middlewares that have changed, or what came of them or who uses them has.
     pub(crate) touched: &'a BTreeSet<Key>,
 }

@@ -10,7 +10,11 @@ mod route;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use pontoon_cluster::Map;
+use pontoon_config::reason::{self, Reason};
+use pontoon_config::text::Text;
+use pontoon_router::options::Options;
+use pontoon_router::{Rule, Syntax};
+use pontoon_state::Map;
 
 use self::all::{All, Outcome};
 use self::compiled::{Kept, parents};
@@ -24,10 +28,6 @@ use super::object_report::Status;
 use super::objects::Built;
 use super::source::{INTERNAL, no_entry_point, split};
 use super::tls::{DEFAULT, Tls};
-use crate::config::reason::{self, Reason};
-use crate::config::text::Text;
-use crate::router::options::Options;
-use crate::router::{Rule, Syntax};
 
 /// From this number of changed routers on, and if they are half of all, all are compiled.
 const WHOLE_FROM: usize = 1000;

@@ -3,54 +3,56 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
 
+use pontoon_config::decode::nearest_of;
+use pontoon_entrypoint::ports;
+use pontoon_http::SharedHandler;
+use pontoon_middleware::plugin::Registry;
+use pontoon_plan as plan;
+use pontoon_replica::limits::Limits;
+use pontoon_replica::sessions::Sessions;
+use pontoon_router::{self as router, Syntax};
+use pontoon_tcp as tcp;
+use pontoon_upstream::{Identity, Transport};
+
 use super::source::Source;
-use crate::config::decode::nearest_of;
-use crate::entrypoint::ports;
-use crate::http::SharedHandler;
-use crate::middleware::plugin::Registry;
-use crate::replica::limits::Limits;
-use crate::replica::sessions::Sessions;
-use crate::router::{self, Syntax};
-use crate::upstream::{Identity, Transport};
-use crate::{plan, tcp};
 
 /// What the startup configuration says to the compiler.
-pub(crate) struct Settings {
+pub struct Settings {
     /// By name.
-    pub(crate) entry_points: BTreeMap<String, Model>,
+    pub entry_points: BTreeMap<String, Model>,
     /// Routers of the Gateway API may name ports, which are opened for them.
-    pub(crate) opens_ports: bool,
+    pub opens_ports: bool,
     /// Providers whose routers win a tie, best first.
-    pub(crate) precedence: Vec<String>,
-    pub(crate) default_syntax: Syntax,
+    pub precedence: Vec<String>,
+    pub default_syntax: Syntax,
     /// `core.defaultRuleSyntax` where it is written: it is shown with routers that name none.
-    pub(crate) written_syntax: Option<String>,
+    pub written_syntax: Option<String>,
     /// Routers that ask for different TLS options for one host are disabled.
-    pub(crate) strict_tls_options: bool,
+    pub strict_tls_options: bool,
     /// Objects of the provider `internal`.
-    pub(crate) internal: Arc<Source>,
+    pub internal: Arc<Source>,
     /// Handlers of internal services, by qualified name (`api@internal`).
-    pub(crate) internal_services: HashMap<String, SharedHandler>,
+    pub internal_services: HashMap<String, SharedHandler>,
     /// `default@internal`
-    pub(crate) default_transport: Arc<Transport>,
+    pub default_transport: Arc<Transport>,
     /// `default@internal` of TCP.
-    pub(crate) default_tcp_transport: Arc<tcp::Transport>,
+    pub default_tcp_transport: Arc<tcp::Transport>,
     /// Who we are to servers that are verified by SPIFFE; `None` where nobody tells.
-    pub(crate) identity: Option<Identity>,
+    pub identity: Option<Identity>,
     /// Requests may be traced: routers and middlewares get spans.
-    pub(crate) traced: bool,
+    pub traced: bool,
     /// What limits count by that hold over all peers.
-    pub(crate) limits: Arc<Limits>,
+    pub limits: Arc<Limits>,
     /// What `plugin` middlewares can name.
-    pub(crate) plugins: Arc<Registry>,
+    pub plugins: Arc<Registry>,
     /// Builds services of the type `ai`.
-    pub(crate) ai: Option<Arc<dyn crate::service::ai::Builder>>,
+    pub ai: Option<Arc<dyn pontoon_service::ai::Builder>>,
     /// Reads what the matcher `Model` compares, for nested routers.
-    pub(crate) model_reader: router::ModelReader,
+    pub model_reader: router::ModelReader,
     /// Names of the certificate resolvers that can order.
-    pub(crate) resolvers: BTreeSet<String>,
+    pub resolvers: BTreeSet<String>,
     /// Learned sessions, which outlive plans.
-    pub(crate) sessions: Sessions,
+    pub sessions: Sessions,
 }
 
 impl Settings {
@@ -63,7 +65,7 @@ impl Settings {
 
     /// What an entry point adds, by a name that routers use: its own, or `web@192.0.2.7` for those who connect to that address
     /// of the machine. For gateways, a port will do: `:9300`.
-    pub(crate) fn entry_point(&self, name: &str, provider: &str) -> Option<&Model> {
+    pub fn entry_point(&self, name: &str, provider: &str) -> Option<&Model> {
         if let Some(model) = self.entry_points.get(name) {
             return Some(model);
         }
@@ -76,7 +78,7 @@ impl Settings {
     }
 
     /// What is wrong if there is no certificate resolver of this name.
-    pub(crate) fn missing_resolver(&self, name: &str) -> Option<String> {
+    pub fn missing_resolver(&self, name: &str) -> Option<String> {
         if name.is_empty() || self.resolvers.contains(name) {
             return None;
         }
@@ -96,16 +98,16 @@ static DATAGRAMS: LazyLock<Model> = LazyLock::new(|| Model { udp: true, ..Model:
 
 /// What an entry point adds to its routers.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Model {
-    pub(crate) udp: bool,
-    pub(crate) as_default: bool,
+pub struct Model {
+    pub udp: bool,
+    pub as_default: bool,
     /// Something else is written that Traefik makes a model of: what is observed, or encoded characters.
-    pub(crate) written: bool,
+    pub written: bool,
     /// Put in front of each router's own.
-    pub(crate) middlewares: Vec<String>,
+    pub middlewares: Vec<String>,
     /// For routers without `tls`.
-    pub(crate) tls: Option<router::options::Tls>,
-    pub(crate) observability: router::options::Observability,
+    pub tls: Option<router::options::Tls>,
+    pub observability: router::options::Observability,
 }
 
 impl Model {

@@ -4,31 +4,30 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
-use pontoon_cluster::Map;
+use pontoon_config::decode;
+use pontoon_config::entry_key::entry_key;
+use pontoon_config::reason::{Kind, Reason};
+use pontoon_dynamic::{for_all_kinds, mistake};
+use pontoon_state::Map;
+use pontoon_tls as tls;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::config::decode;
-use crate::config::entry_key::entry_key;
-use crate::config::reason::{Kind, Reason};
-use crate::dynamic::{for_all_kinds, mistake};
-use crate::tls;
-
 /// Objects of one kind by their name, without `@provider`.
-pub(crate) type Objects<T> = Map<Arc<str>, Arc<T>>;
+pub type Objects<T> = Map<Arc<str>, Arc<T>>;
 
 /// The provider of objects that follow from the startup configuration.
-pub(crate) const INTERNAL: &str = "internal";
+pub const INTERNAL: &str = "internal";
 
 macro_rules! source {
     ($($place:literal $section:ident.$field:ident $source:ident: $options:ty;)*) => {
         /// Everything that one provider configures.
         #[derive(Debug, Clone, Default)]
-        pub(crate) struct Source {
-            $(pub(crate) $source: Objects<$options>,)*
+        pub struct Source {
+            $(pub $source: Objects<$options>,)*
             pub(crate) tls_certificates: Objects<tls::options::CertificateOptions>,
             /// Entries that cannot be decoded, by key, with what is wrong.
-            pub(crate) errors: BTreeMap<Arc<str>, Arc<str>>,
+            pub errors: BTreeMap<Arc<str>, Arc<str>>,
         }
 
         impl Source {
@@ -48,10 +47,8 @@ for_all_kinds!(source);
 
 impl Source {
     /// The source with `changes` applied: each an entry's key and its canonical JSON, or `None` where it is gone.
-    pub(crate) fn with<'a>(
-        &self,
-        changes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>,
-    ) -> Self {
+    #[must_use]
+    pub fn with<'a>(&self, changes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>) -> Self {
         let mut next = self.clone();
         for (key, bytes) in changes {
             next.errors.remove(key);
@@ -107,15 +104,15 @@ fn decoded<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 }
 
 /// All providers by name. `Arc`s are the same as long as a provider says the same.
-pub(crate) type Sources = BTreeMap<Arc<str>, Arc<Source>>;
+pub type Sources = BTreeMap<Arc<str>, Arc<Source>>;
 
 /// `name@provider` for a reference made by an object of `provider`; absolute references stay as they are.
-pub(crate) fn qualify(name: &str, provider: &str) -> String {
+pub fn qualify(name: &str, provider: &str) -> String {
     if name.contains('@') { name.to_owned() } else { format!("{name}@{provider}") }
 }
 
 /// Name and provider of a qualified name.
-pub(crate) fn split(qualified: &str) -> (&str, &str) {
+pub fn split(qualified: &str) -> (&str, &str) {
     qualified.rsplit_once('@').unwrap_or((qualified, ""))
 }
 

@@ -3,17 +3,18 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use pontoon_config::text::Text;
+use pontoon_plan::{self as plan, EntryPoint, Https, Plan, Route, near_name};
+use pontoon_router::Entry;
+use pontoon_router::tcp::Table;
+use pontoon_tls::{Acceptance, Tables};
+
 use super::routers::all::Outcome;
 use super::routers::compiled::Kept as Router;
 use super::settings::Settings;
 use super::source::INTERNAL;
 use super::streams::Streams;
 use super::tls::{Agreed, DEFAULT, Tls};
-use crate::config::text::Text;
-use crate::plan::{self, EntryPoint, Https, Plan, Route, near_name};
-use crate::router::Entry;
-use crate::router::tcp::Table;
-use crate::tls::{Acceptance, Tables};
 
 /// Entry points of the last plan, with the number of their routers that ask for other TLS options than the default.
 pub(crate) type Kept = HashMap<Arc<str>, (Arc<EntryPoint>, usize)>;
@@ -52,9 +53,9 @@ impl<'a> Place<'a> {
 
 /// What there is to route.
 pub(crate) struct Routed<'a> {
-    pub(crate) routers: &'a Outcome,
-    pub(crate) streams: &'a Arc<Streams>,
-    pub(crate) tls: &'a Arc<Tls>,
+    pub routers: &'a Outcome,
+    pub streams: &'a Arc<Streams>,
+    pub tls: &'a Arc<Tls>,
     /// `streams` is that of the last compilation.
     pub(crate) same_streams: bool,
     /// `tls` is that of the last compilation.

@@ -1,78 +1,16 @@
 //! What becomes of configurations, and what stays when they change.
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use pontoon_http::SharedHandler;
+use pontoon_plan::Below;
+use pontoon_router::{self as router, Syntax};
 use proptest::prelude::*;
+use proptest::test_runner::FileFailurePersistence;
 use serde_json::{Value, json};
 
+use super::testing::{compiled, example, settings, source, sources};
 use super::*;
-use crate::dynamic::Configuration;
-use crate::http::SharedHandler;
-use crate::plan::Below;
-use crate::replica::limits::Limits;
-use crate::replica::sessions::Sessions;
-use crate::router::{self, Syntax};
-use crate::tcp;
-use crate::upstream::Transport;
-
-pub(crate) fn settings() -> Settings {
-    let mut entry_points = BTreeMap::new();
-    entry_points.insert("web".to_owned(), Model::default());
-    let tls = Some(router::options::Tls::default());
-    entry_points.insert("websecure".to_owned(), Model { tls, ..Model::default() });
-    entry_points.insert("traefik".to_owned(), Model::default());
-    Settings {
-        entry_points,
-        opens_ports: false,
-        precedence: vec!["file".to_owned()],
-        default_syntax: Syntax::V3,
-        written_syntax: None,
-        strict_tls_options: false,
-        internal: Arc::default(),
-        internal_services: HashMap::new(),
-        plugins: Arc::default(),
-        ai: None,
-        model_reader: router::ModelReader::default(),
-        default_transport: Transport::build(&crate::upstream::Options::default()).unwrap(),
-        identity: None,
-        default_tcp_transport: tcp::Transport::build(
-            &tcp::options::ServersTransport::default(),
-            None,
-        )
-        .unwrap(),
-        traced: false,
-        limits: Limits::alone(),
-        resolvers: ["le".to_owned()].into(),
-        sessions: Sessions::default(),
-    }
-}
-
-pub(crate) fn source(configuration: &Value) -> Source {
-    let configuration: Configuration = serde_json::from_value(configuration.clone()).unwrap();
-    let entries = configuration.entries();
-    Source::default()
-        .with(entries.iter().map(|(key, value)| (key.as_str(), Some(value.as_slice()))))
-}
-
-fn sources(configuration: &Value) -> Sources {
-    Sources::from([("file".into(), Arc::new(source(configuration)))])
-}
-
-pub(crate) fn compiled(configuration: &Value) -> Compiled {
-    compile(&sources(configuration), &settings(), &Compiled::default())
-}
-
-pub(crate) fn example() -> Value {
-    json!({"http": {
-        "routers": {
-            "a": {"rule": "Host(`a.test`)", "service": "s", "middlewares": ["m"], "entryPoints": ["web"]},
-            "b": {"rule": "Host(`b.test`)", "service": "s", "entryPoints": ["web"]},
-        },
-        "services": {"s": {"loadBalancer": {"servers": [{"url": "http://127.0.0.1:1"}]}}},
-        "middlewares": {"m": {"addPrefix": {"prefix": "/x"}}},
-    }})
-}
 
 #[test]
 fn one_mistake_disables_its_object_alone() {
@@ -779,7 +717,10 @@ fn seen(compiled: &Compiled) -> Vec<String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: Some(Box::new(FileFailurePersistence::WithSource("regressions"))),
+        ..ProptestConfig::with_cases(64)
+    })]
 
     #[test]
     fn step_by_step_comes_to_the_same_as_at_once(steps in steps()) {
@@ -872,7 +813,7 @@ fn a_write_of_a_tcp_object_that_cannot_work_is_a_fault() {
         ["services/s", "middlewares/m", "services/bad", "middlewares/bad", "serversTransports/bad"];
     let keys = keys.map(|key| format!("tcp/{key}"));
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-    let verdict = verdict::judge(&sources, &settings, &Compiled::default(), "file", &keys);
+    let verdict = validation::judge(&sources, &settings, &Compiled::default(), "file", &keys);
     let faults: Vec<&str> = verdict.faults.iter().map(|fault| fault.key.as_str()).collect();
     assert_eq!(faults, keys[2..]);
 }

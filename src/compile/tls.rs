@@ -6,26 +6,27 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use pontoon_config::text::Text;
+use pontoon_plan::Proving;
+use pontoon_tls::certificate::{GENERATED, generated_default};
+use pontoon_tls::options::{CertificateOptions, GeneratedCert, Options, StoreOptions};
+use pontoon_tls::{Acceptance, Certificates, Demand, Pair, Resumption, build};
+
 use super::certificate_names::ascii;
 use super::source::{Source, Sources, split};
-use crate::config::text::Text;
-use crate::plan::Proving;
-use crate::tls::certificate::{GENERATED, generated_default};
-use crate::tls::options::{CertificateOptions, GeneratedCert, Options, StoreOptions};
-use crate::tls::{Acceptance, Certificates, Demand, Pair, Resumption, build};
 
 /// The name of the options that routers get without asking.
 pub(crate) const DEFAULT: &str = "default";
 
 /// What is wrong, and with which object.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Problem {
+pub struct Problem {
     /// Such as `tls/options`.
-    pub(crate) kind: &'static str,
+    pub kind: &'static str,
     /// Qualified, but for those that belong to no provider.
-    pub(crate) name: String,
+    pub name: String,
     /// A sentence that names the object.
-    pub(crate) text: String,
+    pub text: String,
 }
 
 impl Problem {
@@ -70,7 +71,7 @@ pub(crate) enum Agreed {
 #[derive(Default, Clone)]
 pub(crate) struct Tls {
     pub(crate) acceptances: HashMap<Arc<str>, Arc<Acceptance>>,
-    pub(crate) problems: Vec<Problem>,
+    pub problems: Vec<Problem>,
     certificates: Option<Arc<Certificates>>,
     pairs: BTreeMap<String, Read>,
     default_pair: Option<Arc<Pair>>,

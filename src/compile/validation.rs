@@ -4,6 +4,12 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
+use pontoon_config::entry_key::entry_key;
+use pontoon_config::reason::Reason;
+use pontoon_router as router;
+use pontoon_service as service;
+use pontoon_tcp as tcp;
+use pontoon_udp as udp;
 
 use super::compilation::{Compiled, compile};
 use super::hint::HINTS_MAX;
@@ -11,32 +17,29 @@ use super::object_report::{RouterReport, Status};
 use super::settings::Settings;
 use super::source::{Source, Sources, split};
 use super::tls::Problem;
-use crate::config::entry_key::entry_key;
-use crate::config::reason::Reason;
-use crate::{router, service, tcp, udp};
 
 /// Provider of routers that exist only to have an object built that no router uses yet.
 const PROBE: &str = "probe of a write";
 
 /// What came out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub struct Verdict {
     /// Objects that would not work: key, what is wrong, what may help.
-    pub(crate) faults: Vec<Fault>,
+    pub faults: Vec<Fault>,
     /// What the writer should know.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// What is wrong with one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fault {
-    pub(crate) key: String,
-    pub(crate) reason: Reason,
-    pub(crate) hint: Option<String>,
+pub struct Fault {
+    pub key: String,
+    pub reason: Reason,
+    pub hint: Option<String>,
 }
 
 /// Judges the objects of `provider` that `keys` name, within `sources` as they would be.
-pub(crate) fn judge(
+pub fn judge(
     sources: &Sources,
     settings: &Settings,
     current: &Compiled,

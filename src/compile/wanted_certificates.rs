@@ -5,23 +5,24 @@
 
 use std::collections::BTreeSet;
 
+use pontoon_config::value::Domain;
+
 use super::certificate_names::ascii;
 use super::compilation::Compiled;
 use super::tls::DEFAULT;
-use crate::config::value::Domain;
 
 /// A certificate that is asked for.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Wanted {
+pub struct Wanted {
     /// Name of the resolver; there may be none of that name.
-    pub(crate) resolver: String,
+    pub resolver: String,
     /// In lower case, the main name first; none stands twice.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
 }
 
 impl Compiled {
     /// The certificates that routers and stores ask for, each once. Looks at all routers.
-    pub(crate) fn wanted(&self) -> BTreeSet<Wanted> {
+    pub fn wanted(&self) -> BTreeSet<Wanted> {
         let mut wanted = BTreeSet::new();
         for router in self.memory.routers.iter() {
             let Some(tls) = &router.report.options.tls else { continue };

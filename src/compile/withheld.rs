@@ -4,10 +4,9 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-
-use crate::http::{Handler, ProxyError, Request, Response};
-use crate::observe::trace::Traces;
-use crate::plan::{Observed, Route};
+use pontoon_http::{Handler, ProxyError, Request, Response};
+use pontoon_observe::trace::Traces;
+use pontoon_plan::{Observed, Route};
 
 /// The route of such a router.
 pub(super) fn route() -> Route {

@@ -6,6 +6,6 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
 
 /// The key of an object, such as `http/routers/NAME` for the kind `http/routers`.
-pub(crate) fn entry_key(kind: &str, name: &str) -> String {
+pub fn entry_key(kind: &str, name: &str) -> String {
     format!("{kind}/{}", utf8_percent_encode(name, ESCAPED))
 }

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 /// Whether it can be seen. Behind a letter, Rust escapes what cannot, and no accents.
-pub(crate) fn is_seen(letter: char) -> bool {
+pub fn is_seen(letter: char) -> bool {
     if letter.is_ascii() {
         return !letter.is_ascii_control();
     }
@@ -11,7 +11,7 @@ pub(crate) fn is_seen(letter: char) -> bool {
 }
 
 /// A letter as it stands in Go's source, between `quote`s.
-pub(crate) fn escaped(letter: char, quote: char, out: &mut String) {
+pub fn escaped(letter: char, quote: char, out: &mut String) {
     let sign = match letter {
         '\u{7}' => 'a',
         '\u{8}' => 'b',
@@ -37,14 +37,14 @@ pub(crate) fn escaped(letter: char, quote: char, out: &mut String) {
 }
 
 /// In double quotes, as Go's `%q`.
-pub(crate) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     let mut out = String::from('"');
     text.chars().for_each(|letter| escaped(letter, '"', &mut out));
     out + "\""
 }
 
 /// As a part of a regular expression, as Go's `QuoteMeta`.
-pub(crate) fn literal(text: &str) -> String {
+pub fn literal(text: &str) -> String {
     let escape = |letter: char| {
         let is_special = r"\.+*?()|[]{}^$".contains(letter);
         is_special.then_some('\\').into_iter().chain([letter])
@@ -53,7 +53,7 @@ pub(crate) fn literal(text: &str) -> String {
 }
 
 /// A name that can stand in a rule and in a label: letters and digits, with `-` for what is between them.
-pub(crate) fn normalized(name: &str) -> String {
+pub fn normalized(name: &str) -> String {
     let words = name.split(|letter: char| !letter.is_alphanumeric());
     words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-")
 }

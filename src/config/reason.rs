@@ -14,7 +14,7 @@ static LISTS: LazyLock<Pool<Box<[Reason]>>> = LazyLock::new(Pool::default);
 
 /// What a name may lead to. Without a protocol in the name: of HTTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Kind {
+pub enum Kind {
     Router,
     Service,
     Middleware,
@@ -31,7 +31,7 @@ pub(crate) enum Kind {
 
 /// What a reason is about, where somebody can make use of that.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum About {
+pub enum About {
     /// A name that leads nowhere.
     Missing(Kind, Box<str>),
     /// A value in the options of the object.
@@ -42,7 +42,7 @@ pub(crate) enum About {
 
 /// Why an object does not work, or not as it is written. Clones share it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Reason(Arc<Parts>);
+pub struct Reason(Arc<Parts>);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Parts {
@@ -55,7 +55,7 @@ struct Parts {
 }
 
 impl Reason {
-    pub(crate) fn new(text: impl Into<Box<str>>, about: About) -> Self {
+    pub fn new(text: impl Into<Box<str>>, about: About) -> Self {
         Self(Arc::new(Parts {
             text: text.into(),
             brief: None,
@@ -65,33 +65,37 @@ impl Reason {
     }
 
     /// `name` leads nowhere.
-    pub(crate) fn missing(kind: Kind, name: &str, text: impl Into<Box<str>>) -> Self {
+    pub fn missing(kind: Kind, name: &str, text: impl Into<Box<str>>) -> Self {
         Self::new(text, About::Missing(kind, name.into()))
     }
 
     /// This reason in other words.
-    pub(crate) fn reworded(&self, text: impl Into<Box<str>>) -> Self {
+    #[must_use]
+    pub fn reworded(&self, text: impl Into<Box<str>>) -> Self {
         Self(Arc::new(Parts { text: text.into(), brief: None, ..Parts::clone(&self.0) }))
     }
 
     /// Adds a shorter form of a text that has to be as long as Traefik's.
-    pub(crate) fn with_brief(&self, brief: impl Into<Box<str>>) -> Self {
+    #[must_use]
+    pub fn with_brief(&self, brief: impl Into<Box<str>>) -> Self {
         Self(Arc::new(Parts { brief: Some(brief.into()), ..Parts::clone(&self.0) }))
     }
 
     /// The shorter form of the text if there is one, else the text.
-    pub(crate) fn brief(&self) -> &str {
+    pub fn brief(&self) -> &str {
         self.0.brief.as_deref().unwrap_or(&self.0.text)
     }
 
     /// The reason of the middleware `name`, which stands in the text already.
-    pub(crate) fn naming(self, name: &str) -> Self {
+    #[must_use]
+    pub fn naming(self, name: &str) -> Self {
         let (text, about) = (self.0.text.clone(), self.0.about.clone());
         Self(Arc::new(Parts { text, brief: None, about, middleware: Some((name.into(), self)) }))
     }
 
     /// The reason for those who use the middleware `name`: the text names it.
-    pub(crate) fn of_middleware(self, name: &str) -> Self {
+    #[must_use]
+    pub fn of_middleware(self, name: &str) -> Self {
         if self.middlewares().any(|(known, _)| known == name) {
             return self;
         }
@@ -100,7 +104,7 @@ impl Reason {
     }
 
     /// Several reasons as one, which is about the first name that leads nowhere.
-    pub(crate) fn all(reasons: &[Self]) -> Self {
+    pub fn all(reasons: &[Self]) -> Self {
         if let [one] = reasons {
             return one.clone();
         }
@@ -111,7 +115,7 @@ impl Reason {
     }
 
     /// The name that leads nowhere.
-    pub(crate) fn missing_name(&self) -> Option<(Kind, &str)> {
+    pub fn missing_name(&self) -> Option<(Kind, &str)> {
         match self.0.about.as_ref()? {
             About::Missing(kind, name) => Some((*kind, name)),
             About::Value(_) | About::Circle => None,
@@ -119,14 +123,14 @@ impl Reason {
     }
 
     /// What stands in the options and is the mistake, or leads to it.
-    pub(crate) fn word(&self) -> Option<&str> {
+    pub fn word(&self) -> Option<&str> {
         match self.0.about.as_ref()? {
             About::Missing(_, word) | About::Value(word) => Some(word),
             About::Circle => None,
         }
     }
 
-    pub(crate) fn is_circle(&self) -> bool {
+    pub fn is_circle(&self) -> bool {
         self.0.about == Some(About::Circle)
     }
 
@@ -136,12 +140,12 @@ impl Reason {
 
     /// HTTP middlewares that the text names as those with the mistake, from the one that the object uses inwards, and
     /// what is wrong with each in itself.
-    pub(crate) fn middlewares(&self) -> impl Iterator<Item = (&str, &Self)> {
+    pub fn middlewares(&self) -> impl Iterator<Item = (&str, &Self)> {
         std::iter::successors(self.middleware(), |(_, reason)| reason.middleware())
     }
 
     /// What is wrong with the middleware `name` in itself.
-    pub(crate) fn of(&self, name: &str) -> Option<&Self> {
+    pub fn of(&self, name: &str) -> Option<&Self> {
         self.middlewares().find(|(known, _)| *known == name).map(|(_, reason)| reason)
     }
 }
@@ -197,7 +201,7 @@ impl Serialize for Reason {
 }
 
 /// Reasons of one object. Equal lists share their memory; an object that works needs none.
-pub(crate) type Reasons = List<Reason>;
+pub type Reasons = List<Reason>;
 
 impl From<Vec<Reason>> for Reasons {
     fn from(list: Vec<Reason>) -> Self {

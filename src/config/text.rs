@@ -24,7 +24,7 @@ static TEXTS: LazyLock<Pool<str>> = LazyLock::new(Pool::default);
 static LISTS: LazyLock<Pool<Box<[Text]>>> = LazyLock::new(Pool::default);
 
 /// Values of one kind, each once.
-pub(crate) struct Pool<T: ?Sized>(Mutex<Known<T>>);
+pub struct Pool<T: ?Sized>(Mutex<Known<T>>);
 
 struct Known<T: ?Sized> {
     values: HashSet<Arc<T>>,
@@ -39,7 +39,7 @@ impl<T: ?Sized> Default for Pool<T> {
 
 impl<T: Eq + Hash + ?Sized> Pool<T> {
     /// The value that is kept for all that are equal to `value`.
-    pub(crate) fn get<Q: Borrow<T> + Into<Arc<T>>>(&self, value: Q) -> Arc<T> {
+    pub fn get<Q: Borrow<T> + Into<Arc<T>>>(&self, value: Q) -> Arc<T> {
         let mut known = self.0.lock();
         if let Some(same) = known.values.get(value.borrow()) {
             return same.clone();
@@ -57,7 +57,7 @@ impl<T: Eq + Hash + ?Sized> Pool<T> {
 }
 
 /// The text that is kept for all that are equal.
-pub(crate) fn shared(text: &str) -> Arc<str> {
+pub fn shared(text: &str) -> Arc<str> {
     if text.len() > TEXT_BYTES_MAX {
         return text.into();
     }
@@ -66,7 +66,7 @@ pub(crate) fn shared(text: &str) -> Arc<str> {
 
 /// A text of which equal ones share their memory.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Text(Arc<str>);
+pub struct Text(Arc<str>);
 
 impl Deref for Text {
     type Target = str;
@@ -152,10 +152,10 @@ impl JsonSchema for Text {
 
 /// A list of which equal ones share their memory; an empty one needs none.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(crate) struct List<T>(Option<Arc<Box<[T]>>>);
+pub struct List<T>(Option<Arc<Box<[T]>>>);
 
 /// An interned list of interned texts.
-pub(crate) type Texts = List<Text>;
+pub type Texts = List<Text>;
 
 impl<T: Eq + Hash> List<T> {
     pub(super) fn interned(items: Box<[T]>, pool: &Pool<Box<[T]>>) -> Self {

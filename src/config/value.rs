@@ -9,14 +9,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// A length of time. An integer means seconds; a string is Go's notation (`1h2m3s4ms`), which may be negative.
 /// Written as Go writes it (`1m40s`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
-pub(crate) struct Duration {
+pub struct Duration {
     nanoseconds: i64,
 }
 
 /// Why a text is no duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a duration: write seconds (`30`) or units (`1m30s`, `250ms`)")]
-pub(crate) struct DurationError(String);
+pub struct DurationError(String);
 
 /// Units in nanoseconds.
 const UNITS: [(&str, i128); 8] = [
@@ -31,7 +31,7 @@ const UNITS: [(&str, i128); 8] = [
 ];
 
 impl Duration {
-    pub(crate) const fn from_secs(seconds: i64) -> Self {
+    pub const fn from_secs(seconds: i64) -> Self {
         Self { nanoseconds: seconds.saturating_mul(1_000_000_000) }
     }
 
@@ -40,24 +40,24 @@ impl Duration {
         seconds.checked_mul(1_000_000_000).map(|nanoseconds| Self { nanoseconds })
     }
 
-    pub(crate) const fn from_millis(milliseconds: i64) -> Self {
+    pub const fn from_millis(milliseconds: i64) -> Self {
         Self { nanoseconds: milliseconds.saturating_mul(1_000_000) }
     }
 
-    pub(crate) const fn from_nanos(nanoseconds: i64) -> Self {
+    pub const fn from_nanos(nanoseconds: i64) -> Self {
         Self { nanoseconds }
     }
 
-    pub(crate) const fn as_nanos(self) -> i64 {
+    pub const fn as_nanos(self) -> i64 {
         self.nanoseconds
     }
 
-    pub(crate) const fn is_negative(self) -> bool {
+    pub const fn is_negative(self) -> bool {
         self.nanoseconds < 0
     }
 
     /// As the standard library's type; `None` for zero and negative values, which mean "no limit" in Traefik.
-    pub(crate) fn positive(self) -> Option<std::time::Duration> {
+    pub fn positive(self) -> Option<std::time::Duration> {
         u64::try_from(self.nanoseconds).ok().filter(|&n| n > 0).map(std::time::Duration::from_nanos)
     }
 }
@@ -197,13 +197,13 @@ impl schemars::JsonSchema for Duration {
 }
 
 /// The text of a file, however an editor or a shell has saved it.
-pub(crate) fn read_text(path: impl AsRef<std::path::Path>) -> std::io::Result<String> {
+pub fn read_text(path: impl AsRef<std::path::Path>) -> std::io::Result<String> {
     text_of(&std::fs::read(path)?)
 }
 
 /// The text of `bytes`: UTF-8, or UTF-16 in either order of bytes if its mark stands in front, as `PowerShell` writes it. The
 /// mark is no part of the text.
-pub(crate) fn text_of(bytes: &[u8]) -> std::io::Result<String> {
+pub fn text_of(bytes: &[u8]) -> std::io::Result<String> {
     let invalid = |what: &str| std::io::Error::new(std::io::ErrorKind::InvalidData, what);
     let pair: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
@@ -227,24 +227,24 @@ pub(crate) fn text_of(bytes: &[u8]) -> std::io::Result<String> {
 /// behind the providers it is always the content.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
-pub(crate) struct FileOrContent(pub(crate) String);
+pub struct FileOrContent(pub String);
 
 impl FileOrContent {
     /// True for a file name: one line without a PEM header.
-    pub(crate) fn is_path(&self) -> bool {
+    pub fn is_path(&self) -> bool {
         !self.0.is_empty() && !self.0.contains('\n') && !self.0.contains("-----BEGIN")
     }
 
-    pub(crate) fn as_str(&self) -> &str {
+    pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The content, for what no provider publishes: a file is read now.
-    pub(crate) fn read(&self) -> std::io::Result<Self> {
+    pub fn read(&self) -> std::io::Result<Self> {
         if !self.is_path() {
             return Ok(self.clone());
         }
@@ -275,14 +275,14 @@ impl fmt::Debug for FileOrContent {
 /// A text that must not be seen: its `Debug` hides it.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
-pub(crate) struct Secret(String);
+pub struct Secret(String);
 
 impl Secret {
-    pub(crate) fn expose(&self) -> &str {
+    pub fn expose(&self) -> &str {
         &self.0
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
@@ -303,55 +303,55 @@ impl fmt::Debug for Secret {
 #[options]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Domain {
+pub struct Domain {
     /// The main name.
-    pub(crate) main: String,
+    pub main: String,
     /// Further names of the same certificate. Default: none.
-    pub(crate) sans: Vec<String>,
+    pub sans: Vec<String>,
 }
 
 /// The Ingress of Kubernetes, and its backend, that a router is made of.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct IngressMetadata {
+pub struct IngressMetadata {
     /// Namespace of both.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) namespace: String,
+    pub namespace: String,
     /// Name of the Ingress.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) ingress_name: String,
+    pub ingress_name: String,
     /// Name of the Service.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) service_name: String,
+    pub service_name: String,
     /// Its port, by number or name.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) service_port: String,
+    pub service_port: String,
 }
 
 /// TLS towards a server that is no service: a store, an API, a collector, an authenticator.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ClientTls {
+pub struct ClientTls {
     /// Authorities that sign the server's certificate: a path or PEM text. Default: those of the system.
-    pub(crate) ca: FileOrContent,
+    pub ca: FileOrContent,
     /// Certificate to show: a path or PEM text. Default: none.
-    pub(crate) cert: FileOrContent,
+    pub cert: FileOrContent,
     /// Its private key: a path or PEM text. Default: none.
-    pub(crate) key: FileOrContent,
+    pub key: FileOrContent,
     /// Takes any certificate. Default: false.
-    pub(crate) insecure_skip_verify: bool,
+    pub insecure_skip_verify: bool,
     /// Deprecated, without effect: who calls a server does not decide whether that asks for certificates.
     #[schemars(skip)]
-    pub(crate) ca_optional: bool,
+    pub ca_optional: bool,
     /// Name that the server's certificate must have, where the environment says another than the address. No option.
     #[serde(skip)]
-    pub(crate) server_name: String,
+    pub server_name: String,
 }
 
 impl ClientTls {
     /// With contents in the place of files, for what no provider publishes: they are read now.
-    pub(crate) fn read(&self) -> Result<Self, String> {
+    pub fn read(&self) -> Result<Self, String> {
         let read = |option: &FileOrContent| {
             option.read().map_err(|error| format!("cannot read `{}`: {error}", option.as_str()))
         };
@@ -367,7 +367,7 @@ impl ClientTls {
 }
 
 /// Yes or no, as Go's `ParseBool` takes it; `None`: it says neither.
-pub(crate) fn boolean(text: &str) -> Option<bool> {
+pub fn boolean(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -376,7 +376,7 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
 }
 
 /// True for the default of the type: what serialising leaves out.
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 

@@ -5,10 +5,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-
 use async_trait::async_trait;
+use parking_lot::{Mutex, MutexGuard};
+use pontoon_acme::book::{Asked, Book, BookError, Changes};
+use pontoon_acme::options::{Acme, Resolver as Options};
+use pontoon_acme::resolver::Resolver;
+use pontoon_acme::shared::{HTTP_01, TLS_ALPN_01};
+use pontoon_acme::state::{self, DOCUMENT, Key, State, Stored, encoded};
+use pontoon_acme::storage;
+use pontoon_acme::worker::{Counts, Worker};
+use pontoon_base::clock;
 use pontoon_cluster::{Document, Documents, Expected, PatchDocument, Reply, Revision};
+use pontoon_replica::challenges::Challenges;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -16,15 +24,6 @@ use tracing::{error, info, warn};
 use super::documents::Store;
 use super::follow::View;
 use super::leader::Duty;
-use crate::acme::book::{Asked, Book, BookError, Changes};
-use crate::acme::options::{Acme, Resolver as Options};
-use crate::acme::resolver::Resolver;
-use crate::acme::shared::{HTTP_01, TLS_ALPN_01};
-use crate::acme::state::{self, DOCUMENT, Key, State, Stored, encoded};
-use crate::acme::storage;
-use crate::acme::worker::{Counts, Worker};
-use crate::base::clock;
-use crate::replica::challenges::Challenges;
 
 /// Longest wait for all peers to have the answer to a challenge.
 const EVERYWHERE_MAX: Duration = Duration::from_secs(10);
@@ -36,19 +35,19 @@ const SOON: Duration = Duration::from_millis(200);
 const AUTHOR: &str = "acme";
 
 /// All certificate resolvers.
-pub(crate) struct Resolvers {
+pub struct Resolvers {
     /// Those that can order.
     options: BTreeMap<String, Acme>,
     store: Store,
     view: View,
-    pub(crate) counts: Arc<Counts>,
+    pub counts: Arc<Counts>,
     /// Whose files cannot be read or made. Without a cluster they order nothing: it would be lost, and ordered again and
     /// again.
     unreadable: Mutex<BTreeSet<String>>,
 }
 
 impl Resolvers {
-    pub(crate) fn new(options: &BTreeMap<String, Options>, store: Store, view: View) -> Self {
+    pub fn new(options: &BTreeMap<String, Options>, store: Store, view: View) -> Self {
         let acme = |(name, options): (&String, &Options)| {
             options.acme.clone().map(|acme| (name.clone(), acme))
         };
@@ -102,12 +101,12 @@ impl Resolvers {
     }
 
     /// Puts what the resolvers' files hold in force, before anything is served. For a peer alone.
-    pub(crate) async fn restore(&self) {
+    pub async fn restore(&self) {
         self.load(&Shelf::new(self, 0)).await;
     }
 
     /// Where no cluster is configured: keeps the files as the documents are, until `stop` and once more then.
-    pub(crate) async fn keep(self: Arc<Self>, stop: CancellationToken) {
+    pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
         let mut watch = self.store.watch();
         let mut written: BTreeMap<PathBuf, BTreeMap<String, Stored>> = self.files();
         loop {
@@ -228,14 +227,14 @@ impl Duty for Resolvers {
 
 /// What this peer answers to authorities, as the documents say.
 #[derive(Default)]
-pub(crate) struct Answers {
-    pub(crate) challenges: Arc<Challenges>,
+pub struct Answers {
+    pub challenges: Arc<Challenges>,
     /// The document that it was read from.
     read: Option<Arc<Document>>,
 }
 
 impl Answers {
-    pub(crate) fn new(challenges: Arc<Challenges>) -> Self {
+    pub fn new(challenges: Arc<Challenges>) -> Self {
         Self { challenges, read: None }
     }
 

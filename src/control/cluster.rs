@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use pontoon_base::task::Group;
 use pontoon_cluster::{ChangeError, Cluster, MemberChange, Options};
+use pontoon_config::value::read_text;
+use pontoon_provider::Provider;
+use pontoon_startup as startup;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 use super::follow::View;
-use crate::base::task::Group;
-use crate::config::value::read_text;
-use crate::provider::Provider;
-use crate::startup;
 
 /// How often readiness and the digests of files are looked at without news of them.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ const NOWHERE: &str = "127.0.0.1:0";
 
 /// Why the cluster part does not start.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("cluster.{option}: {problem}")]
     Option { option: &'static str, problem: String },
     #[error("cluster")]
@@ -43,7 +43,7 @@ fn option(option: &'static str, problem: impl Into<String>) -> Error {
 }
 
 /// Starts this peer. It does not wait for the others.
-pub(crate) async fn start(options: &startup::Cluster) -> Result<Cluster, Error> {
+pub async fn start(options: &startup::Cluster) -> Result<Cluster, Error> {
     let translated = translated(options)?;
     if let Some(mode) = open_to_all(options) {
         let file = &options.secret_file;
@@ -129,7 +129,7 @@ fn joined(options: &startup::Cluster) -> Vec<String> {
 }
 
 /// The host by which other peers know this one, without brackets.
-pub(crate) fn host(options: &startup::Cluster) -> Option<String> {
+pub fn host(options: &startup::Cluster) -> Option<String> {
     let shown = options.advertised(&name(&options.name).ok()?);
     let host = shown.rsplit_once(':')?.0.trim_matches(['[', ']']);
     (!host.is_empty()).then(|| host.to_owned())
@@ -177,7 +177,7 @@ fn name(given: &str) -> Result<String, Error> {
 }
 
 /// The lines of `secret`, `secretFile`, or of the file that a peer alone has made; none where it is still to be made.
-pub(crate) fn secrets(options: &startup::Cluster) -> Result<Vec<String>, Error> {
+pub fn secrets(options: &startup::Cluster) -> Result<Vec<String>, Error> {
     let lines = |text: &str| -> Vec<String> {
         text.lines()
             .map(str::trim)
@@ -210,7 +210,7 @@ pub(crate) fn secrets(options: &startup::Cluster) -> Result<Vec<String>, Error> 
 
 /// Takes this peer out of the cluster; it has drained. During an election, or while others are slow to answer, that is refused
 /// and tried again.
-pub(crate) async fn leave(cluster: &Cluster) -> Result<(), ChangeError> {
+pub async fn leave(cluster: &Cluster) -> Result<(), ChangeError> {
     let name = cluster.status().name;
     let deadline = Instant::now() + LEAVE_TIMEOUT;
     let left = loop {
@@ -228,7 +228,7 @@ pub(crate) async fn leave(cluster: &Cluster) -> Result<(), ChangeError> {
 }
 
 /// Keeps telling the others whether this peer is ready and what its files hold. The plan is told by who follows it.
-pub(crate) async fn report(
+pub async fn report(
     cluster: Cluster,
     view: View,
     ready: impl Fn() -> bool + Send + 'static,

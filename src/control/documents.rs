@@ -7,17 +7,16 @@ use pontoon_cluster::{
     Applied, Cluster, Command, Document, Documents, Expected, PatchDocument, ProposeError,
     PutDocument, Replica, Reply, Revision, Value,
 };
+use pontoon_provider::Entries;
 use tokio::sync::watch;
-
-use crate::provider::Entries;
 
 /// Where documents are kept. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Store(Replica);
+pub struct Store(Replica);
 
 /// Why a provider's document was not published.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PublishError {
+pub enum PublishError {
     #[error("{0}")]
     Propose(#[from] ProposeError),
     #[error("refused: {0}")]
@@ -31,40 +30,36 @@ impl From<Cluster> for Store {
 }
 
 impl Store {
-    pub(crate) fn alone() -> Self {
+    pub fn alone() -> Self {
         Self(Replica::alone())
     }
 
     /// The peers that share the documents; none where no cluster is configured.
-    pub(crate) fn cluster(&self) -> Option<&Cluster> {
+    pub fn cluster(&self) -> Option<&Cluster> {
         self.0.cluster()
     }
 
-    pub(crate) fn replica(&self) -> &Replica {
+    pub fn replica(&self) -> &Replica {
         &self.0
     }
 
     /// What has been applied here.
-    pub(crate) fn documents(&self) -> Arc<Documents> {
+    pub fn documents(&self) -> Arc<Documents> {
         self.0.documents()
     }
 
     /// Changes with each revision that is applied here.
-    pub(crate) fn watch(&self) -> watch::Receiver<Revision> {
+    pub fn watch(&self) -> watch::Receiver<Revision> {
         self.0.watch()
     }
 
     /// One provider's document, as applied here.
-    pub(crate) fn document(&self, provider: &str) -> Option<Arc<Document>> {
+    pub fn document(&self, provider: &str) -> Option<Arc<Document>> {
         self.documents().documents.get(provider).cloned()
     }
 
     /// Changes entries of a document, all of them or none.
-    pub(crate) async fn patch(
-        &self,
-        patch: PatchDocument,
-        author: &str,
-    ) -> Result<Reply, ProposeError> {
+    pub async fn patch(&self, patch: PatchDocument, author: &str) -> Result<Reply, ProposeError> {
         Ok(self.0.propose(Command::patch(patch, author)).await?.reply)
     }
 
@@ -98,7 +93,7 @@ impl Store {
     }
 
     /// Replaces a document for somebody who need not lead; the revision that holds it.
-    pub(crate) async fn replace(
+    pub async fn replace(
         &self,
         provider: &str,
         entries: &Entries,
@@ -136,15 +131,15 @@ fn stored(applied: Applied) -> Result<Revision, PublishError> {
 
 /// What changes in a document.
 #[derive(Debug, Default)]
-pub(crate) struct Edits {
-    pub(crate) set: Vec<(Arc<str>, Value)>,
-    pub(crate) deleted: Vec<Arc<str>>,
+pub struct Edits {
+    pub set: Vec<(Arc<str>, Value)>,
+    pub deleted: Vec<Arc<str>>,
     /// The revision of the document that they are for.
-    pub(crate) expected: Revision,
+    pub expected: Revision,
 }
 
 impl Edits {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.set.is_empty() && self.deleted.is_empty()
     }
 }

@@ -5,7 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use pontoon_base::task::Group;
 use pontoon_cluster::{Document, Documents, Revision, is_internal};
+use pontoon_compile::{Compiled, HINTS_MAX, Settings, Source, Sources, Status, compile};
+use pontoon_config::reason::Reason;
+use pontoon_plan::{self as plan, Plan};
+use pontoon_service::health::Checker;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -14,11 +19,6 @@ use tracing::{error, info};
 use super::acme::Answers;
 use super::documents::Store;
 use super::servers::Obeyed;
-use crate::base::task::Group;
-use crate::compile::{Compiled, HINTS_MAX, Settings, Source, Sources, Status, compile};
-use crate::config::reason::Reason;
-use crate::plan::{self, Plan};
-use crate::service::health::Checker;
 
 /// Longest wait for requests to end that began under an older plan; those that take longer pay for it themselves.
 const RETIRE_MAX: Duration = Duration::from_mins(1);
@@ -26,35 +26,35 @@ const RETIRE_LOOK: Duration = Duration::from_millis(100);
 
 /// What is in force on this peer.
 #[derive(Clone, Default)]
-pub(crate) struct InForce {
-    pub(crate) revision: Revision,
-    pub(crate) compiled: Arc<Compiled>,
-    pub(crate) sources: Arc<Sources>,
+pub struct InForce {
+    pub revision: Revision,
+    pub compiled: Arc<Compiled>,
+    pub sources: Arc<Sources>,
     /// How long the compilation took.
-    pub(crate) took: Duration,
+    pub took: Duration,
     /// Plans that have been put in force.
-    pub(crate) plans: u64,
+    pub plans: u64,
 }
 
 /// Shows what is in force. Clones share it.
 #[derive(Clone)]
-pub(crate) struct View {
+pub struct View {
     now: Arc<ArcSwap<InForce>>,
     changed: watch::Receiver<Revision>,
 }
 
 impl View {
-    pub(crate) fn load(&self) -> Arc<InForce> {
+    pub fn load(&self) -> Arc<InForce> {
         self.now.load_full()
     }
 
     /// Changes when another plan is in force.
-    pub(crate) fn changed(&self) -> watch::Receiver<Revision> {
+    pub fn changed(&self) -> watch::Receiver<Revision> {
         self.changed.clone()
     }
 
     /// Waits until what `revision` says is in force here, for at most `limit`.
-    pub(crate) async fn reached(&self, revision: Revision, limit: Duration) -> bool {
+    pub async fn reached(&self, revision: Revision, limit: Duration) -> bool {
         let mut changed = self.changed.clone();
         tokio::time::timeout(limit, changed.wait_for(|now| *now >= revision))
             .await
@@ -63,27 +63,27 @@ impl View {
 }
 
 /// Where what is in force is written: the other side of a [`View`].
-pub(crate) struct Shown {
+pub struct Shown {
     now: Arc<ArcSwap<InForce>>,
     changed: watch::Sender<Revision>,
 }
 
 /// Both sides. Nothing is in force yet.
-pub(crate) fn view() -> (Shown, View) {
+pub fn view() -> (Shown, View) {
     let (changed, receiver) = watch::channel(Revision(0));
     let now = Arc::new(ArcSwap::from_pointee(InForce::default()));
     (Shown { now: now.clone(), changed }, View { now, changed: receiver })
 }
 
 /// Where what is in force is put: for requests, for the API, and for certificate authorities.
-pub(crate) struct Outputs {
-    pub(crate) plan: plan::Handle,
-    pub(crate) shown: Shown,
-    pub(crate) answers: Answers,
+pub struct Outputs {
+    pub plan: plan::Handle,
+    pub shown: Shown,
+    pub answers: Answers,
 }
 
 /// Follows the store and puts plans in force.
-pub(crate) struct Follower {
+pub struct Follower {
     store: Store,
     settings: Arc<Settings>,
     plan: plan::Handle,
@@ -98,12 +98,7 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    pub(crate) fn new(
-        store: Store,
-        settings: Arc<Settings>,
-        outputs: Outputs,
-        tasks: Group,
-    ) -> Self {
+    pub fn new(store: Store, settings: Arc<Settings>, outputs: Outputs, tasks: Group) -> Self {
         let Outputs { plan, shown, answers } = outputs;
         Self {
             store,
@@ -120,12 +115,12 @@ impl Follower {
     }
 
     /// Compiles what the store holds now, before anything is served.
-    pub(crate) async fn first(&mut self) {
+    pub async fn first(&mut self) {
         self.apply().await;
     }
 
     /// Follows until the group ends.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         let stop = self.tasks.stop_token();
         let (mut watch, mut plugins) = (self.store.watch(), self.settings.plugins.watch());
         loop {

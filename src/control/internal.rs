@@ -5,34 +5,36 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::compile::{Model, Source};
-use crate::entrypoint;
-use crate::entrypoint::options::TraceVerbosity;
-use crate::replica::challenges::PATH;
-use crate::{middleware, router, service};
+use pontoon_compile::{Model, Source};
+use pontoon_entrypoint as entrypoint;
+use pontoon_entrypoint::options::TraceVerbosity;
+use pontoon_middleware as middleware;
+use pontoon_replica::challenges::PATH;
+use pontoon_router as router;
+use pontoon_service as service;
 
 /// Priorities above those that users may give.
 const HIGHEST: i64 = i64::MAX;
 
 /// What the startup configuration asks for.
 #[derive(Debug, Default)]
-pub(crate) struct Wanted {
+pub struct Wanted {
     /// `api.insecure`: the API on the entry point `traefik`, below this base path.
-    pub(crate) insecure_api: Option<String>,
+    pub insecure_api: Option<String>,
     /// `api.dashboard`: the dashboard beside that API.
-    pub(crate) dashboard: bool,
+    pub dashboard: bool,
     /// `ping` without `manualRouting`: its entry point.
-    pub(crate) ping: Option<String>,
+    pub ping: Option<String>,
     /// Entry points on which authorities look for answers to HTTP-01.
-    pub(crate) acme: BTreeSet<String>,
+    pub acme: BTreeSet<String>,
     /// `metrics.prometheus` without `manualRouting`: its entry point.
-    pub(crate) prometheus: Option<String>,
+    pub prometheus: Option<String>,
     /// `providers.rest.insecure`: its call on the entry point `traefik`, below this base path.
-    pub(crate) insecure_rest: Option<String>,
+    pub insecure_rest: Option<String>,
 }
 
 /// Makes the objects. `services` are the names of what is there.
-pub(crate) fn source<'a>(
+pub fn source<'a>(
     wanted: &Wanted,
     services: impl Iterator<Item = &'a str>,
     entry_points: &BTreeMap<String, entrypoint::Options>,
@@ -170,7 +172,7 @@ pub(crate) fn port_of(address: &str) -> Option<&str> {
 }
 
 /// What an entry point adds to its routers.
-pub(crate) fn model(options: &entrypoint::Options) -> Model {
+pub fn model(options: &entrypoint::Options) -> Model {
     let observability = options.observability.clone().unwrap_or_default();
     Model {
         udp: options.is_udp(),

@@ -4,21 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Document};
+use pontoon_provider::{Provider, Updates, source_errors};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
 
 use super::documents::Store;
 use super::publish::{Publisher, publish};
-use crate::base::task::Group;
-use crate::provider::{Provider, Updates, source_errors};
 
 /// Between two questions for what is in force.
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// Work that one peer does for all: the leader, or a peer that is alone.
 #[async_trait]
-pub(crate) trait Duty: Send + Sync {
+pub trait Duty: Send + Sync {
     /// Stands in the log.
     fn name(&self) -> &'static str;
 
@@ -28,15 +28,15 @@ pub(crate) trait Duty: Send + Sync {
 }
 
 /// What the leader runs.
-pub(crate) struct Work {
-    pub(crate) providers: Vec<Arc<dyn Provider>>,
+pub struct Work {
+    pub providers: Vec<Arc<dyn Provider>>,
     /// Shortest time between two publications of a provider.
-    pub(crate) throttle: Duration,
-    pub(crate) duties: Vec<Arc<dyn Duty>>,
+    pub throttle: Duration,
+    pub duties: Vec<Arc<dyn Duty>>,
 }
 
 /// Does the work while this peer leads; for ever where it is alone.
-pub(crate) async fn lead(store: Store, work: Work, tasks: Group) {
+pub async fn lead(store: Store, work: Work, tasks: Group) {
     let stop = tasks.stop_token();
     let Some(cluster) = store.cluster() else {
         work.start(&store, 0, &tasks, &stop);
@@ -65,12 +65,7 @@ pub(crate) async fn lead(store: Store, work: Work, tasks: Group) {
 }
 
 /// Runs a provider on this peer, whoever leads: its source is this peer's own, and its document has this peer's name.
-pub(crate) fn run_here(
-    store: &Store,
-    provider: Arc<dyn Provider>,
-    throttle: Duration,
-    tasks: &Group,
-) {
+pub fn run_here(store: &Store, provider: Arc<dyn Provider>, throttle: Duration, tasks: &Group) {
     let document: &'static str = match store.cluster() {
         // Once for each provider, and as long as the program runs.
         Some(cluster) => format!("{}-{}", provider.name(), cluster.status().name).leak(),

@@ -12,9 +12,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use pontoon_cluster::known_fault::{self, KnownFault};
-
-use crate::replica::limits::message::{Claim, Grant, Grants, LeaseOf, Question};
-use crate::replica::limits::{SPARE, Timing};
+use pontoon_replica::limits::message::{Claim, Grant, Grants, LeaseOf, Question};
+use pontoon_replica::limits::{SPARE, Timing};
 
 /// Busy sources that have leases; the others are shared evenly.
 const SOURCES_MAX: usize = 4096;

@@ -7,18 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
+use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Question, SecretError};
+use pontoon_replica::limits::message::{self, Grants};
+use pontoon_replica::limits::{Limits, Timing};
+use pontoon_startup as startup;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::limit_shares::Shares;
-use crate::base::task::Group;
-use crate::replica::limits::message::{self, Grants};
-use crate::replica::limits::{Limits, Timing};
-use crate::startup;
 
 /// What the question is about.
 const TOPIC: &str = "limits";
@@ -28,7 +27,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts the exchange, and gives what limiters count by.
-pub(crate) fn start(
+pub fn start(
     cluster: &Cluster,
     options: &startup::Cluster,
     tasks: &Group,

@@ -3,30 +3,30 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use pontoon_acme::worker::Counts;
 use pontoon_cluster::{Cluster, Histogram};
+use pontoon_observe::family::Family;
+use pontoon_observe::{Certificate, Kind, Number, ServerUp, Source, errors};
+use pontoon_replica::limits::Limits;
+use pontoon_replica::sessions::Sessions;
+use pontoon_service::LoadBalancer;
+use pontoon_tls::Pair;
 
 use super::documents::Store;
 use super::follow::View;
-use crate::acme::worker::Counts;
-use crate::observe::family::Family;
-use crate::observe::{Certificate, Kind, Number, ServerUp, Source, errors};
-use crate::replica::limits::Limits;
-use crate::replica::sessions::Sessions;
-use crate::service::LoadBalancer;
-use crate::tls::Pair;
 
 /// Reads from what is in force.
-pub(crate) struct Numbers {
-    pub(crate) view: View,
-    pub(crate) store: Store,
-    pub(crate) limits: Arc<Limits>,
+pub struct Numbers {
+    pub view: View,
+    pub store: Store,
+    pub limits: Arc<Limits>,
     /// Metrics of features outside the core, such as the AI gateway.
-    pub(crate) families: Box<dyn Fn() -> Vec<Family> + Send + Sync>,
+    pub families: Box<dyn Fn() -> Vec<Family> + Send + Sync>,
     /// Certificate orders, where there are resolvers.
-    pub(crate) orders: Option<Arc<Counts>>,
-    pub(crate) sessions: Sessions,
+    pub orders: Option<Arc<Counts>>,
+    pub sessions: Sessions,
     /// Lines that the access log has dropped, where there is one.
-    pub(crate) dropped_lines: Option<Arc<AtomicU64>>,
+    pub dropped_lines: Option<Arc<AtomicU64>>,
 }
 
 impl Source for Numbers {

@@ -11,17 +11,17 @@ use ::http::header::CONTENT_TYPE;
 use ::http::{HeaderValue, Method, Request, Uri};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use pontoon_base::backoff::Backoff;
+use pontoon_base::clock;
+use pontoon_tls::Pair;
+use pontoon_tls::ocsp::{Error, Good, Question};
+use pontoon_upstream::{Server, Transport};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use super::follow::View;
-use crate::base::backoff::Backoff;
-use crate::base::clock;
-use crate::tls::Pair;
-use crate::tls::ocsp::{Error, Good, Question};
-use crate::upstream::{Server, Transport};
 
 /// Responders that are asked at the same time.
 const ASKED_AT_ONCE: usize = 8;
@@ -68,7 +68,7 @@ enum Outcome {
 }
 
 /// Keeps certificates stapled.
-pub(crate) struct Stapler {
+pub struct Stapler {
     /// Other responders, by that in the certificate.
     overrides: BTreeMap<String, String>,
     transport: Arc<Transport>,
@@ -79,12 +79,12 @@ pub(crate) struct Stapler {
 
 impl Stapler {
     /// Responders are asked over `transport`.
-    pub(crate) fn new(overrides: BTreeMap<String, String>, transport: Arc<Transport>) -> Self {
+    pub fn new(overrides: BTreeMap<String, String>, transport: Arc<Transport>) -> Self {
         Self { overrides, transport, known: HashMap::new(), told: HashMap::new() }
     }
 
     /// Runs until told to stop.
-    pub(crate) async fn run(mut self, view: View, stop: CancellationToken) {
+    pub async fn run(mut self, view: View, stop: CancellationToken) {
         let mut changed = view.changed();
         loop {
             changed.borrow_and_update();
@@ -260,8 +260,9 @@ async fn fetch(
 
 #[cfg(test)]
 mod tests {
+    use pontoon_upstream::Options;
+
     use super::*;
-    use crate::upstream::Options;
 
     fn stapler() -> Stapler {
         let overrides = [("http://old.test".to_owned(), "http://new.test".to_owned())].into();

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use pontoon_cluster::PeerStatus;
+use pontoon_provider::{Entries, Provider};
+use pontoon_startup::PRECEDENCE;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::documents::Store;
 use super::leader::Duty;
-use crate::provider::{Entries, Provider};
-use crate::startup::PRECEDENCE;
 
 /// Between two looks.
 const EVERY: Duration = Duration::from_mins(1);
@@ -22,14 +22,14 @@ const EVERY: Duration = Duration::from_mins(1);
 const WRITTEN_BY_API: [&str; 2] = ["cluster", "rest"];
 
 /// Empties documents whose peer is no member any more, or whose provider no peer runs.
-pub(crate) struct Leftovers {
+pub struct Leftovers {
     store: Store,
     /// Providers that run on each peer.
     providers: Vec<&'static str>,
 }
 
 impl Leftovers {
-    pub(crate) fn new(store: Store, providers: impl Iterator<Item = &'static str>) -> Self {
+    pub fn new(store: Store, providers: impl Iterator<Item = &'static str>) -> Self {
         Self { store, providers: providers.collect() }
     }
 
@@ -64,13 +64,13 @@ impl Leftovers {
 }
 
 /// What a peer with these providers tells the others. Never nothing: that is what comes from a peer that does not tell.
-pub(crate) fn told(providers: &[Arc<dyn Provider>]) -> BTreeSet<String> {
+pub fn told(providers: &[Arc<dyn Provider>]) -> BTreeSet<String> {
     let names = providers.iter().filter_map(|provider| provider_of(provider.name()));
     names.chain(WRITTEN_BY_API).map(str::to_owned).collect()
 }
 
 /// The kind of provider that writes a document by itself, whether there is one now or not.
-pub(crate) fn provider_of(document: &str) -> Option<&'static str> {
+pub fn provider_of(document: &str) -> Option<&'static str> {
     // A certificate resolver may have any name.
     if document.rsplit_once('.').is_some_and(|(_, end)| end == "acme") {
         return None;

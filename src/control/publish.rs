@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_cluster::{Document, Revision};
+use pontoon_provider::{Entries, Intake, source_errors};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::documents::{Edits, Store};
-use crate::provider::{Entries, Intake, source_errors};
 
 /// Between two tries to publish while there is no quorum.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -18,11 +18,11 @@ const AGAIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy)]
 pub(crate) struct Publisher {
     /// The name of its document.
-    pub(crate) document: &'static str,
+    pub document: &'static str,
     /// The fence of what is stored; 0 where nobody else writes the document.
-    pub(crate) term: u64,
+    pub term: u64,
     /// Shortest time between two publications.
-    pub(crate) throttle: Duration,
+    pub throttle: Duration,
 }
 
 /// Publishes what a provider sends until `stop`: the first at once, then at most one each `throttle`, the newest. It is
@@ -128,9 +128,9 @@ fn edits(
 #[cfg(test)]
 mod tests {
     use pontoon_cluster::{Entry, Value};
+    use pontoon_provider::Updates;
 
     use super::*;
-    use crate::provider::Updates;
 
     fn entries(all: &[(&str, &str)]) -> Entries {
         all.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect()

@@ -6,34 +6,33 @@
 use std::sync::Arc;
 
 use pontoon_cluster::{Document, Documents};
+use pontoon_compile::Report;
+use pontoon_service::State;
 use serde::{Deserialize, Serialize};
 
-use crate::compile::Report;
-use crate::service::State;
-
 /// Name of the document.
-pub(crate) const DOCUMENT: &str = ".servers";
+pub const DOCUMENT: &str = ".servers";
 
 /// What was decided about a server, by whom and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Decision {
-    pub(crate) state: State,
+pub struct Decision {
+    pub state: State,
     /// Name of the token.
     #[serde(default)]
-    pub(crate) by: String,
+    pub by: String,
     /// RFC 3339.
     #[serde(default)]
-    pub(crate) since: String,
+    pub since: String,
 }
 
 /// The key of a server of a service (`name@provider`). Addresses hold no spaces.
-pub(crate) fn key(service: &str, server: &str) -> String {
+pub fn key(service: &str, server: &str) -> String {
     format!("{server} {service}")
 }
 
 /// Service, server and what was decided, in the order of the servers. Entries that cannot be read, those of a later
 /// release perhaps, count as none.
-pub(crate) fn decisions(document: &Document) -> impl Iterator<Item = (&str, &str, Decision)> {
+pub fn decisions(document: &Document) -> impl Iterator<Item = (&str, &str, Decision)> {
     document.entries.iter().filter_map(|(key, entry)| {
         let (server, service) = key.split_once(' ')?;
         Some((service, server, serde_json::from_slice(&entry.bytes).ok()?))
@@ -42,7 +41,7 @@ pub(crate) fn decisions(document: &Document) -> impl Iterator<Item = (&str, &str
 
 /// What a plan was last made to obey.
 #[derive(Default)]
-pub(crate) struct Obeyed(Option<Arc<Document>>);
+pub struct Obeyed(Option<Arc<Document>>);
 
 impl Obeyed {
     /// True if `documents` decide something else.

@@ -12,12 +12,12 @@ use pontoon_cluster::{
     Cluster, Command, Expected, LearnScope, LearnSessions, PatchDocument, ProposeError,
     Sessions as All,
 };
+use pontoon_replica::sessions::{Secret, Sessions};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::documents::Store;
-use crate::replica::sessions::{Secret, Sessions};
 
 /// Holds what session values are hashed with.
 const DOCUMENT: &str = ".sessions";
@@ -33,7 +33,7 @@ const TICK_MIN: Duration = Duration::from_millis(50);
 const AGAIN: Duration = Duration::from_millis(500);
 
 /// Takes over what is known, before the first request. A peer alone has nobody to agree with on a secret.
-pub(crate) async fn prepare(store: &Store, sessions: &Sessions) {
+pub async fn prepare(store: &Store, sessions: &Sessions) {
     if store.cluster().is_none() {
         agree_on_secret(store).await;
     }
@@ -52,7 +52,7 @@ fn follow_now(store: &Store, sessions: &Sessions) {
 }
 
 /// Keeps following what the cluster applies.
-pub(crate) async fn follow(store: Store, sessions: Sessions, stop: CancellationToken) {
+pub async fn follow(store: Store, sessions: Sessions, stop: CancellationToken) {
     let mut applied = store.watch();
     loop {
         applied.borrow_and_update();
@@ -65,12 +65,7 @@ pub(crate) async fn follow(store: Store, sessions: Sessions, stop: CancellationT
 }
 
 /// Sends what is noted, every `interval` while there is something.
-pub(crate) async fn send(
-    store: Store,
-    sessions: Sessions,
-    interval: Duration,
-    stop: CancellationToken,
-) {
+pub async fn send(store: Store, sessions: Sessions, interval: Duration, stop: CancellationToken) {
     let mut sender = Sender { store, sessions, last: (0, Instant::now()), waits: false };
     let work = async {
         loop {

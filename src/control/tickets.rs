@@ -7,16 +7,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use pontoon_base::clock;
 use pontoon_cluster::{Expected, PatchDocument, Reply, Revision};
+use pontoon_config::value::Secret;
+use pontoon_tls::tickets::{self, Key};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::documents::Store;
 use super::leader::Duty;
-use crate::base::clock;
-use crate::config::value::Secret;
-use crate::tls::tickets::{self, Key};
 
 const DOCUMENT: &str = ".tickets";
 const ENTRY: &str = "keys";
@@ -53,7 +53,7 @@ fn rest(keys: &[Stored], now: u64) -> Option<Duration> {
 }
 
 /// Makes new keys, on the leader.
-pub(crate) struct Rotation(pub(crate) Store);
+pub struct Rotation(pub Store);
 
 impl Rotation {
     /// Puts a new key before those that are there; false if that was not possible.
@@ -108,7 +108,7 @@ impl Duty for Rotation {
 }
 
 /// Puts the keys in force that the store has, until `stop`.
-pub(crate) async fn follow(store: Store, stop: CancellationToken) {
+pub async fn follow(store: Store, stop: CancellationToken) {
     let mut watch = store.watch();
     let mut known = Revision(0);
     loop {

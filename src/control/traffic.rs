@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pontoon_cluster::Cluster;
+use pontoon_observe::traffic::{Asked, Kind, Series, Told, Traffic};
 use tokio::time::{Duration, Instant};
-
-use crate::observe::traffic::{Asked, Kind, Series, Told, Traffic};
 
 /// Of questions to other peers. It never changes: releases differ.
 const TOPIC: &str = "traffic";
@@ -17,10 +16,10 @@ const PATIENCE: Duration = Duration::from_millis(500);
 const ORDER_KEPT: Duration = Duration::from_secs(2);
 
 /// Requests a second by name.
-pub(crate) type Rates = HashMap<String, f64>;
+pub type Rates = HashMap<String, f64>;
 
 /// What passes all peers together.
-pub(crate) struct Everywhere {
+pub struct Everywhere {
     own: Arc<Traffic>,
     cluster: Option<Cluster>,
     busiest: Mutex<HashMap<Kind, (Instant, Arc<Rates>)>>,
@@ -28,7 +27,7 @@ pub(crate) struct Everywhere {
 
 impl Everywhere {
     /// From now on the other peers hear of the traffic here.
-    pub(crate) fn new(own: Arc<Traffic>, cluster: Option<Cluster>) -> Self {
+    pub fn new(own: Arc<Traffic>, cluster: Option<Cluster>) -> Self {
         if let Some(cluster) = &cluster {
             let told = own.clone();
             cluster.answer_others(TOPIC, Arc::new(move |question| told.answer(question.bytes)));
@@ -51,7 +50,7 @@ impl Everywhere {
     }
 
     /// All requests, by peer; this one has an empty name.
-    pub(crate) async fn by_peer(&self, points: usize) -> Vec<(String, Series)> {
+    pub async fn by_peer(&self, points: usize) -> Vec<(String, Series)> {
         let asked = Asked::whole(points);
         let told = [(String::new(), self.own.tell(&asked))];
         let all = told.into_iter().chain(self.ask(&asked).await);
@@ -59,12 +58,7 @@ impl Everywhere {
     }
 
     /// The hour of each name, in their order.
-    pub(crate) async fn series(
-        &self,
-        kind: Kind,
-        names: Vec<String>,
-        points: usize,
-    ) -> Vec<Series> {
+    pub async fn series(&self, kind: Kind, names: Vec<String>, points: usize) -> Vec<Series> {
         let asked = Asked::names(kind, names, points);
         let mut sums: Vec<Series> = self.own.tell(&asked).series().collect();
         for (_, told) in self.ask(&asked).await {
@@ -77,7 +71,7 @@ impl Everywhere {
 
     /// Requests a second of the busiest names of a kind. Who is asked again soon gives the same answer, so that the pages
     /// of a list belong together.
-    pub(crate) async fn busiest(&self, kind: Kind) -> Arc<Rates> {
+    pub async fn busiest(&self, kind: Kind) -> Arc<Rates> {
         if let Some((made, rates)) = self.busiest.lock().get(&kind)
             && made.elapsed() < ORDER_KEPT
         {

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::decode::empty::refusal;
+use pontoon_config::decode::{Error, Root, nearest, part, part_and_warnings};
+use pontoon_config::entry_key::entry_key;
+use pontoon_config::node::{Document, Entry, Node, Position, Value};
+use pontoon_router as router;
 use serde::de::DeserializeOwned;
 
 use super::{Configuration, Http, Tcp, Tls, Udp};
-use crate::config::decode::empty::refusal;
-use crate::config::decode::{Error, Root, nearest, part, part_and_warnings};
-use crate::config::entry_key::entry_key;
-use crate::config::node::{Document, Entry, Node, Position, Value};
-use crate::router;
 
 impl Configuration {
     /// Decodes a document strictly: one bad object and nothing of it is used, as in Traefik. All errors are listed.
-    pub(crate) fn decode(document: &Document) -> Result<Self, Vec<Error>> {
+    pub fn decode(document: &Document) -> Result<Self, Vec<Error>> {
         let (configuration, errors) = Self::decode_each(document);
         if errors.is_empty() { Ok(configuration) } else { Err(errors) }
     }
@@ -21,7 +21,7 @@ impl Configuration {
     /// Decodes what can be decoded, with an error for each object that cannot, and for each key that a pruned document
     /// loses. What cannot be decoded is among the mistakes, and routers of HTTP are there with their mistake, so that
     /// nobody does without either. Unknown keys at the root are ignored: a file may hold the startup configuration, too.
-    pub(crate) fn decode_each(document: &Document) -> (Self, Vec<Error>) {
+    pub fn decode_each(document: &Document) -> (Self, Vec<Error>) {
         let mut reader = Reader { document, errors: Vec::new(), mistakes: BTreeMap::new() };
         let mut configuration = Self::default();
         let mut read: Vec<String> = Vec::new();

@@ -6,10 +6,10 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use pontoon_config::entry_key::entry_key;
 use serde::{Deserialize, Serialize};
 
 use super::{Configuration, for_all_kinds};
-use crate::config::entry_key::entry_key;
 
 /// What stands in the place of an object that cannot be decoded: it is there, and who names it cannot do without it.
 /// Routers of HTTP have the same member beside what can be read of them.
@@ -20,7 +20,7 @@ struct Mistaken<'a> {
 }
 
 /// What is wrong with an object, where its entry was made of one that could not be decoded.
-pub(crate) fn mistake(entry: &[u8]) -> Option<String> {
+pub fn mistake(entry: &[u8]) -> Option<String> {
     serde_json::from_slice::<Mistaken<'_>>(entry).ok().map(|said| said.mistake.into_owned())
 }
 
@@ -28,7 +28,7 @@ type Entries = BTreeMap<String, Vec<u8>>;
 
 impl Configuration {
     /// Keys of the objects that have mistakes.
-    pub(crate) fn mistaken(&self) -> BTreeSet<String> {
+    pub fn mistaken(&self) -> BTreeSet<String> {
         let routers = self.http.iter().flat_map(|http| &http.routers);
         let routers = routers.filter(|(_, router)| router.mistake.is_some());
         let routers = routers.map(|(name, _)| entry_key("http/routers", name));
@@ -36,7 +36,7 @@ impl Configuration {
     }
 
     /// All objects. Sections without objects leave nothing behind.
-    pub(crate) fn entries(&self) -> Entries {
+    pub fn entries(&self) -> Entries {
         let mut entries = Entries::new();
         for (key, mistake) in &self.mistakes {
             let value = serde_json::to_vec(&Mistaken { mistake: mistake.into() });

@@ -1,11 +1,12 @@
 //! Options that take the name of a file or its content, wherever they stand.
 
+use pontoon_config::value::FileOrContent;
+
 use super::Configuration;
-use crate::config::value::FileOrContent;
 
 impl Configuration {
     /// Visits each of them: the place of its object, such as `http.middlewares.NAME`, the option there, and its value.
-    pub(crate) fn each_file(&mut self, mut each: impl FnMut(&str, &str, &mut FileOrContent)) {
+    pub fn each_file(&mut self, mut each: impl FnMut(&str, &str, &mut FileOrContent)) {
         if let Some(tls) = &mut self.tls {
             for (number, pair) in tls.certificates.iter_mut().enumerate() {
                 let place = format!("tls.certificates[{number}]");

@@ -8,9 +8,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use futures_util::FutureExt;
+use parking_lot::Mutex;
+use pontoon_base::backoff::Backoff;
+use pontoon_base::task::Group;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
@@ -22,8 +23,6 @@ use super::connection_limit::{Intake, Places};
 use super::exchange::Ends;
 use super::stream::Open;
 use super::tcp::{canonical, connection};
-use crate::base::backoff::Backoff;
-use crate::base::task::Group;
 
 /// First and longest pause when the process or the system has no descriptor or memory left for a connection.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -184,7 +183,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let local = listener.local_addr().unwrap();
         let socket = TcpStream::connect(local).await.unwrap();
-        let shared = super::super::Shared::new(crate::plan::Handle::default(), None, None);
+        let shared = super::super::Shared::new(pontoon_plan::Handle::default(), None, None);
         let entry = Entry::new("web", &super::super::Options::default(), &shared).unwrap();
         let core = Core::new(&Arc::new(entry), &Arc::new(Places::new(1)), &Handle::current());
         let batch = core.intake.lock().next();

@@ -15,15 +15,15 @@ pub(crate) enum Protocol {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Address {
     /// A name or an address without brackets; empty for all addresses of the machine.
-    pub(crate) host: String,
-    pub(crate) port: u16,
-    pub(crate) protocol: Protocol,
+    pub host: String,
+    pub port: u16,
+    pub protocol: Protocol,
 }
 
 /// Why a text is no address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not an address: write `[host]:port[/tcp|/udp]`, such as `:443`")]
-pub(crate) struct AddressError(String);
+pub struct AddressError(String);
 
 impl FromStr for Address {
     type Err = AddressError;

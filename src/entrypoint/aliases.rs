@@ -5,10 +5,10 @@
 //! treated as headers are.
 
 use ::http::{HeaderMap, HeaderName};
+use pontoon_http::alias::is_alias;
+use pontoon_http::{Body, ProxyError, fields};
 
 use super::options::{self, HeadersStrategy};
-use crate::http::alias::is_alias;
-use crate::http::{Body, ProxyError, fields};
 
 const REFUSED: &str = "a header's name has other characters than letters, digits and `-`";
 

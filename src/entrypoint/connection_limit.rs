@@ -9,13 +9,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
+use pontoon_http::{Closing, Drain};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
-
-use crate::http::{Closing, Drain};
 
 /// A core's connections are in about so many batches.
 const BATCHES: usize = 16;

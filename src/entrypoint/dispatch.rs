@@ -6,11 +6,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::plan::Streams;
-use crate::router::tcp::Target;
-use crate::tcp::{POSTGRES_REQUEST, Route};
-use crate::tls::hello::{HANDSHAKE_RECORD, Hello, Peeked, peek};
-use crate::tls::proof::ACME_PROTOCOL;
+use pontoon_plan::Streams;
+use pontoon_router::tcp::Target;
+use pontoon_tcp::{POSTGRES_REQUEST, Route};
+use pontoon_tls::hello::{HANDSHAKE_RECORD, Hello, Peeked, peek};
+use pontoon_tls::proof::ACME_PROTOCOL;
 
 /// How to go on with a connection.
 #[derive(Clone)]
@@ -91,11 +91,12 @@ fn secure(streams: &Streams, hello: &Hello, client: IpAddr, starttls: bool) -> S
 
 #[cfg(test)]
 mod tests {
+    use pontoon_plan::Https;
+    use pontoon_router::Syntax;
+    use pontoon_router::tcp::{Entry, Rule, Table};
+    use pontoon_tcp::Ending;
+
     use super::*;
-    use crate::plan::Https;
-    use crate::router::Syntax;
-    use crate::router::tcp::{Entry, Rule, Table};
-    use crate::tcp::Ending;
 
     fn table(rules: &[&str]) -> Table<Arc<Route>> {
         let entries = rules.iter().map(|text| {

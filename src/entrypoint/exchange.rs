@@ -12,6 +12,14 @@ use ::http::request::Parts;
 use ::http::{HeaderValue, Method, StatusCode};
 use futures_util::FutureExt;
 use http_body::Body as _;
+use pontoon_http::{
+    Body, Connection, Exchange, Informational, Noted, ProxyError, Request, Response, TlsSession,
+    h1, plain_text,
+};
+use pontoon_observe::trace::{Incoming, Recorded};
+use pontoon_plan::{EntryPoint, Route, Routed};
+use pontoon_router::{Late, Target, canonical_host};
+use pontoon_tls as tls;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::debug;
@@ -19,14 +27,6 @@ use tracing::debug;
 use super::Entry;
 use super::host_resolver::Flat;
 use super::observation::Observation;
-use crate::http::{
-    Body, Connection, Exchange, Informational, Noted, ProxyError, Request, Response, TlsSession,
-    h1, plain_text,
-};
-use crate::observe::trace::{Incoming, Recorded};
-use crate::plan::{EntryPoint, Route, Routed};
-use crate::router::{Late, Target, canonical_host};
-use crate::tls;
 
 /// The two ends of a client's connection: its socket's, or what a PROXY header said.
 #[derive(Debug, Clone, Copy)]
@@ -326,8 +326,9 @@ fn panicked(route: &Routed) -> ProxyError {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_tls::{Acceptance, Tables};
+
     use super::*;
-    use crate::tls::{Acceptance, Tables};
 
     #[test]
     fn a_host_with_other_tls_options_is_misdirected() {

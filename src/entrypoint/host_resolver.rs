@@ -15,8 +15,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use async_trait::async_trait;
 use hickory_resolver::config::{
     ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
@@ -24,14 +22,14 @@ use hickory_resolver::config::{
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{RData, RecordType};
 use hickory_resolver::{Resolver, TokioResolver};
+use parking_lot::Mutex;
+use pontoon_base::task::Group;
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 use tracing::debug;
-
-use crate::base::task::Group;
 
 /// Longest wait of a request for its host's alias.
 const LOOKUP_MAX: Duration = Duration::from_secs(5);
@@ -55,7 +53,7 @@ const DNS_PORT: u16 = 53;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "HostResolver")]
-pub(crate) struct Options {
+pub struct Options {
     /// `Host` and `HostRegexp` also match the name that a host is an alias of (CNAME). Default: false.
     pub(crate) cname_flattening: bool,
     /// File that names the name servers. Default: `/etc/resolv.conf`.
@@ -68,7 +66,7 @@ pub(crate) struct Options {
 
 /// Why there can be no lookups.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("hostResolver: reading `{path}`: {source}")]
     Read { path: String, source: std::io::Error },
     #[error("hostResolver: `{0}` names no name server")]
@@ -89,7 +87,7 @@ trait Names: Send + Sync {
 
 /// Finds the names behind hosts, and remembers them. Clones share it.
 #[derive(Clone)]
-pub(crate) struct HostResolver(Arc<Inner>);
+pub struct HostResolver(Arc<Inner>);
 
 struct Inner {
     names: Box<dyn Names>,
@@ -110,7 +108,7 @@ pub(super) enum Flat {
 
 impl HostResolver {
     /// `None` where nothing is to be looked up. Lookups run in `tasks`. Reads a file: for the start.
-    pub(crate) fn new(options: &Options, tasks: Group) -> Result<Option<Self>, Error> {
+    pub fn new(options: &Options, tasks: Group) -> Result<Option<Self>, Error> {
         if !options.cname_flattening {
             return Ok(None);
         }

@@ -7,13 +7,12 @@ use ::http::header::{HOST, HeaderMap, HeaderName, HeaderValue};
 use ::http::request::Parts;
 use ::http::{Method, Uri, Version};
 use http_body::Body as _;
+use pontoon_config::value::IngressMetadata;
+use pontoon_http::{Body, Exchange, Piece, Reason, Response, UntilEnd, boxed};
+use pontoon_observe::trace::Recorded;
+use pontoon_observe::{Observer, Protocol, Summary, Tls, grpc_status};
+use pontoon_plan::{Observed, Routed};
 use tokio::time::Instant;
-
-use crate::config::value::IngressMetadata;
-use crate::http::{Body, Exchange, Piece, Reason, Response, UntilEnd, boxed};
-use crate::observe::trace::Recorded;
-use crate::observe::{Observer, Protocol, Summary, Tls, grpc_status};
-use crate::plan::{Observed, Routed};
 
 /// nginx's code for a client that went away.
 ///

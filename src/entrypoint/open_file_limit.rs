@@ -1,8 +1,7 @@
 //! The process's limit on open files, and what it allows in connections.
 
+use pontoon_http::splice;
 use tracing::debug;
-
-use crate::http::splice;
 
 /// What we need beside connections: log, store, peers, files.
 const RESERVED: u64 = 128;

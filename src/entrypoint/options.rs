@@ -2,54 +2,53 @@
 //!
 //! Traefik v3: install configuration, entry points. Same keys, same defaults.
 
+use pontoon_config::value::Duration;
+use pontoon_observe::trace::Traces;
 use pontoon_options::options;
+use pontoon_router::options::Tls;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::config::value::Duration;
-use crate::observe::trace::Traces;
-use crate::router::options::Tls;
 
 /// An entry of `entryPoints`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Options {
+pub struct Options {
     /// Where to listen: `[host]:port[/tcp|/udp]`. Required. Protocol: TCP.
-    pub(crate) address: String,
+    pub address: String,
     /// Lets routers of users serve ACME's HTTP and TLS challenges. Default: false.
     #[serde(rename = "allowACMEByPass")]
-    pub(crate) allow_acme_by_pass: bool,
+    pub allow_acme_by_pass: bool,
     /// Lets other processes listen on the same port (`SO_REUSEPORT`). Default: false.
-    pub(crate) reuse_port: bool,
+    pub reuse_port: bool,
     /// Routers that name no entry point are on those with this set. Default: false.
-    pub(crate) as_default: bool,
+    pub as_default: bool,
     /// Timeouts of connections, and how the entry point ends.
     #[shown]
-    pub(crate) transport: Transport,
+    pub transport: Transport,
     /// Reads the PROXY protocol. Default: no.
-    pub(crate) proxy_protocol: Option<ProxyProtocol>,
+    pub proxy_protocol: Option<ProxyProtocol>,
     /// Whose `X-Forwarded-*` headers are believed.
     #[shown]
-    pub(crate) forwarded_headers: ForwardedHeaders,
+    pub forwarded_headers: ForwardedHeaders,
     /// What all HTTP routers of the entry point share.
     #[shown]
-    pub(crate) http: Http,
+    pub http: Http,
     /// HTTP/2 of clients.
     #[shown]
-    pub(crate) http2: Http2,
+    pub http2: Http2,
     /// Presence enables HTTP/3, for routers with TLS, on the UDP port of the same number. Default: no.
-    pub(crate) http3: Option<Http3>,
+    pub http3: Option<Http3>,
     /// UDP sessions; used by `/udp` addresses only.
     #[shown]
-    pub(crate) udp: Udp,
+    pub udp: Udp,
     /// What is observed of requests, unless a router says otherwise. Default: all.
-    pub(crate) observability: Option<Observability>,
+    pub observability: Option<Observability>,
 }
 
 impl Options {
     /// True for an entry point that takes datagrams.
-    pub(crate) fn is_udp(&self) -> bool {
+    pub fn is_udp(&self) -> bool {
         self.address.to_ascii_lowercase().ends_with("/udp")
     }
 }
@@ -58,13 +57,13 @@ impl Options {
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Transport {
+pub struct Transport {
     /// How the entry point ends.
     #[shown]
-    pub(crate) life_cycle: LifeCycle,
+    pub life_cycle: LifeCycle,
     /// Time limits of a client's connection.
     #[shown]
-    pub(crate) responding_timeouts: RespondingTimeouts,
+    pub responding_timeouts: RespondingTimeouts,
     /// Age of a connection at which the response says `Connection: close`. Not for HTTP/3. Default: 0, no limit.
     pub(crate) keep_alive_max_time: Duration,
     /// Number of requests after which the response says `Connection: close`. Not for HTTP/3. Default: 0, no limit.
@@ -75,10 +74,10 @@ pub(crate) struct Transport {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct LifeCycle {
+pub struct LifeCycle {
     /// How long to go on accepting after the order to end, while `ping` already says so: until whoever sends requests here
     /// has noticed. Default: 5 s in a cluster, 0 for a peer alone.
-    pub(crate) request_accept_grace_timeout: Option<Duration>,
+    pub request_accept_grace_timeout: Option<Duration>,
     /// How long requests may then take to end before they are cut off. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) grace_time_out: Duration,
@@ -88,45 +87,44 @@ pub(crate) struct LifeCycle {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[expect(clippy::struct_field_names, reason = "Traefik's names")]
-pub(crate) struct RespondingTimeouts {
+pub struct RespondingTimeouts {
     /// To read a request with its body; also a PROXY header, a `ClientHello`. Default: 60 s.
     #[default(Duration::from_secs(60))]
-    pub(crate) read_timeout: Duration,
+    pub read_timeout: Duration,
     /// To write a response, from the end of the request's head on. Default: 0, no limit.
-    pub(crate) write_timeout: Duration,
+    pub write_timeout: Duration,
     /// How long a connection may wait for its next request. Default: 180 s.
     #[default(Duration::from_secs(180))]
-    pub(crate) idle_timeout: Duration,
+    pub idle_timeout: Duration,
 }
 
 /// `proxyProtocol`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ProxyProtocol {
+pub struct ProxyProtocol {
     /// Believes the header of any sender. Default: false.
-    pub(crate) insecure: bool,
+    pub insecure: bool,
     /// Addresses or networks whose header is believed; that of others is read and ignored. Default: none.
     #[serde(rename = "trustedIPs")]
-    pub(crate) trusted_ips: Vec<String>,
+    pub trusted_ips: Vec<String>,
 }
 
 /// `forwardedHeaders`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ForwardedHeaders {
+pub struct ForwardedHeaders {
     /// Believes the `X-Forwarded-*` headers of any client. Default: false.
-    pub(crate) insecure: bool,
+    pub insecure: bool,
     /// Addresses or networks whose `X-Forwarded-*` headers are believed. Default: none.
     #[serde(rename = "trustedIPs")]
-    pub(crate) trusted_ips: Vec<String>,
+    pub trusted_ips: Vec<String>,
     /// Headers that routers and middlewares see although `Connection` lists them. Default: none.
-    pub(crate) connection: Vec<String>,
+    pub connection: Vec<String>,
     /// Leaves `X-Forwarded-For` without the client's own address. Default: false.
     #[serde(rename = "notAppendXForwardedFor")]
-    pub(crate) not_append_x_forwarded_for: bool,
+    pub not_append_x_forwarded_for: bool,
     /// Sets `X-Forwarded-Scheme` and `X-Scheme` to what `X-Forwarded-Proto` says. Default: false.
     #[serde(rename = "addXForwardedSchemeHeaders")]
     pub(crate) add_x_forwarded_scheme_headers: bool,
@@ -136,15 +134,15 @@ pub(crate) struct ForwardedHeaders {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Http {
+pub struct Http {
     /// Sends all requests elsewhere. Default: no.
-    pub(crate) redirections: Option<Redirections>,
+    pub redirections: Option<Redirections>,
     /// Middlewares in front of those of each router; an unqualified name is looked up in the router's provider.
-    pub(crate) middlewares: Vec<String>,
+    pub middlewares: Vec<String>,
     /// TLS of routers that have no `tls` of their own. Default: none.
-    pub(crate) tls: Option<Tls>,
+    pub tls: Option<Tls>,
     /// Which percent-encoded characters a path may hold. Default: all.
-    pub(crate) encoded_characters: Option<EncodedCharacters>,
+    pub encoded_characters: Option<EncodedCharacters>,
     /// Encodes `;` in queries instead of taking it for `&`. Default: false.
     pub(crate) encode_query_semicolons: bool,
     /// Resolves `.`, `..` and repeated slashes of paths before routing, in each spelling that a server may know them by
@@ -160,15 +158,15 @@ pub(crate) struct Http {
     pub(crate) max_header_value_count: usize,
     /// What is done with headers and trailers whose name has anything but letters, digits and `-`: CGI-like servers take
     /// `X.Auth.User` and `X_Auth_User` for `X-Auth-User`. Default: keep.
-    pub(crate) alias_headers_strategy: Option<HeadersStrategy>,
+    pub alias_headers_strategy: Option<HeadersStrategy>,
     /// Deprecated: the same for names with `_` alone. Where both are set they must agree. Default: keep.
-    pub(crate) underscore_headers_strategy: Option<HeadersStrategy>,
+    pub underscore_headers_strategy: Option<HeadersStrategy>,
 }
 
 /// `http.aliasHeadersStrategy`, `http.underscoreHeadersStrategy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum HeadersStrategy {
+pub enum HeadersStrategy {
     /// They go on as they are.
     #[default]
     Keep,
@@ -182,34 +180,34 @@ pub(crate) enum HeadersStrategy {
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Redirections {
+pub struct Redirections {
     /// Where to.
-    pub(crate) entry_point: Option<RedirectEntryPoint>,
+    pub entry_point: Option<RedirectEntryPoint>,
 }
 
 /// `http.redirections.entryPoint`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct RedirectEntryPoint {
+pub struct RedirectEntryPoint {
     /// Name of an entry point, or `:port`. Required.
-    pub(crate) to: String,
+    pub to: String,
     /// Scheme of the new address. Default: `https`.
     #[default("https".to_owned())]
-    pub(crate) scheme: String,
+    pub scheme: String,
     /// 301 or 308 instead of 302 or 307. Default: true.
     #[default(true)]
-    pub(crate) permanent: bool,
+    pub permanent: bool,
     /// Priority of the router that redirects. Default: 9223372036854775806.
     #[default(i64::MAX - 1)]
-    pub(crate) priority: i64,
+    pub priority: i64,
 }
 
 /// `http.encodedCharacters`: a request whose path holds one that is not allowed is answered 400.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct EncodedCharacters {
+pub struct EncodedCharacters {
     /// `%2F`. Default: true.
     #[default(true)]
     pub(crate) allow_encoded_slash: bool,
@@ -238,7 +236,7 @@ pub(crate) struct EncodedCharacters {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[expect(clippy::struct_field_names, reason = "Traefik's names")]
-pub(crate) struct Http2 {
+pub struct Http2 {
     /// Requests at a time on one connection, at most. Default: 250.
     #[default(250)]
     pub(crate) max_concurrent_streams: u32,
@@ -256,7 +254,7 @@ pub(crate) struct Http2 {
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Http3 {
+pub struct Http3 {
     /// UDP port told to clients (`Alt-Svc`), where it is another one from outside. Default: 0, the entry point's own.
     pub(crate) advertised_port: u16,
 }
@@ -265,29 +263,29 @@ pub(crate) struct Http3 {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Udp {
+pub struct Udp {
     /// Silence after which a session ends. Default: 3 s.
     #[default(Duration::from_secs(3))]
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
 }
 
 /// `observability`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Observability {
+pub struct Observability {
     /// Lines in the access log. Default: true.
     #[default(true)]
-    pub(crate) access_logs: bool,
+    pub access_logs: bool,
     /// Metrics. Default: true.
     #[default(true)]
-    pub(crate) metrics: bool,
+    pub metrics: bool,
     /// Traces. Default: true.
     #[default(true)]
-    pub(crate) tracing: bool,
+    pub tracing: bool,
     /// How much traces tell. Default: minimal.
     #[shown]
-    pub(crate) trace_verbosity: TraceVerbosity,
+    pub trace_verbosity: TraceVerbosity,
 }
 
 impl Observability {
@@ -304,7 +302,7 @@ impl Observability {
 /// `observability.traceVerbosity`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum TraceVerbosity {
+pub enum TraceVerbosity {
     /// A span of the request and one of the server's answer.
     #[default]
     Minimal,

@@ -8,12 +8,12 @@ use ::http::Version;
 use ::http::header::{COOKIE, HOST, HeaderMap, HeaderValue};
 use ::http::request::Parts;
 use ::http::uri::PathAndQuery;
+use pontoon_http::fields::ADDED_FIELDS;
+use pontoon_http::forwarded::Forwarded;
+use pontoon_http::{Body, Connection, ProxyError, Semicolons, path};
 
 use super::aliases::Aliases;
 use super::options::{EncodedCharacters, Options};
-use crate::http::fields::ADDED_FIELDS;
-use crate::http::forwarded::Forwarded;
-use crate::http::{Body, Connection, ProxyError, Semicolons, path};
 
 /// Up to so many fields, a new map is made in place of one without room.
 const FEW_FIELDS: usize = 16;

@@ -20,7 +20,7 @@ fn name_of(port: u16, udp: bool) -> String {
 }
 
 /// The options of the entry point of such a name; `None` for all other names.
-pub(crate) fn options_of(name: &str) -> Option<Options> {
+pub fn options_of(name: &str) -> Option<Options> {
     let address: Address = name.parse().ok()?;
     let is_port = *name == name_of(address.port, address.protocol == Protocol::Udp);
     let options = Options { address: name.to_owned(), ..Options::default() };
@@ -28,7 +28,7 @@ pub(crate) fn options_of(name: &str) -> Option<Options> {
 }
 
 /// The name of a port that this process has, or could open; or why it cannot.
-pub(crate) fn get(port: u16, udp: bool) -> Result<String, String> {
+pub fn get(port: u16, udp: bool) -> Result<String, String> {
     let name = name_of(port, udp);
     if open().contains(&name) {
         return Ok(name);
@@ -41,7 +41,7 @@ pub(crate) fn get(port: u16, udp: bool) -> Result<String, String> {
     tried.map(|()| name).map_err(|error| error.to_string())
 }
 
-pub(crate) fn note(name: &str, is_open: bool) {
+pub fn note(name: &str, is_open: bool) {
     if is_open {
         open().insert(name.to_owned());
     } else {

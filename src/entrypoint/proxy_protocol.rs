@@ -34,14 +34,14 @@ impl Policy {
 
 /// The two ends of a connection, as a header names them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ends {
-    pub(crate) source: SocketAddr,
+pub struct Ends {
+    pub source: SocketAddr,
     pub(crate) destination: SocketAddr,
 }
 
 /// What the first bytes of a connection are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Parsed {
+pub enum Parsed {
     /// Not to be told yet.
     Incomplete,
     /// No header: the client itself speaks.
@@ -53,7 +53,7 @@ pub(crate) enum Parsed {
 }
 
 /// Looks at the first bytes of a connection.
-pub(crate) fn parse(first: &[u8]) -> Parsed {
+pub fn parse(first: &[u8]) -> Parsed {
     if first.starts_with(V2_START) {
         version_2(first)
     } else if first.starts_with(V1_START) {

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
+use pontoon_base::task::Group;
+use pontoon_http::Drain;
+use pontoon_http::splice::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
@@ -13,9 +16,6 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Entry;
 use super::connection_limit::Batch;
-use crate::base::task::Group;
-use crate::http::Drain;
-use crate::http::splice::Socket;
 
 /// Gives what was read before, then the rest of the socket. Counts as an open connection until it is dropped,
 /// wherever it is by then: an upgraded connection outlives its HTTP.

@@ -8,6 +8,13 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt;
+use pontoon_base::timer::Timer;
+use pontoon_http::splice::Socket;
+use pontoon_http::{Drain, h1, h2, pinned};
+use pontoon_plan::Streams;
+use pontoon_tcp::{self as tcp, Admission, Ending};
+use pontoon_tls as tls;
+use pontoon_tls::hello::HANDSHAKE_RECORD;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tracing::debug;
@@ -17,13 +24,6 @@ use super::dispatch::{self, Step};
 use super::exchange::{Ends, Requests};
 use super::proxy_protocol::{self, Parsed};
 use super::stream::{Open, Stream};
-use crate::base::timer::Timer;
-use crate::http::splice::Socket;
-use crate::http::{Drain, h1, h2, pinned};
-use crate::plan::Streams;
-use crate::tcp::{self, Admission, Ending};
-use crate::tls;
-use crate::tls::hello::HANDSHAKE_RECORD;
 
 /// Read at once from a new connection: a `ClientHello` with a post-quantum key share fits.
 const FIRST_BYTES: usize = 2048;

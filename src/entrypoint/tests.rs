@@ -3,16 +3,16 @@
 use std::sync::Barrier;
 
 use parking_lot::Mutex;
+use pontoon_http::{Body, Handler, ProxyError, Request, Response, SharedHandler};
+use pontoon_observe::Summary;
+use pontoon_observe::trace::Traces;
+use pontoon_plan::{EntryPoint, Plan, Route};
+use pontoon_router::{Entry as Routed, Rule, Syntax, Table};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use super::*;
-use crate::http::{Body, Handler, ProxyError, Request, Response, SharedHandler};
-use crate::observe::Summary;
-use crate::observe::trace::Traces;
-use crate::plan::{EntryPoint, Plan, Route};
-use crate::router::{Entry as Routed, Rule, Syntax, Table};
 
 /// Answers with what it was asked for and by whom; waits for `gate` on `/slow`.
 struct Echo {

@@ -11,9 +11,11 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use pontoon_base::task::Group;
+use pontoon_plan as plan;
+use pontoon_udp::Server;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
@@ -22,9 +24,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::datagrams::{Client, Datagrams};
-use crate::base::task::Group;
-use crate::plan;
-use crate::udp::Server;
 
 /// Longest datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_535;
@@ -275,9 +274,10 @@ async fn connect(server: &Server) -> io::Result<UdpSocket> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_plan::{EntryPoint, Plan};
+    use pontoon_udp::{Route, Service};
+
     use super::*;
-    use crate::plan::{EntryPoint, Plan};
-    use crate::udp::{Route, Service};
 
     struct To(Server);
 

@@ -4,12 +4,12 @@ use ::http::HeaderMap;
 use ::http::header::ACCEPT_ENCODING;
 
 /// Whether the client names gzip, and not only to refuse it with a weight of 0. `*` does not count.
-pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
+pub fn takes_gzip(headers: &HeaderMap) -> bool {
     items(headers).any(|(name, weight)| weight > 0.0 && name.eq_ignore_ascii_case("gzip"))
 }
 
 /// What `Accept-Encoding` lists, with weights.
-pub(crate) fn items(headers: &HeaderMap) -> impl Iterator<Item = (&str, f32)> {
+pub fn items(headers: &HeaderMap) -> impl Iterator<Item = (&str, f32)> {
     let lines = headers.get_all(ACCEPT_ENCODING).iter();
     lines.flat_map(|line| line.to_str().unwrap_or_default().split(',')).map(item)
 }

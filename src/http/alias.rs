@@ -2,17 +2,17 @@
 //! one variable (RFC 3875, section 4.1.18).
 
 /// True for one name in two spellings: every byte but letters and digits counts as `-`, and capitals do not count.
-pub(crate) fn is_same(one: &str, other: &str) -> bool {
+pub fn is_same(one: &str, other: &str) -> bool {
     one.len() == other.len() && one.bytes().zip(other.bytes()).all(|(a, b)| plain(a) == plain(b))
 }
 
 /// True for a name that some servers take for another one.
-pub(crate) fn is_alias(name: &str) -> bool {
+pub fn is_alias(name: &str) -> bool {
     name.bytes().any(|byte| !byte.is_ascii_alphanumeric() && byte != b'-')
 }
 
 /// `name` in the spelling that stands for all of its aliases: small letters, digits and `-`.
-pub(crate) fn spelled_plainly(name: &str) -> String {
+pub fn spelled_plainly(name: &str) -> String {
     name.bytes().map(|byte| char::from(plain(byte))).collect()
 }
 

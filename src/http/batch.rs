@@ -40,9 +40,9 @@ struct Queue {
 }
 
 /// A message of which the socket has not taken all.
-pub(crate) struct Unsent {
-    pub(crate) bytes: Vec<u8>,
-    pub(crate) written: usize,
+pub struct Unsent {
+    pub bytes: Vec<u8>,
+    pub written: usize,
 }
 
 impl Queue {
@@ -73,7 +73,7 @@ fn flush(queue: &Mutex<Queue>) {
 }
 
 /// Sends the batches of the calling thread, which runs a current-thread runtime. Without it nothing is queued there.
-pub(crate) async fn run() {
+pub async fn run() {
     run_with(Sender::new()).await;
 }
 
@@ -116,38 +116,38 @@ impl Drop for Ticket {
 }
 
 /// A stream that may have a message in a batch. It stays open as long: the next connection would get its descriptor.
-pub(crate) struct Batched<IO> {
+pub struct Batched<IO> {
     /// Dropped before the stream.
     ticket: Ticket,
     io: IO,
 }
 
 impl<IO> Batched<IO> {
-    pub(crate) fn new(io: IO) -> Self {
+    pub fn new(io: IO) -> Self {
         Self { ticket: Ticket::default(), io }
     }
 
-    pub(crate) fn get(&self) -> &IO {
+    pub fn get(&self) -> &IO {
         &self.io
     }
 
     /// Whoever writes to it settles first.
-    pub(crate) fn get_mut(&mut self) -> &mut IO {
+    pub fn get_mut(&mut self) -> &mut IO {
         &mut self.io
     }
 
-    pub(crate) fn into_inner(self) -> IO {
+    pub fn into_inner(self) -> IO {
         drop(self.ticket);
         self.io
     }
 
     /// Has the message sent now, if it still waits.
-    pub(crate) fn settle(&mut self) -> Option<Unsent> {
+    pub fn settle(&mut self) -> Option<Unsent> {
         self.ticket.settle()
     }
 
     /// What has come back so far. The task is woken when something does.
-    pub(crate) fn unsent(&mut self, cx: &Context<'_>) -> Option<Unsent> {
+    pub fn unsent(&mut self, cx: &Context<'_>) -> Option<Unsent> {
         let (queue, number) = self.ticket.0.as_ref()?;
         let mut queue = queue.lock();
         if let Some(message) = queue.waiting(*number) {
@@ -163,7 +163,7 @@ impl<IO> Batched<IO> {
 
 impl<IO: Socket> Batched<IO> {
     /// Copies a message into this thread's batch. False where it has to be written.
-    pub(crate) fn queue(&mut self, cx: &Context<'_>, parts: &[&[u8]]) -> bool {
+    pub fn queue(&mut self, cx: &Context<'_>, parts: &[&[u8]]) -> bool {
         let (Some(socket), None) = (self.io.plain_tcp(), &self.ticket.0) else { return false };
         let Some(shared) = QUEUE.with(|own| own.get().cloned()) else { return false };
         let mut queue = shared.lock();
@@ -189,5 +189,7 @@ impl<IO: Socket> Batched<IO> {
     }
 }
 
+#[doc(hidden)]
+pub mod testing;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -13,36 +13,37 @@ use super::splice::Piped;
 use super::{fields, h1};
 
 /// Why a body ended early. The text names the side.
-pub(crate) type BodyError = Box<dyn Error + Send + Sync>;
+pub type BodyError = Box<dyn Error + Send + Sync>;
 
 /// A request's body has not come within the read timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the time limit of the body has passed")]
-pub(crate) struct Late;
+pub struct Late;
 
 /// What a body gives to a reader that can splice.
-pub(crate) enum Piece {
+pub enum Piece {
     Frame(Frame<Bytes>),
     Piped(Piped),
 }
 
 impl Piece {
     /// Bytes of data; trailers have none.
-    pub(crate) fn len(&self) -> u64 {
+    #[expect(clippy::len_without_is_empty, reason = "callers only count bytes")]
+    pub fn len(&self) -> u64 {
         match self {
             Self::Frame(frame) => frame.data_ref().map_or(0, |data| data.len() as u64),
             Self::Piped(piped) => piped.len() as u64,
         }
     }
 
-    pub(crate) fn trailers(&self) -> Option<&HeaderMap> {
+    pub fn trailers(&self) -> Option<&HeaderMap> {
         match self {
             Self::Frame(frame) => frame.trailers_ref(),
             Self::Piped(_) => None,
         }
     }
 
-    pub(crate) fn into_frame(self) -> Result<Frame<Bytes>, BodyError> {
+    pub fn into_frame(self) -> Result<Frame<Bytes>, BodyError> {
         match self {
             Self::Frame(frame) => Ok(frame),
             Self::Piped(piped) => Ok(Frame::data(piped.into_bytes()?)),
@@ -52,7 +53,7 @@ impl Piece {
 
 /// Where a body that streams comes from. Any `http_body::Body` is one that never splices, so that whatever wraps a body
 /// sees all its bytes unless it says otherwise.
-pub(crate) trait Source: Send {
+pub trait Source: Send {
     /// The next piece. `splices`: the reader would like it in a pipe.
     fn poll_piece(
         self: Pin<&mut Self>,
@@ -86,7 +87,7 @@ impl<B: HttpBody<Data = Bytes, Error = BodyError> + Send> Source for B {
 
 /// A body of a request or a response. The common kinds cost no allocation.
 #[derive(Default)]
-pub(crate) enum Body {
+pub enum Body {
     #[default]
     Empty,
     /// All of it is here already.
@@ -99,12 +100,12 @@ pub(crate) enum Body {
 
 impl Body {
     /// Wraps any body that streams.
-    pub(crate) fn stream(body: impl Source + 'static) -> Self {
+    pub fn stream(body: impl Source + 'static) -> Self {
         Self::Stream(Box::pin(body))
     }
 
     /// The next piece: in a pipe where the reader `splices` and the source can.
-    pub(crate) fn poll_next(
+    pub fn poll_next(
         &mut self,
         cx: &mut Context<'_>,
         splices: bool,
@@ -117,15 +118,13 @@ impl Body {
     }
 
     /// This body, which can still be spliced; `count` is shown each piece, and its end or error as `None`.
-    pub(crate) fn counted(
-        self,
-        count: impl FnMut(Option<&Piece>) + Send + Unpin + 'static,
-    ) -> Self {
+    #[must_use]
+    pub fn counted(self, count: impl FnMut(Option<&Piece>) + Send + Unpin + 'static) -> Self {
         Self::stream(Counted { body: self, count })
     }
 
     /// `body` as it is; `see` is shown each of its frames, its error, and its end as `None`. It is dropped with the body.
-    pub(crate) fn watched<B, S>(body: B, see: S) -> Self
+    pub fn watched<B, S>(body: B, see: S) -> Self
     where
         B: HttpBody<Data = Bytes, Error: Into<BodyError>> + Send + Unpin + 'static,
         S: FnMut(Option<&Result<Frame<Bytes>, BodyError>>) + Send + Unpin + 'static,
@@ -134,14 +133,16 @@ impl Body {
     }
 
     /// This body; `guard` is dropped with it, when what it counts is over.
-    pub(crate) fn guarded<G: Send + Unpin + 'static>(self, guard: G) -> Self {
+    #[must_use]
+    pub fn guarded<G: Send + Unpin + 'static>(self, guard: G) -> Self {
         self.counted(move |_| {
             let _kept = &guard;
         })
     }
 
     /// This body without the trailers that `withheld` names. A body that can have none costs nothing.
-    pub(crate) fn without_trailers<W>(self, withheld: W) -> Self
+    #[must_use]
+    pub fn without_trailers<W>(self, withheld: W) -> Self
     where
         W: Fn(&HeaderName) -> bool + Send + Unpin + 'static,
     {
@@ -152,7 +153,8 @@ impl Body {
     }
 
     /// This body; `treat` changes or refuses its trailers.
-    pub(crate) fn with_trailers<T>(self, treat: T) -> Self
+    #[must_use]
+    pub fn with_trailers<T>(self, treat: T) -> Self
     where
         T: Fn(&mut HeaderMap) -> Result<(), BodyError> + Send + Unpin + 'static,
     {
@@ -165,12 +167,14 @@ impl Body {
     }
 
     /// This body without its length: HTTP/1 sends it in chunks.
-    pub(crate) fn unmeasured(self) -> Self {
+    #[must_use]
+    pub fn unmeasured(self) -> Self {
         Self::stream(Unmeasured(self))
     }
 
     /// This body with what has been read of it put back: `data`, and `trailers` for its end.
-    pub(crate) fn behind(self, data: Bytes, trailers: Option<HeaderMap>) -> Self {
+    #[must_use]
+    pub fn behind(self, data: Bytes, trailers: Option<HeaderMap>) -> Self {
         let data = Some(data).filter(|data| !data.is_empty());
         Self::stream(Joined { data, rest: self, trailers })
     }

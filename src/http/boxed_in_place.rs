@@ -6,11 +6,11 @@
 use std::pin::Pin;
 
 /// What `make` gives, in a box.
-pub(crate) fn boxed<T>(make: impl FnOnce() -> T) -> Box<T> {
+pub fn boxed<T>(make: impl FnOnce() -> T) -> Box<T> {
     Box::write(Box::new_uninit(), make())
 }
 
 /// The future that `make` gives, in a box.
-pub(crate) fn pinned<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
+pub fn pinned<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::into_pin(boxed(make))
 }

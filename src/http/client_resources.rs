@@ -10,19 +10,19 @@ const THINGS_MAX: usize = 8;
 
 /// Costs nothing for clients that have nothing.
 #[derive(Default)]
-pub(crate) struct Own(OnceLock<Mutex<Vec<Box<dyn Any + Send>>>>);
+pub struct Own(OnceLock<Mutex<Vec<Box<dyn Any + Send>>>>);
 
 impl Own {
     /// From now on the client may have things of its own.
-    pub(crate) fn begin(&self) {
+    pub fn begin(&self) {
         self.0.get_or_init(Mutex::default);
     }
 
-    pub(crate) fn is_used(&self) -> bool {
+    pub fn is_used(&self) -> bool {
         self.0.get().is_some()
     }
 
-    pub(crate) fn put(&self, thing: impl Any + Send) {
+    pub fn put(&self, thing: impl Any + Send) {
         let mut things = self.0.get_or_init(Mutex::default).lock();
         // Dropped behind the lock.
         let _first = (things.len() >= THINGS_MAX).then(|| things.remove(0));
@@ -30,7 +30,7 @@ impl Own {
     }
 
     /// Takes the newest thing of a kind that fits.
-    pub(crate) fn take<T: Any>(&self, fits: impl Fn(&T) -> bool) -> Option<T> {
+    pub fn take<T: Any>(&self, fits: impl Fn(&T) -> bool) -> Option<T> {
         let mut things = self.0.get()?.lock();
         let place = things.iter().rposition(|thing| thing.downcast_ref().is_some_and(&fits))?;
         things.remove(place).downcast().ok().map(|thing| *thing)

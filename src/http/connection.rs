@@ -10,30 +10,30 @@ use super::client_resources::Own;
 
 /// A client's connection.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     /// The client: the sender of the PROXY header where one was accepted, else the socket's peer.
-    pub(crate) remote: SocketAddr,
+    pub remote: SocketAddr,
     /// The entry point's name.
-    pub(crate) entry_point: Arc<str>,
+    pub entry_point: Arc<str>,
     /// `remote`'s IP as text, without zone: what goes to `X-Forwarded-For` and `X-Real-Ip`.
-    pub(crate) remote_ip: HeaderValue,
+    pub remote_ip: HeaderValue,
     /// Present on TLS.
-    pub(crate) tls: Option<TlsSession>,
+    pub tls: Option<TlsSession>,
     /// Whether `remote_ip` goes to `X-Forwarded-For`: entry-point option `forwardedHeaders.notAppendXForwardedFor`.
-    pub(crate) append_forwarded_for: bool,
+    pub append_forwarded_for: bool,
     /// No log and no trace reads the headers of its requests, so that forwarded ones may be deferred.
-    pub(crate) defers_forwarded: bool,
+    pub defers_forwarded: bool,
     /// What is noted of requests to servers and of their responses.
-    pub(crate) noted: Noted,
+    pub noted: Noted,
     /// Connections to servers that know this client by its connection.
-    pub(crate) own: Own,
+    pub own: Own,
     /// The host and the port that its first request has named: the next ones nearly always name the same.
     host: Remembered,
     port: Remembered,
 }
 
 impl Connection {
-    pub(crate) fn new(remote: SocketAddr, entry_point: Arc<str>, tls: Option<TlsSession>) -> Self {
+    pub fn new(remote: SocketAddr, entry_point: Arc<str>, tls: Option<TlsSession>) -> Self {
         let remote_ip = HeaderValue::try_from(remote.ip().to_canonical().to_string())
             .unwrap_or(HeaderValue::from_static("unknown"));
         Self {
@@ -51,30 +51,26 @@ impl Connection {
     }
 
     /// `host` as the value of a header; `None` where `is_valid` does not take it, or where it cannot be one.
-    pub(crate) fn host(
-        &self,
-        host: &[u8],
-        is_valid: impl FnOnce(&[u8]) -> bool,
-    ) -> Option<HeaderValue> {
+    pub fn host(&self, host: &[u8], is_valid: impl FnOnce(&[u8]) -> bool) -> Option<HeaderValue> {
         self.host.value(host, is_valid)
     }
 
     /// `port` as the value of a header; `None` where it cannot be one.
-    pub(crate) fn port(&self, port: &[u8]) -> Option<HeaderValue> {
+    pub fn port(&self, port: &[u8]) -> Option<HeaderValue> {
         self.port.value(port, |_any| true)
     }
 }
 
 /// What access log and metrics want to know of requests to servers and of their responses.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Noted {
+pub struct Noted {
     /// How long the bodies of responses are.
-    pub(crate) size: bool,
-    pub(crate) headers: bool,
+    pub size: bool,
+    pub headers: bool,
 }
 
 impl Noted {
-    pub(crate) fn any(self) -> bool {
+    pub fn any(self) -> bool {
         self.size || self.headers
     }
 }
@@ -99,15 +95,15 @@ impl Remembered {
 
 /// What a TLS handshake settled.
 #[derive(Debug)]
-pub(crate) struct TlsSession {
+pub struct TlsSession {
     /// As Traefik writes it in logs and metrics: `1.2`, `1.3`.
-    pub(crate) version: &'static str,
+    pub version: &'static str,
     /// The IANA name, such as `TLS_AES_128_GCM_SHA256`.
-    pub(crate) cipher: &'static str,
+    pub cipher: &'static str,
     /// In lower case; `None` where the client sent none.
-    pub(crate) server_name: Option<Arc<str>>,
+    pub server_name: Option<Arc<str>>,
     /// The TLS options in force for the handshake, qualified; `default` for the default ones.
-    pub(crate) options: Arc<str>,
+    pub options: Arc<str>,
     /// The client's certificates, leaf first; empty where none was sent.
-    pub(crate) peer_certificates: Vec<CertificateDer<'static>>,
+    pub peer_certificates: Vec<CertificateDer<'static>>,
 }

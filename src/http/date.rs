@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use ::http::header::RETRY_AFTER;
 use ::http::{HeaderMap, HeaderValue};
+use pontoon_base::clock;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
-
-use crate::base::clock;
 
 thread_local! {
     /// The second for which it was made.
@@ -43,7 +42,7 @@ pub(super) fn with_today<T>(take: impl FnOnce(&HeaderValue) -> T) -> Option<T> {
 }
 
 /// How long `Retry-After` asks for patience: seconds, or a date (RFC 9110, section 10.2.3).
-pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let seconds = match text.parse() {
         Ok(seconds) => seconds,
@@ -56,7 +55,7 @@ pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// RFC 9110, section 5.6.7.
-pub(crate) fn text(second: u64) -> String {
+pub fn text(second: u64) -> String {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
     let second = i64::try_from(second).unwrap_or_default();

@@ -19,18 +19,18 @@ const NEXT_REQUEST_MAX: Duration = Duration::from_secs(1);
 
 /// When an entry point takes no more connections. Known once it is told to end; clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Closing(Arc<OnceLock<Instant>>);
+pub struct Closing(Arc<OnceLock<Instant>>);
 
 impl Closing {
     /// Set before connections are told to drain. The first time counts.
-    pub(crate) fn set(&self, at: Instant) {
+    pub fn set(&self, at: Instant) {
         self.0.get_or_init(|| at);
     }
 }
 
 /// Tells connections to end between two requests. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Drain {
+pub struct Drain {
     begun: CancellationToken,
     terms: Arc<Terms>,
 }
@@ -44,30 +44,30 @@ struct Terms {
 
 impl Drain {
     /// Begins with `stop`, or before.
-    pub(crate) fn with(stop: &CancellationToken, closing: &Closing) -> Self {
+    pub fn with(stop: &CancellationToken, closing: &Closing) -> Self {
         let terms = Terms { closing: closing.clone(), ..Terms::default() };
         Self { begun: stop.child_token(), terms: Arc::new(terms) }
     }
 
     #[cfg(test)]
-    pub(crate) fn begin(&self) {
+    pub fn begin(&self) {
         self.begun.cancel();
     }
 
     /// Begins now, and has no time for clients that ask nothing.
-    pub(crate) fn begin_hurried(&self) {
+    pub fn begin_hurried(&self) {
         self.terms.hurried.store(true, Ordering::Relaxed);
         self.begun.cancel();
     }
 
-    pub(crate) fn has_begun(&self) -> bool {
+    pub fn has_begun(&self) -> bool {
         self.begun.is_cancelled()
     }
 
     /// Ready once it has begun and the runtime has looked at its sockets since. What had arrived by then is found by
     /// whoever reads first and asks this second: a busy core would else close connections on requests that wait in the
     /// kernel.
-    pub(crate) async fn begun(&self) {
+    pub async fn begun(&self) {
         self.begun.cancelled().await;
         tokio::task::yield_now().await;
     }
@@ -93,7 +93,7 @@ impl Drain {
     }
 
     /// As [`Drain::begun`], for a client that has not said anything yet.
-    pub(crate) async fn begun_for_the_silent(&self) {
+    pub async fn begun_for_the_silent(&self) {
         self.begun().await;
         let patience = self.patience_for_first();
         if !patience.is_zero() {

@@ -8,16 +8,16 @@ use parking_lot::Mutex;
 /// Among a request's extensions where somebody wants to know its headers as the last middleware left them. Copies of
 /// the request that are sent again tell the same one.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Edited(Arc<Mutex<Option<HeaderMap>>>);
+pub struct Edited(Arc<Mutex<Option<HeaderMap>>>);
 
 impl Edited {
     /// A middleware has edited `headers`.
-    pub(crate) fn note(&self, headers: &HeaderMap) {
+    pub fn note(&self, headers: &HeaderMap) {
         *self.0.lock() = Some(headers.clone());
     }
 
     /// `None` where no middleware has edited any.
-    pub(crate) fn latest(&self) -> Option<HeaderMap> {
+    pub fn latest(&self) -> Option<HeaderMap> {
         self.0.lock().clone()
     }
 }

@@ -3,14 +3,14 @@
 use std::io;
 
 use ::http::{HeaderValue, StatusCode, header};
+use pontoon_base::log_throttle;
 use tracing::{debug, error};
 
 use super::{Body, BodyError, Late, Response};
-use crate::base::log_throttle;
 
 /// Who failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Side {
+pub enum Side {
     Client,
     Upstream,
     Ourselves,
@@ -18,7 +18,7 @@ pub(crate) enum Side {
 
 /// Why a request got no answer from a server. The status codes are Traefik's.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ProxyError {
+pub enum ProxyError {
     /// No router takes the request. 404, body as Go's `http.NotFound`.
     #[error("no router matches")]
     NotFound,
@@ -72,9 +72,9 @@ pub(crate) enum ProxyError {
 /// Why a connection could not be made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct ConnectReason {
+pub struct ConnectReason {
     /// `Other` unless the operating system reported the error.
-    pub(crate) kind: io::ErrorKind,
+    pub kind: io::ErrorKind,
     message: Box<str>,
 }
 
@@ -99,15 +99,15 @@ impl From<&str> for ConnectReason {
 /// Among the extensions of a response that stands for an error with which no byte had reached a server: a middleware
 /// that turns errors into responses must not hide that a retry is safe.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct NothingSent;
+pub struct NothingSent;
 
 impl ProxyError {
     /// The client's body ended with `error`.
-    pub(crate) fn client_body(error: &BodyError) -> Self {
+    pub fn client_body(error: &BodyError) -> Self {
         if error.is::<Late>() { Self::ClientTimeout } else { Self::ClientBody(error.to_string()) }
     }
 
-    pub(crate) fn status(&self) -> StatusCode {
+    pub fn status(&self) -> StatusCode {
         match self {
             Self::NotFound => StatusCode::NOT_FOUND,
             Self::Unread { status, .. } => *status,
@@ -127,7 +127,7 @@ impl ProxyError {
         }
     }
 
-    pub(crate) fn side(&self) -> Side {
+    pub fn side(&self) -> Side {
         match self {
             Self::NotFound
             | Self::BadRequest(_)
@@ -149,7 +149,7 @@ impl ProxyError {
     }
 
     /// True where no byte of the request has reached a server.
-    pub(crate) fn nothing_sent(&self) -> bool {
+    pub fn nothing_sent(&self) -> bool {
         matches!(
             self,
             Self::Connect { .. } | Self::ConnectTimeout { .. } | Self::Certificate { .. }
@@ -158,7 +158,7 @@ impl ProxyError {
 
     /// Logs what an operator has to mend: all that is answered 500, such as a certificate that is not accepted. Each cause
     /// once in a while, since every request meets it.
-    pub(crate) fn log(&self, service: &str) {
+    pub fn log(&self, service: &str) {
         if self.status() != StatusCode::INTERNAL_SERVER_ERROR {
             debug!(error = %self, side = ?self.side(), "request failed");
             return;
@@ -169,7 +169,7 @@ impl ProxyError {
     }
 
     /// The response that the client gets.
-    pub(crate) fn into_response(self) -> Response {
+    pub fn into_response(self) -> Response {
         let nothing_sent = self.nothing_sent();
         let mut response = self.written();
         if nothing_sent {
@@ -197,7 +197,7 @@ impl ProxyError {
 }
 
 /// Go's text of a status, which is the IANA registry's of its time. `None`: the code has none.
-pub(crate) fn reason(status: StatusCode) -> Option<&'static str> {
+pub fn reason(status: StatusCode) -> Option<&'static str> {
     match status.as_u16() {
         203 => Some("Non-Authoritative Information"),
         413 => Some("Request Entity Too Large"),
@@ -215,7 +215,7 @@ fn bare(status: StatusCode, text: &'static str) -> Response {
 }
 
 /// A response as Go's `http.Error` writes it.
-pub(crate) fn plain_text(status: StatusCode, text: impl Into<Body>) -> Response {
+pub fn plain_text(status: StatusCode, text: impl Into<Body>) -> Response {
     let mut response = Response::new(text.into());
     *response.status_mut() = status;
     let headers = response.headers_mut();

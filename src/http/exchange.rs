@@ -13,86 +13,86 @@ use super::{Connection, Informational};
 
 /// A request and its response, from the first byte of the head to the end of the response's body.
 #[derive(Debug)]
-pub(crate) struct Exchange {
-    pub(crate) connection: Arc<Connection>,
-    pub(crate) started: Instant,
+pub struct Exchange {
+    pub connection: Arc<Connection>,
+    pub started: Instant,
     record: Mutex<Record>,
     request_bytes: AtomicU64,
     /// For interim responses, where the client understands them.
-    pub(crate) informational: Option<Informational>,
+    pub informational: Option<Informational>,
     /// The name that the host is an alias of, or the host itself; only with `hostResolver.cnameFlattening`.
     flat_host: OnceLock<Arc<str>>,
     /// Its trace, where it belongs to one.
-    pub(crate) trace: OnceLock<Ids>,
+    pub trace: OnceLock<Ids>,
 }
 
 /// What is learned on the way. Names are Traefik's access-log fields.
 #[derive(Debug, Default)]
-pub(crate) struct Record {
+pub struct Record {
     /// Routers passed before `router`, and what stands for a service of theirs in metrics.
-    pub(crate) above: Vec<(Arc<str>, Arc<str>)>,
+    pub above: Vec<(Arc<str>, Arc<str>)>,
     /// `RouterName`: the innermost.
-    pub(crate) router: Option<Arc<str>>,
+    pub router: Option<Arc<str>>,
     /// `ServiceName`
-    pub(crate) service: Option<Arc<str>>,
+    pub service: Option<Arc<str>>,
     /// The service that `router` names, whichever balances behind it; what stands for it where `router` leads on.
-    pub(crate) routed_to: Option<Arc<str>>,
+    pub routed_to: Option<Arc<str>>,
     /// What services have answered before another one, or the same again, was asked: name, status, duration.
-    pub(crate) answered: Vec<(Arc<str>, u16, std::time::Duration)>,
+    pub answered: Vec<(Arc<str>, u16, std::time::Duration)>,
     /// `ServiceURL`: the server that was tried last, as in the configuration.
-    pub(crate) server_url: Option<Arc<str>>,
+    pub server_url: Option<Arc<str>>,
     /// `ServiceAddr`: its host and port.
-    pub(crate) server_address: Option<Arc<str>>,
+    pub server_address: Option<Arc<str>>,
     /// `ClientUsername`
-    pub(crate) username: Option<String>,
+    pub username: Option<String>,
     /// How many `forwardAuth` middlewares have been asked.
-    pub(crate) authenticators: u32,
+    pub authenticators: u32,
     /// `request_…`; only where [`super::Noted`] says so.
-    pub(crate) request_headers: Option<Box<HeaderMap>>,
+    pub request_headers: Option<Box<HeaderMap>>,
     /// `RetryAttempts`: tries after the first.
-    pub(crate) retry_attempts: u32,
+    pub retry_attempts: u32,
     /// `OriginStatus`; 0 until a server (or the proxy in its place) has answered.
-    pub(crate) origin_status: u16,
+    pub origin_status: u16,
     /// When the server that was tried last was asked.
-    pub(crate) asked: Option<Instant>,
+    pub asked: Option<Instant>,
     /// From then until the head of its response.
-    pub(crate) origin_duration: std::time::Duration,
+    pub origin_duration: std::time::Duration,
     /// `OriginContentSize`, as far as the body was taken; only where [`super::Noted`] says so.
-    pub(crate) origin_bytes: Option<u64>,
+    pub origin_bytes: Option<u64>,
     /// `origin_…`; only where [`super::Noted`] says so.
-    pub(crate) origin_headers: Option<Box<HeaderMap>>,
+    pub origin_headers: Option<Box<HeaderMap>>,
     /// Present where the service has seen another protocol than the client speaks.
-    pub(crate) translated: Option<Translated>,
+    pub translated: Option<Translated>,
     /// What middlewares tell those behind them, such as who calls. Unlike a request's extensions, all its copies share them.
-    pub(crate) notes: ::http::Extensions,
+    pub notes: ::http::Extensions,
 }
 
 /// What a service has answered to a call of gRPC-Web, which it saw as gRPC.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Translated {
+pub struct Translated {
     /// `grpc-status`
-    pub(crate) status: Option<u16>,
+    pub status: Option<u16>,
     /// Of its body.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
 }
 
 impl Record {
     /// Notes the request's headers as they are now. `Host` is none of them, as in Go: it has fields of its own.
-    pub(crate) fn note_request(&mut self, headers: &HeaderMap) {
+    pub fn note_request(&mut self, headers: &HeaderMap) {
         let mut headers = headers.clone();
         headers.remove(HOST);
         self.request_headers = Some(Box::new(headers));
     }
 
     /// A router takes the request: to `service`, or on to other routers.
-    pub(crate) fn enter(&mut self, router: &Arc<str>, service: &Arc<str>, leads_on: bool) {
+    pub fn enter(&mut self, router: &Arc<str>, service: &Arc<str>, leads_on: bool) {
         self.router = Some(router.clone());
         self.service = (!leads_on).then(|| service.clone());
         self.routed_to = Some(service.clone());
     }
 
     /// `service` is asked for an answer, whatever came of those before it.
-    pub(crate) fn ask(&mut self, service: &Arc<str>) {
+    pub fn ask(&mut self, service: &Arc<str>) {
         self.asked = None;
         let before = self.service.replace(service.clone());
         let status = std::mem::take(&mut self.origin_status);
@@ -102,7 +102,7 @@ impl Record {
     }
 
     /// The request goes on from `parent` to a router below it. A retry does so several times.
-    pub(crate) fn descend(
+    pub fn descend(
         &mut self,
         parent: &Arc<str>,
         router: &Arc<str>,
@@ -119,7 +119,7 @@ impl Record {
 }
 
 impl Exchange {
-    pub(crate) fn new(connection: Arc<Connection>, started: Instant) -> Self {
+    pub fn new(connection: Arc<Connection>, started: Instant) -> Self {
         Self {
             connection,
             started,
@@ -132,28 +132,28 @@ impl Exchange {
     }
 
     /// The name that the host is an alias of; `None` where nobody has asked for it.
-    pub(crate) fn flat_host(&self) -> Option<&str> {
+    pub fn flat_host(&self) -> Option<&str> {
         self.flat_host.get().map(|host| &**host)
     }
 
     /// Notes the name that the host is an alias of: once, before rules are looked at.
-    pub(crate) fn set_flat_host(&self, host: Arc<str>) {
+    pub fn set_flat_host(&self, host: Arc<str>) {
         let first = self.flat_host.set(host).is_ok();
         debug_assert!(first, "it is looked up once a request");
     }
 
     /// The record, for a moment: never across an await. Nobody else holds it, so this does not wait.
-    pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
+    pub fn record(&self) -> MutexGuard<'_, Record> {
         self.record.lock()
     }
 
     /// Counts bytes of the request's body.
-    pub(crate) fn add_request_bytes(&self, bytes: u64) {
+    pub fn add_request_bytes(&self, bytes: u64) {
         self.request_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Bytes of the request's body so far.
-    pub(crate) fn request_bytes(&self) -> u64 {
+    pub fn request_bytes(&self) -> u64 {
         self.request_bytes.load(Ordering::Relaxed)
     }
 }

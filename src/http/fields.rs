@@ -4,7 +4,7 @@ use ::http::header::{CONNECTION, TE, TRANSFER_ENCODING, UPGRADE};
 use ::http::{HeaderMap, HeaderName};
 
 /// A request gets so many fields on its way to a server: the map would grow again and again for them.
-pub(crate) const ADDED_FIELDS: usize = 8;
+pub const ADDED_FIELDS: usize = 8;
 
 /// Whether a field belongs to HTTP/1 alone: no request of a later version may have it (RFC 9113, 8.2.2; RFC 9114, 4.2).
 #[inline]
@@ -32,7 +32,7 @@ pub(super) const HTTP1_RESPONSE_FIELDS: [HeaderName; 6] = [
 ];
 
 /// Removes the fields with the names that are meant. False: there was none.
-pub(crate) fn remove(fields: &mut HeaderMap, is_meant: impl Fn(&HeaderName) -> bool) -> bool {
+pub fn remove(fields: &mut HeaderMap, is_meant: impl Fn(&HeaderName) -> bool) -> bool {
     let found: Vec<HeaderName> = fields.keys().filter(|name| is_meant(name)).cloned().collect();
     for name in &found {
         fields.remove(name);

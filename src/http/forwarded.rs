@@ -44,7 +44,7 @@ const MANAGED: [&str; 13] = [
 
 /// The entry point's part of the forwarded headers.
 #[derive(Debug, Default)]
-pub(crate) struct Forwarded {
+pub struct Forwarded {
     /// Headers that go on although `Connection` lists them, in lower case.
     kept: Vec<String>,
     /// `X-Forwarded-Scheme` and `X-Scheme` are set.
@@ -53,18 +53,13 @@ pub(crate) struct Forwarded {
 
 impl Forwarded {
     /// `kept`: option `forwardedHeaders.connection`; `adds_scheme`: `addXForwardedSchemeHeaders`.
-    pub(crate) fn new(kept: &[String], adds_scheme: bool) -> Self {
+    pub fn new(kept: &[String], adds_scheme: bool) -> Self {
         Self { kept: kept.iter().map(|name| name.to_ascii_lowercase()).collect(), adds_scheme }
     }
 
     /// Brings the headers of a request into the state in which routers and servers see them. True where ours are deferred, and
     /// left to [`insert`] or [`put`].
-    pub(crate) fn apply(
-        &self,
-        headers: &mut HeaderMap,
-        connection: &Connection,
-        trusted: bool,
-    ) -> bool {
+    pub fn apply(&self, headers: &mut HeaderMap, connection: &Connection, trusted: bool) -> bool {
         let mut seen = Seen::default();
         for name in headers.keys() {
             seen.note(name);
@@ -138,7 +133,7 @@ pub(super) fn insert(headers: &mut HeaderMap, connection: &Connection) {
 }
 
 /// Writes deferred headers, `X-Forwarded-For` among them, as lines of HTTP/1.
-pub(crate) fn put(out: &mut Vec<u8>, host: &HeaderValue, connection: &Connection) {
+pub fn put(out: &mut Vec<u8>, host: &HeaderValue, connection: &Connection) {
     let mut line = |start: &str, value: &[u8]| {
         out.extend_from_slice(start.as_bytes());
         out.extend_from_slice(value);
@@ -163,7 +158,7 @@ fn frames_the_message(name: &str) -> bool {
 }
 
 /// True for a managed name, also with `_`, `.` or another character for `-`: CGI-like servers take them for the same.
-pub(crate) fn is_managed(name: &str) -> bool {
+pub fn is_managed(name: &str) -> bool {
     name.starts_with('x')
         && MANAGED.iter().any(|managed| {
             managed.len() == name.len()
@@ -237,7 +232,7 @@ fn is_unset(headers: &HeaderMap, name: &HeaderName) -> bool {
 }
 
 /// The port in `Host`, else that of the scheme.
-pub(crate) fn port(
+pub fn port(
     headers: &HeaderMap,
     host: Option<&HeaderValue>,
     connection: &Connection,
@@ -300,7 +295,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::http::TlsSession;
+    use crate::TlsSession;
 
     fn connection(tls: bool) -> Connection {
         let tls = tls.then(|| TlsSession {

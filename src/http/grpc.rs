@@ -5,15 +5,15 @@ use ::http::{HeaderMap, HeaderValue};
 use bytes::{Buf as _, Bytes, BytesMut};
 
 /// The header or trailer that holds the status code of a call.
-pub(crate) const STATUS: &str = "grpc-status";
+pub const STATUS: &str = "grpc-status";
 /// A framed message without fields.
-pub(crate) const EMPTY_FRAME: &[u8] = &[0; PREFIX_BYTES];
+pub const EMPTY_FRAME: &[u8] = &[0; PREFIX_BYTES];
 /// The compression flag and the length that precede each message.
 const PREFIX_BYTES: usize = 5;
 
 /// Why a received frame is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum FrameError {
+pub enum FrameError {
     #[error("it is compressed, which nobody has asked for")]
     Compressed,
     #[error("it has {0} bytes")]
@@ -22,38 +22,38 @@ pub(crate) enum FrameError {
 
 /// A status other than OK, as the server wrote it.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    pub(crate) code: String,
-    pub(crate) message: String,
+pub struct Failure {
+    pub code: String,
+    pub message: String,
 }
 
 /// The status of a call. It is in the trailers, or in the headers of a response without messages.
 #[derive(Clone, Copy)]
-pub(crate) struct Status<'a> {
+pub struct Status<'a> {
     headers: &'a HeaderMap,
     trailers: Option<&'a HeaderMap>,
 }
 
 impl<'a> Status<'a> {
-    pub(crate) fn new(headers: &'a HeaderMap, trailers: Option<&'a HeaderMap>) -> Self {
+    pub fn new(headers: &'a HeaderMap, trailers: Option<&'a HeaderMap>) -> Self {
         Self { headers, trailers }
     }
 
-    pub(crate) fn code(self) -> Option<&'a HeaderValue> {
+    pub fn code(self) -> Option<&'a HeaderValue> {
         self.field(STATUS)
     }
 
-    pub(crate) fn message(self) -> Option<&'a HeaderValue> {
+    pub fn message(self) -> Option<&'a HeaderValue> {
         self.field("grpc-message")
     }
 
     /// A `google.rpc.Status` in base64.
-    pub(crate) fn details(self) -> Option<&'a HeaderValue> {
+    pub fn details(self) -> Option<&'a HeaderValue> {
         self.field("grpc-status-details-bin")
     }
 
     /// `None` if the status is OK or has not been sent.
-    pub(crate) fn failure(self) -> Option<Failure> {
+    pub fn failure(self) -> Option<Failure> {
         let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         let code = self.code().filter(|code| *code != "0")?;
         Some(Failure { code: text(code), message: self.message().map(text).unwrap_or_default() })
@@ -65,19 +65,19 @@ impl<'a> Status<'a> {
 }
 
 /// Sets the headers that make a request a gRPC call.
-pub(crate) fn set_request_headers(headers: &mut HeaderMap) {
+pub fn set_request_headers(headers: &mut HeaderMap) {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.insert(TE, HeaderValue::from_static("trailers"));
 }
 
 /// Frames an encoded message.
-pub(crate) fn frame(message: &[u8], is_compressed: bool) -> Vec<u8> {
+pub fn frame(message: &[u8], is_compressed: bool) -> Vec<u8> {
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
     [&[u8::from(is_compressed)][..], &length.to_be_bytes(), message].concat()
 }
 
 /// Removes the first message from `received`; `None` while it is incomplete.
-pub(crate) fn take_message(
+pub fn take_message(
     received: &mut BytesMut,
     bytes_max: usize,
 ) -> Result<Option<Bytes>, FrameError> {
@@ -99,7 +99,7 @@ pub(crate) fn take_message(
 }
 
 /// The message in the complete body of a unary response; empty if there is none. The prefix is not validated.
-pub(crate) fn unary_message(body: &[u8]) -> &[u8] {
+pub fn unary_message(body: &[u8]) -> &[u8] {
     body.get(PREFIX_BYTES..).unwrap_or_default()
 }
 

@@ -10,7 +10,7 @@ use super::interim::Interim;
 
 /// Until when something has to be done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Deadline {
+pub enum Deadline {
     Never,
     At(Instant),
 }
@@ -26,16 +26,16 @@ impl From<Deadline> for Option<Instant> {
 
 /// Time limits of one request in place of those of its connection. `None` leaves what is in force.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Deadlines {
+pub struct Deadlines {
     /// For the client to send all of the request.
-    pub(crate) read: Option<Deadline>,
+    pub read: Option<Deadline>,
     /// For the client to have all of the response.
-    pub(crate) write: Option<Deadline>,
+    pub write: Option<Deadline>,
 }
 
 /// The way back to the client while its request is being answered.
 #[derive(Debug, Clone)]
-pub(crate) enum Informational {
+pub enum Informational {
     Http1(h1::Interim),
     /// HTTP/3 as well.
     Http2(Interim),
@@ -44,7 +44,7 @@ pub(crate) enum Informational {
 impl Informational {
     /// Sends one interim response. 100 and 101 are the connection's own business and are not sent; neither is what
     /// comes after the final head, or more than the client reads.
-    pub(crate) fn send(&self, status: StatusCode, headers: &HeaderMap) {
+    pub fn send(&self, status: StatusCode, headers: &HeaderMap) {
         if !status.is_informational() || matches!(status.as_u16(), 100 | 101) {
             return;
         }

@@ -19,7 +19,7 @@ const LIMITS_MAX: usize = 1024;
 
 /// What waits.
 #[derive(Default)]
-pub(in crate::http) struct Interims {
+pub(crate) struct Interims {
     any: AtomicBool,
     waiting: Mutex<Waiting>,
 }
@@ -44,12 +44,12 @@ impl Waiting {
 
 impl Interims {
     /// For one request of the connection.
-    pub(in crate::http) fn of(self: &Arc<Self>, request: u64) -> Interim {
+    pub(crate) fn of(self: &Arc<Self>, request: u64) -> Interim {
         Interim { interims: self.clone(), request }
     }
 
     /// Forgets what requests have left that have ended.
-    pub(in crate::http) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         if self.any.swap(false, Ordering::Relaxed) {
             *self.lock() = Waiting::default();
         }
@@ -62,14 +62,14 @@ impl Interims {
 
 /// A request's way to send interim responses.
 #[derive(Clone)]
-pub(crate) struct Interim {
+pub struct Interim {
     interims: Arc<Interims>,
     request: u64,
 }
 
 impl Interim {
     /// Sent once the request's future has been polled, which is what calls this.
-    pub(crate) fn send(&self, status: StatusCode, headers: &HeaderMap) {
+    pub fn send(&self, status: StatusCode, headers: &HeaderMap) {
         let heads = &mut self.interims.lock().heads;
         if heads.len() < WAITING_MAX {
             let mut headers = headers.clone();
@@ -81,7 +81,7 @@ impl Interim {
     }
 
     /// What was sent and is still to go to the client.
-    pub(in crate::http) fn take(&self) -> Vec<::http::Response<()>> {
+    pub fn take(&self) -> Vec<::http::Response<()>> {
         if !self.interims.any.load(Ordering::Relaxed) {
             return Vec::new();
         }
@@ -109,12 +109,12 @@ impl Interim {
     }
 
     /// Until when the request has to be here, where that was set anew.
-    pub(in crate::http) fn take_read_deadline(&self) -> Option<Deadline> {
+    pub(crate) fn take_read_deadline(&self) -> Option<Deadline> {
         self.take_deadline(|deadlines| deadlines.read.take())
     }
 
     /// Until when the response has to be gone, where that was set anew.
-    pub(in crate::http) fn take_write_deadline(&self) -> Option<Deadline> {
+    pub(crate) fn take_write_deadline(&self) -> Option<Deadline> {
         self.take_deadline(|deadlines| deadlines.write.take())
     }
 

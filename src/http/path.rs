@@ -54,14 +54,14 @@ const ESCAPED_BY_GO: &AsciiSet = &UNRESERVED_IS_PLAIN
 pub(super) struct Emptied;
 
 /// The path that middlewares go on from: empty where one has taken it off as a whole. Servers get `/` then.
-pub(crate) fn left(request: &Request) -> &str {
+pub fn left(request: &Request) -> &str {
     let emptied = request.extensions().get::<Emptied>().is_some();
     if emptied { "" } else { request.uri().path() }
 }
 
 /// Puts `path`, which is percent-encoded, in the place of the request's; the query stays. What cannot stand in a
 /// path is escaped, an empty path becomes `/`. A request without a path (CONNECT) stays as it is.
-pub(crate) fn replace(request: &mut Request, path: &str) -> Result<(), ProxyError> {
+pub fn replace(request: &mut Request, path: &str) -> Result<(), ProxyError> {
     let uri = request.uri();
     if uri.path_and_query().is_none() {
         return Ok(());
@@ -95,27 +95,27 @@ pub(crate) fn replace(request: &mut Request, path: &str) -> Result<(), ProxyErro
 }
 
 /// What is left of a path, with a `/` put before it where there is none; nothing stays nothing.
-pub(crate) fn rest(path: &str) -> String {
+pub fn rest(path: &str) -> String {
     if path.is_empty() { String::new() } else { with_leading_slash(path.to_owned()) }
 }
 
 /// The path, with a `/` put before it where there is none.
-pub(crate) fn with_leading_slash(path: String) -> String {
+pub fn with_leading_slash(path: String) -> String {
     if path.starts_with('/') { path } else { format!("/{path}") }
 }
 
 /// The path with escapes for what cannot stand in one as it is; the escapes that it has stay.
-pub(crate) fn escape(path: &str) -> Cow<'_, str> {
+pub fn escape(path: &str) -> Cow<'_, str> {
     utf8_percent_encode(path, NOT_IN_PATH).into()
 }
 
 /// Percent-encodes a path that is not encoded yet, as Go's `EscapedPath` does.
-pub(crate) fn encode(path: &str) -> Cow<'_, str> {
+pub fn encode(path: &str) -> Cow<'_, str> {
     utf8_percent_encode(path, ESCAPED_BY_GO).into()
 }
 
 /// Takes the escapes out of a path; `None` where one is broken.
-pub(crate) fn decode(escaped: &str) -> Option<Cow<'_, [u8]>> {
+pub fn decode(escaped: &str) -> Option<Cow<'_, [u8]>> {
     let bytes = escaped.as_bytes();
     let broken = bytes.iter().enumerate().any(|(at, &byte)| {
         byte == b'%'
@@ -125,7 +125,7 @@ pub(crate) fn decode(escaped: &str) -> Option<Cow<'_, [u8]>> {
 }
 
 /// What stays of an escaped path behind `prefix`, which is not escaped; `None` where the path begins otherwise.
-pub(crate) fn strip_prefix<'a>(escaped: &'a str, prefix: &[u8]) -> Option<&'a str> {
+pub fn strip_prefix<'a>(escaped: &'a str, prefix: &[u8]) -> Option<&'a str> {
     let mut rest = escaped.as_bytes();
     for &wanted in prefix {
         let (byte, length) = match rest {
@@ -149,7 +149,7 @@ fn hex(digit: u8) -> Option<u8> {
 }
 
 /// True where [`clean`] would change nothing but a slash at the end.
-pub(crate) fn is_clean(path: &str) -> bool {
+pub fn is_clean(path: &str) -> bool {
     let Some(relative) = path.strip_prefix('/') else { return path.is_empty() };
     // One pass is enough for most: what is unclean has one of these.
     let suspects = |pair: &[u8]| {
@@ -219,7 +219,7 @@ fn parts(segment: &str) -> impl Iterator<Item = &str> {
 
 /// Takes out `.`, `..` and empty segments as Go's `path.Clean`, in all their spellings (see the head of this file); a slash
 /// at the end stays, as in Go's `JoinPath`.
-pub(crate) fn clean(path: &str) -> Cow<'_, str> {
+pub fn clean(path: &str) -> Cow<'_, str> {
     if is_clean(path) && !path.is_empty() {
         return Cow::Borrowed(path);
     }
@@ -259,7 +259,7 @@ pub(crate) fn clean(path: &str) -> Cow<'_, str> {
 }
 
 /// Takes `.` and `..` out of an absolute path (RFC 3986, section 5.2.4).
-pub(crate) fn without_dots(path: &str) -> String {
+pub fn without_dots(path: &str) -> String {
     let mut kept: Vec<&str> = Vec::new();
     let mut folder = false;
     for segment in path.trim_start_matches('/').split('/') {

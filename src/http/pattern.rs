@@ -16,19 +16,19 @@ const PROGRAM_BYTES_MAX: usize = 1 << 20;
 
 /// A compiled expression. Boxed: most rules have none.
 #[derive(Debug, Clone)]
-pub(crate) struct Pattern(Box<Regex>);
+pub struct Pattern(Box<Regex>);
 
 /// Why a text is no expression.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("error parsing regexp `{pattern}`: {reason}")]
-pub(crate) struct PatternError {
+pub struct PatternError {
     pattern: String,
     reason: String,
 }
 
 impl Pattern {
     /// Compiles an expression in Go's syntax. It is not anchored.
-    pub(crate) fn new(pattern: &str) -> Result<Self, PatternError> {
+    pub fn new(pattern: &str) -> Result<Self, PatternError> {
         let regex = RegexBuilder::new(&translate(pattern))
             .size_limit(PROGRAM_BYTES_MAX)
             .dfa_size_limit(PROGRAM_BYTES_MAX)
@@ -41,34 +41,34 @@ impl Pattern {
         Ok(Self(Box::new(regex)))
     }
 
-    pub(crate) fn into_regex(self) -> Regex {
+    pub fn into_regex(self) -> Regex {
         *self.0
     }
 
     /// The expression, as it was translated.
-    pub(crate) fn as_str(&self) -> &str {
+    pub fn as_str(&self) -> &str {
         self.0.as_str()
     }
 
-    pub(crate) fn is_match(&self, text: &str) -> bool {
+    pub fn is_match(&self, text: &str) -> bool {
         self.0.is_match(text)
     }
 
     /// Octets that are not UTF-8 count as U+FFFD, as in Go.
-    pub(crate) fn is_match_bytes(&self, text: &[u8]) -> bool {
+    pub fn is_match_bytes(&self, text: &[u8]) -> bool {
         self.0.is_match(&String::from_utf8_lossy(text))
     }
 }
 
 /// The crate draws its messages over several lines; the last one says what is wrong.
-pub(crate) fn one_line(error: &regex::Error) -> String {
+pub fn one_line(error: &regex::Error) -> String {
     let text = error.to_string();
     let last = text.lines().last().unwrap_or_default().trim();
     last.strip_prefix("error: ").unwrap_or(last).to_owned()
 }
 
 /// Rewrites Go's syntax to that of the `regex` crate.
-pub(crate) fn translate(pattern: &str) -> String {
+pub fn translate(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len() + 8);
     let mut chars = pattern.chars().peekable();
     while let Some(c) = chars.next() {

@@ -11,58 +11,58 @@ use super::{Body, Edited, Exchange, OnUpgrade, Semicolons, forwarded};
 
 /// A request on its way to a server. Middlewares change it in place. Its head is boxed where it is made: a request
 /// passes through a dozen futures.
-pub(crate) struct Request {
+pub struct Request {
     parts: Box<Parts>,
     body: Body,
     exchange: Arc<Exchange>,
     /// Its forwarded headers are not in the map. Only handlers without [`super::Handler::reads_forwarded`] get it so.
-    pub(crate) defers_forwarded: bool,
+    pub defers_forwarded: bool,
 }
 
 impl Request {
-    pub(crate) fn new(parts: Box<Parts>, body: Body, exchange: Arc<Exchange>) -> Self {
+    pub fn new(parts: Box<Parts>, body: Body, exchange: Arc<Exchange>) -> Self {
         Self { parts, body, exchange, defers_forwarded: false }
     }
 
     /// Puts deferred forwarded headers into the map, for somebody who reads them.
-    pub(crate) fn insert_forwarded(&mut self) {
+    pub fn insert_forwarded(&mut self) {
         if std::mem::take(&mut self.defers_forwarded) {
             forwarded::insert(&mut self.parts.headers, &self.exchange.connection);
         }
     }
 
-    pub(crate) fn into_parts(self) -> (Box<Parts>, Body, Arc<Exchange>) {
+    pub fn into_parts(self) -> (Box<Parts>, Body, Arc<Exchange>) {
         (self.parts, self.body, self.exchange)
     }
 
-    pub(crate) fn version(&self) -> Version {
+    pub fn version(&self) -> Version {
         self.parts.version
     }
 
     /// The parts of a request that may have to be sent again.
-    pub(crate) fn parts_mut(&mut self) -> (&mut Parts, &mut Body, &Arc<Exchange>) {
+    pub fn parts_mut(&mut self) -> (&mut Parts, &mut Body, &Arc<Exchange>) {
         (&mut self.parts, &mut self.body, &self.exchange)
     }
 
-    pub(crate) fn method(&self) -> &Method {
+    pub fn method(&self) -> &Method {
         &self.parts.method
     }
 
-    pub(crate) fn set_method(&mut self, method: Method) {
+    pub fn set_method(&mut self, method: Method) {
         self.parts.method = method;
     }
 
     /// The request target. Its path is as it came or as middlewares rewrote it, still percent-encoded.
-    pub(crate) fn uri(&self) -> &Uri {
+    pub fn uri(&self) -> &Uri {
         &self.parts.uri
     }
 
-    pub(crate) fn uri_mut(&mut self) -> &mut Uri {
+    pub fn uri_mut(&mut self) -> &mut Uri {
         &mut self.parts.uri
     }
 
     /// Path and query, with the semicolons that the client wrote unless the target was changed since.
-    pub(crate) fn written_target(&self) -> &str {
+    pub fn written_target(&self) -> &str {
         let target = self.parts.uri.path_and_query();
         let semicolons = self.parts.extensions.get::<Semicolons>();
         let written = semicolons.filter(|it| Some(&it.seen) == target).map(|it| &it.written);
@@ -70,43 +70,43 @@ impl Request {
     }
 
     /// `Host` is always among the headers, whatever the client's protocol: HTTP/2's `:authority` is copied there.
-    pub(crate) fn headers(&self) -> &HeaderMap {
+    pub fn headers(&self) -> &HeaderMap {
         &self.parts.headers
     }
 
-    pub(crate) fn headers_mut(&mut self) -> &mut HeaderMap {
+    pub fn headers_mut(&mut self) -> &mut HeaderMap {
         &mut self.parts.headers
     }
 
     /// What goes with the request besides its head: its span, its way to an upgrade, marks of middlewares.
-    pub(crate) fn extensions(&self) -> &Extensions {
+    pub fn extensions(&self) -> &Extensions {
         &self.parts.extensions
     }
 
-    pub(crate) fn extensions_mut(&mut self) -> &mut Extensions {
+    pub fn extensions_mut(&mut self) -> &mut Extensions {
         &mut self.parts.extensions
     }
 
     /// The body, leaving an empty one behind.
-    pub(crate) fn take_body(&mut self) -> Body {
+    pub fn take_body(&mut self) -> Body {
         std::mem::take(&mut self.body)
     }
 
-    pub(crate) fn replace_body(&mut self, body: Body) {
+    pub fn replace_body(&mut self, body: Body) {
         self.body = body;
     }
 
-    pub(crate) fn exchange(&self) -> &Arc<Exchange> {
+    pub fn exchange(&self) -> &Arc<Exchange> {
         &self.exchange
     }
 
     /// The `Host` header as it came; `None` when the client sent none.
-    pub(crate) fn host(&self) -> Option<&str> {
+    pub fn host(&self) -> Option<&str> {
         self.parts.headers.get(::http::header::HOST).and_then(|host| host.to_str().ok())
     }
 
     /// The scheme that the client used, as far as we know it.
-    pub(crate) fn scheme(&self) -> &'static str {
+    pub fn scheme(&self) -> &'static str {
         // Whoever is trusted to speak for the client may have taken TLS off.
         let proto = self.parts.headers.get("x-forwarded-proto").map(HeaderValue::as_bytes);
         let secure = self.exchange.connection.tls.is_some()
@@ -115,7 +115,8 @@ impl Request {
     }
 
     /// A copy of the head that takes this request's place in another try.
-    pub(crate) fn for_retry(&self) -> Self {
+    #[must_use]
+    pub fn for_retry(&self) -> Self {
         Self {
             parts: self.parts.clone(),
             body: Body::Empty,
@@ -126,7 +127,8 @@ impl Request {
 
     /// A copy of the head with `body`, for a fallback, a mirror or an error page: it cannot upgrade the client's connection, and
     /// its edits are its own.
-    pub(crate) fn with_body(&self, body: Body) -> Self {
+    #[must_use]
+    pub fn with_body(&self, body: Body) -> Self {
         let mut copy = Self { body, ..self.for_retry() };
         copy.parts.extensions.remove::<OnUpgrade>();
         copy.parts.extensions.remove::<Edited>();
@@ -148,7 +150,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::http::{Connection, KeepForwardedFor, SilentInterim};
+    use crate::{Connection, KeepForwardedFor, SilentInterim};
 
     /// Where `headers` had taken `X-Forwarded-For` away, mirrors and the second service of `failover` got the client's
     /// address all the same.

@@ -4,23 +4,23 @@ use std::sync::Arc;
 use std::time;
 
 use async_trait::async_trait;
+use pontoon_config::value::Duration;
 use tokio::time::Instant;
 
 use super::{
     Deadline, Deadlines, Exchange, Handler, OnUpgrade, ProxyError, Request, Response, SharedHandler,
 };
-use crate::config::value::Duration;
 
 /// How long a client may take for the 504 that stands for its response.
 const REFUSAL_TIME: time::Duration = time::Duration::from_secs(5);
 
 /// Sends requests on to another handler, with time limits of their own from now on. Those that switch protocols have none.
-pub(crate) struct Limited {
+pub struct Limited {
     /// For the request to be here; `None` leaves the limit that is in force.
-    pub(crate) read: Option<Duration>,
+    pub read: Option<Duration>,
     /// For the response to be gone; without one by then it is 504. `None` leaves the limit that is in force.
-    pub(crate) write: Option<Duration>,
-    pub(crate) inner: SharedHandler,
+    pub write: Option<Duration>,
+    pub inner: SharedHandler,
 }
 
 /// When `timeout` ends that begins at `now`; a time that the clock does not reach is none.

@@ -14,9 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::TcpStream;
 
 /// Less than this is cheaper to copy.
-pub(crate) const BYTES_MIN: u64 = 16 * 1024;
+pub const BYTES_MIN: u64 = 16 * 1024;
 /// Pipes of the process: together half of what Linux lets a user have (`fs.pipe-user-pages-soft`).
-pub(crate) const PIPES_MAX: usize = 128;
+pub const PIPES_MAX: usize = 128;
 /// Linux counts a page for each fragment of a packet, however large that is.
 const PIPE_SIZE: usize = 256 * 1024;
 /// What a slow reader can keep waiting in a pipe.
@@ -32,12 +32,12 @@ thread_local! {
 }
 
 /// Lets the process have no more than `pipes`.
-pub(crate) fn limit(pipes: usize) {
+pub fn limit(pipes: usize) {
     LIMIT.store(pipes, Relaxed);
 }
 
 /// A connection that HTTP/1 is spoken over.
-pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {
+pub trait Socket: AsyncRead + AsyncWrite + Unpin {
     /// Its socket, where nothing stands in between: no TLS, no buffer, no time limit.
     fn plain_tcp(&self) -> Option<&TcpStream> {
         None
@@ -48,10 +48,8 @@ impl<IO: Socket> Socket for tokio_rustls::server::TlsStream<IO> {}
 
 impl Socket for tokio::net::UnixStream {}
 
-#[cfg(test)]
 impl Socket for tokio::io::DuplexStream {}
 
-#[cfg(test)]
 impl Socket for TcpStream {
     fn plain_tcp(&self) -> Option<&TcpStream> {
         Some(self)
@@ -94,7 +92,7 @@ impl Drop for Ends {
 }
 
 /// Bytes of a body that wait in a pipe. Dropping them closes it.
-pub(crate) struct Piped {
+pub struct Piped {
     ends: Ends,
     bytes: usize,
 }
@@ -102,11 +100,7 @@ pub(crate) struct Piped {
 impl Piped {
     /// Takes what has come at `socket`, up to `most` bytes. `None` where an ordinary read has to: there is no pipe, the
     /// call is forbidden, or the connection has ended.
-    pub(crate) fn poll_fill(
-        socket: &TcpStream,
-        cx: &mut Context<'_>,
-        most: u64,
-    ) -> Poll<Option<Self>> {
+    pub fn poll_fill(socket: &TcpStream, cx: &mut Context<'_>, most: u64) -> Poll<Option<Self>> {
         let most = usize::try_from(most).unwrap_or(FILL_MAX).min(FILL_MAX);
         while ready!(socket.poll_read_ready(cx)).is_ok()
             && let Some(ends) = IDLE.with_borrow_mut(Vec::pop).or_else(Ends::open)
@@ -125,12 +119,13 @@ impl Piped {
         Poll::Ready(None)
     }
 
-    pub(crate) fn len(&self) -> usize {
+    #[expect(clippy::len_without_is_empty, reason = "callers only count bytes")]
+    pub fn len(&self) -> usize {
         self.bytes
     }
 
     /// Writes once from `slot` to `socket`, and says how much. The slot is emptied with its last byte.
-    pub(crate) fn poll_drain(
+    pub fn poll_drain(
         slot: &mut Option<Self>,
         socket: &TcpStream,
         cx: &mut Context<'_>,
@@ -155,7 +150,7 @@ impl Piped {
     }
 
     /// Copies the bytes after all, for a reader that cannot splice.
-    pub(crate) fn into_bytes(self) -> io::Result<Bytes> {
+    pub fn into_bytes(self) -> io::Result<Bytes> {
         let mut bytes = vec![0; self.bytes];
         if rustix::io::read(&self.ends.read, &mut bytes)? < self.bytes {
             return Err(io::ErrorKind::UnexpectedEof.into());

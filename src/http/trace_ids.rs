@@ -4,8 +4,7 @@ use std::cell::RefCell;
 
 use ::http::HeaderValue;
 use bytes::{BufMut as _, Bytes, BytesMut};
-
-use crate::base::hex;
+use pontoon_base::hex;
 
 /// `00-`, 32 digits, `-`, 16 digits, `-`, 2 digits.
 const LENGTH: usize = 55;
@@ -18,16 +17,16 @@ thread_local! {
 
 /// Where in which trace a request stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ids {
-    pub(crate) trace: [u8; 16],
-    pub(crate) span: [u8; 8],
+pub struct Ids {
+    pub trace: [u8; 16],
+    pub span: [u8; 8],
     /// Recorded, here and by whom we ask.
-    pub(crate) sampled: bool,
+    pub sampled: bool,
 }
 
 impl Ids {
     /// New ones, below `parent` where there is one. `random` are 24 bytes of chance.
-    pub(crate) fn new(parent: Option<Self>, random: [u8; 24], sampled: bool) -> Self {
+    pub fn new(parent: Option<Self>, random: [u8; 24], sampled: bool) -> Self {
         let (mut trace, mut span) = ([0; 16], [0; 8]);
         let (first, rest) = random.split_at(16);
         trace.copy_from_slice(first);
@@ -43,7 +42,7 @@ impl Ids {
     }
 
     /// Reads a `traceparent`. Of a newer version as much is read as is known.
-    pub(crate) fn parse(value: &HeaderValue) -> Option<Self> {
+    pub fn parse(value: &HeaderValue) -> Option<Self> {
         let text = value.to_str().ok()?.trim();
         let mut parts = text.split('-');
         let (version, trace, span, flags) =
@@ -58,7 +57,7 @@ impl Ids {
     }
 
     /// As `traceparent`. One allocation serves many values.
-    pub(crate) fn header(&self) -> HeaderValue {
+    pub fn header(&self) -> HeaderValue {
         let value = ROOM.with_borrow_mut(|room| {
             if room.capacity() < LENGTH {
                 *room = BytesMut::with_capacity(LENGTH * VALUES);
@@ -74,11 +73,11 @@ impl Ids {
             .expect("digits and dashes can stand in a header")
     }
 
-    pub(crate) fn trace_hex(&self) -> String {
+    pub fn trace_hex(&self) -> String {
         hex::lower(&self.trace)
     }
 
-    pub(crate) fn span_hex(&self) -> String {
+    pub fn span_hex(&self) -> String {
         hex::lower(&self.span)
     }
 }

@@ -7,28 +7,27 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use parking_lot::Mutex;
-
 use bytes::{Buf, Bytes};
 use http_body::Body as _;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
 use super::Response;
 
 /// A stream of bytes both ways.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<IO: AsyncRead + AsyncWrite + Send + Unpin> Stream for IO {}
 
 /// A connection that has left HTTP, with what had been read of it already.
-pub(crate) struct Upgraded {
+pub struct Upgraded {
     io: Box<dyn Stream>,
     read: Bytes,
 }
 
 impl Upgraded {
-    pub(crate) fn new(io: impl Stream + 'static, read: Bytes) -> Self {
+    pub fn new(io: impl Stream + 'static, read: Bytes) -> Self {
         // Even when empty it would hold the whole buffer of the head, for as long as the tunnel lasts.
         let read = if read.is_empty() { Bytes::new() } else { read };
         Self { io: Box::new(io), read }
@@ -93,25 +92,25 @@ impl AsyncWrite for Upgraded {
 /// The client's connection was not upgraded: another response was sent, or the client went away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the connection was not upgraded")]
-pub(crate) struct NotUpgraded;
+pub struct NotUpgraded;
 
 /// In the extensions of a request that may be upgraded: gives the client's stream once the response that upgrades
 /// has been written. Clones share one stream; the first to see it has it.
 #[derive(Clone)]
-pub(crate) struct OnUpgrade(Arc<Mutex<Option<oneshot::Receiver<Upgraded>>>>);
+pub struct OnUpgrade(Arc<Mutex<Option<oneshot::Receiver<Upgraded>>>>);
 
 /// The connection's end of an [`OnUpgrade`].
-pub(crate) struct Sender(oneshot::Sender<Upgraded>);
+pub struct Sender(oneshot::Sender<Upgraded>);
 
 /// Makes a pair.
-pub(crate) fn channel() -> (Sender, OnUpgrade) {
+pub fn channel() -> (Sender, OnUpgrade) {
     let (sender, receiver) = oneshot::channel();
     (Sender(sender), OnUpgrade(Arc::new(Mutex::new(Some(receiver)))))
 }
 
 impl Sender {
     /// Hands the stream over. It is closed if nobody waits for it.
-    pub(crate) fn give(self, upgraded: Upgraded) {
+    pub fn give(self, upgraded: Upgraded) {
         drop(self.0.send(upgraded));
     }
 }
@@ -132,17 +131,17 @@ impl Future for OnUpgrade {
 
 /// In the extensions of a response that opens a tunnel: keeps values for as long as the tunnel lasts.
 #[derive(Clone, Default)]
-pub(crate) struct UntilEnd(Arc<Mutex<Vec<Box<dyn Send>>>>);
+pub struct UntilEnd(Arc<Mutex<Vec<Box<dyn Send>>>>);
 
 impl UntilEnd {
     /// `value` is dropped with the tunnel; at once where that has ended already.
-    pub(crate) fn keep(self, value: impl Send + 'static) {
+    pub fn keep(self, value: impl Send + 'static) {
         self.0.lock().push(Box::new(value));
     }
 }
 
 /// This response; `guard` is dropped with its body, or with the tunnel that it opens.
-pub(crate) fn guarded<G: Send + Unpin + 'static>(response: Response, guard: G) -> Response {
+pub fn guarded<G: Send + Unpin + 'static>(response: Response, guard: G) -> Response {
     if let Some(tunnel) = response.extensions().get::<UntilEnd>().cloned() {
         tunnel.keep(guard);
         return response;

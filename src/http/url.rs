@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 
 /// Host and port of an authority.
-pub(crate) fn host_of(authority: &str) -> &str {
+pub fn host_of(authority: &str) -> &str {
     authority.rsplit_once('@').map_or(authority, |(_login, host)| host)
 }
 
 /// `url` with `stand_in` in the place of its `NAME:PASSWORD@`, where it has one.
-pub(crate) fn replace_login<'a>(url: &'a str, stand_in: &str) -> Cow<'a, str> {
+pub fn replace_login<'a>(url: &'a str, stand_in: &str) -> Cow<'a, str> {
     let replaced = || {
         let mark = if url.starts_with("//") { "//" } else { "://" };
         let (before, rest) = url.contains('@').then(|| url.split_once(mark))??;
@@ -20,7 +20,7 @@ pub(crate) fn replace_login<'a>(url: &'a str, stand_in: &str) -> Cow<'a, str> {
 }
 
 /// Without a login, and without its query, where a signed one has its secret.
-pub(crate) fn without_secrets(url: &str) -> String {
+pub fn without_secrets(url: &str) -> String {
     replace_login(url.split('?').next().unwrap_or_default(), "").into_owned()
 }
 

@@ -154,7 +154,7 @@ pub(super) fn check_asterisk(method: &Method) -> Result<(), Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::fields::{HTTP1_RESPONSE_FIELDS, is_http1_response_field};
+    use crate::fields::{HTTP1_RESPONSE_FIELDS, is_http1_response_field};
 
     #[test]
     fn fields_of_http1_are_rejected_in_requests_and_found_in_responses() {

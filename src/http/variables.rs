@@ -10,13 +10,13 @@ use ::http::HeaderName;
 use ::http::header::{COOKIE, HOST};
 use ::http::uri::PathAndQuery;
 use percent_encoding::utf8_percent_encode;
+use pontoon_base::percent::NOT_IN_QUERY_VALUE;
 
 use super::{Request, forwarded};
-use crate::base::percent::NOT_IN_QUERY_VALUE;
 
 /// A text, cut into its parts once. A variable that is not known stays as it is written.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Template(Box<[Part]>);
+pub struct Template(Box<[Part]>);
 
 #[derive(Debug, Clone, PartialEq)]
 enum Part {
@@ -40,7 +40,7 @@ enum Part {
 }
 
 impl Template {
-    pub(crate) fn new(text: &str) -> Self {
+    pub fn new(text: &str) -> Self {
         let (mut parts, mut plain, mut rest) = (Vec::new(), String::new(), text);
         while let Some((before, after)) = rest.split_once('$') {
             plain.push_str(before);
@@ -58,12 +58,12 @@ impl Template {
     }
 
     /// A text without variables, whatever stands in it.
-    pub(crate) fn fixed(text: &str) -> Self {
+    pub fn fixed(text: &str) -> Self {
         Self(Box::new([Part::Text(text.to_owned())]))
     }
 
     /// The text for `request`.
-    pub(crate) fn of(&self, request: &Request) -> String {
+    pub fn of(&self, request: &Request) -> String {
         self.0.iter().map(|part| part.of(request)).collect()
     }
 }
@@ -162,7 +162,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::http::{Body, Connection, Exchange};
+    use crate::{Body, Connection, Exchange};
 
     fn filled(text: &str, headers: &[(&'static str, &str)]) -> String {
         let connection = Connection::new("192.0.2.1:1".parse().unwrap(), "web".into(), None);

@@ -4,12 +4,12 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use ::http::Uri;
+use pontoon_config::value::FileOrContent;
 
 use super::client::Client;
 use super::connection::{Config, Connection};
 use super::credentials::{self, Credentials};
 use super::kubeconfig;
-use crate::config::value::FileOrContent;
 
 /// Where Kubernetes mounts the credentials of a pod.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -19,9 +19,9 @@ const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Access {
     pub(crate) endpoint: String,
-    pub(crate) token: FileOrContent,
+    pub token: FileOrContent,
     /// File with the authorities of the API's certificate.
-    pub(crate) authorities: String,
+    pub authorities: String,
 }
 
 impl Access {

@@ -4,12 +4,12 @@
 
 use ::http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use pontoon_http::Body;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::client::{Client, Error, JSON};
 use super::objects::Kind;
-use crate::http::Body;
 
 /// The page size of client-go.
 const PAGE_SIZE: &str = "500";

@@ -23,7 +23,7 @@ pub(crate) struct Rules {
     /// Kubernetes balances, unless somebody says no.
     pub(crate) native: bool,
     /// Services without servers are served: with 503.
-    pub(crate) empty: bool,
+    pub empty: bool,
     /// Objects without a namespace are not looked at.
     pub(crate) no_nodes: bool,
 }
@@ -37,17 +37,17 @@ pub(crate) struct Wish {
     pub(crate) node_ports: bool,
     /// Pods count by their condition `ready`, as Traefik does it for TCP, UDP and the Gateway API, and not by `serving`:
     /// under `publishNotReadyAddresses` all are ready.
-    pub(crate) ready: bool,
+    pub ready: bool,
 }
 
 /// The servers of one port of a service.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Found {
     /// `HOST:PORT`, sorted.
-    pub(crate) addresses: Vec<String>,
+    pub addresses: Vec<String>,
     /// Addresses of pods that are about to end: they keep their sessions and get no new ones.
-    pub(crate) ending: Vec<String>,
-    pub(crate) port: ServicePort,
+    pub ending: Vec<String>,
+    pub port: ServicePort,
     /// The service stands for a name outside of the cluster.
     pub(crate) external: bool,
 }
@@ -205,7 +205,7 @@ fn joined(host: &str, port: u16) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::objects::{Watched, of_yaml};
+    use crate::objects::{Watched, of_yaml};
 
     const CLUSTER: &str = r"
 apiVersion: v1

@@ -8,12 +8,11 @@ use ::http::{HeaderMap, Method, Request, Response};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
+use pontoon_http::Body;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
-
-use crate::http::Body;
 
 pub(super) const JSON: &str = "application/json";
 /// A connection that is silent for this long is broken: a watch sends a bookmark each minute.

@@ -6,15 +6,15 @@ use std::time::Duration;
 use ::http::{HeaderMap, Request, Response, Uri};
 use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_config::value::FileOrContent;
+use pontoon_http::Body;
+use pontoon_upstream::{self as upstream, BuildError, Server, Transport};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::client::{self, READ_TIMEOUT};
 use super::credentials::{self, Credentials};
-use crate::config::value::FileOrContent;
-use crate::http::Body;
-use crate::upstream::{self, BuildError, Server, Transport};
 
 /// The file of authorities is read again after this time, since clusters rotate them.
 const RELOAD_INTERVAL: Duration = Duration::from_mins(1);

@@ -43,27 +43,27 @@ impl fmt::Display for PortRef {
 #[serde(default)]
 pub(crate) struct Service {
     pub(crate) spec: ServiceSpec,
-    pub(crate) status: ServiceStatus,
+    pub status: ServiceStatus,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ServiceSpec {
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
     #[serde(rename = "clusterIP")]
     pub(crate) cluster_ip: String,
     pub(crate) external_name: String,
     #[serde(rename = "externalIPs")]
     pub(crate) external_ips: Vec<String>,
-    pub(crate) ports: Vec<ServicePort>,
+    pub ports: Vec<ServicePort>,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ServicePort {
-    pub(crate) name: String,
-    pub(crate) port: u16,
+    pub name: String,
+    pub port: u16,
     pub(crate) node_port: u16,
     pub(crate) target_port: PortRef,
     pub(crate) app_protocol: String,
@@ -80,7 +80,7 @@ pub(crate) struct ServiceStatus {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct LoadBalancerStatus {
-    pub(crate) ingress: Vec<Outside>,
+    pub ingress: Vec<Outside>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Deserialize)]
@@ -101,13 +101,13 @@ pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 #[serde(default)]
 pub(crate) struct EndpointSlice {
     pub(crate) endpoints: Vec<Endpoint>,
-    pub(crate) ports: Vec<EndpointPort>,
+    pub ports: Vec<EndpointPort>,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Endpoint {
-    pub(crate) addresses: Vec<String>,
+    pub addresses: Vec<String>,
     pub(crate) conditions: Conditions,
 }
 
@@ -115,16 +115,16 @@ pub(crate) struct Endpoint {
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Conditions {
-    pub(crate) ready: Option<bool>,
-    pub(crate) serving: Option<bool>,
-    pub(crate) terminating: Option<bool>,
+    pub ready: Option<bool>,
+    pub serving: Option<bool>,
+    pub terminating: Option<bool>,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct EndpointPort {
-    pub(crate) name: String,
-    pub(crate) port: u16,
+    pub name: String,
+    pub port: u16,
 }
 
 impl Resource for EndpointSlice {
@@ -135,9 +135,9 @@ impl Resource for EndpointSlice {
 #[serde(default)]
 pub(crate) struct Secret {
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
     #[serde(deserialize_with = "from_base64")]
-    pub(crate) data: BTreeMap<String, Vec<u8>>,
+    pub data: BTreeMap<String, Vec<u8>>,
 }
 
 impl fmt::Debug for Secret {
@@ -161,7 +161,7 @@ impl Resource for Secret {
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ConfigMap {
-    pub(crate) data: BTreeMap<String, String>,
+    pub data: BTreeMap<String, String>,
 }
 
 impl Resource for ConfigMap {
@@ -172,21 +172,21 @@ impl Resource for ConfigMap {
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Node {
-    pub(crate) status: NodeStatus,
+    pub status: NodeStatus,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodeStatus {
-    pub(crate) addresses: Vec<NodeAddress>,
+    pub addresses: Vec<NodeAddress>,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodeAddress {
     #[serde(rename = "type")]
-    pub(crate) kind: String,
-    pub(crate) address: String,
+    pub kind: String,
+    pub address: String,
 }
 
 impl Resource for Node {

@@ -13,5 +13,6 @@ mod tests;
 mod tls;
 mod translate;
 
-use crate::provider::kubernetes_options::crd::KubernetesCrd;
+use pontoon_provider::kubernetes_options::crd::KubernetesCrd;
+
 use translate::Context;

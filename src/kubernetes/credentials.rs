@@ -12,15 +12,15 @@ use ::http::{HeaderValue, Request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use pontoon_base::clock;
+use pontoon_config::value::FileOrContent;
+use pontoon_upstream::Certificate;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::token::TokenFile;
-use crate::base::clock;
-use crate::config::value::FileOrContent;
-use crate::upstream::Certificate;
 
 /// A credential is renewed this long before it expires, so that it does not expire in flight.
 const EXPIRY_MARGIN: Duration = Duration::from_mins(1);

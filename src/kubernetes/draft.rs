@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pontoon_config::node::{Document, Node, Source};
+use pontoon_dynamic::Configuration;
 use serde_json::{Map, Value, json};
 
 use super::objects::Objects;
 use super::references::hashed;
 use super::secrets;
-use crate::config::node::{Document, Node, Source};
-use crate::dynamic::Configuration;
 
 pub(crate) const ROUTERS: (&str, &str) = ("http", "routers");
 pub(crate) const SERVICES: (&str, &str) = ("http", "services");
@@ -29,12 +29,12 @@ pub(crate) type Place = (&'static str, &'static str);
 
 /// What a provider has made of the cluster's objects so far.
 #[derive(Default)]
-pub(crate) struct Draft {
+pub struct Draft {
     objects: BTreeMap<Place, BTreeMap<String, Value>>,
     /// By what they are known as, such as the name of their secret.
     certificates: BTreeMap<String, Value>,
     /// What is wrong: a sentence each, which names the object.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
     is_pruned: bool,
 }
 
@@ -61,12 +61,12 @@ impl Draft {
     }
 
     /// Gives an object that is there another value of a member.
-    pub(crate) fn set(&mut self, place: Place, name: &str, key: &str, value: Value) {
+    pub fn set(&mut self, place: Place, name: &str, key: &str, value: Value) {
         self.change(place, name, |object| object[key] = value);
     }
 
     /// Changes an object that is there.
-    pub(crate) fn change(&mut self, place: Place, name: &str, change: impl FnOnce(&mut Value)) {
+    pub fn change(&mut self, place: Place, name: &str, change: impl FnOnce(&mut Value)) {
         let object = self.objects.get_mut(&place).and_then(|objects| objects.get_mut(name));
         if let Some(object) = object {
             change(object);
@@ -78,13 +78,7 @@ impl Draft {
     }
 
     /// Adds a certificate, unless it is there already.
-    pub(crate) fn certificate(
-        &mut self,
-        key: String,
-        chain: &str,
-        private_key: &str,
-        stores: &[String],
-    ) {
+    pub fn certificate(&mut self, key: String, chain: &str, private_key: &str, stores: &[String]) {
         self.certificates.entry(key).or_insert_with(
             || json!({"certFile": chain, "keyFile": private_key, "stores": stores}),
         );

@@ -5,6 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use pontoon_dynamic::Configuration;
+use pontoon_provider::kubernetes_options::CommonOptions;
+use pontoon_provider::retry::Retry;
+use pontoon_provider::{
+    Entries, Provider, ProviderError, Sent, Updates, entries_after, source_errors,
+};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -16,12 +22,6 @@ use super::draft::Draft;
 use super::objects::{Objects, Watched};
 use super::status::{self, Pace, Status};
 use super::watches::Watches;
-use crate::dynamic::Configuration;
-use crate::provider::kubernetes_options::CommonOptions;
-use crate::provider::retry::Retry;
-use crate::provider::{
-    Entries, Provider, ProviderError, Sent, Updates, entries_after, source_errors,
-};
 
 /// What comes within this time is looked at together.
 const SETTLE: Duration = Duration::from_millis(10);
@@ -31,7 +31,7 @@ const SETTLE_MAX: Duration = Duration::from_millis(100);
 const REST: u32 = 5;
 
 /// What a provider makes of a cluster's objects. It is pure.
-pub(crate) trait Translate: Send + Sync + 'static {
+pub trait Translate: Send + Sync + 'static {
     /// As in `NAME@provider`.
     fn name(&self) -> &'static str;
 
@@ -45,17 +45,17 @@ pub(crate) trait Translate: Send + Sync + 'static {
 
 /// Where a provider looks, and how often.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Source {
+pub struct Source {
     pub(crate) access: Access,
     /// Empty: all.
     pub(crate) namespaces: Vec<String>,
     /// Shortest time between two documents.
-    pub(crate) throttle: Duration,
+    pub throttle: Duration,
     pub(crate) pace: Pace,
 }
 
 impl Source {
-    pub(crate) fn new(options: CommonOptions, namespaces: Vec<String>) -> Self {
+    pub fn new(options: CommonOptions, namespaces: Vec<String>) -> Self {
         let CommonOptions { endpoint, token, cert_auth_file_path, throttle_duration } = options;
         let access = Access { endpoint, token, authorities: cert_auth_file_path };
         Self { access, namespaces, throttle: throttle_duration.into(), pace: Pace::default() }
@@ -64,22 +64,22 @@ impl Source {
 
 /// What has become of the objects.
 #[derive(Default)]
-pub(crate) struct Translation {
-    pub(crate) configuration: Configuration,
+pub struct Translation {
+    pub configuration: Configuration,
     /// A sentence each, which names the object.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
     pub(crate) statuses: Vec<Status>,
 }
 
 impl Translation {
-    pub(crate) fn of(draft: Draft) -> Self {
+    pub fn of(draft: Draft) -> Self {
         let (configuration, problems) = draft.finish();
         Self { configuration, problems, statuses: Vec::new() }
     }
 }
 
 /// A provider that watches a cluster.
-pub(crate) struct KubernetesProvider {
+pub struct KubernetesProvider {
     translate: Arc<dyn Translate>,
     source: Source,
 }
@@ -111,11 +111,7 @@ async fn hand_on(
 
 impl KubernetesProvider {
     /// Does not connect yet.
-    #[expect(
-        clippy::unnecessary_wraps,
-        reason = "as other providers, which can refuse their options"
-    )]
-    pub(crate) fn new(options: &(impl Translate + Clone)) -> Result<Self, ProviderError> {
+    pub fn new(options: &(impl Translate + Clone)) -> Result<Self, ProviderError> {
         Ok(Self { source: options.source(), translate: Arc::new(options.clone()) })
     }
 

@@ -26,17 +26,17 @@ mod tests;
 mod translate;
 mod validation;
 
-use crate::provider::kubernetes_options::gateway::{KubernetesGateway, StatusAddress};
+use pontoon_provider::kubernetes_options::gateway::{KubernetesGateway, StatusAddress};
 
-pub(crate) use translate::Gateways;
+pub use translate::Gateways;
 
 /// An entry point, as listeners find it.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct EntryPoint {
-    pub(crate) name: String,
-    pub(crate) port: u16,
+pub struct EntryPoint {
+    pub name: String,
+    pub port: u16,
     /// It takes datagrams, and no connections.
-    pub(crate) udp: bool,
+    pub udp: bool,
     /// All its routers speak TLS.
-    pub(crate) tls: bool,
+    pub tls: bool,
 }

@@ -8,8 +8,8 @@ pub(super) mod resources;
 mod tests;
 mod translate;
 
-pub(crate) use translate::Ingresses;
+pub use translate::Ingresses;
 
 pub(super) use translate::metadata;
 
-use crate::provider::kubernetes_options::ingress::KubernetesIngress;
+use pontoon_provider::kubernetes_options::ingress::KubernetesIngress;

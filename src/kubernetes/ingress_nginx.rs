@@ -12,6 +12,6 @@ mod tests;
 mod translate;
 mod transports;
 
-use crate::provider::kubernetes_options::ingress_nginx::KubernetesIngressNginx;
+use pontoon_provider::kubernetes_options::ingress_nginx::KubernetesIngressNginx;
 
-pub(crate) use translate::NginxIngresses;
+pub use translate::NginxIngresses;

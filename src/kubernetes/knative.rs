@@ -6,4 +6,4 @@
 mod tests;
 mod translate;
 
-use crate::provider::kubernetes_options::knative::{Knative, KnativeService};
+use pontoon_provider::kubernetes_options::knative::{Knative, KnativeService};

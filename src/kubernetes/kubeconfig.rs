@@ -10,13 +10,13 @@ use ::http::uri::InvalidUri;
 use ::http::{HeaderMap, HeaderValue};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pontoon_config::value::{FileOrContent, text_of};
+use pontoon_upstream::{self as upstream, Certificate};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::connection::Config;
 use super::credentials::{self, Credentials, Exec, Plugin};
-use crate::config::value::{FileOrContent, text_of};
-use crate::upstream::{self, Certificate};
 
 /// The extension of a cluster that is passed to credential plugins.
 const EXEC_EXTENSION: &str = "client.authentication.k8s.io/exec";

@@ -164,7 +164,7 @@ impl Names {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::draft::{MIDDLEWARES, SERVICES};
+    use crate::draft::{MIDDLEWARES, SERVICES};
 
     fn bearer(namespace: &str, name: &str, created: &str) -> Bearer {
         let meta = Meta {

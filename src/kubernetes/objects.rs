@@ -10,18 +10,18 @@ use serde_json::Value;
 
 /// A kind of objects, as the API names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Kind {
+pub struct Kind {
     /// Empty for the core group.
-    pub(crate) group: &'static str,
-    pub(crate) version: &'static str,
-    pub(crate) name: &'static str,
-    pub(crate) plural: &'static str,
+    pub group: &'static str,
+    pub version: &'static str,
+    pub name: &'static str,
+    pub plural: &'static str,
     /// Objects stand in no namespace.
     pub(crate) cluster_wide: bool,
 }
 
 impl Kind {
-    pub(crate) const fn of(
+    pub const fn of(
         group: &'static str,
         version: &'static str,
         name: &'static str,
@@ -51,7 +51,7 @@ impl fmt::Display for Kind {
 }
 
 /// What we read of a kind. Fields that are not named here are passed over.
-pub(crate) trait Resource: DeserializeOwned + PartialEq + Send + Sync + 'static {
+pub trait Resource: DeserializeOwned + PartialEq + Send + Sync + 'static {
     const KIND: Kind;
 }
 
@@ -59,22 +59,22 @@ pub(crate) trait Resource: DeserializeOwned + PartialEq + Send + Sync + 'static 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Meta {
     pub(crate) namespace: String,
-    pub(crate) name: String,
+    pub name: String,
     /// No two objects have the same, ever.
-    pub(crate) uid: String,
+    pub uid: String,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) annotations: BTreeMap<String, String>,
     /// Counts changes of what the user wants.
     pub(crate) generation: i64,
     /// When it was made, in RFC 3339.
-    pub(crate) created: String,
+    pub created: String,
 }
 
 /// An object.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Object<T> {
+pub struct Object<T> {
     pub(crate) meta: Meta,
-    pub(crate) body: T,
+    pub body: T,
 }
 
 impl<T> std::ops::Deref for Object<T> {
@@ -92,8 +92,8 @@ type Read = fn(Meta, Value, Option<&Stored>) -> Result<Option<Stored>, String>;
 
 /// A kind that a provider looks at.
 #[derive(Clone)]
-pub(crate) struct Watched {
-    pub(crate) kind: Kind,
+pub struct Watched {
+    pub kind: Kind,
     read: Read,
     /// Only objects with these labels. Empty: all.
     pub(crate) selector: String,
@@ -102,7 +102,7 @@ pub(crate) struct Watched {
 }
 
 impl Watched {
-    pub(crate) fn all<T: Resource>() -> Self {
+    pub fn all<T: Resource>() -> Self {
         Self { kind: T::KIND, read: read::<T>, selector: String::new(), optional: false }
     }
 
@@ -142,7 +142,7 @@ fn without_nulls(value: Value) -> Value {
 
 /// All objects that are known. A copy shares them.
 #[derive(Clone, Default)]
-pub(crate) struct Objects {
+pub struct Objects {
     kinds: BTreeMap<Kind, BTreeMap<String, Stored>>,
     /// Objects that could not be read, and why.
     unread: BTreeMap<(Kind, String), String>,
@@ -155,17 +155,17 @@ pub(crate) fn key(namespace: &str, name: &str) -> String {
 
 impl Objects {
     /// The objects of a kind, by namespace and name.
-    pub(crate) fn all<T: Resource>(&self) -> impl Iterator<Item = &Object<T>> {
+    pub fn all<T: Resource>(&self) -> impl Iterator<Item = &Object<T>> {
         let objects = self.kinds.get(&T::KIND).into_iter().flat_map(BTreeMap::values);
         objects.filter_map(|object| object.downcast_ref())
     }
 
-    pub(crate) fn get<T: Resource>(&self, namespace: &str, name: &str) -> Option<&Object<T>> {
+    pub fn get<T: Resource>(&self, namespace: &str, name: &str) -> Option<&Object<T>> {
         self.kinds.get(&T::KIND)?.get(&key(namespace, name))?.downcast_ref()
     }
 
     /// What could not be read, a sentence each.
-    pub(crate) fn problems(&self) -> impl Iterator<Item = String> {
+    pub fn problems(&self) -> impl Iterator<Item = String> {
         self.unread.iter().map(|((kind, key), why)| format!("{} `{key}`: {why}", kind.name))
     }
 
@@ -188,14 +188,14 @@ impl Objects {
     }
 
     /// True: there was one.
-    pub(crate) fn remove(&mut self, kind: Kind, key: &str) -> bool {
+    pub fn remove(&mut self, kind: Kind, key: &str) -> bool {
         let unread = self.unread.remove(&(kind, key.to_owned())).is_some();
         let known = self.kinds.get_mut(&kind).and_then(|objects| objects.remove(key));
         known.is_some() || unread
     }
 
     /// Removes the objects of a kind that are not in `listed`: of one namespace, or of all where it is empty.
-    pub(crate) fn keep(&mut self, kind: Kind, namespace: &str, listed: &BTreeSet<String>) -> bool {
+    pub fn keep(&mut self, kind: Kind, namespace: &str, listed: &BTreeSet<String>) -> bool {
         let prefix = if namespace.is_empty() { String::new() } else { key(namespace, "") };
         let objects = self.kinds.get(&kind).into_iter().flat_map(BTreeMap::keys);
         let unread = self.unread.keys().filter(|(of, _)| *of == kind).map(|(_, key)| key);

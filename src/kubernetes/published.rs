@@ -75,7 +75,7 @@ fn hostname(name: &str) -> Outside {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::objects::{Watched, of_yaml};
+    use crate::objects::{Watched, of_yaml};
 
     const NODES: &str = "
 apiVersion: v1

@@ -1,8 +1,7 @@
 //! Names of what is made from objects, and which objects one may refer to.
 
+use pontoon_provider::labels::normalized;
 use sha2::{Digest as _, Sha256};
-
-use crate::provider::labels::normalized;
 
 /// The provider whose objects have a namespace and a name.
 const CRD: &str = "@kubernetescrd";

@@ -120,7 +120,7 @@ pub(crate) fn users(objects: &Objects, namespace: &str, name: &str) -> Result<Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::objects::{Watched, of_yaml};
+    use crate::objects::{Watched, of_yaml};
 
     fn objects() -> Objects {
         let yaml = r"

@@ -11,7 +11,7 @@ use super::access::Access;
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// Whether `set` (`NAMESPACE/NAME`) has been made smaller, so that `pod` does not come back.
-pub(crate) async fn has_dropped(set: &str, pod: &str) -> Result<bool, String> {
+pub async fn has_dropped(set: &str, pod: &str) -> Result<bool, String> {
     let (namespace, name) = set.split_once('/').ok_or("it is not of the form NAMESPACE/NAME")?;
     let asking = async {
         let client = Access::default().client().await?;

@@ -42,13 +42,13 @@ pub(crate) const NOW: &str = "@now";
 /// What the status of an object is to be. Made only where it is something else.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Status {
-    pub(crate) kind: Kind,
+    pub kind: Kind,
     pub(crate) namespace: String,
-    pub(crate) name: String,
+    pub name: String,
     /// Of which object this is said: another one may have its name by now.
     uid: String,
     /// Members that are put in the place of those that are there; with [`Part::Whole`] an object of ours.
-    pub(crate) value: Value,
+    pub value: Value,
     part: Part,
     /// The member that is a list with entries of others, and what entries of ours are about that are to go.
     shared: Option<(List, Vec<Value>)>,
@@ -57,9 +57,9 @@ pub(crate) struct Status {
 /// An object of any kind, with the status that it has now.
 #[derive(Clone, Copy)]
 pub(crate) struct Subject<'a> {
-    pub(crate) kind: Kind,
+    pub kind: Kind,
     pub(crate) meta: &'a Meta,
-    pub(crate) status: &'a Value,
+    pub status: &'a Value,
 }
 
 /// What of an object is written.
@@ -355,7 +355,7 @@ async fn in_time<T>(
 
 /// The time, in RFC 3339.
 fn now() -> String {
-    let seconds = i64::try_from(crate::base::clock::now().as_secs()).unwrap_or_default();
+    let seconds = i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or_default();
     let time = OffsetDateTime::from_unix_timestamp(seconds).ok();
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
 }

@@ -1,11 +1,11 @@
 //! What tests of the providers share.
 
+use pontoon_config::decode;
+use pontoon_config::node::{Document, Format};
+use pontoon_dynamic::Configuration;
 use serde::de::DeserializeOwned;
 
 use super::follow::Translate;
-use crate::config::decode;
-use crate::config::node::{Document, Format};
-use crate::dynamic::Configuration;
 
 /// A service and its pods, as YAML documents.
 pub(crate) fn pods(name: &str, port: u16, addresses: &[&str]) -> String {

@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use ::http::header::AUTHORIZATION;
 use ::http::{HeaderValue, Request};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The file is read again after so long, as Kubernetes' own clients do it.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use pontoon_http::Body;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
@@ -10,7 +11,6 @@ use tracing::debug;
 
 use super::api::{Api, DynamicObject};
 use super::client::{self, ApiStatus, next_chunk};
-use crate::http::Body;
 
 /// Far more than the largest object that the API server accepts.
 const EVENT_BYTES_MAX: usize = 64 << 20;
@@ -205,8 +205,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kubernetes::client::Client;
-    use crate::kubernetes::objects::Kind;
+    use crate::client::Client;
+    use crate::objects::Kind;
 
     /// Asserts the events that result from a script of expected query endings and their responses.
     async fn assert_events(script: Vec<(&'static str, u16, String)>, expected: &[&str]) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
+use pontoon_base::backoff::Backoff;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
@@ -15,7 +16,6 @@ use super::api::{Api, DynamicObject};
 use super::client::{self, Client};
 use super::objects::{Meta, Objects, Watched, key};
 use super::watcher::{self, Event, Watcher};
-use crate::base::backoff::Backoff;
 
 /// Waits between tries to go on with a watch.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -271,8 +271,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kubernetes::client::ApiStatus;
-    use crate::kubernetes::core::Service;
+    use crate::client::ApiStatus;
+    use crate::core::Service;
 
     #[test]
     fn pauses_grow_until_a_watch_works() {

@@ -5,19 +5,19 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::http::{ProxyError, Request, Response, path};
 
 /// Options of `addPrefix`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct AddPrefix {
+pub struct AddPrefix {
     /// Put before the path; a missing leading `/` is added. Must not be empty.
-    pub(crate) prefix: String,
+    pub prefix: String,
 }
 
 impl Build for AddPrefix {
@@ -48,7 +48,7 @@ impl Middleware for Prefixer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{forwarded, passed, refused, request};
+    use crate::testing::{forwarded, passed, refused, request};
 
     #[tokio::test]
     async fn adds_a_missing_slash_and_keeps_the_query() {

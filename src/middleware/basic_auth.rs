@@ -6,7 +6,7 @@
 //! without any user, everybody is refused, where Traefik serves nothing of the whole document; a guard that lets nobody in
 //! has a warning in the API.
 
-pub(super) mod hash;
+pub mod hash;
 mod known;
 
 use std::collections::{BTreeMap, HashMap};
@@ -16,6 +16,9 @@ use ::http::{HeaderMap, HeaderValue, StatusCode, header};
 use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use pontoon_base::task::run_blocking;
+use pontoon_config::value::FileOrContent;
+use pontoon_http::{Body, ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -28,25 +31,22 @@ use super::claimed::{Names, claim};
 use super::secret::{self, Secrets};
 use super::user_field::UserField;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
-use crate::base::task::run_blocking;
-use crate::config::value::FileOrContent;
-use crate::http::{Body, ProxyError, Request, Response};
 
 /// Options of `basicAuth`.
 #[options]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct BasicAuth {
+pub struct BasicAuth {
     /// `name:hash`; hashes are bcrypt, MD5 as Apache has it (`$apr1$`), or `{SHA}`. They win over the file's.
-    pub(crate) users: Secrets,
+    pub users: Secrets,
     /// Users as in `users`, one a line; empty lines and those that begin with `#` do not count.
-    pub(crate) users_file: FileOrContent,
+    pub users_file: FileOrContent,
     /// Told to the client. Default: `traefik`.
-    pub(crate) realm: String,
+    pub realm: String,
     /// Takes `Authorization` off the request that goes on. Default: false.
     pub(crate) remove_header: bool,
     /// Request header that gets the user's name. Default: none.
-    pub(crate) header_field: String,
+    pub header_field: String,
 }
 
 impl Build for BasicAuth {
@@ -90,10 +90,10 @@ impl Build for BasicAuth {
 }
 
 /// Slow comparisons at once; more wait for their turn, so that guessing does not take all cores.
-pub(super) const COMPARISONS_MAX: usize = 4;
+pub const COMPARISONS_MAX: usize = 4;
 
 /// Longer passwords are refused: comparing costs in proportion, and a head may hold megabytes.
-pub(super) const PASSWORD_BYTES_MAX: usize = 4096;
+pub const PASSWORD_BYTES_MAX: usize = 4096;
 
 struct User {
     /// What `headerField` gets.
@@ -213,7 +213,7 @@ fn credentials(headers: &HeaderMap) -> Option<(String, Zeroizing<Vec<u8>>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{
+    use crate::testing::{
         answered, fine, header, passed, refused, request, response, text, warnings,
     };
 

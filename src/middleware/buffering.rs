@@ -18,10 +18,11 @@ use self::expression::{Condition, Outcome};
 
 pub(super) use self::spool::{Failure, Limits, Whole};
 
+use pontoon_http::{Body, Exchange, ProxyError, Request, Response, Side};
+
 use super::{
     Build, BuildContext, BuildError, Middleware, Next, Shared, broken_off, status_response,
 };
-use crate::http::{Body, Exchange, ProxyError, Request, Response, Side};
 
 /// Bytes in memory where the option says nothing.
 const MEMORY: usize = 1024 * 1024;
@@ -34,19 +35,19 @@ const RETRIES_MAX: u32 = 10;
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct Buffering {
+pub struct Buffering {
     /// Streams request bodies, whatever `maxRequestBodyBytes` says. Default: false. Not together with `retryExpression`.
     pub(crate) disable_request_buffer: bool,
     /// Streams response bodies, whatever `maxResponseBodyBytes` says. Default: false. Not together with `retryExpression`.
     pub(crate) disable_response_buffer: bool,
     /// Bytes; a larger request body is answered with 413. Default: 0, no limit.
-    pub(crate) max_request_body_bytes: i64,
+    pub max_request_body_bytes: i64,
     /// Bytes held in memory. Default: 0, which means 1 MiB.
-    pub(crate) mem_request_body_bytes: i64,
+    pub mem_request_body_bytes: i64,
     /// Bytes; a larger response body is answered with 500. Default: 0, no limit.
     pub(crate) max_response_body_bytes: i64,
     /// Bytes held in memory. Default: 0, which means 1 MiB.
-    pub(crate) mem_response_body_bytes: i64,
+    pub mem_response_body_bytes: i64,
     /// When to try again, such as `IsNetworkError() && Attempts() < 2`; at most ten times. Default: never.
     pub(crate) retry_expression: String,
 }

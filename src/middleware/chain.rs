@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use async_trait::async_trait;
+use pontoon_http::{Answering, Handler, ProxyError, Request, Response, SharedHandler, pinned};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Shared};
-use crate::http::{Answering, Handler, ProxyError, Request, Response, SharedHandler, pinned};
 
 /// Middlewares that wait for each other, at most: each takes some of the stack, and where that ends, the process does.
 const DEPTH_MAX: usize = 64;
@@ -48,13 +48,13 @@ fn bounded(mut work: Answering<'_>) -> impl Future<Output = Result<Response, Pro
 }
 
 /// Middlewares in front of a handler. With none, it costs nothing beyond the handler's own call.
-pub(crate) struct Chain {
+pub struct Chain {
     middlewares: Box<[Shared]>,
     last: SharedHandler,
 }
 
 impl Chain {
-    pub(crate) fn new(middlewares: Vec<Shared>, last: SharedHandler) -> Self {
+    pub fn new(middlewares: Vec<Shared>, last: SharedHandler) -> Self {
         Self { middlewares: middlewares.into(), last }
     }
 }
@@ -72,7 +72,7 @@ impl Handler for Chain {
 
 /// What comes behind a middleware. It is `Copy`: a retry runs it several times.
 #[derive(Clone, Copy)]
-pub(crate) struct Next<'a> {
+pub struct Next<'a> {
     rest: &'a [Shared],
     last: Last<'a>,
 }
@@ -86,11 +86,11 @@ enum Last<'a> {
 
 impl Next<'_> {
     /// The first annotation of type `T` among the middlewares that follow.
-    pub(crate) fn annotation<T: 'static>(&self) -> Option<&T> {
+    pub fn annotation<T: 'static>(&self) -> Option<&T> {
         self.rest.iter().find_map(|middleware| middleware.annotation()?.downcast_ref())
     }
 
-    pub(crate) async fn run(self, mut request: Request) -> Result<Response, ProxyError> {
+    pub async fn run(self, mut request: Request) -> Result<Response, ProxyError> {
         let edits = self.rest.iter().map_while(|middleware| middleware.edits());
         let edited = edits.map(|edits| edits.request(&mut request)).count();
         let (editors, rest) = self.rest.split_at(edited);
@@ -128,9 +128,9 @@ impl<'a> Next<'a> {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "Chain")]
-pub(crate) struct ChainOptions {
+pub struct ChainOptions {
     /// Names of middlewares, run in this order.
-    pub(crate) middlewares: Vec<String>,
+    pub middlewares: Vec<String>,
 }
 
 impl Build for ChainOptions {
@@ -156,9 +156,10 @@ impl Middleware for Several {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_http::Body;
+
     use super::*;
-    use crate::http::Body;
-    use crate::middleware::testing::{request, service};
+    use crate::testing::{request, service};
 
     struct Passes;
 

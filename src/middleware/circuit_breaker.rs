@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ::http::StatusCode;
 use async_trait::async_trait;
 use parking_lot::{Mutex, MutexGuard};
+use pontoon_config::value::Duration;
+use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -18,14 +20,12 @@ use tokio::time::Instant;
 use self::expression::Condition;
 use self::metrics::Metrics;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, status_response};
-use crate::config::value::Duration;
-use crate::http::{ProxyError, Request, Response};
 
 /// Options of `circuitBreaker`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct CircuitBreaker {
+pub struct CircuitBreaker {
     /// Trips while it is true, such as `NetworkErrorRatio() > 0.5`. Must not be empty.
     pub(crate) expression: String,
     /// Shortest time between two looks at the expression. Default: 100 ms.
@@ -189,9 +189,10 @@ impl Breaker {
 mod tests {
     use std::time::Duration as Time;
 
+    use pontoon_http::Body;
+
     use super::*;
-    use crate::http::Body;
-    use crate::middleware::testing::{built, refused, request, service, text};
+    use crate::testing::{built, refused, request, service, text};
 
     const FUSE: &str = r#"{"expression": "ResponseCodeRatio(500, 600, 0, 600) > 0.5",
         "fallbackDuration": "2s", "recoveryDuration": "1s"}"#;

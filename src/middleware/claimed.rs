@@ -4,18 +4,17 @@
 use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderName};
-
-use crate::http::{Edited, Request, Response, alias, fields};
+use pontoon_http::{Edited, Request, Response, alias, fields};
 
 /// Which fields are meant.
-pub(super) trait Fields: Clone + Send + Unpin + 'static {
+pub trait Fields: Clone + Send + Unpin + 'static {
     /// True for a name of theirs and for its aliases.
     fn cover(&self, name: &HeaderName) -> bool;
 }
 
 /// Fields by their names.
 #[derive(Clone, Default)]
-pub(super) struct Names {
+pub struct Names {
     names: Arc<[HeaderName]>,
     /// A bit for each length, modulo 64: most names are none of ours, and this tells it at once.
     lengths: u64,
@@ -63,7 +62,7 @@ fn bit(name: &HeaderName) -> u64 {
 
 /// Takes off `request` what the client says in `fields`, trailers that are still to come included; then `put` may say
 /// something there.
-pub(super) fn claim<T>(
+pub fn claim<T>(
     request: &mut Request,
     fields: &impl Fields,
     put: impl FnOnce(&mut HeaderMap) -> T,
@@ -105,7 +104,7 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     use super::*;
-    use crate::middleware::testing::{ending_in, header, request};
+    use crate::testing::{ending_in, header, request};
 
     #[tokio::test]
     async fn neither_aliases_nor_trailers_of_the_client_get_through() {

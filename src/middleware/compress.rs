@@ -18,13 +18,13 @@ use ::http::header::{
 use ::http::{Method, StatusCode};
 use async_trait::async_trait;
 use http_body::Body as _;
+use pontoon_http::{Body, Exchange, ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use self::accept::{Choice, Encoding, Preferences};
 use self::body::Compressed;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::http::{Body, Exchange, ProxyError, Request, Response};
 
 /// Bytes of a body that is worth it, where the option says nothing.
 const BYTES_MIN: u64 = 1024;
@@ -33,7 +33,7 @@ const BYTES_MIN: u64 = 1024;
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct Compress {
+pub struct Compress {
     /// Media types of responses, and of requests, that are left alone; `application/grpc` always is. Not together with `includedContentTypes`.
     pub(crate) excluded_content_types: Vec<String>,
     /// The only media types that are compressed.

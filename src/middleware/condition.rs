@@ -6,7 +6,7 @@ const DEPTH_MAX: u32 = 50;
 
 /// Terms, and how they are joined.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Condition<T> {
+pub enum Condition<T> {
     Any(Vec<Self>),
     All(Vec<Self>),
     Term(T),
@@ -14,7 +14,7 @@ pub(super) enum Condition<T> {
 
 impl<T> Condition<T> {
     /// True where it holds; `is_true` tells of single terms.
-    pub(super) fn holds(&self, is_true: &dyn Fn(&T) -> bool) -> bool {
+    pub fn holds(&self, is_true: &dyn Fn(&T) -> bool) -> bool {
         match self {
             Self::Any(conditions) => conditions.iter().any(|condition| condition.holds(is_true)),
             Self::All(conditions) => conditions.iter().all(|condition| condition.holds(is_true)),
@@ -24,7 +24,7 @@ impl<T> Condition<T> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Operator {
+pub enum Operator {
     Less,
     LessOrEqual,
     Greater,
@@ -34,7 +34,7 @@ pub(super) enum Operator {
 }
 
 impl Operator {
-    pub(super) fn holds<V: PartialOrd + Copy>(self, left: V, right: V) -> bool {
+    pub fn holds<V: PartialOrd + Copy>(self, left: V, right: V) -> bool {
         match self {
             Self::Less => left < right,
             Self::LessOrEqual => left <= right,
@@ -48,14 +48,14 @@ impl Operator {
 
 /// A literal. As in Go, `0.5` is a float, `50` an integer, and a text stands in `"` or in backquotes.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Literal<'a> {
+pub enum Literal<'a> {
     Integer(u32),
     Float(f64),
     Text(&'a str),
 }
 
 /// Reads a condition; `term` reads one term, from its first character to its last.
-pub(super) fn parse<'a, T>(
+pub fn parse<'a, T>(
     text: &'a str,
     term: &mut dyn FnMut(&mut Parser<'a>) -> Result<T, String>,
 ) -> Result<Condition<T>, String> {
@@ -67,7 +67,7 @@ pub(super) fn parse<'a, T>(
     }
 }
 
-pub(super) struct Parser<'a> {
+pub struct Parser<'a> {
     rest: &'a str,
     depth: u32,
 }
@@ -92,7 +92,7 @@ impl<'a> Parser<'a> {
     }
 
     /// A term, or a condition in parentheses.
-    pub(super) fn one<T>(&mut self, term: Term<'_, 'a, T>) -> Result<Condition<T>, String> {
+    pub fn one<T>(&mut self, term: Term<'_, 'a, T>) -> Result<Condition<T>, String> {
         if !self.eat("(") {
             return term(self).map(Condition::Term);
         }
@@ -107,7 +107,7 @@ impl<'a> Parser<'a> {
     }
 
     /// `NAME(LITERALS)`
-    pub(super) fn call(&mut self) -> Result<(&'a str, Vec<Literal<'a>>), String> {
+    pub fn call(&mut self) -> Result<(&'a str, Vec<Literal<'a>>), String> {
         let name = self.word(|c| c.is_ascii_alphanumeric() || c == '_');
         self.expect("(")?;
         let mut arguments = Vec::new();
@@ -165,7 +165,7 @@ impl<'a> Parser<'a> {
         word
     }
 
-    pub(super) fn eat(&mut self, token: &str) -> bool {
+    pub fn eat(&mut self, token: &str) -> bool {
         match self.rest.trim_start().strip_prefix(token) {
             Some(rest) => {
                 self.rest = rest;

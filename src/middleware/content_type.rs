@@ -14,17 +14,17 @@ use ::http::{Method, StatusCode};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
+use pontoon_http::{Body, BodyError, ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, broken_off};
-use crate::http::{Body, BodyError, ProxyError, Request, Response};
 
 /// Options of `contentType`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct ContentType {
+pub struct ContentType {
     /// Deprecated in Traefik: false turns the middleware off. Default: absent, on.
     pub(crate) auto_detect: Option<bool>,
 }
@@ -109,7 +109,7 @@ mod tests {
     use http_body_util::{BodyExt, StreamBody};
 
     use super::*;
-    use crate::middleware::testing::{answered, header, request, text};
+    use crate::testing::{answered, header, request, text};
 
     type Part = Result<Frame<Bytes>, BodyError>;
 

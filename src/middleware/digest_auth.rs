@@ -16,6 +16,9 @@ use std::sync::Arc;
 use ::http::{HeaderValue, Method, StatusCode, Uri, header};
 use async_trait::async_trait;
 use md5::{Digest, Md5};
+use pontoon_base::hex;
+use pontoon_config::value::FileOrContent;
+use pontoon_http::{Body, ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
@@ -27,25 +30,22 @@ use super::claimed::{Names, claim};
 use super::secret::{self, Secrets};
 use super::user_field::UserField;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
-use crate::base::hex;
-use crate::config::value::FileOrContent;
-use crate::http::{Body, ProxyError, Request, Response, path};
 
 /// Options of `digestAuth`.
 #[options]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct DigestAuth {
+pub struct DigestAuth {
     /// `name:realm:HA1`, as `htdigest` writes them; those of another realm cannot log in. They win over the file's.
-    pub(crate) users: Secrets,
+    pub users: Secrets,
     /// Users as in `users`, one a line; empty lines and those that begin with `#` do not count.
-    pub(crate) users_file: FileOrContent,
+    pub users_file: FileOrContent,
     /// Told to the client. Default: `traefik`.
-    pub(crate) realm: String,
+    pub realm: String,
     /// Takes `Authorization` off the request that goes on. Default: false.
     pub(crate) remove_header: bool,
     /// Request header that gets the user's name. Default: none.
-    pub(crate) header_field: String,
+    pub header_field: String,
 }
 
 impl Build for DigestAuth {

@@ -5,17 +5,17 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::http::{ProxyError, Request, Response};
 
 /// Options of `encodedCharacters`. Default of all: false, refused.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct EncodedCharacters {
+pub struct EncodedCharacters {
     /// `%2F`
     pub(crate) allow_encoded_slash: bool,
     /// `%5C`
@@ -79,7 +79,7 @@ impl Checker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{request, response};
+    use crate::testing::{request, response};
 
     #[tokio::test]
     async fn what_is_not_allowed_is_refused() {

@@ -12,6 +12,10 @@ use ::http::uri::PathAndQuery;
 use ::http::{HeaderName, HeaderValue, Method, StatusCode};
 use async_trait::async_trait;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use pontoon_base::percent::NOT_IN_QUERY_VALUE;
+use pontoon_http::{
+    Body, Edited, KeepForwardedFor, ProxyError, Request, Response, SharedHandler, plain_text,
+};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 use tracing::debug;
@@ -19,10 +23,6 @@ use tracing::debug;
 use super::claimed::{Names, claim};
 use super::statuses::Statuses;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, status_text};
-use crate::base::percent::NOT_IN_QUERY_VALUE;
-use crate::http::{
-    Body, Edited, KeepForwardedFor, ProxyError, Request, Response, SharedHandler, plain_text,
-};
 
 /// What cannot stand in a request target.
 const NOT_IN_TARGET: &AsciiSet =
@@ -32,22 +32,22 @@ const NOT_IN_TARGET: &AsciiSet =
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct Errors {
+pub struct Errors {
     /// Statuses and ranges (`502-504`) that are caught.
-    pub(crate) status: Vec<String>,
+    pub status: Vec<String>,
     /// New statuses (200 or above) by statuses and ranges; where several fit, the first in the order of their texts.
     pub(crate) status_rewrites: BTreeMap<String, u16>,
     /// Service that has the pages.
-    pub(crate) service: String,
+    pub service: String,
     /// Path and query of the page; `{status}` (as the client gets it), `{originalStatus}` and `{url}` (of the request,
     /// escaped as a value of a query) are replaced. Default: empty, which means `/`.
-    pub(crate) query: String,
+    pub query: String,
     /// Request headers that the page request gets; `Host` always is one. Default: absent, all.
     pub(crate) error_request_headers: Option<Vec<String>>,
     /// Request headers that tell the page what it stands for, beside `X-Code`, `X-Format` and `X-Original-URI`, as pages for
     /// ingress-nginx expect them. Such a page has the say about the status. Its provider says so; there is nothing to set.
     #[schemars(skip)]
-    pub(crate) nginx_headers: BTreeMap<String, String>,
+    pub nginx_headers: BTreeMap<String, String>,
 }
 
 impl Build for Errors {

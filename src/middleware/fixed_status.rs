@@ -6,20 +6,20 @@ use std::sync::Arc;
 
 use ::http::StatusCode;
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, status_response};
-use crate::http::{ProxyError, Request, Response};
 
 /// Options of `fixedStatus`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct FixedStatus {
+pub struct FixedStatus {
     /// Status of all answers, 200 to 599. Required. Our own.
     #[shown]
-    pub(crate) status: u16,
+    pub status: u16,
 }
 
 impl Build for FixedStatus {
@@ -47,7 +47,7 @@ impl Middleware for Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{refused, request, response};
+    use crate::testing::{refused, request, response};
 
     #[tokio::test]
     async fn all_requests_get_the_status() {

@@ -21,7 +21,13 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Full};
+use pontoon_base::log_throttle;
+use pontoon_config::value::ClientTls;
+use pontoon_http::{Body, BodyError, ProxyError, Request, Response, Template};
+use pontoon_observe::trace::InSpan as _;
+use pontoon_observe::trace::{RequestHead, Span};
 use pontoon_options::options;
+use pontoon_upstream::{FetchError, Server, Transport};
 use serde::{Deserialize, Serialize};
 use tracing::{error, warn};
 
@@ -30,12 +36,6 @@ use self::request_headers::Told;
 use self::response_headers::{Cookies, Copied, Refusal};
 use self::templated_address::Elsewhere;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, rewrite};
-use crate::base::log_throttle;
-use crate::config::value::ClientTls;
-use crate::http::{Body, BodyError, ProxyError, Request, Response, Template};
-use crate::observe::trace::InSpan as _;
-use crate::observe::trace::{RequestHead, Span};
-use crate::upstream::{FetchError, Server, Transport};
 
 /// As in Traefik, not an option.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,11 +48,11 @@ const IDLE_CONNECTIONS_MAX: i64 = 200;
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct ForwardAuth {
+pub struct ForwardAuth {
     /// URL that is asked: `http` or `https`; a name and a password in it are sent where the client sends none.
-    pub(crate) address: String,
+    pub address: String,
     /// How to speak TLS with it.
-    pub(crate) tls: Option<ClientTls>,
+    pub tls: Option<ClientTls>,
     /// True keeps the client's `X-Forwarded-*`, false takes them all off first; absent overwrites only For, Proto,
     /// Method, Host and Uri. Which clients may send any at all, the entry point says.
     pub(crate) trust_forward_header: Option<bool>,
@@ -63,16 +63,16 @@ pub(crate) struct ForwardAuth {
     /// Headers of the request that are sent along, beside `X-Forwarded-*`. Default: all.
     pub(crate) auth_request_headers: Vec<String>,
     /// Bytes; a larger answer is refused with 401. Default, and the most there can be: 32 MiB.
-    pub(crate) max_response_body_size: Option<i64>,
+    pub max_response_body_size: Option<i64>,
     /// Names of cookies of the answer that the client gets in place of the server's.
     pub(crate) add_auth_cookies_to_response: Vec<String>,
     /// Header of the answer that holds the user's name, for the access log. Default: none.
-    pub(crate) header_field: String,
+    pub header_field: String,
     /// Sends the body along. Default: false.
     pub(crate) forward_body: bool,
     /// Bytes; a larger request body is refused with 401. Default: -1, which means 32 MiB, the most there can be.
     #[default(-1)]
-    pub(crate) max_body_size: i64,
+    pub max_body_size: i64,
     /// Leaves `Location` of the answer as it is. Default: false, resolved against the address.
     pub(crate) preserve_location_header: bool,
     /// Asks with the request's method. Default: false, GET.
@@ -83,10 +83,10 @@ pub(crate) struct ForwardAuth {
     /// Method of the question. Default: empty, as `preserveRequestMethod` says. The provider of ingress-nginx's annotations
     /// sets it; there is nothing to set.
     #[schemars(skip)]
-    pub(crate) method: String,
+    pub method: String,
     /// Both addresses have variables of nginx, as those of the same annotations may have. Default: false.
     #[schemars(skip)]
-    pub(crate) variables: bool,
+    pub variables: bool,
 }
 
 impl Build for ForwardAuth {

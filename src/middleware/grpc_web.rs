@@ -18,13 +18,13 @@ use ::http::header::{
 };
 use async_trait::async_trait;
 use http_body::Body as _;
+use pontoon_http::{Body, Exchange, ProxyError, Request, Response, Translated};
+use pontoon_observe::grpc_status;
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use self::body::{Decoded, Encoded};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::http::{Body, Exchange, ProxyError, Request, Response, Translated};
-use crate::observe::grpc_status;
 
 const GRPC: &str = "application/grpc";
 const WEB: &str = "application/grpc-web";
@@ -37,9 +37,9 @@ const MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct GrpcWeb {
+pub struct GrpcWeb {
     /// Origins that may call; `*` means any. Default: none.
-    pub(crate) allow_origins: Vec<String>,
+    pub allow_origins: Vec<String>,
 }
 
 impl Build for GrpcWeb {
@@ -209,7 +209,7 @@ mod tests {
     use http_body_util::StreamBody;
 
     use super::*;
-    use crate::middleware::testing::{answered, fine, header, passed, request, text};
+    use crate::testing::{answered, fine, header, passed, request, text};
 
     fn options(origins: &[&str]) -> GrpcWeb {
         GrpcWeb { allow_origins: origins.iter().map(ToString::to_string).collect() }

@@ -7,37 +7,37 @@ use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderName, HeaderValue};
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::claimed::{Names, claim, withhold};
 use super::{Build, BuildContext, BuildError, Edits, Middleware, Next, Shared};
-use crate::http::{ProxyError, Request, Response};
 
 /// Options of `requestHeaderModifier`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct RequestHeaderModifier {
+pub struct RequestHeaderModifier {
     /// Put in the place of what the request has. Our own.
-    pub(crate) set: BTreeMap<String, String>,
+    pub set: BTreeMap<String, String>,
     /// Added to what the request has. Our own.
-    pub(crate) add: BTreeMap<String, String>,
+    pub add: BTreeMap<String, String>,
     /// Taken off. Our own.
-    pub(crate) remove: Vec<String>,
+    pub remove: Vec<String>,
 }
 
 /// Options of `responseHeaderModifier`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct ResponseHeaderModifier {
+pub struct ResponseHeaderModifier {
     /// Put in the place of what the response has. Our own.
-    pub(crate) set: BTreeMap<String, String>,
+    pub set: BTreeMap<String, String>,
     /// Added to what the response has. Our own.
-    pub(crate) add: BTreeMap<String, String>,
+    pub add: BTreeMap<String, String>,
     /// Taken off. Our own.
-    pub(crate) remove: Vec<String>,
+    pub remove: Vec<String>,
 }
 
 impl Build for RequestHeaderModifier {
@@ -145,7 +145,7 @@ impl Edits for Modifier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{forwarded, refused};
+    use crate::testing::{forwarded, refused};
 
     fn texts(list: &[(&str, &str)]) -> BTreeMap<String, String> {
         list.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()

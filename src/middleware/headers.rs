@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use ::http::StatusCode;
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response, plain_text};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
@@ -21,14 +22,13 @@ use self::cors::Cors;
 use self::custom::Custom;
 use self::security::Security;
 use super::{Build, BuildContext, BuildError, Edits, Middleware, Next, Shared, is_default};
-use crate::http::{ProxyError, Request, Response, plain_text};
 
 /// Options of `headers`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[expect(clippy::struct_field_names, reason = "names are Traefik's")]
-pub(crate) struct Headers {
+pub struct Headers {
     /// Set on the request; an empty value deletes. `Host` changes the request's host.
     pub(crate) custom_request_headers: BTreeMap<String, String>,
     /// Set on the response; an empty value deletes.
@@ -88,7 +88,7 @@ pub(crate) struct Headers {
     /// `Content-Security-Policy-Report-Only`
     pub(crate) content_security_policy_report_only: String,
     /// `Public-Key-Pins`
-    pub(crate) public_key: String,
+    pub public_key: String,
     /// `Referrer-Policy`
     pub(crate) referrer_policy: String,
     /// Deprecated in Traefik, without effect: use `permissionsPolicy`.

@@ -7,29 +7,29 @@ use std::sync::Arc;
 use ::http::StatusCode;
 use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_http::{Body, ProxyError, Request, Response, guarded};
 use pontoon_options::options;
+use pontoon_replica::limits::Flights;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::rate_limit::Scope;
 use super::source::{Source, SourceCriterion};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::http::{Body, ProxyError, Request, Response, guarded};
-use crate::replica::limits::Flights;
 
 /// Options of `inFlightReq`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct InFlightReq {
+pub struct InFlightReq {
     /// Requests of one source at once.
-    pub(crate) amount: i64,
+    pub amount: i64,
     /// What counts as one source. Default: the request's host.
-    pub(crate) source_criterion: Option<SourceCriterion>,
+    pub source_criterion: Option<SourceCriterion>,
     /// Our own. `peer`: each peer counts for itself, as Traefik. `cluster`: all peers together let at most `amount + slack` requests
     /// of a source pass at once, where `slack` is one request for each peer; each has a share that follows demand within
     /// some tenths of a second. Means nothing where no cluster is configured. Default: peer.
-    pub(crate) scope: Option<Scope>,
+    pub scope: Option<Scope>,
 }
 
 impl Build for InFlightReq {
@@ -69,9 +69,10 @@ impl Middleware for Limiter {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_http::UntilEnd;
+
     use super::*;
-    use crate::http::UntilEnd;
-    use crate::middleware::testing::{built, request, service, text};
+    use crate::testing::{built, request, service, text};
 
     fn one() -> Shared {
         built(&InFlightReq { amount: 1, ..InFlightReq::default() }).unwrap()

@@ -8,23 +8,23 @@ use std::sync::Arc;
 use ::http::StatusCode;
 use async_trait::async_trait;
 use ipnet::IpNet;
+use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::source::{self, Address, Found, IpStrategy};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, status_response};
-use crate::http::{ProxyError, Request, Response};
 
 /// Options of `ipAllowList`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "IPAllowList")]
-pub(crate) struct IpAllowList {
+pub struct IpAllowList {
     /// Addresses and networks (CIDR) that may pass. Must not be empty.
-    pub(crate) source_range: Vec<String>,
+    pub source_range: Vec<String>,
     /// Which address counts. Default: the connection's.
-    pub(crate) ip_strategy: Option<IpStrategy>,
+    pub ip_strategy: Option<IpStrategy>,
     /// Status of the refusal. Default: 0, which means 403.
     pub(crate) reject_status_code: u16,
 }
@@ -34,11 +34,11 @@ pub(crate) struct IpAllowList {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "IPWhiteList")]
-pub(crate) struct IpWhiteList {
+pub struct IpWhiteList {
     /// Addresses and networks (CIDR) that may pass. Must not be empty.
-    pub(crate) source_range: Vec<String>,
+    pub source_range: Vec<String>,
     /// Which address counts. Default: the connection's.
-    pub(crate) ip_strategy: Option<IpStrategy>,
+    pub ip_strategy: Option<IpStrategy>,
 }
 
 impl Build for IpAllowList {
@@ -114,7 +114,7 @@ impl Middleware for Checker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{refused, request, response, text};
+    use crate::testing::{refused, request, response, text};
 
     fn allowing(ranges: &[&str]) -> IpAllowList {
         IpAllowList {

@@ -14,30 +14,30 @@ use ::http::{HeaderMap, HeaderName, HeaderValue};
 use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 
 use super::claimed::{Names, claim};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::http::{ProxyError, Request, Response};
 
 /// Options of `passTLSClientCert`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "PassTLSClientCert")]
-pub(crate) struct PassTlsClientCert {
+pub struct PassTlsClientCert {
     /// Sends the whole chain in `X-Forwarded-Tls-Client-Cert`. Default: false.
-    pub(crate) pem: bool,
+    pub pem: bool,
     /// Sends parts of it in `X-Forwarded-Tls-Client-Cert-Info`.
-    pub(crate) info: Option<Info>,
+    pub info: Option<Info>,
     /// Sends what nginx tells of a certificate, in `Ssl-Client-…`. `Ssl-Client-Verify` is `SUCCESS` where the handshake had TLS
     /// options of one of these names, with commas between them and a provider in each; a text without one is sent as it is, and
     /// for `-` nothing is. What the client says in these headers is taken off. Default: empty, nothing of it.
     /// The provider of ingress-nginx's annotations sets it; there is nothing to set.
     #[schemars(skip)]
-    pub(crate) nginx_verify: String,
+    pub nginx_verify: String,
 }
 
 /// Options of `passTLSClientCert.info`. Default of all: left out.
@@ -45,19 +45,19 @@ pub(crate) struct PassTlsClientCert {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "TLSClientCertificateInfo")]
-pub(crate) struct Info {
+pub struct Info {
     /// End of validity.
-    pub(crate) not_after: bool,
+    pub not_after: bool,
     /// Start of validity.
-    pub(crate) not_before: bool,
+    pub not_before: bool,
     /// Subject alternative names.
-    pub(crate) sans: bool,
+    pub sans: bool,
     /// Serial number of the certificate.
     pub(crate) serial_number: bool,
     /// Parts of the subject.
-    pub(crate) subject: Option<Subject>,
+    pub subject: Option<Subject>,
     /// Parts of the issuer.
-    pub(crate) issuer: Option<Issuer>,
+    pub issuer: Option<Issuer>,
 }
 
 /// Options of `passTLSClientCert.info.subject`.
@@ -65,7 +65,7 @@ pub(crate) struct Info {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "TLSClientCertificateSubject")]
-pub(crate) struct Subject {
+pub struct Subject {
     /// C
     pub(crate) country: bool,
     /// ST
@@ -77,7 +77,7 @@ pub(crate) struct Subject {
     /// OU
     pub(crate) organizational_unit: bool,
     /// CN
-    pub(crate) common_name: bool,
+    pub common_name: bool,
     /// SN
     pub(crate) serial_number: bool,
     /// DC
@@ -89,7 +89,7 @@ pub(crate) struct Subject {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "TLSClientCertificateIssuer")]
-pub(crate) struct Issuer {
+pub struct Issuer {
     /// C
     pub(crate) country: bool,
     /// ST
@@ -99,7 +99,7 @@ pub(crate) struct Issuer {
     /// O
     pub(crate) organization: bool,
     /// CN
-    pub(crate) common_name: bool,
+    pub common_name: bool,
     /// SN
     pub(crate) serial_number: bool,
     /// DC

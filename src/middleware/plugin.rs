@@ -3,8 +3,8 @@
 //! Traefik v3: plugins. Differs: plugins in Go source (Yaegi) do not run. A plugin that cannot be loaded costs only the routers
 //! that use it, and they answer 503: a disabled router would leave its requests to one without that guard.
 
-pub(crate) mod config;
-pub(crate) mod hub_names;
+pub mod config;
+pub mod hub_names;
 mod on_failure;
 
 use std::collections::BTreeMap;
@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 use ::http::StatusCode;
 use async_trait::async_trait;
+use pontoon_config::decode::nearest_of;
+use pontoon_http::{ProxyError, Request, Response, plain_text};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -19,20 +21,18 @@ use tokio::sync::watch;
 use super::{
     Build, BuildContext, BuildError, Middleware, Next, Shared, status_response, status_text,
 };
-use crate::config::decode::nearest_of;
-use crate::http::{ProxyError, Request, Response, plain_text};
 
-pub(crate) use config::SECRETS;
+pub use config::SECRETS;
 
-pub(crate) use on_failure::OnFailure;
+pub use on_failure::OnFailure;
 
 /// Options of `plugin`: those of the plugin under its name, exactly one.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
-pub(crate) struct Plugin(pub(crate) BTreeMap<String, Value>);
+pub struct Plugin(pub BTreeMap<String, Value>);
 
 /// Builds the middlewares of one family of plugins, such as the firewall.
-pub(crate) trait Builder: Send + Sync {
+pub trait Builder: Send + Sync {
     /// The names that it builds, for suggestions after a typo.
     fn names(&self) -> Vec<String>;
 
@@ -47,14 +47,14 @@ pub(crate) trait Builder: Send + Sync {
 
 /// What `plugin` can name. The control plane fills it; compiling only reads it.
 #[derive(Default)]
-pub(crate) struct Registry {
+pub struct Registry {
     builders: Vec<Arc<dyn Builder>>,
     generation: watch::Sender<u64>,
 }
 
 impl Registry {
     /// If two builders know a name, the earlier one builds it.
-    pub(crate) fn new(builders: Vec<Arc<dyn Builder>>) -> Self {
+    pub fn new(builders: Vec<Arc<dyn Builder>>) -> Self {
         Self { builders, generation: watch::Sender::default() }
     }
 
@@ -66,22 +66,22 @@ impl Registry {
     }
 
     /// Has all `plugin` middlewares built anew: something was loaded, or cannot be.
-    pub(crate) fn note_change(&self) {
+    pub fn note_change(&self) {
         self.generation.send_modify(|generation| *generation += 1);
     }
 
-    pub(crate) fn generation(&self) -> u64 {
+    pub fn generation(&self) -> u64 {
         *self.generation.borrow()
     }
 
-    pub(crate) fn watch(&self) -> watch::Receiver<u64> {
+    pub fn watch(&self) -> watch::Receiver<u64> {
         self.generation.subscribe()
     }
 }
 
 impl Plugin {
     /// Its one plugin, and the options of that with their secrets.
-    pub(crate) fn only(&self) -> Result<(&String, Value), BuildError> {
+    pub fn only(&self) -> Result<(&String, Value), BuildError> {
         let mut named = self.named();
         let (Some((name, options)), None) = (named.next(), named.next()) else {
             let text =
@@ -96,7 +96,7 @@ impl Plugin {
     }
 
     /// The plugins that it names, with their options.
-    pub(crate) fn named(&self) -> impl Iterator<Item = (&String, &Value)> {
+    pub fn named(&self) -> impl Iterator<Item = (&String, &Value)> {
         self.0.iter().filter(|(name, _)| *name != SECRETS)
     }
 }
@@ -113,10 +113,10 @@ impl Build for Plugin {
 }
 
 /// Stands where a plugin or a rule set is not there, or is switched off.
-pub(crate) struct Absent(OnFailure);
+pub struct Absent(OnFailure);
 
 impl Absent {
-    pub(crate) fn shared(on_failure: OnFailure) -> Shared {
+    pub fn shared(on_failure: OnFailure) -> Shared {
         Arc::new(Self(on_failure))
     }
 }
@@ -132,12 +132,12 @@ impl Middleware for Absent {
 }
 
 /// What a client can quote, and an operator look up.
-pub(crate) fn new_id() -> String {
+pub fn new_id() -> String {
     format!("{:016x}", rand::random::<u64>())
 }
 
 /// An answer that says no more than its status and its id.
-pub(crate) fn answer_with_id(status: StatusCode, id: &str) -> Response {
+pub fn answer_with_id(status: StatusCode, id: &str) -> Response {
     let mut response = plain_text(status, format!("{}\nid: {id}\n", status_text(status)));
     if let Ok(id) = id.parse() {
         response.headers_mut().insert("pontoon-id", id);

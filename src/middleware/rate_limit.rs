@@ -12,7 +12,11 @@ use std::time::Duration as Wait;
 
 use ::http::{HeaderValue, StatusCode, header};
 use async_trait::async_trait;
+use pontoon_config::value::{ClientTls, Duration};
+use pontoon_http::{ProxyError, Request, Response, plain_text};
 use pontoon_options::options;
+use pontoon_replica::limits::OnNoQuorum;
+use pontoon_replica::limits::{Limits, Rate, Rates, Tally};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -20,44 +24,40 @@ use self::shared::SharedBuckets;
 use super::secret::Secret;
 use super::source::{Source, SourceCriterion};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, status_response};
-use crate::config::value::{ClientTls, Duration};
-use crate::http::{ProxyError, Request, Response, plain_text};
-use crate::replica::limits::OnNoQuorum;
-use crate::replica::limits::{Limits, Rate, Rates, Tally};
 
 /// Options of `rateLimit`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct RateLimit {
+pub struct RateLimit {
     /// Requests per period. Default: 0, no limit, as what is negative.
-    pub(crate) average: i64,
+    pub average: i64,
     /// Default: 1 s.
     #[default(Duration::from_secs(1))]
-    pub(crate) period: Duration,
+    pub period: Duration,
     /// Requests that may come at once. Default: 1.
     #[default(1)]
-    pub(crate) burst: i64,
+    pub burst: i64,
     /// What counts as one source. Default: the client's address.
-    pub(crate) source_criterion: Option<SourceCriterion>,
+    pub source_criterion: Option<SourceCriterion>,
     /// Keeps the buckets in Redis, for all peers together; `scope` and `onNoQuorum` mean nothing then. Default: absent.
-    pub(crate) redis: Option<Redis>,
+    pub redis: Option<Redis>,
     /// Our own. `peer`: each peer has buckets of its own, as Traefik. `cluster`: all peers together admit at most `burst +
     /// average × window + slack` in any window, where `slack` is one request for each peer. Each has a share of the limit, which follows demand within some tenths of a second, and a source that was idle
     /// finds `burst / peers` at each; requests above that wait for the rest of the burst, half a second at most. A peer
     /// that starts again has forgotten what it admitted, at most `burst / peers`.
     /// Default: `cluster` where a cluster is configured, else `peer`.
-    pub(crate) scope: Option<Scope>,
+    pub scope: Option<Scope>,
     /// Our own. What a peer does with scope `cluster` that has reached no leader with a quorum for some seconds. `share`: it admits
     /// `average / peers`, so that the sum holds. `allow`: everything. `deny`: nothing. Default: share.
-    pub(crate) on_no_quorum: OnNoQuorum,
+    pub on_no_quorum: OnNoQuorum,
 }
 
 /// Over what a limit holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "LimitScope")]
-pub(crate) enum Scope {
+pub enum Scope {
     /// One peer.
     Peer,
     /// All peers together.
@@ -68,33 +68,33 @@ pub(crate) enum Scope {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct Redis {
+pub struct Redis {
     /// `host:port`; several are nodes of one cluster. Default: `localhost:6379`.
     #[default(vec!["localhost:6379".to_owned()])]
-    pub(crate) endpoints: Vec<String>,
+    pub endpoints: Vec<String>,
     /// How to speak TLS with it. Default: plaintext.
-    pub(crate) tls: Option<ClientTls>,
+    pub tls: Option<ClientTls>,
     /// Default: none.
-    pub(crate) username: String,
+    pub username: String,
     /// Default: none.
-    pub(crate) password: Secret,
+    pub password: Secret,
     /// Number of the database; a cluster has only 0. Default: 0.
-    pub(crate) db: i64,
+    pub db: i64,
     /// Connections of each router that uses this; they are shared out among the cores. Default: 0, ten for each core.
-    pub(crate) pool_size: i64,
+    pub pool_size: i64,
     /// Idle connections that are kept at least, once there was a request. Default: 0.
     pub(crate) min_idle_conns: i64,
     /// Connections at most. Default: 0, those of `poolSize`.
     pub(crate) max_active_conns: i64,
     /// For a reply. Default, also in place of what is not positive: 3 s.
     #[default(Duration::from_secs(3))]
-    pub(crate) read_timeout: Duration,
+    pub read_timeout: Duration,
     /// For sending a command. Default, also in place of what is not positive: 3 s.
     #[default(Duration::from_secs(3))]
-    pub(crate) write_timeout: Duration,
+    pub write_timeout: Duration,
     /// For a connection. Default, also in place of what is not positive: 5 s.
     #[default(Duration::from_secs(5))]
-    pub(crate) dial_timeout: Duration,
+    pub dial_timeout: Duration,
 }
 
 impl Build for RateLimit {
@@ -225,9 +225,7 @@ fn refusal(wait: Wait) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{
-        built, built_among, fine, header, refused, request, service, text,
-    };
+    use crate::testing::{built, built_among, fine, header, refused, request, service, text};
 
     fn limit(json: &str) -> RateLimit {
         serde_json::from_str(json).unwrap()
@@ -270,7 +268,7 @@ mod tests {
     #[tokio::test]
     async fn a_limit_of_each_peer_is_not_shared() {
         let timing =
-            crate::replica::limits::Timing::new(Wait::from_millis(50), Wait::from_millis(500));
+            pontoon_replica::limits::Timing::new(Wait::from_millis(50), Wait::from_millis(500));
         let limits = Limits::shared(timing, &[1; 32], 1, 3, Instant::now());
         let (last, tally) = (service(fine), limits.tally("test@file"));
         for (options, passing) in [

@@ -7,8 +7,7 @@ use std::fmt::Write as _;
 
 use ::http::{HeaderName, HeaderValue, StatusCode};
 use async_trait::async_trait;
-
-use crate::http::{Body, Handler, ProxyError, Request, Response, SharedHandler};
+use pontoon_http::{Body, Handler, ProxyError, Request, Response, SharedHandler};
 
 const SEEN_BY: HeaderName = HeaderName::from_static("x-traefik-router");
 
@@ -17,14 +16,14 @@ const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const PRIME: u64 = 0x0100_0000_01b3;
 
 /// A router's handler, behind the check.
-pub(crate) struct Guarded {
+pub struct Guarded {
     /// What stands for the router.
     mark: HeaderValue,
     inner: SharedHandler,
 }
 
 impl Guarded {
-    pub(crate) fn new(router: &str, inner: SharedHandler) -> Self {
+    pub fn new(router: &str, inner: SharedHandler) -> Self {
         Self { mark: mark(router), inner }
     }
 }

@@ -2,9 +2,9 @@
 
 use ::http::{HeaderValue, Method, StatusCode, header};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
+use pontoon_http::{ProxyError, Request, Response};
 
 use super::{Next, status_response};
-use crate::http::{ProxyError, Request, Response};
 
 const FORWARDED_PROTO: &str = "x-forwarded-proto";
 

@@ -5,29 +5,29 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::redirect::Asked;
 use super::rewrite::Rewrite;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, redirect};
-use crate::http::{ProxyError, Request, Response};
 
 /// Options of `redirectRegex`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct RedirectRegex {
+pub struct RedirectRegex {
     /// Matched against `scheme://host[:port]/path?query`.
-    pub(crate) regex: String,
+    pub regex: String,
     /// The new URL in Go's notation: `$1`, `${1}`, `${name}`.
-    pub(crate) replacement: String,
+    pub replacement: String,
     /// 301 and 308 in place of 302 and 307. Default: false.
-    pub(crate) permanent: bool,
+    pub permanent: bool,
     /// The status, whatever the method. Default: 0, as `permanent` says. The provider of ingress-nginx's annotations sets it;
     /// there is nothing to set.
     #[schemars(skip)]
-    pub(crate) status_code: u16,
+    pub status_code: u16,
 }
 
 impl Build for RedirectRegex {
@@ -66,7 +66,7 @@ fn url(asked: &Asked<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{forwarded, header, refused, request, response, secure, text};
+    use crate::testing::{forwarded, header, refused, request, response, secure, text};
 
     fn www_to_apex(permanent: bool) -> RedirectRegex {
         RedirectRegex {

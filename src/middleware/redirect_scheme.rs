@@ -5,28 +5,28 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::redirect::Asked;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, redirect};
-use crate::http::{ProxyError, Request, Response};
 
 /// Options of `redirectScheme`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct RedirectScheme {
+pub struct RedirectScheme {
     /// The new scheme, such as `https`. Must not be empty.
-    pub(crate) scheme: String,
+    pub scheme: String,
     /// The new port. Default: none, which means the scheme's own.
-    pub(crate) port: String,
+    pub port: String,
     /// 301 and 308 in place of 302 and 307. Default: false.
-    pub(crate) permanent: bool,
+    pub permanent: bool,
     /// The status, whatever the method. Default: 0, as `permanent` says. The provider of ingress-nginx's annotations sets it;
     /// there is nothing to set.
     #[schemars(skip)]
-    pub(crate) status_code: u16,
+    pub status_code: u16,
 }
 
 impl Build for RedirectScheme {
@@ -92,9 +92,7 @@ fn is_default_port(scheme: &str, port: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{
-        forwarded, header, passed, refused, request, response, secure, text,
-    };
+    use crate::testing::{forwarded, header, passed, refused, request, response, secure, text};
 
     fn to(scheme: &str, port: &str) -> RedirectScheme {
         let (scheme, port) = (scheme.to_owned(), port.to_owned());

@@ -6,20 +6,20 @@ use std::sync::Arc;
 
 use ::http::{HeaderName, HeaderValue};
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::claimed::note;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::http::{ProxyError, Request, Response, path};
 
 /// Options of `replacePath`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct ReplacePath {
+pub struct ReplacePath {
     /// The new path; may be percent-encoded.
-    pub(crate) path: String,
+    pub path: String,
 }
 
 /// Tells the server which path the client had asked for.
@@ -58,7 +58,7 @@ impl Middleware for Replacer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{forwarded, header, refused};
+    use crate::testing::{forwarded, header, refused};
 
     #[tokio::test]
     async fn replaces_the_path_and_tells_the_old_one() {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use ::http::{HeaderName, HeaderValue};
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
@@ -18,17 +19,16 @@ use super::replace_path::REPLACED_PATH;
 use super::rewrite::Rewrite;
 use super::strip_prefix::FORWARDED_PREFIX;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::http::{ProxyError, Request, Response, path};
 
 /// Options of `replacePathRegex`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct ReplacePathRegex {
+pub struct ReplacePathRegex {
     /// Where it matches the escaped path, that part is replaced.
-    pub(crate) regex: String,
+    pub regex: String,
     /// Go's notation: `$1`, `${1}`, `${name}`.
-    pub(crate) replacement: String,
+    pub replacement: String,
     /// What goes to `X-Forwarded-Prefix`, in the notation of `replacement`; empty: nothing. The old path is then not told.
     /// The provider of ingress-nginx's annotations sets it; there is nothing to set.
     #[schemars(skip)]
@@ -119,7 +119,7 @@ fn with_single_slashes(path: &str) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{answered, fine, forwarded, header, passed, refused, request};
+    use crate::testing::{answered, fine, forwarded, header, passed, refused, request};
 
     fn replacing(regex: &str, replacement: &str) -> ReplacePathRegex {
         let (regex, replacement) = (regex.to_owned(), replacement.to_owned());

@@ -10,21 +10,21 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http_body::{Body as _, SizeHint};
+use pontoon_config::value;
+use pontoon_http::{Body, BodyError, OnUpgrade, Piece, ProxyError, Request, Response, Source};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::config::value;
-use crate::http::{Body, BodyError, OnUpgrade, Piece, ProxyError, Request, Response, Source};
 
 /// Options of `responseTimeout`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct ResponseTimeout {
+pub struct ResponseTimeout {
     /// From when the request goes on until the answer is here whole. Without its head by then it is 504. Required. Our own.
-    pub(crate) timeout: value::Duration,
+    pub timeout: value::Duration,
 }
 
 impl Build for ResponseTimeout {
@@ -97,7 +97,7 @@ mod tests {
     use http_body_util::{BodyExt as _, StreamBody};
 
     use super::*;
-    use crate::middleware::testing::refused;
+    use crate::testing::refused;
 
     #[test]
     fn needs_a_time() {

@@ -10,6 +10,10 @@ use std::time::Duration;
 
 use ::http::Method;
 use async_trait::async_trait;
+use pontoon_config::value;
+use pontoon_http::{NothingSent, ProxyError, Request, Response, Side};
+use pontoon_observe::trace::InSpan as _;
+use pontoon_observe::trace::Span;
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -18,10 +22,6 @@ use self::replay::Replay;
 use super::buffering::{Failure, Limits};
 use super::statuses::Statuses;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::config::value;
-use crate::http::{NothingSent, ProxyError, Request, Response, Side};
-use crate::observe::trace::InSpan as _;
-use crate::observe::trace::Span;
 
 /// Bytes of a body that are held in memory; the rest goes to a temporary file. Without the option, there is no rest.
 const MEMORY: usize = 2 * 1024 * 1024;
@@ -31,18 +31,18 @@ const MEMORY: usize = 2 * 1024 * 1024;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[expect(clippy::struct_field_names, reason = "names are Traefik's")]
-pub(crate) struct Retry {
+pub struct Retry {
     /// Tries in total; 1 means no second one. At least 1.
-    pub(crate) attempts: i64,
+    pub attempts: i64,
     /// An answer that comes later than this is the last. Default: 0, no limit.
-    pub(crate) timeout: value::Duration,
+    pub timeout: value::Duration,
     /// Pause before the second try; later ones grow by the factor 2^(1/(attempts-1)). Default: 0, no pause.
     pub(crate) initial_interval: value::Duration,
     /// Bytes; a request with a larger body is not tried again for its status. Default: 2 MiB; negative: no limit.
     #[default(2 * 1024 * 1024)]
-    pub(crate) max_request_body_bytes: i64,
+    pub max_request_body_bytes: i64,
     /// Statuses and ranges (`502-504`) that are tried again. Default: none.
-    pub(crate) status: Vec<String>,
+    pub status: Vec<String>,
     /// Leaves failed connections alone. Default: false.
     pub(crate) disable_retry_on_network_error: bool,
     /// Tries POST, PATCH and LOCK again for their status too. Default: false.

@@ -4,9 +4,9 @@
 //! is empty; `$$` is a dollar sign.
 
 use ::regex::{Captures, Regex};
+use pontoon_http::pattern::{one_line, translate};
 
 use super::BuildError;
-use crate::http::pattern::{one_line, translate};
 
 /// Replacements of one text are made up to here, about: a path cannot be so long, so that none is cut in silence.
 const MADE_BYTES_MAX: usize = 256 * 1024;

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::http::{Handler, ProxyError, Request, Response, SharedHandler};
-use crate::observe::trace::InSpan as _;
+use pontoon_http::{Handler, ProxyError, Request, Response, SharedHandler};
+use pontoon_observe::trace::InSpan as _;
 
 /// A router whose requests may be recorded in detail.
-pub(crate) struct Traced {
+pub struct Traced {
     /// `name@provider`
-    pub(crate) router: Arc<str>,
-    pub(crate) rule: Arc<str>,
+    pub router: Arc<str>,
+    pub rule: Arc<str>,
     /// `name@provider`
-    pub(crate) service: Arc<str>,
-    pub(crate) inner: SharedHandler,
+    pub service: Arc<str>,
+    pub inner: SharedHandler,
 }
 
 #[async_trait::async_trait]

@@ -2,15 +2,15 @@
 
 use std::fmt;
 
+use pontoon_config::value::FileOrContent;
 use serde::{Deserialize, Serialize};
 
 use super::BuildError;
-use crate::config::value::FileOrContent;
 
 /// A text that `Debug` hides.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
-pub(crate) struct Secret(pub(crate) String);
+pub struct Secret(pub String);
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -21,7 +21,7 @@ impl fmt::Debug for Secret {
 /// A list of texts that `Debug` hides.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
-pub(crate) struct Secrets(pub(crate) Vec<String>);
+pub struct Secrets(pub Vec<String>);
 
 impl fmt::Debug for Secrets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

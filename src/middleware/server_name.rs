@@ -6,21 +6,21 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::http::{ProxyError, Request, Response};
 
 /// Options of `serverName`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct ServerName {
+pub struct ServerName {
     /// Server names whose connections are right; `*.example.com` means all below `example.com`. Default: all. Our own.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     /// Those of them that are not. Default: none. Our own.
-    pub(crate) except: Vec<String>,
+    pub except: Vec<String>,
 }
 
 impl Build for ServerName {

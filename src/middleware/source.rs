@@ -9,23 +9,23 @@ use std::net::IpAddr;
 
 use ::http::{HeaderName, HeaderValue};
 use ipnet::{IpNet, Ipv6Net};
+use pontoon_http::Request;
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::{BuildError, is_default};
-use crate::http::Request;
 
 /// What counts as one source; at most one of them.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct SourceCriterion {
+pub struct SourceCriterion {
     /// By address.
-    pub(crate) ip_strategy: Option<IpStrategy>,
+    pub ip_strategy: Option<IpStrategy>,
     /// By the value of a request header. Default: none.
-    pub(crate) request_header_name: String,
+    pub request_header_name: String,
     /// By the request's host. Default: false.
-    pub(crate) request_host: bool,
+    pub request_host: bool,
 }
 
 /// Which address of a request counts. Default: the connection's.
@@ -33,19 +33,19 @@ pub(crate) struct SourceCriterion {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "IPStrategy")]
-pub(crate) struct IpStrategy {
+pub struct IpStrategy {
     /// The so many-th address of `X-Forwarded-For` from the right. Default: 0, none; wins over `excludedIPs`.
-    pub(crate) depth: i64,
+    pub depth: i64,
     /// The right-most address of `X-Forwarded-For` that is in none of these networks.
     #[serde(rename = "excludedIPs")]
-    pub(crate) excluded_ips: Vec<String>,
+    pub excluded_ips: Vec<String>,
     /// Bits, 1 to 128: IPv6 addresses of one such network count as one. Without effect on `excludedIPs`.
     #[serde(rename = "ipv6Subnet")]
-    pub(crate) ipv6_subnet: Option<u8>,
+    pub ipv6_subnet: Option<u8>,
 }
 
 /// What a request is counted under.
-pub(super) enum Source {
+pub enum Source {
     Address(Address),
     Header(HeaderName),
     Host,
@@ -53,7 +53,7 @@ pub(super) enum Source {
 
 impl Source {
     /// The criterion of `options`, or `default` where they name none.
-    pub(super) fn new(
+    pub fn new(
         options: Option<&SourceCriterion>,
         default: &SourceCriterion,
     ) -> Result<Self, BuildError> {
@@ -77,7 +77,7 @@ impl Source {
     }
 
     /// The source of `request`; empty where it has none.
-    pub(super) fn of<'a>(&self, request: &'a Request) -> Cow<'a, [u8]> {
+    pub fn of<'a>(&self, request: &'a Request) -> Cow<'a, [u8]> {
         let client = &request.exchange().connection;
         match self {
             Self::Address(address) => match address.of(request) {
@@ -97,7 +97,7 @@ impl Source {
 }
 
 /// In lower case, without port and trailing dot: what leads to one router cannot be many sources.
-pub(super) fn plain_host(host: &str) -> String {
+pub fn plain_host(host: &str) -> String {
     let name = match host.rsplit_once(':') {
         // A colon inside brackets belongs to an address.
         Some((name, port)) if !port.ends_with(']') => name,
@@ -107,7 +107,7 @@ pub(super) fn plain_host(host: &str) -> String {
 }
 
 /// Which address of a request counts.
-pub(super) enum Address {
+pub enum Address {
     Remote { subnet: Option<u8> },
     Depth { depth: usize, subnet: Option<u8> },
     Excluding(Vec<IpNet>),
@@ -204,7 +204,7 @@ pub(super) fn contains(networks: &[IpNet], ip: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::request;
+    use crate::testing::request;
 
     fn found(strategy: &IpStrategy, forwarded_for: &[&str]) -> String {
         let headers: Vec<_> = forwarded_for.iter().map(|line| ("x-forwarded-for", *line)).collect();

@@ -9,18 +9,18 @@ use std::sync::Arc;
 
 use ::http::{HeaderName, HeaderValue};
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::claimed::note;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
-use crate::http::{ProxyError, Request, Response, path};
 
 /// Options of `stripPrefix`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct StripPrefix {
+pub struct StripPrefix {
     /// Tried in order; the first that the path begins with is taken off.
     pub(crate) prefixes: Vec<String>,
     /// Deprecated in Traefik: of two slashes behind the prefix one is taken off. Default: false.
@@ -93,7 +93,7 @@ pub(super) fn put(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{answered, fine, forwarded, header, request};
+    use crate::testing::{answered, fine, forwarded, header, request};
 
     fn stripping(prefixes: &[&str]) -> StripPrefix {
         StripPrefix {

@@ -7,19 +7,19 @@ use std::sync::Arc;
 use ::http::HeaderValue;
 use ::regex::Regex;
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, rewrite, strip_prefix};
-use crate::http::{ProxyError, Request, Response, path};
 
 /// Options of `stripPrefixRegex`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct StripPrefixRegex {
+pub struct StripPrefixRegex {
     /// Tried in order; the first that matches at the start of the path is taken off.
-    pub(crate) regex: Vec<String>,
+    pub regex: Vec<String>,
 }
 
 impl Build for StripPrefixRegex {
@@ -68,7 +68,7 @@ impl Stripper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{answered, fine, forwarded, header, refused, request};
+    use crate::testing::{answered, fine, forwarded, header, refused, request};
 
     fn stripping(regex: &[&str]) -> StripPrefixRegex {
         StripPrefixRegex { regex: regex.iter().map(ToString::to_string).collect() }

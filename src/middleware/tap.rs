@@ -14,14 +14,14 @@ use std::sync::Arc;
 use ::http::{HeaderName, StatusCode};
 use async_trait::async_trait;
 use http_body::Frame;
+use pontoon_config::value::Duration;
+use pontoon_http::{Body, ProxyError, Request, Response, SilentInterim, plain_text};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use self::destination::Destination;
 use self::record::{Described, Head, Taken};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, broken_off};
-use crate::config::value::Duration;
-use crate::http::{Body, ProxyError, Request, Response, SilentInterim, plain_text};
 
 /// Bytes of a body that are recorded, whatever the options allow.
 const BODY_BYTES_MAX: usize = 32 << 20;
@@ -30,22 +30,22 @@ const BODY_BYTES_MAX: usize = 32 << 20;
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct Tap {
+pub struct Tap {
     /// Where requests are told. Default: nowhere.
-    pub(crate) request: Option<TapRequest>,
+    pub request: Option<TapRequest>,
     /// Where responses are told. Default: nowhere.
-    pub(crate) response: Option<TapResponse>,
+    pub response: Option<TapResponse>,
 }
 
 /// Options of `tap.request`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct TapRequest {
+pub struct TapRequest {
     /// Service that gets the records, with POST. Must be given.
-    pub(crate) service: String,
+    pub service: String,
     /// Path that they are sent to. Default: `/`.
-    pub(crate) path: String,
+    pub path: String,
     /// Records the body, too. Default: false.
     pub(crate) record_body: bool,
     /// Bytes of the body that a record has at most, and that are held in memory; -1 means 32 MiB. Must be given with
@@ -55,18 +55,18 @@ pub(crate) struct TapRequest {
     pub(crate) reject_on_record_error: bool,
     /// Time until the service must have taken a record. Default: 10 s; 0 means without limit.
     #[default(ten_seconds())]
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
 }
 
 /// Options of `tap.response`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct TapResponse {
+pub struct TapResponse {
     /// Service that gets the records, with POST. Must be given.
-    pub(crate) service: String,
+    pub service: String,
     /// Path that they are sent to. Default: `/`.
-    pub(crate) path: String,
+    pub path: String,
     /// Records the body, too. Default: false.
     pub(crate) record_body: bool,
     /// Bytes of the body that a record has at most, and that are held in memory; -1 means 32 MiB. Must be given with
@@ -77,7 +77,7 @@ pub(crate) struct TapResponse {
     pub(crate) reject_on_record_error: bool,
     /// Time until the service must have taken a record. Default: 10 s; 0 means without limit.
     #[default(ten_seconds())]
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
     /// Headers of the request that the record of its response has, with the request's line. Default: none, and no line.
     pub(crate) request_headers: Vec<String>,
 }

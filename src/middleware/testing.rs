@@ -10,15 +10,15 @@ use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
+use pontoon_http::{
+    Body, BodyError, Connection, Exchange, Handler, ProxyError, Request, Response, SharedHandler,
+    TlsSession,
+};
+use pontoon_replica::limits::Limits;
 use rustls_pki_types::CertificateDer;
 use tokio::time::Instant;
 
 use super::{Build, BuildContext, BuildError, Lookup, Next, Shared};
-use crate::http::{
-    Body, BodyError, Connection, Exchange, Handler, ProxyError, Request, Response, SharedHandler,
-    TlsSession,
-};
-use crate::replica::limits::Limits;
 
 /// Finds one service, named `pages`, or nothing.
 struct Known(Option<SharedHandler>);

@@ -4,22 +4,22 @@ use std::any::Any;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Reason, Request, Response};
+use pontoon_observe::trace::InSpan as _;
 
 use super::{Middleware, Next, Shared};
-use crate::http::{ProxyError, Reason, Request, Response};
-use crate::observe::trace::InSpan as _;
 
 /// A middleware of a chain, and the span that it has.
 #[derive(Clone)]
-pub(crate) struct Link {
-    pub(crate) middleware: Shared,
+pub struct Link {
+    pub middleware: Shared,
     /// Qualified name and type; absent where nothing is traced, and where the middleware makes its spans itself.
-    pub(crate) span: Option<Box<(Arc<str>, &'static str)>>,
+    pub span: Option<Box<(Arc<str>, &'static str)>>,
 }
 
 impl Link {
     /// What runs in a chain.
-    pub(crate) fn shared(&self) -> Shared {
+    pub fn shared(&self) -> Shared {
         match self.span.as_deref() {
             Some((name, kind)) => {
                 let inner = Arc::clone(&self.middleware);

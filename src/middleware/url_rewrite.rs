@@ -8,21 +8,21 @@ use std::sync::Arc;
 
 use ::http::{HeaderValue, StatusCode, header};
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response, path};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, status_response};
-use crate::http::{ProxyError, Request, Response, path};
 
 /// Options of `urlRewrite`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct UrlRewrite {
+pub struct UrlRewrite {
     /// The host that the server sees. Default: the client's. Our own.
-    pub(crate) hostname: String,
+    pub hostname: String,
     /// The new path, or what takes the place of `pathPrefix`. Default: absent, the client's. Our own.
-    pub(crate) path: Option<String>,
+    pub path: Option<String>,
     /// The part of the path that `path` takes the place of. Default: all of it. Our own.
     pub(crate) path_prefix: String,
 }
@@ -31,20 +31,20 @@ pub(crate) struct UrlRewrite {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct RequestRedirect {
+pub struct RequestRedirect {
     /// `http` or `https`. Default: the client's. Our own.
-    pub(crate) scheme: String,
+    pub scheme: String,
     /// Default: the client's. Our own.
-    pub(crate) hostname: String,
+    pub hostname: String,
     /// Default: 0, that of `scheme` where it is set, and otherwise the client's. Our own.
-    pub(crate) port: u16,
+    pub port: u16,
     /// The new path, or what takes the place of `pathPrefix`. Default: absent, the client's. Our own.
-    pub(crate) path: Option<String>,
+    pub path: Option<String>,
     /// The part of the path that `path` takes the place of. Default: all of it. Our own.
     pub(crate) path_prefix: String,
     /// 301, 302, 303, 307 or 308. Default: 302. Our own.
     #[default(302)]
-    pub(crate) status_code: u16,
+    pub status_code: u16,
 }
 
 impl Build for UrlRewrite {
@@ -179,7 +179,7 @@ impl Redirector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{forwarded, header, refused, request, response};
+    use crate::testing::{forwarded, header, refused, request, response};
 
     #[tokio::test]
     async fn hosts_and_paths_are_rewritten() {

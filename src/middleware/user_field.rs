@@ -1,13 +1,13 @@
 //! The header that tells a server who has logged in: option `headerField` of `basicAuth` and `digestAuth`.
 
 use ::http::{HeaderName, HeaderValue};
+use pontoon_http::{Request, Spelled};
 
 use super::canonical;
 use super::claimed::{Names, claim};
-use crate::http::{Request, Spelled};
 
 /// A header for the user's name.
-pub(super) struct UserField {
+pub struct UserField {
     name: HeaderName,
     claimed: Names,
     /// As the options write it, where that is not how Go writes it: servers of HTTP/1 get it so.
@@ -16,7 +16,7 @@ pub(super) struct UserField {
 
 impl UserField {
     /// `None` for an empty name; an error for what is no name of a header.
-    pub(super) fn parse(text: &str) -> Result<Option<Self>, String> {
+    pub fn parse(text: &str) -> Result<Option<Self>, String> {
         if text.is_empty() {
             return Ok(None);
         }
@@ -27,7 +27,7 @@ impl UserField {
     }
 
     /// Puts `user` there, in the place of whatever the client says.
-    pub(super) fn put(&self, request: &mut Request, user: HeaderValue) {
+    pub fn put(&self, request: &mut Request, user: HeaderValue) {
         claim(request, &self.claimed, |headers| headers.insert(&self.name, user));
         if let Some(spelled) = &self.spelled {
             request.extensions_mut().insert(spelled.clone());
@@ -38,7 +38,7 @@ impl UserField {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::middleware::testing::{header, request};
+    use crate::testing::{header, request};
 
     #[test]
     fn the_name_is_written_as_the_options_have_it() {

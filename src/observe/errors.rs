@@ -9,7 +9,7 @@ use tracing_subscriber::layer::Context;
 static ERRORS: AtomicU64 = AtomicU64::new(0);
 
 /// Since this process began.
-pub(crate) fn count() -> u64 {
+pub fn count() -> u64 {
     ERRORS.load(Ordering::Relaxed)
 }
 

@@ -8,14 +8,12 @@ use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use parking_lot::Mutex;
-
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use parking_lot::Mutex;
+use pontoon_base::clock;
 use time::OffsetDateTime;
 use tracing::warn;
-
-use crate::base::clock;
 
 /// When a file is rotated, and what is kept.
 #[derive(Debug, Clone, Copy)]

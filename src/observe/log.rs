@@ -14,7 +14,8 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
+use pontoon_base::clock;
+use pontoon_base::task::Group;
 use serde_json::{Map, Value};
 use thiserror::Error;
 use tokio::time::Instant;
@@ -35,8 +36,6 @@ use super::file::{LineFile, Rotation};
 use super::options::Log;
 use super::outlet::Connect;
 use super::records::{Records, Sent, records};
-use crate::base::clock;
-use crate::base::task::Group;
 
 const MEGABYTE: u64 = 1 << 20;
 const MEGABYTES_DEFAULT: u64 = 100;
@@ -48,7 +47,7 @@ const LAST_LINES_MAX: Duration = Duration::from_secs(1);
 
 /// Why the log cannot be set up.
 #[derive(Debug, Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("log.filePath: cannot open `{path}`")]
     Open { path: String, source: io::Error },
     #[error("log: cannot start its thread")]
@@ -59,7 +58,7 @@ pub(crate) enum Error {
 
 /// The log that is set up; keeps its file.
 #[derive(Clone, Default)]
-pub(crate) struct Handle {
+pub struct Handle {
     file: Option<SharedFile>,
     lines: Option<Lines>,
     /// Records that nobody sends yet.
@@ -68,7 +67,7 @@ pub(crate) struct Handle {
 
 impl Handle {
     /// Starts what sends lines to a collector, once; it ends with the group.
-    pub(crate) fn start(&self, tasks: &Group) {
+    pub fn start(&self, tasks: &Group) {
         let records = self.records.lock().take();
         if let Some(records) = records {
             tasks.spawn(records.run(tasks.stop_token()));
@@ -80,7 +79,7 @@ impl Handle {
         clippy::disallowed_methods,
         reason = "the program ends; no runtime waits for this thread"
     )]
-    pub(crate) fn flush(&self) {
+    pub fn flush(&self) {
         let Some(lines) = &self.lines else { return };
         let latest = Instant::now() + LAST_LINES_MAX;
         while lines.waiting.load(Ordering::SeqCst) > 0 && Instant::now() < latest {
@@ -114,7 +113,7 @@ fn filter(level: LevelFilter) -> EnvFilter {
 }
 
 /// Sets up the log of the program, once. `RUST_LOG` has no say in it. A collector is reached by `connect`.
-pub(crate) fn init(options: &Log, connect: Connect) -> Result<Handle, Error> {
+pub fn init(options: &Log, connect: Connect) -> Result<Handle, Error> {
     // A disk may be read-only since its last error: that must not keep the proxy from starting.
     let (file, unopened) = match open(options) {
         Ok(file) => (file, None),
@@ -159,7 +158,7 @@ pub(crate) fn init(options: &Log, connect: Connect) -> Result<Handle, Error> {
 }
 
 /// Whether `log.format` may be `name`.
-pub(crate) fn is_format(name: &str) -> bool {
+pub fn is_format(name: &str) -> bool {
     matches!(name, "" | "common" | "json")
 }
 

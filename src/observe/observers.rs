@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
+use pontoon_base::task::Group;
+use pontoon_http::SharedHandler;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -17,12 +19,10 @@ use super::records::Records;
 use super::trace::{Spans, Tracer};
 use super::traffic::Traffic;
 use super::{Observer, Summary, log, options};
-use crate::base::task::Group;
-use crate::http::SharedHandler;
 
 /// Why nothing can be observed.
 #[derive(Debug, Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("accessLog.filePath: cannot open `{path}`")]
     Open { path: String, source: io::Error },
     #[error("accessLog: cannot start its thread")]
@@ -34,7 +34,7 @@ pub(crate) enum Error {
 }
 
 /// Everything that is told of requests.
-pub(crate) struct Observers {
+pub struct Observers {
     access_log: Option<AccessLog>,
     metrics: Option<Arc<Metrics>>,
     exposition: Option<SharedHandler>,
@@ -53,7 +53,7 @@ struct Waiting {
 
 impl Observers {
     /// What the options ask for. Collectors are reached by `connect`.
-    pub(crate) fn new(
+    pub fn new(
         access_log: Option<&options::AccessLog>,
         metrics: Option<&options::Metrics>,
         tracing: Option<&options::Tracing>,
@@ -88,17 +88,18 @@ impl Observers {
     }
 
     /// Counts the traffic that the API tells of.
-    pub(crate) fn with_traffic(self) -> Self {
+    #[must_use]
+    pub fn with_traffic(self) -> Self {
         Self { traffic: Some(Arc::default()), ..self }
     }
 
     /// What has passed, where that is counted.
-    pub(crate) fn traffic(&self) -> Option<Arc<Traffic>> {
+    pub fn traffic(&self) -> Option<Arc<Traffic>> {
         self.traffic.clone()
     }
 
     /// Starts what sends to others, once; it ends with the group.
-    pub(crate) fn start(&self, log: &log::Handle, tasks: &Group) {
+    pub fn start(&self, log: &log::Handle, tasks: &Group) {
         log.start(tasks);
         let waiting = &mut *self.waiting.lock();
         let Waiting { metrics, spans, records } = std::mem::take(waiting);
@@ -119,48 +120,48 @@ impl Observers {
     }
 
     /// Begins traces; `None` without `tracing`.
-    pub(crate) fn tracer(&self) -> Option<Arc<Tracer>> {
+    pub fn tracer(&self) -> Option<Arc<Tracer>> {
         self.tracer.clone()
     }
 
     /// True if nothing is told or counted: the data plane then needs no observer.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.access_log.is_none() && self.metrics.is_none() && self.traffic.is_none()
     }
 
     /// `prometheus@internal`; `None` without `metrics.prometheus`.
-    pub(crate) fn exposition(&self) -> Option<SharedHandler> {
+    pub fn exposition(&self) -> Option<SharedHandler> {
         self.exposition.clone()
     }
 
     /// Tells of an entry point for TCP to which nobody has connected yet.
-    pub(crate) fn listens(&self, entry_point: &str) {
+    pub fn listens(&self, entry_point: &str) {
         if let Some(metrics) = &self.metrics {
             metrics.connections(&entry_point.into(), 0);
         }
     }
 
     /// A plan is in force.
-    pub(crate) fn plan_applied(&self) {
+    pub fn plan_applied(&self) {
         if let Some(metrics) = &self.metrics {
             metrics.plan_applied();
         }
     }
 
     /// Where certificates, servers and the cluster's numbers are read when metrics are asked for. Only the first counts.
-    pub(crate) fn connect(&self, source: Arc<dyn Source>) {
+    pub fn connect(&self, source: Arc<dyn Source>) {
         if let Some(metrics) = &self.metrics {
             metrics.connect(source);
         }
     }
 
     /// Counts lines of the access log that were dropped because the disk was too slow; `None` without an access log.
-    pub(crate) fn dropped_lines(&self) -> Option<Arc<AtomicU64>> {
+    pub fn dropped_lines(&self) -> Option<Arc<AtomicU64>> {
         self.access_log.as_ref().and_then(AccessLog::dropped)
     }
 
     /// Opens the files again at each SIGUSR1, until `stop`.
-    pub(crate) async fn run(self: Arc<Self>, log: log::Handle, stop: CancellationToken) {
+    pub async fn run(self: Arc<Self>, log: log::Handle, stop: CancellationToken) {
         let mut asked = match signal(SignalKind::user_defined1()) {
             Ok(asked) => asked,
             Err(error) => {
@@ -177,7 +178,7 @@ impl Observers {
     }
 
     /// Writes what is left of the access log. Blocks; nothing is written after it.
-    pub(crate) fn shutdown(&self) {
+    pub fn shutdown(&self) {
         if let Some(access_log) = &self.access_log {
             access_log.end();
         }
@@ -227,7 +228,7 @@ impl Observer for Observers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observe::testing::{Sample, nowhere};
+    use crate::testing::{Sample, nowhere};
 
     #[test]
     fn without_options_nothing_is_observed() {

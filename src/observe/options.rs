@@ -4,24 +4,23 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::value::{ClientTls, Duration, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::config::value::{ClientTls, Duration, Secret};
 
 /// `log`: what the program says about itself.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Log {
+pub struct Log {
     /// `TRACE`, `DEBUG`, `INFO`, `WARN`, `ERROR`, `FATAL` or `PANIC` in any case. Default: ERROR, also for
     /// others. Release builds have no `TRACE` statements: there it is as `DEBUG`, with more of the libraries.
     #[default("ERROR".to_owned())]
-    pub(crate) level: String,
+    pub level: String,
     /// `common` or `json`. Default: common.
     #[default("common".to_owned())]
-    pub(crate) format: String,
+    pub format: String,
     /// No colours. Default: false; always so with `filePath`.
     pub(crate) no_color: bool,
     /// File to write to. Default: standard output.
@@ -29,29 +28,29 @@ pub(crate) struct Log {
     /// Megabytes after which the file is rotated. Default: 0, that is 100.
     pub(crate) max_size: i64,
     /// Days that rotated files are kept. Default: 0, for ever.
-    pub(crate) max_age: i64,
+    pub max_age: i64,
     /// Rotated files that are kept. Default: 0, all.
     pub(crate) max_backups: i64,
     /// Rotated files are compressed, as by Traefik, whatever it says. Default: false.
-    pub(crate) compress: bool,
+    pub compress: bool,
     /// Also sends the lines to a collector. Needs `experimental.otlpLogs`.
-    pub(crate) otlp: Option<Otlp>,
+    pub otlp: Option<Otlp>,
 }
 
 /// `accessLog`: one line for each request.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct AccessLog {
+pub struct AccessLog {
     /// File to write to. Default: standard output.
     pub(crate) file_path: String,
     /// `common`, `genericCLF` or `json`. Default: common.
     #[default("common".to_owned())]
-    pub(crate) format: String,
+    pub format: String,
     /// Which requests are logged; any one filter is enough. Default: all.
-    pub(crate) filters: Option<AccessLogFilters>,
+    pub filters: Option<AccessLogFilters>,
     /// What is kept of each request.
-    pub(crate) fields: Option<AccessLogFields>,
+    pub fields: Option<AccessLogFields>,
     /// Above 0: lines are gathered for a moment, and no request waits for its own. Default: 0, a line is there when the
     /// client has its answer, but under load.
     pub(crate) buffering_size: i64,
@@ -60,18 +59,18 @@ pub(crate) struct AccessLog {
     /// With `otlp`: also writes the lines here. Default: false.
     pub(crate) dual_output: bool,
     /// Sends the lines to a collector. Needs `experimental.otlpLogs`.
-    pub(crate) otlp: Option<Otlp>,
+    pub otlp: Option<Otlp>,
 }
 
 /// `accessLog.filters`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct AccessLogFilters {
+pub struct AccessLogFilters {
     /// Statuses or ranges such as `500-599`. Default: none.
     pub(crate) status_codes: Vec<String>,
     /// Requests that were tried again. Default: false.
-    pub(crate) retry_attempts: bool,
+    pub retry_attempts: bool,
     /// Requests that took at least so long. Default: 0.
     pub(crate) min_duration: Duration,
 }
@@ -80,14 +79,14 @@ pub(crate) struct AccessLogFilters {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct AccessLogFields {
+pub struct AccessLogFields {
     /// `keep` or `drop` for fields that `names` does not list; `redact` leaves them out, too. Default: keep.
     #[default("keep".to_owned())]
     pub(crate) default_mode: String,
     /// `keep` or `drop` by name of the field, in any case; `redact` leaves it out, too.
-    pub(crate) names: BTreeMap<String, String>,
+    pub names: BTreeMap<String, String>,
     /// What is kept of headers.
-    pub(crate) headers: Option<AccessLogHeaders>,
+    pub headers: Option<AccessLogHeaders>,
     /// What is kept of query parameters.
     pub(crate) query_parameters: Option<AccessLogQuery>,
 }
@@ -96,19 +95,19 @@ pub(crate) struct AccessLogFields {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct AccessLogHeaders {
+pub struct AccessLogHeaders {
     /// `keep`, `drop` or `redact` for headers that `names` does not list. Default: drop.
     #[default("drop".to_owned())]
     pub(crate) default_mode: String,
     /// `keep`, `drop` or `redact` by name of the header.
-    pub(crate) names: BTreeMap<String, String>,
+    pub names: BTreeMap<String, String>,
 }
 
 /// `accessLog.fields.queryParameters`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct AccessLogQuery {
+pub struct AccessLogQuery {
     /// `keep`, `drop` or `redact`. Default: keep.
     #[default("keep".to_owned())]
     pub(crate) default_mode: String,
@@ -118,25 +117,25 @@ pub(crate) struct AccessLogQuery {
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Metrics {
+pub struct Metrics {
     /// Also counts requests to the program's own routers. Default: false.
     pub(crate) add_internals: bool,
     /// Answers Prometheus.
-    pub(crate) prometheus: Option<Prometheus>,
+    pub prometheus: Option<Prometheus>,
     /// Pushes to Datadog.
-    pub(crate) datadog: Option<Datadog>,
+    pub datadog: Option<Datadog>,
     /// Pushes to `StatsD`.
     pub(crate) stats_d: Option<StatsD>,
     /// Pushes to `InfluxDB` 2.
     #[serde(rename = "influxDB2")]
     pub(crate) influx_db2: Option<InfluxDb2>,
     /// Pushes to an OpenTelemetry collector.
-    pub(crate) otlp: Option<OtlpMetrics>,
+    pub otlp: Option<OtlpMetrics>,
 }
 
 impl Metrics {
     /// The name of the first backend, as the API shows it.
-    pub(crate) fn backend(&self) -> &'static str {
+    pub fn backend(&self) -> &'static str {
         let backends = [
             (self.prometheus.is_some(), "Prometheus"),
             (self.datadog.is_some(), "Datadog"),
@@ -152,10 +151,10 @@ impl Metrics {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Prometheus {
+pub struct Prometheus {
     /// Upper bounds of the duration histograms in seconds. Default: 0.1, 0.3, 1.2, 5.
     #[default(vec![0.1, 0.3, 1.2, 5.0])]
-    pub(crate) buckets: Vec<f64>,
+    pub buckets: Vec<f64>,
     /// Metrics by entry point. Default: true.
     #[default(true)]
     pub(crate) add_entry_points_labels: bool,
@@ -166,9 +165,9 @@ pub(crate) struct Prometheus {
     pub(crate) add_services_labels: bool,
     /// Entry point that answers `/metrics`. Default: traefik.
     #[default("traefik".to_owned())]
-    pub(crate) entry_point: String,
+    pub entry_point: String,
     /// Makes no router; the user's own one names `prometheus@internal`. Default: false.
-    pub(crate) manual_routing: bool,
+    pub manual_routing: bool,
     /// Labels taken from request headers, label to header; on `*_requests_total` only.
     pub(crate) header_labels: BTreeMap<String, String>,
 }
@@ -177,16 +176,16 @@ pub(crate) struct Prometheus {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Datadog {
+pub struct Datadog {
     /// Where the agent listens. Default: localhost:8125.
     #[default("localhost:8125".to_owned())]
-    pub(crate) address: String,
+    pub address: String,
     /// Time between two pushes. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) push_interval: Duration,
     /// Put before all names. Default: traefik.
     #[default("traefik".to_owned())]
-    pub(crate) prefix: String,
+    pub prefix: String,
     /// Metrics by entry point. Default: true.
     #[default(true)]
     pub(crate) add_entry_points_labels: bool,
@@ -201,16 +200,16 @@ pub(crate) struct Datadog {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct StatsD {
+pub struct StatsD {
     /// Where the agent listens. Default: localhost:8125.
     #[default("localhost:8125".to_owned())]
-    pub(crate) address: String,
+    pub address: String,
     /// Time between two pushes. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) push_interval: Duration,
     /// Put before all names. Default: traefik.
     #[default("traefik".to_owned())]
-    pub(crate) prefix: String,
+    pub prefix: String,
     /// Metrics by entry point. Default: true.
     #[default(true)]
     pub(crate) add_entry_points_labels: bool,
@@ -225,16 +224,16 @@ pub(crate) struct StatsD {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct InfluxDb2 {
+pub struct InfluxDb2 {
     /// Address of the server. Default: `http://localhost:8086`.
     #[default("http://localhost:8086".to_owned())]
-    pub(crate) address: String,
+    pub address: String,
     /// Token to show. Default: none.
-    pub(crate) token: Secret,
+    pub token: Secret,
     /// Organisation. Required.
-    pub(crate) org: String,
+    pub org: String,
     /// Bucket. Required.
-    pub(crate) bucket: String,
+    pub bucket: String,
     /// Time between two pushes. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) push_interval: Duration,
@@ -254,10 +253,10 @@ pub(crate) struct InfluxDb2 {
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct OtlpMetrics {
+pub struct OtlpMetrics {
     /// `service.name` of the resource. Default: traefik.
     #[default("traefik".to_owned())]
-    pub(crate) service_name: String,
+    pub service_name: String,
     /// Further attributes of the resource. Default: none.
     pub(crate) resource_attributes: BTreeMap<String, String>,
     /// Upper bounds of the duration histograms in seconds. Default: 0.005 to 10. Without effect where
@@ -276,19 +275,19 @@ pub(crate) struct OtlpMetrics {
     #[default(true)]
     pub(crate) add_services_labels: bool,
     /// OTLP over HTTP.
-    pub(crate) http: Option<OtlpHttp>,
+    pub http: Option<OtlpHttp>,
     /// OTLP over gRPC.
-    pub(crate) grpc: Option<OtlpGrpc>,
+    pub grpc: Option<OtlpGrpc>,
 }
 
 /// `tracing`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Tracing {
+pub struct Tracing {
     /// `service.name` of the resource. Default: traefik.
     #[default("traefik".to_owned())]
-    pub(crate) service_name: String,
+    pub service_name: String,
     /// Further attributes of the resource. Default: none.
     pub(crate) resource_attributes: BTreeMap<String, String>,
     /// Deprecated: `resourceAttributes`.
@@ -305,62 +304,62 @@ pub(crate) struct Tracing {
     /// Also traces requests to the program's own routers. Default: false.
     pub(crate) add_internals: bool,
     /// Where spans are sent.
-    pub(crate) otlp: Option<TracingOtlp>,
+    pub otlp: Option<TracingOtlp>,
 }
 
 /// An OpenTelemetry collector of spans: `http` or `grpc`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct TracingOtlp {
+pub struct TracingOtlp {
     /// OTLP over HTTP.
-    pub(crate) http: Option<OtlpHttp>,
+    pub http: Option<OtlpHttp>,
     /// OTLP over gRPC.
-    pub(crate) grpc: Option<OtlpGrpc>,
+    pub grpc: Option<OtlpGrpc>,
 }
 
 /// An OpenTelemetry collector of logs: `http` or `grpc`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Otlp {
+pub struct Otlp {
     /// `service.name` of the resource. Default: traefik.
     #[default("traefik".to_owned())]
-    pub(crate) service_name: String,
+    pub service_name: String,
     /// Further attributes of the resource. Default: none.
     pub(crate) resource_attributes: BTreeMap<String, String>,
     /// OTLP over HTTP.
-    pub(crate) http: Option<OtlpHttp>,
+    pub http: Option<OtlpHttp>,
     /// OTLP over gRPC.
-    pub(crate) grpc: Option<OtlpGrpc>,
+    pub grpc: Option<OtlpGrpc>,
 }
 
 /// OTLP over HTTP.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct OtlpHttp {
+pub struct OtlpHttp {
     /// Address of the collector; its path is used if it has one. Default: `https://localhost:4318`.
     #[default("https://localhost:4318".to_owned())]
-    pub(crate) endpoint: String,
+    pub endpoint: String,
     /// Headers to send. Default: none.
-    pub(crate) headers: BTreeMap<String, String>,
+    pub headers: BTreeMap<String, String>,
     /// TLS towards the collector.
-    pub(crate) tls: Option<ClientTls>,
+    pub tls: Option<ClientTls>,
 }
 
 /// OTLP over gRPC.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct OtlpGrpc {
+pub struct OtlpGrpc {
     /// `host:port` of the collector. Default: localhost:4317.
     #[default("localhost:4317".to_owned())]
-    pub(crate) endpoint: String,
+    pub endpoint: String,
     /// No TLS. Default: false; excludes `tls`.
-    pub(crate) insecure: bool,
+    pub insecure: bool,
     /// Headers to send. Default: none.
-    pub(crate) headers: BTreeMap<String, String>,
+    pub headers: BTreeMap<String, String>,
     /// TLS towards the collector.
-    pub(crate) tls: Option<ClientTls>,
+    pub tls: Option<ClientTls>,
 }

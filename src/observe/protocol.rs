@@ -4,12 +4,11 @@
 
 use ::http::HeaderMap;
 use ::http::header::{ACCEPT, CONTENT_TYPE, UPGRADE};
-
-use crate::http::grpc::STATUS as GRPC_STATUS;
+use pontoon_http::grpc::STATUS as GRPC_STATUS;
 
 /// What is spoken over HTTP. Where the headers speak of several, the later one here counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Protocol {
+pub enum Protocol {
     Http,
     ServerSentEvents,
     WebSocket,
@@ -19,7 +18,7 @@ pub(crate) enum Protocol {
 
 impl Protocol {
     /// By the headers of a request.
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
+    pub fn of(headers: &HeaderMap) -> Self {
         let mut protocol = Self::Http;
         for (name, value) in headers {
             let value = value.as_bytes();
@@ -40,7 +39,7 @@ impl Protocol {
     }
 
     /// As the label has it.
-    pub(crate) fn label(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Http => "http",
             Self::WebSocket => "websocket",
@@ -51,7 +50,7 @@ impl Protocol {
     }
 
     /// True where the answer's code stands in `grpc-status`.
-    pub(crate) fn has_grpc_status(self) -> bool {
+    pub fn has_grpc_status(self) -> bool {
         match self {
             Self::Grpc | Self::GrpcWeb => true,
             Self::Http | Self::WebSocket | Self::ServerSentEvents => false,
@@ -64,7 +63,7 @@ fn begins(value: &[u8], prefix: &[u8]) -> bool {
 }
 
 /// The gRPC code in a response's headers or trailers. Codes above 999 are nobody's.
-pub(crate) fn grpc_status(headers: &HeaderMap) -> Option<u16> {
+pub fn grpc_status(headers: &HeaderMap) -> Option<u16> {
     let code = headers.get(GRPC_STATUS)?.to_str().ok()?.parse().ok()?;
     (code < 1000).then_some(code)
 }

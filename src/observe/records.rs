@@ -5,6 +5,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use pontoon_base::clock;
 use prost::Message as _;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -19,7 +20,6 @@ use super::otlp::messages::{
 use super::otlp::{Batches, Exporter, Queue, Signal, Target, int, resource, scope, text};
 use super::outlet::Connect;
 use super::trace::Ids;
-use crate::base::clock;
 
 /// Records that are to be sent.
 pub(super) type Records = Batches<LogRecord>;
@@ -144,7 +144,7 @@ mod tests {
     use tracing_subscriber::layer::SubscriberExt as _;
 
     use super::*;
-    use crate::observe::otlp::testing::queue;
+    use crate::otlp::testing::queue;
 
     /// `log.otlp`.
     #[test]

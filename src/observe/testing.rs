@@ -7,10 +7,10 @@ use std::time::Duration;
 use ::http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
 use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_config::value::ClientTls;
+use pontoon_http::Translated;
 
 use super::{Outlet, Protocol, Reply, Summary, Tls};
-use crate::config::value::ClientTls;
-use crate::http::Translated;
 
 /// A way to nobody.
 struct Nowhere;

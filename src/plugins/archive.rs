@@ -9,7 +9,7 @@ const UNPACKED_BYTES_MAX: u64 = 256 << 20;
 
 /// Why an archive cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("it is neither a .zip nor a .tar.gz")]
     Unknown,
     #[error("the archive is damaged: {0}")]

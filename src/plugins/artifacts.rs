@@ -9,20 +9,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use pontoon_base::hex;
 use pontoon_cluster::Cluster;
+use pontoon_upstream::{self as upstream, Server, Transport};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::{Error, blocking};
-use crate::base::hex;
-use crate::upstream::{self, Server, Transport};
 
-pub(crate) const BYTES_MAX: usize = 64 << 20;
+pub const BYTES_MAX: usize = 64 << 20;
 /// Of questions to other peers. It never changes: releases differ.
 const TOPIC: &str = "artifacts";
 /// Small enough that heartbeats on the same connection do not wait.
@@ -38,10 +37,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A SHA-256, as 64 digits in lower case.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct Digest(String);
+pub struct Digest(String);
 
 impl Digest {
-    pub(crate) fn of(bytes: &[u8]) -> Self {
+    pub fn of(bytes: &[u8]) -> Self {
         Self(hex::lower(&Sha256::digest(bytes)))
     }
 
@@ -291,7 +290,7 @@ impl Artifacts {
 }
 
 /// A file of at most [`BYTES_MAX`].
-pub(crate) fn read(path: &Path) -> Result<Bytes, Error> {
+pub fn read(path: &Path) -> Result<Bytes, Error> {
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path)
         .and_then(|file| file.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
@@ -304,7 +303,7 @@ pub(crate) fn read(path: &Path) -> Result<Bytes, Error> {
 }
 
 pub(super) async fn download(url: &str) -> Result<Bytes, Error> {
-    let shown = crate::http::url::without_secrets(url);
+    let shown = pontoon_http::url::without_secrets(url);
     let fetched = async {
         let uri: http::Uri = url.parse()?;
         let server =

@@ -3,12 +3,13 @@
 use std::io;
 use std::path::PathBuf;
 
+use pontoon_control::documents::PublishError;
+
 use super::archive;
 use super::artifacts::Digest;
-use crate::control::documents::PublishError;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("{0}")]
     Options(&'static str),
     #[error("`hash` is missing: set it to the SHA-256 of {0}, as `sha256sum` prints it")]

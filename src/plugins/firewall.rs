@@ -3,7 +3,7 @@
 //! Traefik Hub: Coraza. Differs: the Core Rule Set is no part of the program; `waf.rules` or `pontoon waf install` brings it.
 
 mod guard;
-pub(crate) mod incidents;
+pub mod incidents;
 mod options;
 pub(crate) mod rule_set;
 mod sample;
@@ -12,6 +12,10 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use pontoon_base::cores::is_sweep_due;
+use pontoon_middleware::plugin::config::typed;
+use pontoon_middleware::plugin::{Absent, Builder, OnFailure};
+use pontoon_middleware::{BuildContext, BuildError, Shared};
 use pontoon_waf::{Library, Mode, Rules};
 use serde_json::{Value, json};
 use tracing::info;
@@ -19,40 +23,36 @@ use tracing::info;
 use self::guard::Guard;
 use self::incidents::Incidents;
 use self::options::Coraza;
-use crate::base::cores::is_sweep_due;
-use crate::middleware::plugin::config::typed;
-use crate::middleware::plugin::{Absent, Builder, OnFailure};
-use crate::middleware::{BuildContext, BuildError, Shared};
 
 /// As in Traefik Hub.
-pub(crate) const NAME: &str = "coraza";
+pub const NAME: &str = "coraza";
 
 /// A rule set that is known to load.
-pub(crate) struct RuleSet {
+pub struct RuleSet {
     library: Library,
     /// As it comes. They keep its expressions compiled for the first middleware.
     stock: Rules,
     /// Its folder, or the SHA-256 of its archive.
-    pub(crate) origin: String,
+    pub origin: String,
 }
 
 impl RuleSet {
     /// Compiles the rules of level 1: it blocks.
-    pub(crate) fn new(library: Library, origin: String) -> Result<Self, pontoon_waf::Error> {
+    pub fn new(library: Library, origin: String) -> Result<Self, pontoon_waf::Error> {
         let stock = library.compile(&Coraza::default().into())?;
         Ok(Self { library, stock, origin })
     }
 
-    pub(crate) fn describe(&self) -> Value {
+    pub fn describe(&self) -> Value {
         json!({"version": self.library.version(), "origin": self.origin, "rules": self.stock.count()})
     }
 }
 
 /// What all firewalls of a peer share.
-pub(crate) struct Firewalls {
+pub struct Firewalls {
     /// Or why there is none.
-    pub(crate) rule_set: ArcSwap<Result<RuleSet, String>>,
-    pub(crate) incidents: Arc<Incidents>,
+    pub rule_set: ArcSwap<Result<RuleSet, String>>,
+    pub incidents: Arc<Incidents>,
     /// Plans hold them.
     guards: Mutex<Vec<Weak<Guard>>>,
 }
@@ -126,7 +126,7 @@ impl Firewalls {
     }
 
     /// Mode and number of rules, by middleware. Of two with one name, the older only ends its requests.
-    pub(crate) fn describe(&self) -> Value {
+    pub fn describe(&self) -> Value {
         let guards = self.guards.lock();
         let row = |guard: Arc<Guard>| {
             (

@@ -4,12 +4,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
+use pontoon_base::cores::is_sweep_due;
+use pontoon_middleware::plugin::{Absent, Builder, OnFailure, config};
+use pontoon_middleware::{BuildContext, BuildError, Middleware, Shared};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::base::cores::is_sweep_due;
-use crate::middleware::plugin::{Absent, Builder, OnFailure, config};
-use crate::middleware::{BuildContext, BuildError, Middleware, Shared};
 
 /// A plugin, compiled.
 pub(crate) trait Guest: Send + Sync {
@@ -27,13 +26,13 @@ pub(crate) trait Instances: Middleware {
 /// What a middleware's instances have done, and what they hold.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Usage {
-    pub(crate) middleware: String,
-    pub(crate) calls: u64,
+pub struct Usage {
+    pub middleware: String,
+    pub calls: u64,
     pub(crate) traps: u64,
     /// Requests that got no instance.
-    pub(crate) refused: u64,
-    pub(crate) seconds: f64,
+    pub refused: u64,
+    pub seconds: f64,
     pub(crate) instances: usize,
     pub(crate) memory_bytes: usize,
 }
@@ -123,25 +122,47 @@ impl Builder for Guests {
 #[cfg(test)]
 #[cfg(feature = "wasm")]
 mod tests {
+    use std::cell::RefCell;
+
+    use pontoon_http::SharedHandler;
+    use pontoon_middleware::{Lookup, Options};
+    use pontoon_replica::limits::Limits;
+    use pontoon_startup::PluginSettings;
+
     use super::*;
-    use crate::middleware::Build;
-    use crate::middleware::testing::built;
-    use crate::plugins::wasm::compile;
-    use crate::startup::PluginSettings;
+    use crate::wasm::compile;
 
     const MODULE: &str = r#"(module (memory (export "memory") 1)
         (func (export "handle_request") (result i64) (i64.const 1))
         (func (export "handle_response") (param i32 i32)))"#;
 
-    /// A middleware of the plugin `demo`, with one option.
-    struct Demo<'a>(&'a Guests, u8);
+    struct NoObjects;
 
-    impl Build for Demo<'_> {
-        const SPAN: Option<&'static str> = None;
-
-        fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
-            self.0.build("demo", &serde_json::json!({"version": self.1}), context).unwrap()
+    impl Lookup for NoObjects {
+        fn middleware_options(&self, name: &str) -> Result<Arc<Options>, BuildError> {
+            Err(BuildError::Other(name.to_owned()))
         }
+
+        fn middleware(&self, name: &str) -> Result<Shared, BuildError> {
+            Err(BuildError::Other(name.to_owned()))
+        }
+
+        fn service(&self, name: &str) -> Result<SharedHandler, BuildError> {
+            Err(BuildError::Other(name.to_owned()))
+        }
+    }
+
+    /// A middleware of the plugin `demo`, with one option.
+    fn demo(guests: &Guests, version: u8) -> Result<Shared, BuildError> {
+        let context = BuildContext {
+            name: "test@file",
+            user: "router@file",
+            lookup: &NoObjects,
+            limits: &Limits::alone(),
+            plugins: &Default::default(),
+            warnings: &RefCell::default(),
+        };
+        guests.build("demo", &serde_json::json!({"version": version}), &context).unwrap()
     }
 
     #[test]
@@ -149,11 +170,11 @@ mod tests {
         let guest = compile(&wat::parse_str(MODULE).unwrap(), &PluginSettings::default()).unwrap();
         let guests = Guests::default();
         guests.set("demo", Stage::Loaded(guest), OnFailure::Closed);
-        let held = built(&Demo(&guests, 0)).unwrap();
+        let held = demo(&guests, 0).unwrap();
         for version in 1..100 {
-            drop(built(&Demo(&guests, version)).unwrap());
+            drop(demo(&guests, version).unwrap());
         }
         assert!(guests.lock().running.len() <= 4);
-        assert!(Arc::ptr_eq(&held, &built(&Demo(&guests, 0)).unwrap()));
+        assert!(Arc::ptr_eq(&held, &demo(&guests, 0).unwrap()));
     }
 }

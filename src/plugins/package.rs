@@ -6,16 +6,16 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pontoon_config::decode::{self, Root};
+use pontoon_config::node::{Document, Format};
+use pontoon_config::value::text_of;
+use pontoon_startup::{Plugin, Startup};
 use serde::Deserialize;
 
 use super::artifacts::{self, Digest, Wanted};
 use super::firewall;
 use super::guests::Guest;
 use super::{Error, archive};
-use crate::config::decode::{self, Root};
-use crate::config::node::{Document, Format};
-use crate::config::value::text_of;
-use crate::startup::{Plugin, Startup};
 
 const CATALOGUE: &str = "https://plugins.traefik.io/public/download";
 const MANIFEST: &str = ".traefik.yml";
@@ -70,7 +70,7 @@ impl Declared {
             _ => (Some(source.clone()), None),
         };
         if hash.is_empty() {
-            let shown = url.as_deref().map(crate::http::url::without_secrets);
+            let shown = url.as_deref().map(pontoon_http::url::without_secrets);
             return Err(Error::NoHash(shown.or(path).unwrap_or_default()));
         }
         let digest = Digest::try_from(hash.clone())?;
@@ -122,13 +122,13 @@ impl Declared {
 }
 
 /// The WebAssembly of the plugin whose manifest is in `folder`.
-pub(crate) fn wasm_of_folder(folder: &Path) -> Result<Bytes, Error> {
+pub fn wasm_of_folder(folder: &Path) -> Result<Bytes, Error> {
     let manifest = artifacts::read(&folder.join(MANIFEST))?;
     artifacts::read(&folder.join(wasm_path(&manifest)?))
 }
 
 /// The WebAssembly in an archive; anything else is taken for WebAssembly itself.
-pub(crate) fn wasm_of_file(file: &[u8]) -> Result<Bytes, Error> {
+pub fn wasm_of_file(file: &[u8]) -> Result<Bytes, Error> {
     let manifests = match archive::unpack(file, &|path| Path::new(path).ends_with(MANIFEST)) {
         Err(archive::Error::Unknown) => return Ok(Bytes::copy_from_slice(file)),
         manifests => manifests?,

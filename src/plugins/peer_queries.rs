@@ -75,7 +75,7 @@ impl Loader {
     }
 
     /// Sums by middleware.
-    pub(crate) async fn usage(&self) -> Vec<Usage> {
+    pub async fn usage(&self) -> Vec<Usage> {
         let mut sums: BTreeMap<String, Usage> = BTreeMap::new();
         for more in self.survey(&Question::Usage).await.usage {
             let sum = sums.entry(more.middleware.clone()).or_default();
@@ -91,7 +91,7 @@ impl Loader {
     }
 
     /// The newest incidents, and the likeliest proposals.
-    pub(crate) async fn latest(&self) -> (Vec<Incident>, Vec<Proposal>) {
+    pub async fn latest(&self) -> (Vec<Incident>, Vec<Proposal>) {
         let Answer { mut incidents, proposals, .. } = self.survey(&Question::Latest).await;
         incidents.sort_by_key(|incident| Reverse(incident.time_ms));
         incidents.truncate(INCIDENTS_MAX);
@@ -102,7 +102,7 @@ impl Loader {
         (incidents, merged.likeliest(PROPOSALS_MAX))
     }
 
-    pub(crate) async fn incident(&self, id: &str) -> Option<Incident> {
+    pub async fn incident(&self, id: &str) -> Option<Incident> {
         self.survey(&Question::Incident(id.to_owned())).await.incidents.pop()
     }
 }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use ::http::StatusCode;
 use async_trait::async_trait;
+use pontoon_http::{Body, Exchange, ProxyError, Request, Response};
+use pontoon_middleware::plugin::{OnFailure, answer_with_id, new_id};
+use pontoon_middleware::{Middleware, Next, broken_off, status_response};
+use pontoon_startup::PluginSettings;
 use pontoon_wasm::{Failure, Limits, LoadError, Module, Mount, Pool, Settings, Verdict};
 use tracing::error;
 
 use super::guests::{Guest, Instances, Usage};
-use crate::http::{Body, Exchange, ProxyError, Request, Response};
-use crate::middleware::plugin::{OnFailure, answer_with_id, new_id};
-use crate::middleware::{Middleware, Next, broken_off, status_response};
-use crate::startup::PluginSettings;
 
 struct Compiled {
     module: Module,

@@ -11,10 +11,9 @@ use bytes::Bytes;
 use futures_util::future::select_all;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
+use pontoon_config::value::{ClientTls, Secret};
+use pontoon_upstream::{FetchError, Server, Transport};
 use serde::de::{DeserializeOwned, IgnoredAny};
-
-use crate::config::value::{ClientTls, Secret};
-use crate::upstream::{FetchError, Server, Transport};
 
 /// Longest wait for an answer that waits for nothing.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::hash::Hasher;
 
+use pontoon_dynamic::Configuration;
 use tracing::error;
 
 use super::Entries;
@@ -15,7 +16,6 @@ use super::labels::constraints::{About, Constraint};
 use super::labels::extras::flag;
 use super::labels::merge::Merged;
 use super::labels::{self, DefaultRule, Instance};
-use crate::dynamic::Configuration;
 
 /// Instances that are read before other tasks of the runtime have their turn.
 const AT_ONCE: usize = 50;

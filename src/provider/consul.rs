@@ -1,9 +1,10 @@
 //! How Consul is reached, for its catalogue and for its keys: as options say, and as Consul's own clients read it from the
 //! environment where they say nothing.
 
+use pontoon_config::value::{ClientTls, Secret, read_text};
+
 use super::agent::{Agent, url};
 use super::environment::{Environment, TlsNames};
-use crate::config::value::{ClientTls, Secret, read_text};
 
 const TLS: TlsNames = TlsNames {
     ca: "CONSUL_CACERT",

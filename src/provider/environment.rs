@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::config::value::{ClientTls, FileOrContent, boolean, read_text};
+use pontoon_config::value::{ClientTls, FileOrContent, boolean, read_text};
 
 /// Variables by name; an empty one is none.
 pub(super) struct Environment<'a>(pub(super) &'a dyn Fn(&str) -> Option<String>);

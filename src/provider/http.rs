@@ -10,7 +10,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri};
+use pontoon_config::decode::Error;
+use pontoon_config::node::{Document, Format, SIZE_MAX};
+use pontoon_config::value::{ClientTls, Duration, text_of};
+use pontoon_dynamic::Configuration;
 use pontoon_options::options;
+use pontoon_upstream::{Server, Transport};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -20,20 +25,15 @@ use tracing::error;
 use super::file::inline;
 use super::retry::Retry;
 use super::{Entries, Provider, ProviderError, Sent, Updates, entries_after, invalid_objects};
-use crate::config::decode::Error;
-use crate::config::node::{Document, Format, SIZE_MAX};
-use crate::config::value::{ClientTls, Duration, text_of};
-use crate::dynamic::Configuration;
-use crate::upstream::{Server, Transport};
 
 /// `providers.http`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "HttpProvider")]
-pub(crate) struct Http {
+pub struct Http {
     /// Asked with GET. Required.
-    pub(crate) endpoint: String,
+    pub endpoint: String,
     /// Time between two polls. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub(crate) poll_interval: Duration,
@@ -41,16 +41,16 @@ pub(crate) struct Http {
     #[default(Duration::from_secs(5))]
     pub(crate) poll_timeout: Duration,
     /// Headers to send. Default: none.
-    pub(crate) headers: BTreeMap<String, String>,
+    pub headers: BTreeMap<String, String>,
     /// TLS towards the endpoint.
-    pub(crate) tls: Option<ClientTls>,
+    pub tls: Option<ClientTls>,
     /// Bytes of an answer, at most; −1: no limit. Default: −1.
     #[default(-1)]
     pub(crate) max_response_body_size: i64,
 }
 
 /// Polls one endpoint.
-pub(crate) struct HttpProvider {
+pub struct HttpProvider {
     server: Server,
     target: PathAndQuery,
     headers: HeaderMap,
@@ -61,7 +61,7 @@ pub(crate) struct HttpProvider {
 
 impl HttpProvider {
     /// Does not connect yet. The error names the option.
-    pub(crate) fn new(options: &Http) -> Result<Self, ProviderError> {
+    pub fn new(options: &Http) -> Result<Self, ProviderError> {
         Self::build(options)
             .map_err(|error| ProviderError::Source(format!("providers.http: {error}")))
     }

@@ -7,9 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use percent_encoding::percent_decode_str;
+use pontoon_dynamic::{Configuration, mistake};
 use serde_json::Value;
-
-use crate::dynamic::{Configuration, mistake};
 
 /// Certificates have no names: nobody names them.
 const NAMELESS: &str = "tls/certificates/";
@@ -121,8 +120,9 @@ pub(super) fn shown(key: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_config::node::{Document, Format};
+
     use super::*;
-    use crate::config::node::{Document, Format};
 
     fn read(text: &str) -> Configuration {
         let document = Document::parse("app.yml", text, Format::Yaml).unwrap();

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Rest {
+pub struct Rest {
     /// Takes configurations on the entry point `traefik`, from anybody. Default: false.
-    pub(crate) insecure: bool,
+    pub insecure: bool,
 }

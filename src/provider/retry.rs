@@ -3,16 +3,16 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use pontoon_base::backoff::Backoff;
 use tracing::{error, info};
 
 use super::source_errors;
-use crate::base::backoff::Backoff;
 
 const FIRST: Duration = Duration::from_millis(250);
 const LONGEST: Duration = Duration::from_secs(15);
 
 /// The state of tries to reach one source.
-pub(crate) struct Retry {
+pub struct Retry {
     provider: &'static str,
     backoff: Backoff,
     /// What was logged last.
@@ -20,12 +20,12 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    pub(crate) fn new(provider: &'static str) -> Self {
+    pub fn new(provider: &'static str) -> Self {
         Self { provider, backoff: Backoff::new(FIRST, LONGEST), told: None }
     }
 
     /// The source answers.
-    pub(crate) fn works(&mut self) {
+    pub fn works(&mut self) {
         self.backoff.reset();
         if self.told.take().is_some() {
             source_errors::note(self.provider, &[]);
@@ -34,7 +34,7 @@ impl Retry {
     }
 
     /// Logs why the source cannot be followed, once for each reason.
-    pub(crate) fn failed(&mut self, error: &dyn Display) {
+    pub fn failed(&mut self, error: &dyn Display) {
         let text = error.to_string();
         if self.told.as_ref() != Some(&text) {
             let provider = self.provider;
@@ -45,7 +45,7 @@ impl Retry {
     }
 
     /// Waits until the next try is due.
-    pub(crate) async fn wait(&mut self) {
+    pub async fn wait(&mut self) {
         let delay = self.next();
         tokio::time::sleep(self.backoff.jittered(delay)).await;
     }

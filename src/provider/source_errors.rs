@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-
+use pontoon_base::clock;
 use serde::{Deserialize, Serialize};
-
-use crate::base::clock;
 
 /// Most texts that are kept of a provider.
 const TEXTS_MAX: usize = 20;
@@ -18,11 +16,11 @@ static ALL: Mutex<BTreeMap<String, Trouble>> = Mutex::new(BTreeMap::new());
 
 /// What is wrong with one provider.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Trouble {
+pub struct Trouble {
     /// Why its source, or a part of that, cannot be used. None: it has said nothing since it started.
-    pub(crate) texts: Vec<String>,
+    pub texts: Vec<String>,
     /// In seconds since 1970.
-    pub(crate) since: u64,
+    pub since: u64,
     /// From when on it is told of, since 1970.
     #[serde(skip)]
     due: Duration,
@@ -33,14 +31,14 @@ fn all() -> MutexGuard<'static, BTreeMap<String, Trouble>> {
 }
 
 /// Notes that a provider starts.
-pub(crate) fn start(provider: &str) {
+pub fn start(provider: &str) {
     let now = clock::now();
     let trouble = Trouble { texts: Vec::new(), since: now.as_secs(), due: now + PATIENCE };
     all().insert(provider.to_owned(), trouble);
 }
 
 /// Notes that a provider has said what its source holds.
-pub(crate) fn spoke(provider: &str) {
+pub fn spoke(provider: &str) {
     let mut all = all();
     if all.get(provider).is_some_and(|trouble| trouble.texts.is_empty()) {
         all.remove(provider);
@@ -48,7 +46,7 @@ pub(crate) fn spoke(provider: &str) {
 }
 
 /// Notes all that is wrong now.
-pub(crate) fn note(provider: &str, texts: &[String]) {
+pub fn note(provider: &str, texts: &[String]) {
     let mut all = all();
     let known = all.get(provider);
     if known.is_some_and(|known| known.texts.is_empty()) && texts.is_empty() {
@@ -65,12 +63,12 @@ pub(crate) fn note(provider: &str, texts: &[String]) {
 }
 
 /// Forgets a provider that has ended.
-pub(crate) fn end(provider: &str) {
+pub fn end(provider: &str) {
     all().remove(provider);
 }
 
 /// By provider.
-pub(crate) fn now() -> BTreeMap<String, Trouble> {
+pub fn now() -> BTreeMap<String, Trouble> {
     let now = clock::now();
     let all = all().clone().into_iter();
     all.filter(|(_, one)| one.due <= now).collect()

@@ -7,30 +7,25 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
-
-use crate::http::{Body, Handler, ProxyError, Request, Response, plain_text};
-use crate::tls::proof::{Answers, Proofs, proof};
+use pontoon_http::{Body, Handler, ProxyError, Request, Response, plain_text};
+use pontoon_tls::proof::{Answers, Proofs, proof};
 
 /// Where authorities look for answers to HTTP-01 (RFC 8555 §8.3).
-pub(crate) const PATH: &str = "/.well-known/acme-challenge/";
+pub const PATH: &str = "/.well-known/acme-challenge/";
 
 /// What is answered now.
 #[derive(Default)]
-pub(crate) struct Challenges {
+pub struct Challenges {
     /// Key authorizations by token.
     tokens: Answers<String>,
     /// Digests of key authorizations by name, as they stand in `proofs`.
     digests: ArcSwap<HashMap<String, [u8; 32]>>,
-    pub(crate) proofs: Arc<Proofs>,
+    pub proofs: Arc<Proofs>,
 }
 
 impl Challenges {
     /// From now on this is answered, and nothing else.
-    pub(crate) fn replace(
-        &self,
-        tokens: HashMap<String, String>,
-        digests: HashMap<String, [u8; 32]>,
-    ) {
+    pub fn replace(&self, tokens: HashMap<String, String>, digests: HashMap<String, [u8; 32]>) {
         if *self.tokens.all() != tokens {
             self.tokens.replace(tokens);
         }

@@ -10,12 +10,11 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use pontoon_cluster::known_fault::{self, KnownFault};
-use pontoon_cluster::{LearnScope, NewSession, SESSIONS_MAX, Scope as Replicated, Sessions as All};
+use pontoon_base::{clock, hashed};
+use pontoon_state::known_fault::{self, KnownFault};
+use pontoon_state::{LearnScope, NewSession, SESSIONS_MAX, Scope as Replicated, Sessions as All};
 use siphasher::sip128::{Hasher128 as _, SipHasher24};
 use tokio::sync::Notify;
-
-use crate::base::{clock, hashed};
 
 /// Parts of what is noted, each behind a lock of its own.
 const SHARDS: usize = 16;
@@ -29,11 +28,11 @@ const SHARD_NOTES_MIN: usize = 64;
 const REPORTS: u64 = 8;
 
 /// What values are hashed with. All peers have the same.
-pub(crate) type Secret = [u8; 16];
+pub type Secret = [u8; 16];
 
 /// All learned sessions. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Sessions(Arc<Inner>);
+pub struct Sessions(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
@@ -52,13 +51,13 @@ struct Known {
 
 /// How long sessions of a service are kept, and how many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Limits {
-    pub(crate) ttl_ms: u64,
-    pub(crate) sessions_max: u32,
+pub struct Limits {
+    pub ttl_ms: u64,
+    pub sessions_max: u32,
 }
 
 /// The sessions of one service.
-pub(crate) struct Scope {
+pub struct Scope {
     secret: Arc<OnceLock<Secret>>,
     news: Arc<Notify>,
     applied: ArcSwap<Applied>,
@@ -90,7 +89,7 @@ struct Note {
 
 impl Sessions {
     /// The sessions of a service: the same for all plans that it is in.
-    pub(crate) fn scope(&self, service: &str, limits: Limits) -> Arc<Scope> {
+    pub fn scope(&self, service: &str, limits: Limits) -> Arc<Scope> {
         let mut known = self.0.known.lock();
         let scope = if let Some(scope) = known.scopes.get(service) {
             scope.clone()
@@ -114,7 +113,7 @@ impl Sessions {
     }
 
     /// Sets what values are hashed with; only the first time counts.
-    pub(crate) fn set_secret(&self, secret: Secret) {
+    pub fn set_secret(&self, secret: Secret) {
         self.0.secret.get_or_init(|| secret);
         let scopes: Vec<_> = self.0.known.lock().scopes.values().cloned().collect();
         for scope in scopes {
@@ -122,17 +121,17 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn has_secret(&self) -> bool {
+    pub fn has_secret(&self) -> bool {
         self.0.secret.get().is_some()
     }
 
     /// True while a service learns sessions.
-    pub(crate) fn are_wanted(&self) -> bool {
+    pub fn are_wanted(&self) -> bool {
         !self.0.known.lock().scopes.is_empty()
     }
 
     /// Takes over what `read` gives, which is what the cluster has applied by now.
-    pub(crate) fn follow(&self, read: impl FnOnce() -> All) {
+    pub fn follow(&self, read: impl FnOnce() -> All) {
         let mut known = self.0.known.lock();
         // Read under the lock, so that nothing older comes later.
         let applied = read();
@@ -148,7 +147,7 @@ impl Sessions {
     }
 
     /// Figures for metrics: sessions of each service, and how many were dropped for want of room.
-    pub(crate) fn figures(&self) -> (Vec<(Arc<str>, usize)>, u64) {
+    pub fn figures(&self) -> (Vec<(Arc<str>, usize)>, u64) {
         let known = self.0.known.lock();
         let mut counts: BTreeMap<Arc<str>, usize> =
             known.scopes.keys().map(|name| (name.clone(), 0)).collect();
@@ -158,12 +157,12 @@ impl Sessions {
     }
 
     /// Waits until something is noted where nothing was, or a service begins to learn.
-    pub(crate) async fn news(&self) {
+    pub async fn news(&self) {
         self.0.news.notified().await;
     }
 
     /// What is noted, up to `max` sessions; services that are gone and have nothing noted are forgotten.
-    pub(crate) fn noted(&self, max: usize) -> Vec<LearnScope> {
+    pub fn noted(&self, max: usize) -> Vec<LearnScope> {
         let mut known = self.0.known.lock();
         known.scopes.retain(|_, scope| Arc::strong_count(scope) > 1 || scope.has_notes());
         let mut left = max;
@@ -179,7 +178,7 @@ impl Sessions {
     }
 
     /// Forgets notes that the cluster has applied, whatever it made of them.
-    pub(crate) fn settle(&self, reported: &[LearnScope]) {
+    pub fn settle(&self, reported: &[LearnScope]) {
         let known = self.0.known.lock();
         for report in reported {
             if let Some(scope) = known.scopes.get(report.name.as_str()) {
@@ -199,14 +198,14 @@ impl Known {
 impl Scope {
     /// The key of what a client sends; `None` until the peers have agreed on a secret, which takes them a moment when
     /// sessions are learned for the first time. Until then, see [`Scope::bind_early`].
-    pub(crate) fn key(&self, value: &[u8]) -> Option<u128> {
+    pub fn key(&self, value: &[u8]) -> Option<u128> {
         let mut hasher = SipHasher24::new_with_key(self.secret.get()?);
         hasher.write(value);
         Some(hasher.finish128().as_u128())
     }
 
     /// The server of a session, if there is one. Notes that it is used, now and then.
-    pub(crate) fn find(&self, key: u128) -> Option<u64> {
+    pub fn find(&self, key: u128) -> Option<u64> {
         if self.has_notes()
             && let Some(note) = self.shard(key).lock().get(&key)
         {
@@ -228,14 +227,14 @@ impl Scope {
 
     /// Gives a session to a server. `instead_of` is the one that it had and that cannot have it any more, or 0. The
     /// limits count for the service from now on: a plan that was only looked at sets none.
-    pub(crate) fn bind(&self, key: u128, server: u64, instead_of: u64, limits: Limits) {
+    pub fn bind(&self, key: u128, server: u64, instead_of: u64, limits: Limits) {
         self.ttl_ms.store(limits.ttl_ms.max(1), Relaxed);
         self.sessions_max.store(limits.sessions_max.clamp(1, SESSIONS_MAX), Relaxed);
         self.note(key, Note { server, instead_of });
     }
 
     /// Remembers which server a client got before there was a secret. It gets the same again as long as the servers stay.
-    pub(crate) fn bind_early(&self, value: &[u8], server: u64) {
+    pub fn bind_early(&self, value: &[u8], server: u64) {
         let mut early = self.early.lock();
         if early.len() < EARLY_MAX && value.len() <= EARLY_BYTES_MAX {
             early.push((value.into(), server));
@@ -327,7 +326,7 @@ impl Scope {
     }
 
     /// How many sessions each server has, as the cluster knows them.
-    pub(crate) fn counts(&self) -> HashMap<u64, usize> {
+    pub fn counts(&self) -> HashMap<u64, usize> {
         let mut counts = HashMap::new();
         for session in self.applied.load().scope.sessions.values() {
             *counts.entry(session.server).or_default() += 1;
@@ -338,7 +337,7 @@ impl Scope {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_cluster::LearnSessions;
+    use pontoon_state::LearnSessions;
 
     use super::*;
 

@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
+use pontoon_config::text::{Text, Texts};
+use pontoon_config::value::{Domain, IngressMetadata};
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::RespondingTimeouts;
-use crate::config::text::{Text, Texts};
-use crate::config::value::{Domain, IngressMetadata};
 
 /// The highest priority that a user may give: what is above is kept for internal routers.
 pub(crate) const USER_PRIORITY_MAX: i64 = i64::MAX - 1000;
@@ -20,83 +20,83 @@ pub(crate) const USER_PRIORITY_MAX: i64 = i64::MAX - 1000;
 #[options]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Options {
+pub struct Options {
     /// Where the router listens. Default: the default entry points.
-    pub(crate) entry_points: Texts,
+    pub entry_points: Texts,
     /// Names of middlewares, in the order in which a request passes them; after the entry point's own.
-    pub(crate) middlewares: Texts,
+    pub middlewares: Texts,
     /// Name of the service that gets the requests; without `@provider` it is one of the same provider.
-    pub(crate) service: Text,
+    pub service: Text,
     /// Which requests the router takes, in the rule language.
-    pub(crate) rule: Box<str>,
+    pub rule: Box<str>,
     /// Names of the routers above, for routing in layers. Not settable by labels.
-    pub(crate) parent_refs: Texts,
+    pub parent_refs: Texts,
     /// `v2` or `v3`. Default: `core.defaultRuleSyntax`. Deprecated.
-    pub(crate) rule_syntax: Text,
+    pub rule_syntax: Text,
     /// Higher is tried first; may be negative. Default (0): the length of the rule in bytes, without the stars of `**.`.
-    pub(crate) priority: i64,
+    pub priority: i64,
     /// Present: the router takes requests over TLS only. Absent: only those without. May be empty.
-    pub(crate) tls: Option<Box<Tls>>,
+    pub tls: Option<Box<Tls>>,
     /// What is observed of the router's requests. Default: as the entry point says.
-    pub(crate) observability: Option<Box<Observability>>,
+    pub observability: Option<Box<Observability>>,
     /// Time limits of the router's requests. Default: those of the entry point.
-    pub(crate) responding_timeouts: Option<Box<RespondingTimeouts>>,
+    pub responding_timeouts: Option<Box<RespondingTimeouts>>,
     /// The rule is a provider's default one. Providers say so; there is nothing to set.
     #[schemars(skip)]
-    pub(crate) default_rule: bool,
+    pub default_rule: bool,
     /// What is wrong with it: it takes no requests, and leaves them to nobody else. Providers say so; there is nothing to set.
     #[schemars(skip)]
-    pub(crate) mistake: Option<Box<str>>,
+    pub mistake: Option<Box<str>>,
 }
 
 /// `tls` of a router.
 #[options]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Tls {
+pub struct Tls {
     /// Name of an entry of `tls.options`. Default: `default`.
-    pub(crate) options: String,
+    pub options: String,
     /// Name of the certificate resolver that gets certificates for the router's names. Default: none.
-    pub(crate) cert_resolver: String,
+    pub cert_resolver: String,
     /// Names that the resolver asks certificates for. Default: those of `Host` in the rule.
-    pub(crate) domains: Vec<Domain>,
+    pub domains: Vec<Domain>,
 }
 
 /// `observability` of a router; what is absent is as the entry point says.
 #[options]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Observability {
+pub struct Observability {
     /// Lines in the access log. Default: the entry point's, which is true.
-    pub(crate) access_logs: Option<bool>,
+    pub access_logs: Option<bool>,
     /// Metrics. Default: the entry point's, which is true.
-    pub(crate) metrics: Option<bool>,
+    pub metrics: Option<bool>,
     /// Traces. Default: the entry point's, which is true.
-    pub(crate) tracing: Option<bool>,
+    pub tracing: Option<bool>,
     /// `minimal` or `detailed`; others count as `minimal`. Default: `minimal`; the entry point's where this says nothing.
-    pub(crate) trace_verbosity: String,
+    pub trace_verbosity: String,
     /// Where the router comes from. Providers say so; there is nothing to set.
     #[schemars(skip)]
-    pub(crate) metadata: Option<Metadata>,
+    pub metadata: Option<Metadata>,
 }
 
 /// `observability.metadata`: what the access log tells of a router beside its name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Metadata {
+pub struct Metadata {
     /// Set where the router is made of an Ingress.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) ingress: Option<Arc<IngressMetadata>>,
+    pub ingress: Option<Arc<IngressMetadata>>,
 }
 
 /// A priority that is kept for internal routers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the router priority {0} exceeds the max user-defined priority {USER_PRIORITY_MAX}")]
-pub(crate) struct PriorityError(i64);
+pub struct PriorityError(i64);
 
 impl Options {
     /// The priority in force.
-    pub(crate) fn effective_priority(&self) -> i64 {
+    pub fn effective_priority(&self) -> i64 {
         match self.priority {
             0 => length_of(&self.rule),
             priority => priority,
@@ -104,20 +104,20 @@ impl Options {
     }
 
     /// Refuses a priority that is kept for internal routers; not to be asked of those.
-    pub(crate) fn check_priority(&self) -> Result<(), PriorityError> {
+    pub fn check_priority(&self) -> Result<(), PriorityError> {
         check_priority(self.priority)
     }
 }
 
 /// The length of a rule, in bytes, as priorities go by it: the stars of `**.` do not count, so that a name for all below
 /// another one ranks behind a name for one label.
-pub(crate) fn length_of(rule: &str) -> i64 {
+pub fn length_of(rule: &str) -> i64 {
     let stars = ["`**.", "\"**."].map(|start| rule.matches(start).count() * 2);
     i64::try_from(rule.len() - stars.iter().sum::<usize>()).unwrap_or(i64::MAX)
 }
 
 /// Checks a priority alone: TCP routers have that limit, too.
-pub(crate) fn check_priority(priority: i64) -> Result<(), PriorityError> {
+pub fn check_priority(priority: i64) -> Result<(), PriorityError> {
     if priority > USER_PRIORITY_MAX {
         return Err(PriorityError(priority));
     }

@@ -13,26 +13,25 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
-use index::Index;
-
 use super::{Rule, Target};
+use index::Index;
 
 /// A route in a table.
 #[derive(Debug)]
-pub(crate) struct Entry<T> {
-    pub(crate) rule: Arc<Rule>,
+pub struct Entry<T> {
+    pub rule: Arc<Rule>,
     /// Higher is tried first.
-    pub(crate) priority: i64,
+    pub priority: i64,
     /// The provider's place in `providers.precedence`: among equal priorities, smaller is tried first.
-    pub(crate) precedence: u32,
+    pub precedence: u32,
     /// Decides among equals, so that all peers decide alike.
-    pub(crate) name: Arc<str>,
-    pub(crate) value: T,
+    pub name: Arc<str>,
+    pub value: T,
 }
 
 impl<T> Entry<T> {
     /// Less is tried first.
-    pub(crate) fn order(&self, other: &Self) -> Ordering {
+    pub fn order(&self, other: &Self) -> Ordering {
         other
             .priority
             .cmp(&self.priority)
@@ -42,7 +41,7 @@ impl<T> Entry<T> {
 }
 
 /// Routes of one entry point, or of one router with children.
-pub(crate) struct Table<T> {
+pub struct Table<T> {
     index: Index<T>,
 }
 
@@ -59,17 +58,18 @@ impl<T> Default for Table<T> {
 }
 
 impl<T> Table<T> {
-    pub(crate) fn new(entries: &[Arc<Entry<T>>]) -> Self {
+    pub fn new(entries: &[Arc<Entry<T>>]) -> Self {
         Self { index: Index::new(entries) }
     }
 
     /// The table without some of its entries and with others.
-    pub(crate) fn with(&self, removed: &[Arc<Entry<T>>], added: &[Arc<Entry<T>>]) -> Self {
+    #[must_use]
+    pub fn with(&self, removed: &[Arc<Entry<T>>], added: &[Arc<Entry<T>>]) -> Self {
         Self { index: self.index.with(removed, added) }
     }
 
     /// The route with the highest priority that takes `target`.
-    pub(crate) fn find(&self, target: &Target<'_>) -> Option<&Arc<Entry<T>>> {
+    pub fn find(&self, target: &Target<'_>) -> Option<&Arc<Entry<T>>> {
         self.index.first(target)
     }
 }

@@ -8,7 +8,7 @@ use ::http::header::{GetAll, HOST, HeaderName, HeaderValue};
 use ::http::{HeaderMap, Method, Uri};
 
 /// The head of a request as matchers see it. Preparing it allocates only where something must be changed.
-pub(crate) struct Target<'a> {
+pub struct Target<'a> {
     host: Cow<'a, str>,
     /// The name that the host is an alias of.
     flat_host: Option<&'a str>,
@@ -22,23 +22,23 @@ pub(crate) struct Target<'a> {
 
 /// What is prepared only once a rule has asked for it; the request is then routed again.
 #[derive(Default)]
-pub(crate) struct Late<'a> {
+pub struct Late<'a> {
     /// What may be one of the forwarded headers that an entry point defers.
-    pub(crate) wants_forwarded: Cell<bool>,
-    pub(crate) wants_model: Cell<bool>,
+    pub wants_forwarded: Cell<bool>,
+    pub wants_model: Cell<bool>,
     /// Once the body is read.
-    pub(crate) model: Option<&'a str>,
+    pub model: Option<&'a str>,
 }
 
 /// A path with an escape that is none. To be answered with 400 and an empty body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the path has an invalid percent escape")]
-pub(crate) struct InvalidPath;
+pub struct InvalidPath;
 
 impl<'a> Target<'a> {
     /// `headers` hold the `Host` of the request, whatever its protocol. `client` is the socket's peer or what the
     /// PROXY header said, never `X-Forwarded-For`.
-    pub(crate) fn new(
+    pub fn new(
         method: &'a Method,
         uri: &'a Uri,
         headers: &'a HeaderMap,
@@ -58,46 +58,48 @@ impl<'a> Target<'a> {
     }
 
     /// The host in lower case, without port, brackets and trailing dot; empty when the client sent none.
-    pub(crate) fn host(&self) -> &str {
+    pub fn host(&self) -> &str {
         &self.host
     }
 
     /// With the name that the host is an alias of, in lower case; `None` where it was not looked up.
-    pub(crate) fn with_flat_host(self, flat_host: Option<&'a str>) -> Self {
+    #[must_use]
+    pub fn with_flat_host(self, flat_host: Option<&'a str>) -> Self {
         Self { flat_host, ..self }
     }
 
     /// The name that the host is an alias of, or the host itself; `None` without `hostResolver`.
-    pub(crate) fn flat_host(&self) -> Option<&str> {
+    pub fn flat_host(&self) -> Option<&str> {
         self.flat_host
     }
 
     /// The routing path: decoded, except for reserved characters and `%`.
-    pub(crate) fn path(&self) -> &[u8] {
+    pub fn path(&self) -> &[u8] {
         &self.path
     }
 
     /// The query as it came, without `?`.
-    pub(crate) fn query(&self) -> &str {
+    pub fn query(&self) -> &str {
         self.query
     }
 
-    pub(crate) fn method(&self) -> &Method {
+    pub fn method(&self) -> &Method {
         self.method
     }
 
-    pub(crate) fn noting(self, late: &'a Late<'a>) -> Self {
+    #[must_use]
+    pub fn noting(self, late: &'a Late<'a>) -> Self {
         Self { late: Some(late), ..self }
     }
 
     /// The model that the body names; empty where it names none, or is not read yet.
-    pub(crate) fn model(&self) -> &str {
+    pub fn model(&self) -> &str {
         let Some(late) = self.late else { return "" };
         late.wants_model.set(late.model.is_none());
         late.model.unwrap_or_default()
     }
 
-    pub(crate) fn header(&self, name: &HeaderName) -> GetAll<'_, HeaderValue> {
+    pub fn header(&self, name: &HeaderName) -> GetAll<'_, HeaderValue> {
         if let Some(late) = self.late
             && (name.as_str().starts_with("x-forwarded-") || name.as_str() == "x-real-ip")
         {
@@ -106,13 +108,13 @@ impl<'a> Target<'a> {
         self.headers.get_all(name)
     }
 
-    pub(crate) fn client(&self) -> IpAddr {
+    pub fn client(&self) -> IpAddr {
         self.client
     }
 }
 
 /// Lower case, without port, brackets of IPv6, and one trailing dot.
-pub(crate) fn canonical_host(host: &str) -> Cow<'_, str> {
+pub fn canonical_host(host: &str) -> Cow<'_, str> {
     if let Some(host) = plain_host(host) {
         return Cow::Borrowed(host);
     }
@@ -198,42 +200,6 @@ fn hex_digit(byte: u8) -> Option<u8> {
 /// RFC 3986 §2.2, and `%`.
 fn is_reserved(octet: u8) -> bool {
     b":/?#[]@!$&'()*+,;=%".contains(&octet)
-}
-
-#[cfg(test)]
-pub(crate) mod testing {
-    //! Requests for tests of matchers.
-
-    use super::*;
-
-    /// A request head that owns its parts.
-    pub(crate) struct Head {
-        pub(crate) method: Method,
-        pub(crate) uri: Uri,
-        pub(crate) headers: HeaderMap,
-        pub(crate) client: IpAddr,
-    }
-
-    /// `GET uri` with `Host: host` (none where empty) from 192.0.2.1.
-    pub(crate) fn get(host: &str, uri: &str) -> Head {
-        let mut headers = HeaderMap::new();
-        if !host.is_empty() {
-            headers.insert(HOST, host.parse().unwrap());
-        }
-        let client = "192.0.2.1".parse().unwrap();
-        Head { method: Method::GET, uri: uri.parse().unwrap(), headers, client }
-    }
-
-    impl Head {
-        pub(crate) fn with_header(mut self, name: &'static str, value: &str) -> Self {
-            self.headers.append(name, value.parse().unwrap());
-            self
-        }
-
-        pub(crate) fn target(&self) -> Target<'_> {
-            Target::new(&self.method, &self.uri, &self.headers, self.client).unwrap()
-        }
-    }
 }
 
 #[cfg(test)]

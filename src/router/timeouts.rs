@@ -3,35 +3,34 @@
 //! Traefik v3.8: HTTP routers, `respondingTimeouts`. Both limits count from when the router gets the request, and
 //! `http::Limited` keeps them.
 
+use pontoon_config::value::Duration;
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::config::value::Duration;
 
 /// `respondingTimeouts` of a router.
 #[options]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct RespondingTimeouts {
+pub struct RespondingTimeouts {
     /// For the client to send all of the request. 0: no limit. Default: as the entry point says.
-    pub(crate) read_timeout: Option<Duration>,
+    pub read_timeout: Option<Duration>,
     /// Until the client has all of the response, with all that middlewares and servers take; must not be below
     /// `readTimeout`. Without a response by then, the answer is 504. 0: no limit. Default: as the entry point says.
-    pub(crate) write_timeout: Option<Duration>,
+    pub write_timeout: Option<Duration>,
 }
 
 /// A request would have to be here later than its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("respondingTimeouts: readTimeout {read} must not exceed writeTimeout {write}")]
-pub(crate) struct OrderError {
+pub struct OrderError {
     read: Duration,
     write: Duration,
 }
 
 impl RespondingTimeouts {
     /// Refuses what cannot be kept.
-    pub(crate) fn check(&self) -> Result<(), OrderError> {
+    pub fn check(&self) -> Result<(), OrderError> {
         let (Some(read), Some(write)) = (self.read_timeout, self.write_timeout) else {
             return Ok(());
         };

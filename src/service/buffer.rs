@@ -4,8 +4,7 @@ use ::http::HeaderMap;
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
 use http_body_util::BodyExt;
-
-use crate::http::{Body, BodyError};
+use pontoon_http::{Body, BodyError};
 
 /// Bodies above this are not kept, whatever the configuration allows.
 pub(super) const BYTES_MAX: usize = 32 << 20;

@@ -3,13 +3,13 @@
 //! Differs: a server that refuses the connection, or does not answer, costs no request: the next one is asked, whatever
 //! the method, since nothing was sent. Traefik answers 502, or waits for `dialTimeout`.
 
+use pontoon_http::{ProxyError, Response};
+use pontoon_upstream::{Outgoing, Over, race};
 use tracing::warn;
 
 use super::balancer::InFlight;
 use super::cooldown::SECOND_LOOK;
 use super::load_balancer::{Choice, LoadBalancer, Server};
-use crate::http::{ProxyError, Response};
-use crate::upstream::{Outgoing, Over, hedged_connect};
 
 /// The server that was asked last, and what came of it.
 type Redirected<'a> = (Choice<'a>, Option<InFlight>, Result<Response, ProxyError>);

@@ -6,17 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
 use tokio::time::Instant;
 
 /// Long enough to cost hardly any request a second look, short enough for a server that only starts anew.
 const TIME: Duration = Duration::from_secs(2);
 /// A server without others gets so long before it is asked once more: it may just be starting anew.
-pub(crate) const SECOND_LOOK: Duration = Duration::from_millis(50);
+pub const SECOND_LOOK: Duration = Duration::from_millis(50);
 
 /// Whether one server is passed over. Each service keeps its own.
 #[derive(Debug, Default)]
-pub(crate) struct Rest {
+pub struct Rest {
     /// Requests look no further while it is false.
     begun: AtomicBool,
     until: Mutex<Option<Instant>>,
@@ -24,20 +23,20 @@ pub(crate) struct Rest {
 
 impl Rest {
     /// The server took no connection. True where it did before: that is news.
-    pub(crate) fn begin(&self) -> bool {
+    pub fn begin(&self) -> bool {
         *self.until.lock() = Some(Instant::now() + TIME);
         !self.begun.swap(true, Relaxed)
     }
 
     /// The server took a connection.
-    pub(crate) fn end(&self) {
+    pub fn end(&self) {
         if self.begun.load(Relaxed) {
             self.begun.store(false, Relaxed);
         }
     }
 
     /// True while others should be asked.
-    pub(crate) fn lasts(&self) -> bool {
+    pub fn lasts(&self) -> bool {
         self.begun.load(Relaxed) && self.lasts_at(Instant::now())
     }
 

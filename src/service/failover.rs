@@ -7,11 +7,11 @@ use std::sync::Arc;
 use ::http::StatusCode;
 use async_trait::async_trait;
 use http_body::Body as _;
+use pontoon_http::{Body, Handler, ProxyError, Request, Response, Side, plain_text};
 use tracing::debug;
 
 use super::buffer::{self, Kept};
 use super::{BuildError, Lookup, Service, child, options};
-use crate::http::{Body, Handler, ProxyError, Request, Response, Side, plain_text};
 
 pub(crate) struct Failover {
     main: Arc<dyn Service>,

@@ -4,10 +4,10 @@ use std::any::Any;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_http::{Handler, ProxyError, Request, Response};
 
 use super::balancer::{Balancer, Hrw, Member};
 use super::{BuildError, Lookup, Service, child, options};
-use crate::http::{Handler, ProxyError, Request, Response};
 
 pub(crate) struct HighestRandomWeight {
     children: Box<[(Arc<dyn Service>, Member)]>,

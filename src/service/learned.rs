@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderName, header};
 use hashring::HashRing;
+use pontoon_http::Request;
+use pontoon_replica::sessions::{Limits, Scope, Sessions};
 use siphasher::sip::SipHasher24;
 
 use super::BuildError;
 use super::options::Learn;
-use crate::http::Request;
-use crate::replica::sessions::{Limits, Scope, Sessions};
 
 /// Places on the ring of a server of average weight: shares then differ by some 10 %.
 const PLACES: u64 = 128;
@@ -23,7 +23,7 @@ const PLACES_MAX: u64 = 16 * PLACES;
 /// Places that are tried for one that can be used.
 const TRIES: u32 = 32;
 /// Most entries that may be configured.
-const ENTRIES_MAX: i64 = pontoon_cluster::SESSIONS_MAX as i64;
+const ENTRIES_MAX: i64 = pontoon_state::SESSIONS_MAX as i64;
 
 /// Knows sessions by what clients send.
 pub(crate) struct Learned {

@@ -9,6 +9,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderValue, header};
+use pontoon_http::{
+    Answering, Handler, Pinned, ProxyError, Request, Response, Side, Template, guarded, pinned,
+};
+use pontoon_observe::trace::InSpan as _;
+use pontoon_observe::trace::Span;
+use pontoon_replica::sessions::Sessions;
+use pontoon_upstream::{self as upstream, Outgoing, Over};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -19,13 +26,6 @@ use super::learned::Learned;
 use super::state::{Ruling, ServerStatus, State};
 use super::sticky::Sticky;
 use super::{BuildError, Service, options};
-use crate::http::{
-    Answering, Handler, Pinned, ProxyError, Request, Response, Side, Template, guarded, pinned,
-};
-use crate::observe::trace::InSpan as _;
-use crate::observe::trace::Span;
-use crate::replica::sessions::Sessions;
-use crate::upstream::{self, Outgoing, Over};
 
 pub(crate) struct LoadBalancer {
     pub(super) name: Arc<str>,
@@ -462,11 +462,11 @@ mod tests {
     use std::collections::BTreeSet;
     use std::time::Duration;
 
+    use pontoon_http::Body;
     use serde_json::{Value, json};
 
     use super::super::testing::{request, transport};
     use super::*;
-    use crate::http::Body;
 
     fn built(options: Value, previous: Option<&LoadBalancer>) -> LoadBalancer {
         let options: options::LoadBalancer = serde_json::from_value(options).unwrap();

@@ -8,12 +8,12 @@ use std::time::Duration;
 use ::http::header;
 use async_trait::async_trait;
 use http_body_util::BodyExt;
+use pontoon_http::{Body, Exchange, Handler, ProxyError, Request, Response};
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
 use super::buffer::{self, Kept, Whole};
 use super::{BuildError, Lookup, Service, child, options};
-use crate::http::{Body, Exchange, Handler, ProxyError, Request, Response};
 
 /// Copies of one service that are on their way at the same time; there are none beyond.
 const COPIES_MAX: usize = 512;

@@ -4,47 +4,47 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::value::Duration;
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ai::Ai;
-use crate::config::value::Duration;
 
 /// What `sameSite` of a sticky cookie may be.
-pub(crate) const SAME_SITES: [&str; 3] = ["none", "lax", "strict"];
+pub const SAME_SITES: [&str; 3] = ["none", "lax", "strict"];
 
 /// An entry of `http.services`: exactly one of the six types is set.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "Service")]
-pub(crate) struct Options {
+pub struct Options {
     /// Spreads requests over servers.
-    pub(crate) load_balancer: Option<LoadBalancer>,
+    pub load_balancer: Option<LoadBalancer>,
     /// Spreads requests over services by client address: a client stays with its service.
-    pub(crate) highest_random_weight: Option<HighestRandomWeight>,
+    pub highest_random_weight: Option<HighestRandomWeight>,
     /// Spreads requests over services.
-    pub(crate) weighted: Option<Weighted>,
+    pub weighted: Option<Weighted>,
     /// Sends copies of requests to other services.
-    pub(crate) mirroring: Option<Mirroring>,
+    pub mirroring: Option<Mirroring>,
     /// Uses a second service while the first one fails.
-    pub(crate) failover: Option<Failover>,
+    pub failover: Option<Failover>,
     /// Our own. Models of several AI providers behind one address.
-    pub(crate) ai: Option<Box<Ai>>,
+    pub ai: Option<Box<Ai>>,
     /// Middlewares in front of the service, whichever router uses it. Default: none.
-    pub(crate) middlewares: Vec<String>,
+    pub middlewares: Vec<String>,
 }
 
 impl Options {
     /// A load balancer without servers that uses a transport, to see whether the transport can be built.
-    pub(crate) fn through(servers_transport: String) -> Self {
+    pub fn through(servers_transport: String) -> Self {
         let balancer = LoadBalancer { servers_transport, ..LoadBalancer::default() };
         Self { load_balancer: Some(balancer), ..Self::default() }
     }
 
     /// The cookie that keeps a client with its server, or with its service.
-    pub(crate) fn sticky_cookie(&self) -> Option<&Cookie> {
+    pub fn sticky_cookie(&self) -> Option<&Cookie> {
         match &self.load_balancer {
             Some(balancer) => balancer.sticky.as_ref()?.cookie.as_ref(),
             None => self.weighted.as_ref()?.sticky.as_ref()?.cookie.as_ref(),
@@ -52,7 +52,7 @@ impl Options {
     }
 
     /// The types that are set, as Traefik's API names them (`loadbalancer`).
-    pub(crate) fn kinds(&self) -> Vec<&'static str> {
+    pub fn kinds(&self) -> Vec<&'static str> {
         [
             (self.load_balancer.is_some(), "loadbalancer"),
             (self.highest_random_weight.is_some(), "highestrandomweight"),
@@ -72,38 +72,38 @@ impl Options {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceLoadBalancer")]
-pub(crate) struct LoadBalancer {
+pub struct LoadBalancer {
     /// Keeps a client on its server. Default: none.
-    pub(crate) sticky: Option<ServerSticky>,
+    pub sticky: Option<ServerSticky>,
     /// The servers. None: every request is answered 503.
-    pub(crate) servers: Vec<Server>,
+    pub servers: Vec<Server>,
     /// `wrr`, `p2c`, `hrw` or `leasttime`. Default: `wrr`.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[default("wrr".to_owned())]
-    pub(crate) strategy: String,
+    pub strategy: String,
     /// Asks the servers for their health. Default: none, servers count as healthy.
-    pub(crate) health_check: Option<HealthCheck>,
+    pub health_check: Option<HealthCheck>,
     /// Judges the servers by the requests that they get. Default: none.
-    pub(crate) passive_health_check: Option<PassiveHealthCheck>,
+    pub passive_health_check: Option<PassiveHealthCheck>,
     /// Passes the client's `Host` on; false puts the server's there. Default: true.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(true))]
-    pub(crate) pass_host_header: Option<bool>,
+    pub pass_host_header: Option<bool>,
     /// How responses are passed on.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(ResponseForwarding::default()))]
-    pub(crate) response_forwarding: Option<ResponseForwarding>,
+    pub response_forwarding: Option<ResponseForwarding>,
     /// Name in `http.serversTransports`. Default: `default@internal`.
-    pub(crate) servers_transport: String,
+    pub servers_transport: String,
     /// What clients are told apart by under `hrw`, with variables of nginx. Default: empty, their address. The provider of
     /// ingress-nginx's annotations sets it; there is nothing to set.
     #[schemars(skip)]
-    pub(crate) nginx_upstream_hash_by: String,
+    pub nginx_upstream_hash_by: String,
 }
 
 impl LoadBalancer {
     /// True if something finds out how its servers are.
-    pub(crate) fn checks_servers(&self) -> bool {
+    pub fn checks_servers(&self) -> bool {
         self.health_check.is_some() || self.passive_health_check.is_some()
     }
 }
@@ -113,11 +113,11 @@ impl LoadBalancer {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceServer")]
-pub(crate) struct Server {
+pub struct Server {
     /// `http://`, `https://` or `h2c://`, host and port. A path counts only with `preservePath`.
-    pub(crate) url: String,
+    pub url: String,
     /// Share of the requests; 0 and less: not used. Default: 1.
-    pub(crate) weight: Option<i64>,
+    pub weight: Option<i64>,
     /// Puts the URL's path before the request's. Default: false.
     pub(crate) preserve_path: bool,
     /// Keeps its sessions and gets no new ones. Providers say so of what is about to end; there is nothing to set.
@@ -130,11 +130,11 @@ pub(crate) struct Server {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceServerSticky")]
-pub(crate) struct ServerSticky {
+pub struct ServerSticky {
     /// A cookie names the server. Default: none.
-    pub(crate) cookie: Option<Cookie>,
+    pub cookie: Option<Cookie>,
     /// Knows clients by something that they send anyway. Our own. Default: none.
-    pub(crate) learn: Option<Learn>,
+    pub learn: Option<Learn>,
 }
 
 /// `sticky` of a `weighted`.
@@ -142,9 +142,9 @@ pub(crate) struct ServerSticky {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceSticky")]
-pub(crate) struct Sticky {
+pub struct Sticky {
     /// A cookie names the service. Default: none, nothing is sticky.
-    pub(crate) cookie: Option<Cookie>,
+    pub cookie: Option<Cookie>,
 }
 
 /// `sticky.learn`: binds the value of one key to the server that got its first request, on all peers. Our own.
@@ -156,20 +156,20 @@ pub(crate) struct Sticky {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceStickyLearn")]
-pub(crate) struct Learn {
+pub struct Learn {
     /// Name of a request header. Our own.
-    pub(crate) header: String,
+    pub header: String,
     /// Name of a query parameter. Our own.
-    pub(crate) query: String,
+    pub query: String,
     /// Name of a cookie, such as one that the servers set: the session then belongs to the server that set it.
     /// Our own.
-    pub(crate) cookie: String,
+    pub cookie: String,
     /// The client's address. Default: false. Our own.
     #[serde(rename = "clientIP")]
-    pub(crate) client_ip: bool,
+    pub client_ip: bool,
     /// How long a session is kept after its last request, at least; 1 s or more. Default: 1 h. Our own.
     #[default(Duration::from_secs(3600))]
-    pub(crate) ttl: Duration,
+    pub ttl: Duration,
     /// Most sessions of the service, 1 to 1,000,000; above it those that were not used for longest are dropped.
     /// Default: 100,000. Our own.
     #[default(100_000)]
@@ -181,33 +181,33 @@ pub(crate) struct Learn {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceStickyCookie")]
-pub(crate) struct Cookie {
+pub struct Cookie {
     /// Characters that a name must not have become `_`. Default: `_` and five hex digits that depend on the service.
-    pub(crate) name: String,
+    pub name: String,
     /// Attribute `Secure`. Default: false.
-    pub(crate) secure: bool,
+    pub secure: bool,
     /// Attribute `HttpOnly`. Default: false.
-    pub(crate) http_only: bool,
+    pub http_only: bool,
     /// Attribute `SameSite`: `none`, `lax` or `strict`. Default: no such attribute.
-    pub(crate) same_site: String,
+    pub same_site: String,
     /// Attribute `Max-Age` in seconds; 0: a session cookie; negative: it is deleted at once. Default: 0.
-    pub(crate) max_age: i64,
+    pub max_age: i64,
     /// Attribute `Expires`, so many seconds from now. The provider of ingress-nginx's annotations sets it; there is nothing to set.
     #[schemars(skip)]
-    pub(crate) expires: i64,
+    pub expires: i64,
     /// Attribute `Path`. Default: `/`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some("/".to_owned()))]
-    pub(crate) path: Option<String>,
+    pub path: Option<String>,
     /// Attribute `Domain`. Default: none.
-    pub(crate) domain: String,
+    pub domain: String,
 }
 
 /// `responseForwarding`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ResponseForwarding {
+pub struct ResponseForwarding {
     /// The longest time that a part of a response may be held back. Default: 100 ms.
     ///
     /// Differs: nothing is ever held back, so every value is kept and none changes anything.
@@ -220,38 +220,38 @@ pub(crate) struct ResponseForwarding {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceHealthCheck")]
-pub(crate) struct HealthCheck {
+pub struct HealthCheck {
     /// In place of the server's scheme. Default: the server's.
-    pub(crate) scheme: String,
+    pub scheme: String,
     /// `http` or `grpc` (`grpc.health.v1`, in the clear unless `scheme` is `https`); others count as `http`.
     /// Default: `http`.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[default("http".to_owned())]
-    pub(crate) mode: String,
+    pub mode: String,
     /// Path and query, resolved against the server's URL (RFC 3986, section 5). Default: empty, the URL itself.
-    pub(crate) path: String,
+    pub path: String,
     /// Default: `GET`.
-    pub(crate) method: String,
+    pub method: String,
     /// The only status that counts as healthy; 0: 200 to 399. Default: 0.
-    pub(crate) status: i64,
+    pub status: i64,
     /// In place of the server's port. Default: 0, the server's.
-    pub(crate) port: i64,
+    pub port: i64,
     /// Time between two probes. Zero and less: the default. Default: 30 s.
     #[default(Duration::from_secs(30))]
-    pub(crate) interval: Duration,
+    pub interval: Duration,
     /// Time between two probes of a server that is down. Default: `interval`.
-    pub(crate) unhealthy_interval: Option<Duration>,
+    pub unhealthy_interval: Option<Duration>,
     /// Time limit of a probe. Zero and less: the default. Default: 5 s.
     #[default(Duration::from_secs(5))]
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
     /// `Host` of probes. Default: the server's.
-    pub(crate) hostname: String,
+    pub hostname: String,
     /// Follows redirects; false judges the redirect itself. Default: true.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(true))]
     pub(crate) follow_redirects: Option<bool>,
     /// More headers of probes. Default: none.
-    pub(crate) headers: BTreeMap<String, String>,
+    pub headers: BTreeMap<String, String>,
 }
 
 impl HealthCheck {
@@ -273,7 +273,7 @@ impl HealthCheck {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServicePassiveHealthCheck")]
-pub(crate) struct PassiveHealthCheck {
+pub struct PassiveHealthCheck {
     /// Failures count for so long, and a server that failed too often is left out for so long. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) failure_window: Duration,
@@ -287,20 +287,20 @@ pub(crate) struct PassiveHealthCheck {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceStatusPropagation")]
-pub(crate) struct Propagation {}
+pub struct Propagation {}
 
 /// `weighted`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceWeighted")]
-pub(crate) struct Weighted {
+pub struct Weighted {
     /// The services.
-    pub(crate) services: Vec<Child>,
+    pub services: Vec<Child>,
     /// Keeps a client on its service. Default: none.
-    pub(crate) sticky: Option<Sticky>,
+    pub sticky: Option<Sticky>,
     /// Leaves out services that are down. Default: none.
-    pub(crate) health_check: Option<Propagation>,
+    pub health_check: Option<Propagation>,
 }
 
 /// `highestRandomWeight`.
@@ -308,11 +308,11 @@ pub(crate) struct Weighted {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceHighestRandomWeight")]
-pub(crate) struct HighestRandomWeight {
+pub struct HighestRandomWeight {
     /// The services.
-    pub(crate) services: Vec<Child>,
+    pub services: Vec<Child>,
     /// Leaves out services that are down. Default: none.
-    pub(crate) health_check: Option<Propagation>,
+    pub health_check: Option<Propagation>,
 }
 
 /// A service in `weighted` or `highestRandomWeight`.
@@ -320,13 +320,13 @@ pub(crate) struct HighestRandomWeight {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceChild")]
-pub(crate) struct Child {
+pub struct Child {
     /// Its name; without `@provider` it is one of the same provider.
-    pub(crate) name: String,
+    pub name: String,
     /// Share of the requests; 0 and less: not used. Default: 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(1))]
-    pub(crate) weight: Option<i64>,
+    pub weight: Option<i64>,
 }
 
 /// `mirroring`.
@@ -334,21 +334,21 @@ pub(crate) struct Child {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceMirroring")]
-pub(crate) struct Mirroring {
+pub struct Mirroring {
     /// The service that answers.
-    pub(crate) service: String,
+    pub service: String,
     /// Mirrors get the body too. Default: true.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(true))]
-    pub(crate) mirror_body: Option<bool>,
+    pub mirror_body: Option<bool>,
     /// Bytes; a request with a larger body is not mirrored. −1: no limit but our own of 32 MiB. Default: −1.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(-1))]
-    pub(crate) max_body_size: Option<i64>,
+    pub max_body_size: Option<i64>,
     /// The services that get copies.
-    pub(crate) mirrors: Vec<Mirror>,
+    pub mirrors: Vec<Mirror>,
     /// Reports whether `service` is up. Default: none.
-    pub(crate) health_check: Option<Propagation>,
+    pub health_check: Option<Propagation>,
 }
 
 /// A service that gets copies.
@@ -356,14 +356,14 @@ pub(crate) struct Mirroring {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceMirror")]
-pub(crate) struct Mirror {
+pub struct Mirror {
     /// Its name; without `@provider` it is one of the same provider.
-    pub(crate) name: String,
+    pub name: String,
     /// Percent of the requests, 0 to 100. Default: 0.
-    pub(crate) percent: i64,
+    pub percent: i64,
     /// Of so many requests `percent` are mirrored, where that is not 100. Providers say so; there is nothing to set.
     #[schemars(skip)]
-    pub(crate) of: Option<i64>,
+    pub of: Option<i64>,
 }
 
 /// `failover`.
@@ -371,15 +371,15 @@ pub(crate) struct Mirror {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceFailover")]
-pub(crate) struct Failover {
+pub struct Failover {
     /// The service that is used while it is up.
-    pub(crate) service: String,
+    pub service: String,
     /// The service that is used otherwise.
-    pub(crate) fallback: String,
+    pub fallback: String,
     /// Reports whether one of the two is up. Default: none.
-    pub(crate) health_check: Option<Propagation>,
+    pub health_check: Option<Propagation>,
     /// Answers of `service` that count as failures. Default: none.
-    pub(crate) errors: Option<FailoverErrors>,
+    pub errors: Option<FailoverErrors>,
 }
 
 /// `failover.errors`.
@@ -387,14 +387,14 @@ pub(crate) struct Failover {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceFailoverErrors")]
-pub(crate) struct FailoverErrors {
+pub struct FailoverErrors {
     /// Status codes (`503`) and ranges (`500-504`).
-    pub(crate) status: Vec<String>,
+    pub status: Vec<String>,
     /// Bytes of a request body that are kept for the second try; a larger one is answered 413. −1: no limit. A body
     /// over 32 MiB gets no second try. Default: −1.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(-1))]
-    pub(crate) max_request_body_bytes: Option<i64>,
+    pub max_request_body_bytes: Option<i64>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for this signature")]

@@ -14,7 +14,7 @@ use super::health::Checked;
 /// What a server may be given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum State {
+pub enum State {
     /// Everything, while it is healthy.
     #[default]
     Ready,
@@ -25,9 +25,9 @@ pub(crate) enum State {
 }
 
 impl State {
-    pub(crate) const ALL: [Self; 3] = [Self::Ready, Self::Drain, Self::Down];
+    pub const ALL: [Self; 3] = [Self::Ready, Self::Drain, Self::Down];
 
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Ready => "ready",
             Self::Drain => "drain",
@@ -36,17 +36,17 @@ impl State {
     }
 
     /// The state of that name.
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|state| state.as_str() == name)
     }
 }
 
 /// The state of one server, read by each request. A new one is ready.
 #[derive(Debug, Default)]
-pub(crate) struct Ruling(AtomicU8);
+pub struct Ruling(AtomicU8);
 
 impl Ruling {
-    pub(crate) fn state(&self) -> State {
+    pub fn state(&self) -> State {
         match self.0.load(Relaxed) {
             0 => State::Ready,
             1 => State::Drain,
@@ -54,12 +54,12 @@ impl Ruling {
         }
     }
 
-    pub(crate) fn set(&self, state: State) {
+    pub fn set(&self, state: State) {
         self.0.store(state as u8, Relaxed);
     }
 
     /// True if sessions may begin on the server.
-    pub(crate) fn takes_new(&self) -> bool {
+    pub fn takes_new(&self) -> bool {
         self.0.load(Relaxed) == State::Ready as u8
     }
 
@@ -71,20 +71,20 @@ impl Ruling {
 
 /// How a server is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ServerStatus {
+pub struct ServerStatus {
     /// URL or address, as configured.
-    pub(crate) server: Arc<str>,
+    pub server: Arc<str>,
     /// What health checks say.
-    pub(crate) healthy: bool,
+    pub healthy: bool,
     /// What an operator says.
-    pub(crate) state: State,
+    pub state: State,
     /// What the last probe found, where there was one.
-    pub(crate) checked: Option<Checked>,
+    pub checked: Option<Checked>,
 }
 
 impl ServerStatus {
     /// True if it gets requests at all.
-    pub(crate) fn up(&self) -> bool {
+    pub fn up(&self) -> bool {
         self.healthy && self.state != State::Down
     }
 }

@@ -8,6 +8,8 @@
 use std::collections::HashMap;
 
 use ::http::{HeaderMap, HeaderValue, header};
+use pontoon_base::clock;
+use pontoon_http::date_text;
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
 use tracing::warn;
@@ -15,11 +17,9 @@ use tracing::warn;
 use super::BuildError;
 use super::balancer::{FNV_START, fnv1a};
 use super::options::Cookie;
-use crate::base::clock;
-use crate::http::date_text;
 
 /// Finds the target that a request's cookie names, and makes cookies.
-pub(crate) struct Sticky {
+pub struct Sticky {
     name: String,
     /// Every value that names a target, old ones too.
     targets: HashMap<Box<str>, Target>,
@@ -31,15 +31,15 @@ pub(crate) struct Sticky {
 
 /// What a cookie names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Target {
-    pub(crate) index: usize,
+pub struct Target {
+    pub index: usize,
     /// False for a value that older versions made: it is followed, and replaced.
-    pub(crate) current: bool,
+    pub current: bool,
 }
 
 impl Sticky {
     /// `targets` are URLs of servers or names of services, in the balancer's order; `service` is the qualified name.
-    pub(crate) fn new<'a>(
+    pub fn new<'a>(
         options: &Cookie,
         service: &str,
         targets: impl Iterator<Item = &'a str>,
@@ -67,7 +67,7 @@ impl Sticky {
     }
 
     /// The target that the request's cookie names. Allocates nothing.
-    pub(crate) fn find(&self, headers: &HeaderMap) -> Option<Target> {
+    pub fn find(&self, headers: &HeaderMap) -> Option<Target> {
         headers
             .get_all(header::COOKIE)
             .iter()
@@ -79,7 +79,7 @@ impl Sticky {
     }
 
     /// The cookie that names target `index`.
-    pub(crate) fn cookie(&self, index: usize) -> Option<HeaderValue> {
+    pub fn cookie(&self, index: usize) -> Option<HeaderValue> {
         let cookie = self.cookies.get(index)?;
         let Some(seconds) = self.expires else { return Some(cookie.clone()) };
         let end = date_text(clock::now().as_secs().saturating_add(seconds));
@@ -107,7 +107,7 @@ impl Sticky {
 
 /// The name in force of a cookie that is to have the name `wanted`; without one, Traefik makes it from that of the
 /// service.
-pub(crate) fn cookie_name(wanted: &str, service: &str) -> String {
+pub fn cookie_name(wanted: &str, service: &str) -> String {
     match wanted {
         "" => format!("_{}", hex(&Sha1::digest(format!("_TRAEFIK_BACKEND_{service}")), 5)),
         name => token(name),
@@ -159,7 +159,7 @@ fn attributes(options: &Cookie, service: &str) -> String {
 
 /// The first `digits` hex digits of `bytes`.
 fn hex(bytes: &[u8], digits: usize) -> String {
-    let mut text = crate::base::hex::lower(bytes.get(..digits.div_ceil(2)).unwrap_or(bytes));
+    let mut text = pontoon_base::hex::lower(bytes.get(..digits.div_ceil(2)).unwrap_or(bytes));
     text.truncate(digits);
     text
 }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
+use pontoon_http::{Body, Connection, Exchange, Handler, ProxyError, Request, Response};
+use pontoon_replica::sessions::Sessions;
+use pontoon_upstream as upstream;
 use tokio::time::Instant;
 
 use super::{BuildError, Lookup, Service};
-use crate::http::{Body, Connection, Exchange, Handler, ProxyError, Request, Response};
-use crate::replica::sessions::Sessions;
-use crate::upstream;
 
 pub(super) fn transport() -> Arc<upstream::Transport> {
     upstream::Transport::build(&upstream::Options::default()).unwrap()

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderValue, header};
 use async_trait::async_trait;
+use pontoon_http::{Handler, ProxyError, Request, Response};
 
 use super::balancer::{Balancer, Member, Phases, Wrr};
 use super::sticky::Sticky;
 use super::{BuildError, Lookup, Service, child, options};
-use crate::http::{Handler, ProxyError, Request, Response};
 
 pub(crate) struct Weighted {
     children: Box<[Part]>,

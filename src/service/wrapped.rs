@@ -4,13 +4,13 @@ use std::any::Any;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_http::{Handler, ProxyError, Request, Response, SharedHandler};
 
 use super::health::Checker;
 use super::{ServerStatus, Service, State};
-use crate::http::{Handler, ProxyError, Request, Response, SharedHandler};
 
 /// An internal endpoint as a service.
-pub(crate) struct Endpoint(pub(crate) SharedHandler);
+pub struct Endpoint(pub SharedHandler);
 
 #[async_trait]
 impl Handler for Endpoint {
@@ -34,10 +34,10 @@ impl Service for Endpoint {
 }
 
 /// A service behind something that its requests pass first: middlewares of its own.
-pub(crate) struct Behind<H> {
+pub struct Behind<H> {
     /// Ends at `service`.
-    pub(crate) handler: H,
-    pub(crate) service: Arc<dyn Service>,
+    pub handler: H,
+    pub service: Arc<dyn Service>,
 }
 
 #[async_trait]

@@ -3,9 +3,10 @@
 //! Traefik v3: install configuration, flags: a switch or an object takes no value without `=`; what is no flag ends the
 //! flags. Differs: a flag below a name, such as `--entryPoints.NAME.address`, needs `=`; Traefik takes it for `true`.
 
+use pontoon_config::decode::{self, Root};
+use pontoon_config::node::flags;
+
 use super::{LoadError, Startup};
-use crate::config::decode::{self, Root};
-use crate::config::node::flags;
 
 /// Keys below which names stand.
 const NAMED: [&str; 4] = [

@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
+use pontoon_config::decode::empty::may_be_empty;
+use pontoon_config::decode::{self, Error, Root};
+use pontoon_config::node::{Document, Entry, Node, Value};
+use pontoon_dynamic::Configuration;
+use pontoon_observe::options::OtlpGrpc;
 use serde::de::DeserializeOwned;
 
 use super::{Cluster, PRECEDENCE, Providers, Startup};
-use crate::config::decode::empty::may_be_empty;
-use crate::config::decode::{self, Error, Root};
-use crate::config::node::{Document, Entry, Node, Value};
-use crate::dynamic::Configuration;
-use crate::observe::options::OtlpGrpc;
 
 /// Options that Traefik has removed: a start with one is refused.
 const REMOVED: [(&str, &str); 23] = [
@@ -81,7 +81,7 @@ pub(super) fn deprecated(document: &Document) -> Vec<String> {
 /// Errors for the keys at the root that neither startup nor dynamic configuration has, and for a second document. A file
 /// may hold both configurations, so that neither refuses what it does not know. Keys that begin with `x-` are for
 /// anchors, as in compose files.
-pub(crate) fn unknown(document: &Document) -> Vec<Error> {
+pub fn unknown(document: &Document) -> Vec<Error> {
     let entries = document.root.entries().unwrap_or_default().iter();
     let found = entries.filter(|entry| !entry.key.starts_with("x-")).filter_map(|entry| {
         let dynamic = foreign::<Configuration>(document, entry)?;

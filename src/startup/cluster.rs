@@ -3,62 +3,61 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use pontoon_config::value::{Duration, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::config::value::{Duration, Secret};
 
 /// `cluster`. Absent: one peer alone, nothing on disk. With `dataDir` and nobody else: one peer that keeps what is written
 /// through its API, and that others may join later.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Cluster {
+pub struct Cluster {
     /// Unique name of this peer. Default: the host name.
-    pub(crate) name: String,
+    pub name: String,
     /// Where this peer listens for the others (gRPC over mutual TLS), `IP:port` or `:port`. Default: at `advertise`, or on
     /// its port of all addresses where `advertise` is a name or no address of this machine.
-    pub(crate) address: String,
+    pub address: String,
     /// How the others reach it, `host:port`. Default: what `initialPeers` says of its name, else `address`.
-    pub(crate) advertise: String,
+    pub advertise: String,
     /// Folder of the store and of this peer's identity; created with mode 0700. Required.
-    pub(crate) data_dir: String,
+    pub data_dir: String,
     /// The cluster's secret. One of `secret` and `secretFile` is required. Default of a peer alone: it makes one, in the file
     /// `secret` of `dataDir`.
-    pub(crate) secret: Secret,
+    pub secret: Secret,
     /// File with the secret; the first line is used, further ones are still accepted. Read at start only.
-    pub(crate) secret_file: String,
+    pub secret_file: String,
     /// How a new cluster forms, once all of these peers are there: address by name, the same everywhere. A peer that
     /// starts without data while the others have a cluster is added to that.
-    pub(crate) initial_peers: BTreeMap<String, String>,
+    pub initial_peers: BTreeMap<String, String>,
     /// Addresses of peers of a running cluster, any of which adds this one. Where it is set, no new cluster is formed with
     /// `initialPeers`. Default: none.
-    pub(crate) join: Vec<String>,
+    pub join: Vec<String>,
     /// On Kubernetes: the `StatefulSet` that this peer is a pod of, `NAMESPACE/NAME`, where `name` is the pod's. Pods beyond
     /// `initialPeers` join those, and one that the set has no place for any more leaves the cluster when it ends. Needs the
     /// right to `get` the set. Default: none.
-    pub(crate) stateful_set: String,
+    pub stateful_set: String,
     /// Time between two signs of life of the leader. Default: 100 ms.
     #[default(Duration::from_millis(100))]
-    pub(crate) heartbeat_interval: Duration,
+    pub heartbeat_interval: Duration,
     /// A follower waits between this and twice this before it stands for election. Default: 500 ms.
     #[default(Duration::from_millis(500))]
-    pub(crate) election_timeout: Duration,
+    pub election_timeout: Duration,
     /// Longest wait of a write. Default: 5 s.
     #[default(Duration::from_secs(5))]
-    pub(crate) request_timeout: Duration,
+    pub request_timeout: Duration,
     /// Log entries between two state snapshots. Default: 10000.
     #[default(10_000)]
-    pub(crate) snapshot_threshold: u64,
+    pub snapshot_threshold: u64,
     /// Time between two exchanges of counters and sessions. Default: 50 ms.
     #[default(Duration::from_millis(50))]
-    pub(crate) sync_interval: Duration,
+    pub sync_interval: Duration,
 }
 
 impl Cluster {
     /// Nothing is said of other peers: this one needs no port for them.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub fn is_alone(&self) -> bool {
         let texts = [&self.address, &self.advertise, &self.stateful_set, &self.secret_file];
         texts.iter().all(|text| text.is_empty())
             && self.secret.is_empty()
@@ -67,18 +66,18 @@ impl Cluster {
     }
 
     /// The file with the secret that a peer alone makes for itself. It stays that of the cluster which grows from it.
-    pub(crate) fn own_secret(&self) -> PathBuf {
+    pub fn own_secret(&self) -> PathBuf {
         Path::new(&self.data_dir).join("secret")
     }
 
     /// Where the others reach the peer of this name: `host:port`, or what was given in its place.
-    pub(crate) fn advertised(&self, name: &str) -> &str {
+    pub fn advertised(&self, name: &str) -> &str {
         let given = Some(&self.advertise).filter(|it| !it.is_empty());
         given.or_else(|| self.initial_peers.get(name)).unwrap_or(&self.address)
     }
 
     /// Whether others can reach a peer there.
-    pub(crate) fn is_reachable(advertised: &str) -> bool {
+    pub fn is_reachable(advertised: &str) -> bool {
         let host = advertised.rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']));
         !matches!(host, None | Some("" | "0.0.0.0" | "::" | "*"))
     }

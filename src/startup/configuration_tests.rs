@@ -5,16 +5,16 @@ mod schema;
 
 use std::path::{Path, PathBuf};
 
+use pontoon_config::decode::Root;
+use pontoon_config::node::{Document, Format};
+use pontoon_dynamic::Configuration;
 use proptest::prelude::*;
 
 use super::{Inputs, Startup};
-use crate::config::decode::Root;
-use crate::config::node::{Document, Format};
-use crate::dynamic::Configuration;
-use crate::startup;
+use crate as startup;
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
 }
 
 fn read(path: &Path) -> String {
@@ -159,10 +159,10 @@ fn merging_keeps_what_is_there_and_names_what_is_not_taken() {
 #[test]
 fn a_whole_file_decodes_alike_by_serde_and_object_by_object() {
     let document = Document::parse("d.yml", DYNAMIC, Format::Yaml).unwrap();
-    let whole: Configuration = crate::config::decode::document(&document, Root::Strict).unwrap();
+    let whole: Configuration = pontoon_config::decode::document(&document, Root::Strict).unwrap();
     assert_eq!(whole, dynamic(DYNAMIC));
     let json = serde_json::to_vec(&whole).unwrap();
-    assert_eq!(crate::config::decode::json::<Configuration>(&json).unwrap(), whole);
+    assert_eq!(pontoon_config::decode::json::<Configuration>(&json).unwrap(), whole);
 }
 
 proptest! {

@@ -1,25 +1,25 @@
 //! All flags of the startup configuration, as its types describe them: for the manual page and for completion.
 
+use pontoon_config::decode::empty::may_be_empty;
 use serde_json::Value;
 
 use super::Startup;
-use crate::config::decode::empty::may_be_empty;
 
 /// Stands in a flag where users choose a name.
-pub(crate) const NAME: &str = "NAME";
+pub const NAME: &str = "NAME";
 
 /// One option.
-pub(crate) struct Flag {
+pub struct Flag {
     /// Without dashes: `entryPoints.NAME.address`.
-    pub(crate) path: String,
+    pub path: String,
     /// It needs no value.
-    pub(crate) is_switch: bool,
+    pub is_switch: bool,
     /// In one line.
-    pub(crate) description: String,
+    pub description: String,
 }
 
 /// All flags, in the order of the options.
-pub(crate) fn all() -> Vec<Flag> {
+pub fn all() -> Vec<Flag> {
     let root = schemars::schema_for!(Startup).to_value();
     let description = "The file with the startup configuration. Other flags are ignored beside it.";
     let file = Flag {
@@ -73,9 +73,10 @@ fn collect(root: &Value, schema: &Value, path: &str, description: &str, flags: &
 
 #[cfg(test)]
 mod tests {
+    use pontoon_config::decode::{Root, document};
+    use pontoon_config::node::flags;
+
     use super::*;
-    use crate::config::decode::{Root, document};
-    use crate::config::node::flags;
 
     #[test]
     fn the_decoder_takes_each_flag() {

@@ -8,44 +8,45 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use pontoon_config::decode::{self, Error, Root};
+use pontoon_config::node::{Document, Format, Value, environment, flags};
+
 use super::arguments::{Joined, join};
 use super::{Startup, check, unsupported};
-use crate::config::decode::{self, Error, Root};
-use crate::config::node::{Document, Format, Value, environment, flags};
 
 /// What a configuration can be read from.
-pub(crate) struct Inputs<'a> {
+pub struct Inputs<'a> {
     /// Without the name of the program and without a command.
-    pub(crate) arguments: &'a [String],
-    pub(crate) environment: &'a [(String, String)],
+    pub arguments: &'a [String],
+    pub environment: &'a [(String, String)],
     /// Reads a file; bounded by the caller.
-    pub(crate) read: &'a dyn Fn(&Path) -> io::Result<String>,
+    pub read: &'a dyn Fn(&Path) -> io::Result<String>,
 }
 
 /// A startup configuration, complete and checked.
 #[derive(Debug)]
-pub(crate) struct Loaded {
-    pub(crate) startup: Startup,
+pub struct Loaded {
+    pub startup: Startup,
     /// To be logged once logs are, as `deprecated` and `warnings`.
-    pub(crate) origin: Origin,
+    pub origin: Origin,
     /// What still works and should go.
-    pub(crate) deprecated: Vec<String>,
+    pub deprecated: Vec<String>,
     /// What has no effect as it is written.
-    pub(crate) warnings: Vec<Error>,
+    pub warnings: Vec<Error>,
     /// Routes and the like, which nobody reads from here.
-    pub(crate) unserved: Vec<Error>,
+    pub unserved: Vec<Error>,
 }
 
 impl Loaded {
     /// The warnings as people read them.
-    pub(crate) fn warning_lines(&self) -> Vec<String> {
+    pub fn warning_lines(&self) -> Vec<String> {
         self.warnings.iter().map(ToString::to_string).collect()
     }
 }
 
 /// What a configuration was read from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub enum Origin {
     File(PathBuf),
     Flags,
     Environment,
@@ -66,7 +67,7 @@ impl fmt::Display for Origin {
 
 /// Why there is no startup configuration.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LoadError {
+pub enum LoadError {
     #[error("cannot read the configuration file {}: {source}", path.display())]
     Read {
         path: PathBuf,
@@ -94,7 +95,7 @@ fn lines(errors: &[Error]) -> String {
 }
 
 /// Loads the startup configuration.
-pub(crate) fn load(inputs: &Inputs<'_>) -> Result<Loaded, LoadError> {
+pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, LoadError> {
     let Joined { flags: arguments, ignored } = join(inputs.arguments)?;
     let mut flags = flags(&arguments)?.handmade();
     let named = take_config_file(&mut flags);
@@ -121,7 +122,7 @@ pub(crate) fn load(inputs: &Inputs<'_>) -> Result<Loaded, LoadError> {
 }
 
 /// Loads the startup configuration of a file that is parsed already.
-pub(crate) fn load_document(inputs: &Inputs<'_>, document: &Document) -> Result<Loaded, LoadError> {
+pub fn load_document(inputs: &Inputs<'_>, document: &Document) -> Result<Loaded, LoadError> {
     finish(inputs, document, Root::Shared, Origin::File(document.source.name.clone().into()))
 }
 
@@ -222,7 +223,7 @@ fn find_file(
 }
 
 /// Where a file is looked for, in this order.
-pub(crate) fn folders(environment: &[(String, String)]) -> Vec<PathBuf> {
+pub fn folders(environment: &[(String, String)]) -> Vec<PathBuf> {
     let variable = |name: &str| {
         let (_, value) = environment.iter().find(|(n, value)| n == name && !value.is_empty())?;
         Some(PathBuf::from(value))

@@ -35,12 +35,12 @@ const WITHOUT_EFFECT: &[Entry] = &[
 
 /// All that may be built one day, with `NAME` for names.
 #[cfg(test)]
-pub(crate) fn all() -> Vec<String> {
+pub fn all() -> Vec<String> {
     NOT_BUILT.iter().map(|(key, _)| (*key).to_owned()).collect()
 }
 
 /// The keys that are set and not built.
-pub(crate) fn not_built(startup: &Startup) -> Vec<String> {
+pub fn not_built(startup: &Startup) -> Vec<String> {
     let set = NOT_BUILT.iter().chain(WITHOUT_EFFECT).filter(|(_, is_set)| is_set(startup));
     set.map(|(key, _)| (*key).to_owned()).collect()
 }

@@ -4,18 +4,16 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::value::Duration;
+use pontoon_provider::file::options::File;
+use pontoon_provider::{
+    consul_catalog, docker, ecs, http, kubernetes_options, kv, nomad, rest, swarm,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::config::value::Duration;
-
-use crate::provider::file::options::File;
-use crate::provider::{
-    consul_catalog, docker, ecs, http, kubernetes_options, kv, nomad, rest, swarm,
-};
-
 /// Providers by precedence, first wins.
-pub(crate) const PRECEDENCE: [&str; 17] = [
+pub const PRECEDENCE: [&str; 17] = [
     "kubernetesgateway",
     "kubernetescrd",
     "kubernetes",
@@ -42,25 +40,24 @@ macro_rules! providers {
         /// `providers`: one that is present is used.
         #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
         #[serde(rename_all = "camelCase", default)]
-        #[expect(clippy::struct_field_names, reason = "Traefik's names")]
-        pub(crate) struct Providers {
+        pub struct Providers {
             /// Least time between two updates of one provider. Default: 2 s.
-            pub(crate) providers_throttle_duration: Duration,
+            pub providers_throttle_duration: Duration,
             /// Names of providers; of equal rules that of the first wins. Default: from kubernetesgateway to rest.
-            pub(crate) precedence: Vec<String>,
+            pub precedence: Vec<String>,
             $(
                 $(#[$about])*
                 #[serde(skip_serializing_if = "Option::is_none")]
-                pub(crate) $field: Option<$options>,
+                pub $field: Option<$options>,
             )*
             /// Providers of plugins, with their own options.
             #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-            pub(crate) plugin: BTreeMap<String, serde_json::Value>,
+            pub plugin: BTreeMap<String, serde_json::Value>,
         }
 
         impl Providers {
             /// Those that are configured and built, as Traefik's overview names them.
-            pub(crate) fn names(&self) -> Vec<&'static str> {
+            pub fn names(&self) -> Vec<&'static str> {
                 let all = [$(($name, $(cfg!(feature = $feature) &&)? self.$field.is_some())),*];
                 all.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
             }

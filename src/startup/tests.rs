@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use pontoon_config::value::Duration;
 use proptest::prelude::*;
 
 use super::load::LoadError;
 use super::load::Origin;
 use super::*;
-use crate::config::value::Duration;
 
 /// Loads from files, flags and variables that exist in memory only.
 fn loaded(
@@ -548,13 +548,13 @@ proptest! {
         );
         let startup = yaml(&text).unwrap().startup;
         let json = serde_json::to_vec(&startup).unwrap();
-        prop_assert_eq!(crate::config::decode::json::<Startup>(&json).unwrap(), startup);
+        prop_assert_eq!(pontoon_config::decode::json::<Startup>(&json).unwrap(), startup);
     }
 }
 
 #[test]
 fn the_flags_of_the_kubernetes_manifest_are_understood() {
-    let manifest = include_str!("../../../deploy/kubernetes/pontoon.yaml");
+    let manifest = include_str!("../../deploy/kubernetes/pontoon.yaml");
     let flags = manifest.lines().filter_map(|line| line.trim().strip_prefix("- --"));
     let flags: Vec<String> =
         flags.map(|flag| format!("--{}", flag.replace("$(POD_NAME)", "pontoon-1"))).collect();

@@ -1,7 +1,7 @@
 //! Options of Traefik that are not known here: a file with one starts all the same, and each is named.
 
-use crate::config::decode::Error;
-use crate::config::node::{Document, Kind, Node, Scalar, Value};
+use pontoon_config::decode::Error;
+use pontoon_config::node::{Document, Kind, Node, Scalar, Value};
 
 /// Keys by their way from the root; `*` is any name.
 const KEYS: &[&str] = &[

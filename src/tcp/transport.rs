@@ -3,17 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_config::value;
+use pontoon_upstream::{self as upstream, Identity, StreamTransport};
+
 use super::options::{ServersTransport, TransportTls};
 use super::proxy_protocol::Version;
-use crate::config::value;
-use crate::upstream::{self, Identity, StreamTransport};
 
 /// Go's time between two probes where 0 is configured.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// Why a transport cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("unknown proxyProtocol version: {0}")]
     Version(i64),
     #[error("{0}")]
@@ -21,7 +22,7 @@ pub(crate) enum Error {
 }
 
 /// A transport, built.
-pub(crate) struct Transport {
+pub struct Transport {
     pub(super) stream: Arc<StreamTransport>,
     /// See [`Cut`].
     pub(super) cut: Cut,
@@ -39,7 +40,7 @@ pub(super) fn cut(delay: value::Duration) -> Cut {
 
 impl Transport {
     /// `identity` is ours, where the options ask for SPIFFE.
-    pub(crate) fn build(
+    pub fn build(
         options: &ServersTransport,
         identity: Option<&Identity>,
     ) -> Result<Arc<Self>, Error> {

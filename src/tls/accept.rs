@@ -17,7 +17,7 @@ use super::tables::{Choice, Tables};
 
 /// Why there is no TLS connection. The client has its alert by then, or a closed connection.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AcceptError {
+pub enum AcceptError {
     #[error("reading the client hello: {0}")]
     Hello(#[source] io::Error),
     #[error("the TLS options of server name `{0}` cannot be used")]
@@ -37,31 +37,31 @@ pub(crate) enum AcceptError {
 const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 
 /// A connection after its handshake.
-pub(crate) struct Accepted<IO> {
-    pub(crate) stream: TlsStream<IO>,
-    pub(crate) session: Session,
+pub struct Accepted<IO> {
+    pub stream: TlsStream<IO>,
+    pub session: Session,
     /// The client and we have agreed on HTTP/2.
-    pub(crate) http2: bool,
+    pub http2: bool,
 }
 
 /// What a handshake settled.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub struct Session {
     /// `1.2`, `1.3`
-    pub(crate) version: &'static str,
+    pub version: &'static str,
     /// The IANA name.
-    pub(crate) cipher: &'static str,
+    pub cipher: &'static str,
     /// In lower case.
-    pub(crate) server_name: Option<Arc<str>>,
+    pub server_name: Option<Arc<str>>,
     /// Qualified name of the TLS options.
-    pub(crate) options: Arc<str>,
+    pub options: Arc<str>,
     /// Leaf first.
-    pub(crate) peer_certificates: Vec<CertificateDer<'static>>,
+    pub peer_certificates: Vec<CertificateDer<'static>>,
 }
 
 /// Shakes hands on `io`. Takes as long as the client does: the caller sets the time limit. Authorities that look for a
 /// name among `proofs` get their answer.
-pub(crate) async fn accept<IO>(
+pub async fn accept<IO>(
     io: IO,
     tables: &Tables,
     proofs: Option<&Proofs>,
@@ -102,7 +102,7 @@ where
 }
 
 /// Shakes hands on `io` with options that are settled already.
-pub(crate) async fn accept_as<IO>(
+pub async fn accept_as<IO>(
     io: IO,
     acceptance: &Acceptance,
     local: IpAddr,
@@ -171,8 +171,8 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     use super::*;
-    use crate::tls::proof::ACME_PROTOCOL;
-    use crate::tls::{Acceptance, Certificates, Pair, Resumption, build};
+    use crate::proof::ACME_PROTOCOL;
+    use crate::{Acceptance, Certificates, Pair, Resumption, build};
 
     /// Tables where `other.test` has options that do not work, and what trusts their certificate.
     fn tables() -> (Tables, RootCertStore) {
@@ -186,7 +186,7 @@ mod tests {
         };
         let certificates = Certificates::new(&[pair("127.0.0.1")], pair("good.test"));
         let certificates = Arc::new(certificates);
-        let options = crate::tls::options::Options::default();
+        let options = crate::options::Options::default();
         let resumption = Resumption::new("default", &options);
         let config = Some(build(&options, certificates.clone(), &resumption).unwrap());
         let good =
@@ -213,7 +213,7 @@ mod tests {
         let connect = TlsConnector::from(Arc::new(config)).connect(name, client);
         let proofs = Proofs::default();
         let digest = [7; 32];
-        let proof = crate::tls::proof::proof("proved.test", &digest).unwrap();
+        let proof = crate::proof::proof("proved.test", &digest).unwrap();
         proofs.replace([("proved.test".to_owned(), proof)].into());
         let accept = accept(server, &tables, Some(&proofs), IpAddr::from([127, 0, 0, 1]));
         let (accepted, _connected) = tokio::join!(accept, connect);

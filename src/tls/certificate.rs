@@ -17,7 +17,7 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// Why a certificate cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum CertificateError {
+pub enum CertificateError {
     #[error("no certificate in the PEM text of `certFile`{hint}")]
     NoCertificate { hint: &'static str },
     #[error("no private key in the PEM text of `keyFile`{hint}")]
@@ -30,18 +30,18 @@ pub(crate) enum CertificateError {
 
 /// A certificate chain with its key, and the names that it is for.
 #[derive(Debug)]
-pub(crate) struct Pair {
+pub struct Pair {
     /// DNS names and IP addresses of the leaf in lower case, sorted; its common name if there are none.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     /// What rustls presents. Only its OCSP response is ever exchanged.
     key: ArcSwap<CertifiedKey>,
     /// Unix time in seconds when the leaf ends.
-    pub(crate) not_after: i64,
+    pub not_after: i64,
 }
 
 impl Pair {
     /// Reads a chain and its key from PEM texts.
-    pub(crate) fn from_pem(chain: &str, key: &str) -> Result<Self, CertificateError> {
+    pub fn from_pem(chain: &str, key: &str) -> Result<Self, CertificateError> {
         let chain_der: Vec<CertificateDer<'static>> =
             CertificateDer::pem_slice_iter(chain.as_bytes()).filter_map(Result::ok).collect();
         let leaf =
@@ -63,8 +63,7 @@ impl Pair {
     }
 
     /// A pair with the chain and the key of another, and nothing stapled.
-    #[cfg(test)]
-    pub(crate) fn from_der(
+    pub fn from_der(
         chain: Vec<CertificateDer<'static>>,
         key: Arc<dyn SigningKey>,
     ) -> Result<Self, CertificateError> {
@@ -74,25 +73,25 @@ impl Pair {
     }
 
     /// True if it is for `name`, in lower case, by itself or by a wildcard.
-    pub(crate) fn covers(&self, name: &str) -> bool {
+    pub fn covers(&self, name: &str) -> bool {
         let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
         self.names.iter().any(|own| own == name || Some(own) == wildcard.as_ref())
     }
 
     /// What rustls presents.
-    pub(crate) fn key(&self) -> Arc<CertifiedKey> {
+    pub fn key(&self) -> Arc<CertifiedKey> {
         self.key.load_full()
     }
 
     /// Presents `response` with the chain from the next handshake on; `None`: nothing.
-    pub(crate) fn staple(&self, response: Option<Vec<u8>>) {
+    pub fn staple(&self, response: Option<Vec<u8>>) {
         let key = self.key();
         let (cert, key) = (key.cert.clone(), key.key.clone());
         self.key.store(Arc::new(CertifiedKey { cert, key, ocsp: response }));
     }
 
     /// The leaf's common name; empty where it has none.
-    pub(crate) fn common_name(&self) -> String {
+    pub fn common_name(&self) -> String {
         let Some(leaf) = self.leaf() else { return String::new() };
         let Ok((_, parsed)) = X509Certificate::from_der(&leaf) else { return String::new() };
         let name = parsed.subject().iter_common_name().next();
@@ -100,7 +99,7 @@ impl Pair {
     }
 
     /// The leaf's DNS names as they are written in it, sorted.
-    pub(crate) fn dns_names(&self) -> Vec<String> {
+    pub fn dns_names(&self) -> Vec<String> {
         let Some(leaf) = self.leaf() else { return Vec::new() };
         let Ok((_, parsed)) = X509Certificate::from_der(&leaf) else { return Vec::new() };
         let Ok(Some(alternative)) = parsed.subject_alternative_name() else { return Vec::new() };
@@ -114,14 +113,14 @@ impl Pair {
     }
 
     /// The leaf's serial number in decimal.
-    pub(crate) fn serial(&self) -> String {
+    pub fn serial(&self) -> String {
         let Some(leaf) = self.leaf() else { return String::new() };
         let parsed = X509Certificate::from_der(&leaf).ok();
         parsed.map(|(_, parsed)| parsed.serial.to_string()).unwrap_or_default()
     }
 
     /// The leaf.
-    pub(crate) fn leaf(&self) -> Option<CertificateDer<'static>> {
+    pub fn leaf(&self) -> Option<CertificateDer<'static>> {
         self.key.load().cert.first().cloned()
     }
 }
@@ -145,7 +144,7 @@ fn is_of(leaf: &CertificateDer<'_>, key: &dyn SigningKey) -> bool {
 }
 
 /// DNS names and IP addresses of a certificate, as in [`Pair::names`].
-pub(crate) fn names_of(leaf: &CertificateDer<'_>) -> Option<Vec<String>> {
+pub fn names_of(leaf: &CertificateDer<'_>) -> Option<Vec<String>> {
     describe(leaf).ok().map(|(names, _)| names)
 }
 
@@ -181,7 +180,7 @@ fn ip_text(bytes: &[u8]) -> Option<String> {
 }
 
 /// The one crypto provider of this process: aws-lc-rs, post-quantum key exchange preferred.
-pub(crate) fn provider() -> &'static Arc<CryptoProvider> {
+pub fn provider() -> &'static Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
 }
@@ -191,7 +190,7 @@ type ByName = HashMap<String, Vec<Arc<Pair>>>;
 
 /// All certificates, by the names they are for.
 #[derive(Debug)]
-pub(crate) struct Certificates {
+pub struct Certificates {
     /// Full names and IP addresses.
     exact: ByName,
     /// Wildcards by what stands behind `*.`.
@@ -204,7 +203,7 @@ pub(crate) struct Certificates {
 
 impl Certificates {
     /// Of two certificates for one name the first one in `pairs` serves it, until it ends.
-    pub(crate) fn new(pairs: &[Arc<Pair>], default: Arc<Pair>) -> Self {
+    pub fn new(pairs: &[Arc<Pair>], default: Arc<Pair>) -> Self {
         let (mut exact, mut wildcard, mut common) = (ByName::new(), ByName::new(), ByName::new());
         for pair in pairs {
             let name = pair.common_name().to_ascii_lowercase();
@@ -224,8 +223,8 @@ impl Certificates {
 
     /// The certificate for `name` (lower case, no trailing dot): exact, else one-label wildcard. One that has ended
     /// serves only names that no other is for.
-    pub(crate) fn find(&self, name: &str) -> Option<&Arc<Pair>> {
-        self.find_at(name, i64::try_from(crate::base::clock::now().as_secs()).unwrap_or(i64::MAX))
+    pub fn find(&self, name: &str) -> Option<&Arc<Pair>> {
+        self.find_at(name, i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or(i64::MAX))
     }
 
     /// The certificate for `name`, or the one for names that have none.
@@ -243,9 +242,9 @@ impl Certificates {
 
 /// Chooses for rustls. With `strict`, a handshake for an unknown name or for none fails.
 #[derive(Debug)]
-pub(crate) struct Resolver {
-    pub(crate) certificates: Arc<Certificates>,
-    pub(crate) strict: bool,
+pub struct Resolver {
+    pub certificates: Arc<Certificates>,
+    pub strict: bool,
 }
 
 impl ResolvesServerCert for Resolver {
@@ -261,12 +260,12 @@ impl ResolvesServerCert for Resolver {
 }
 
 /// Common name of the certificate that is made here.
-pub(crate) const GENERATED: &str = "TRAEFIK DEFAULT CERT";
+pub const GENERATED: &str = "TRAEFIK DEFAULT CERT";
 
 /// The certificate for connections that nothing else fits: self-signed, made once per process, as Traefik's.
 ///
 /// Differs: P-256 instead of RSA 2048, which costs the server a twentieth per handshake.
-pub(crate) fn generated_default() -> Result<Arc<Pair>, CertificateError> {
+pub fn generated_default() -> Result<Arc<Pair>, CertificateError> {
     static MADE: OnceLock<Result<Arc<Pair>, CertificateError>> = OnceLock::new();
     MADE.get_or_init(|| make_default().map(Arc::new)).clone()
 }
@@ -276,13 +275,13 @@ fn make_default() -> Result<Pair, CertificateError> {
     let mut random = [0_u8; 32];
     aws_lc_rs::rand::fill(&mut random)
         .map_err(|_unspecified| CertificateError::Unreadable("no random numbers".to_owned()))?;
-    let hex = crate::base::hex::lower(&random);
+    let hex = pontoon_base::hex::lower(&random);
     let (left, right) = hex.split_at(32);
     let name = format!("{left}.{right}.traefik.default");
     let mut parameters = rcgen::CertificateParams::new([name]).map_err(failed)?;
     parameters.distinguished_name = rcgen::DistinguishedName::new();
     parameters.distinguished_name.push(rcgen::DnType::CommonName, GENERATED);
-    let now = time::OffsetDateTime::UNIX_EPOCH + crate::base::clock::now();
+    let now = time::OffsetDateTime::UNIX_EPOCH + pontoon_base::clock::now();
     parameters.not_before = now - time::Duration::days(1);
     parameters.not_after = now + time::Duration::days(365);
     let key = rcgen::KeyPair::generate().map_err(failed)?;

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use pontoon_config::value::FileOrContent;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -17,7 +18,6 @@ use super::certificate::provider;
 use super::config::Error;
 use super::options::Options;
 use super::signature;
-use crate::config::value::FileOrContent;
 
 /// Traefik's `clientAuthType`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,14 +53,14 @@ impl Kind {
 
 /// What TLS options ask of their clients, to be compared with what others ask.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Demand {
+pub struct Demand {
     kind: Kind,
     /// Certificates of the authorities that count; empty where nobody checks.
     authorities: BTreeSet<Vec<u8>>,
 }
 
 impl Demand {
-    pub(crate) fn of(options: &Options) -> Self {
+    pub fn of(options: &Options) -> Self {
         let auth = options.client_auth.as_ref();
         let texts = auth.iter().flat_map(|auth| &auth.ca_files).map(FileOrContent::as_str);
         let texts: Vec<&str> = texts.collect();
@@ -74,12 +74,12 @@ impl Demand {
     }
 
     /// True if clients are asked for certificates at all.
-    pub(crate) fn asks(&self) -> bool {
+    pub fn asks(&self) -> bool {
         self.kind != Kind::None
     }
 
     /// True if whoever gets past this one would get past `other`, too.
-    pub(crate) fn covers(&self, other: &Self) -> bool {
+    pub fn covers(&self, other: &Self) -> bool {
         (self.asks() || !other.asks())
             && (self.kind.is_mandatory() || !other.kind.is_mandatory())
             && (!other.kind.verifies()
@@ -229,7 +229,7 @@ impl ClientCertVerifier for Verifier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::options::ClientAuth;
+    use crate::options::ClientAuth;
 
     #[test]
     fn the_type_decides_and_mistakes_are_named() {
@@ -288,7 +288,7 @@ mod tests {
         };
         let verifier = verifier(&[&make().pem()], "RequestClientCert").unwrap().unwrap();
         assert_eq!(verifier.root_hint_subjects().len(), 1);
-        let now = UnixTime::since_unix_epoch(crate::base::clock::now());
+        let now = UnixTime::since_unix_epoch(pontoon_base::clock::now());
         assert!(verifier.verify_client_cert(make().der(), &[], now).is_ok());
     }
 
@@ -300,7 +300,7 @@ mod tests {
         let make = || params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
         let (known, stranger) = (make(), make());
         let verifier = verifier(&[&known.pem()], "").unwrap().unwrap();
-        let now = UnixTime::since_unix_epoch(crate::base::clock::now());
+        let now = UnixTime::since_unix_epoch(pontoon_base::clock::now());
         assert!(verifier.verify_client_cert(known.der(), &[], now).is_ok());
         assert!(verifier.verify_client_cert(stranger.der(), &[], now).is_err());
     }

@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use pontoon_config::value::FileOrContent;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs as crypto;
 use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache};
@@ -17,14 +18,13 @@ use super::certificate::{Certificates, Resolver, provider};
 use super::client_auth;
 use super::options::Options;
 use super::tickets::Ticketer;
-use crate::config::value::FileOrContent;
 
 /// Sessions that a peer remembers for clients without tickets, per TLS options.
 const SESSIONS_MAX: usize = 4096;
 
 /// Why TLS options cannot be used. Handshakes for names of routers that ask for them are closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("invalid CipherSuite: {0}")]
     CipherSuite(String),
     #[error(
@@ -51,13 +51,13 @@ pub(crate) enum Error {
 
 /// TLS options, built: what a handshake with them needs.
 #[derive(Debug)]
-pub(crate) struct Acceptance {
+pub struct Acceptance {
     /// Qualified name; `default` for the default options.
-    pub(crate) options: Arc<str>,
+    pub options: Arc<str>,
     /// `None` where the options could not be built.
-    pub(crate) config: Option<Arc<ServerConfig>>,
+    pub config: Option<Arc<ServerConfig>>,
     /// What `config` chooses from; `None` where there is nothing to choose.
-    pub(crate) certificates: Option<Arc<Certificates>>,
+    pub certificates: Option<Arc<Certificates>>,
 }
 
 impl Acceptance {
@@ -83,21 +83,21 @@ impl Acceptance {
 /// Each set of options has its own, since a session begun without a client certificate must not resume where one is
 /// required.
 #[derive(Debug, Clone)]
-pub(crate) struct Resumption {
+pub struct Resumption {
     ticketer: Arc<Ticketer>,
     sessions: Arc<ServerSessionMemoryCache>,
 }
 
 impl Resumption {
     /// `name` is the qualified name of the options.
-    pub(crate) fn new(name: &str, options: &Options) -> Self {
+    pub fn new(name: &str, options: &Options) -> Self {
         let ticketer = Arc::new(Ticketer::new(name, options));
         Self { ticketer, sessions: ServerSessionMemoryCache::new(SESSIONS_MAX) }
     }
 }
 
 /// Builds the server side for `options`.
-pub(crate) fn build(
+pub fn build(
     options: &Options,
     certificates: Arc<Certificates>,
     resumption: &Resumption,
@@ -135,8 +135,7 @@ pub(crate) fn build(
 }
 
 /// What `minVersion` and `maxVersion` may be; the place of a name is its minor version.
-pub(crate) const VERSIONS: [&str; 4] =
-    ["VersionTLS10", "VersionTLS11", "VersionTLS12", "VersionTLS13"];
+pub const VERSIONS: [&str; 4] = ["VersionTLS10", "VersionTLS11", "VersionTLS12", "VersionTLS13"];
 
 /// Unknown names are ignored, as Traefik does.
 fn versions(min: &str, max: &str) -> Result<Vec<&'static SupportedProtocolVersion>, Error> {
@@ -253,7 +252,7 @@ fn curve(name: &str) -> Option<NamedGroup> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::certificate::generated_default;
+    use crate::certificate::generated_default;
 
     fn built(options: &Options) -> Result<Arc<ServerConfig>, Error> {
         let certificates = Certificates::new(&[], generated_default().unwrap());

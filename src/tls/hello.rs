@@ -4,9 +4,9 @@
 //! and a server behind a router that passes TLS on may take what we would not.
 
 /// Longest beginning of a connection that is looked at. A `ClientHello` with post-quantum key shares has some 2 KiB.
-pub(crate) const HELLO_BYTES_MAX: usize = 16 * 1024;
+pub const HELLO_BYTES_MAX: usize = 16 * 1024;
 /// First byte of a TLS record that holds a handshake.
-pub(crate) const HANDSHAKE_RECORD: u8 = 0x16;
+pub const HANDSHAKE_RECORD: u8 = 0x16;
 
 const RECORD_HEADER_BYTES: usize = 5;
 const CLIENT_HELLO: u8 = 1;
@@ -16,16 +16,16 @@ const ALPN: u16 = 16;
 
 /// What a client says of itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Hello {
+pub struct Hello {
     /// In lower case, without a dot at its end; empty where the client names no server.
-    pub(crate) server_name: String,
+    pub server_name: String,
     /// Most preferred first.
-    pub(crate) protocols: Vec<Box<[u8]>>,
+    pub protocols: Vec<Box<[u8]>>,
 }
 
 /// What the first bytes of a connection are.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Peeked {
+pub enum Peeked {
     /// Not to be told yet.
     Incomplete,
     Hello(Hello),
@@ -34,7 +34,7 @@ pub(crate) enum Peeked {
 }
 
 /// Looks at the first bytes of a connection.
-pub(crate) fn peek(first: &[u8]) -> Peeked {
+pub fn peek(first: &[u8]) -> Peeked {
     match message(first) {
         Ok(Some(message)) => hello(&message).map_or(Peeked::Malformed, Peeked::Hello),
         Ok(None) if first.len() < HELLO_BYTES_MAX => Peeked::Incomplete,

@@ -35,7 +35,7 @@ const BASIC: &str = "1.3.6.1.5.5.7.48.1.1";
 
 /// Why nothing can be asked, or an answer is of no use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("the certificate's chain does not hold its issuer: add it to `certFile`")]
     NoIssuer,
     #[error("the certificate cannot be read: {0}")]
@@ -66,27 +66,27 @@ impl From<der::Error> for Error {
 
 /// What to ask about one certificate.
 #[derive(Debug)]
-pub(crate) struct Question {
+pub struct Question {
     /// Where the certificate says that answers are to be had.
-    pub(crate) responder: String,
+    pub responder: String,
     /// The request, in DER.
-    pub(crate) request: Vec<u8>,
+    pub request: Vec<u8>,
     id: CertId,
     issuer: CertificateDer<'static>,
 }
 
 /// An answer that may be stapled. Times are since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Good {
+pub struct Good {
     /// When a newer one should be asked for: half-way to its end, as Traefik does.
-    pub(crate) renew: Duration,
+    pub renew: Duration,
     /// When it must be stapled no longer.
-    pub(crate) end: Duration,
+    pub end: Duration,
 }
 
 impl Question {
     /// `None` for a certificate that names no responder.
-    pub(crate) fn about(pair: &Pair) -> Result<Option<Self>, Error> {
+    pub fn about(pair: &Pair) -> Result<Option<Self>, Error> {
         let chain = &pair.key().cert;
         let Some(leaf) = chain.first() else { return Ok(None) };
         let leaf = parse(leaf)?;
@@ -115,7 +115,7 @@ impl Question {
     }
 
     /// Reads and verifies a response (RFC 6960 §3.2) that came at `now`.
-    pub(crate) fn judge(&self, response: &[u8], now: Duration) -> Result<Good, Error> {
+    pub fn judge(&self, response: &[u8], now: Duration) -> Result<Good, Error> {
         let response = OcspResponse::from_der(response)?;
         if let Some(refusal) = refusal(response.response_status) {
             return Err(Error::Refused(refusal));

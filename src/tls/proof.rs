@@ -15,21 +15,21 @@ use tokio::sync::{Semaphore, watch};
 use super::certificate::provider;
 
 /// The protocol that authorities ask for.
-pub(crate) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
+pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 /// How long whoever asks for what is not known waits for it: a peer that has just come back learns of it in a moment.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// So many wait at the same time; others are told at once that there is nothing.
 const WAITING_MAX: usize = 64;
 
 /// What is answered to authorities, by what they ask for.
-pub(crate) struct Answers<T> {
+pub struct Answers<T> {
     all: ArcSwap<HashMap<String, T>>,
     changed: watch::Sender<()>,
     waiting: Semaphore,
 }
 
 /// Names that are being proved, in lower case, each with how to shake hands.
-pub(crate) type Proofs = Answers<Arc<ServerConfig>>;
+pub type Proofs = Answers<Arc<ServerConfig>>;
 
 impl<T> Default for Answers<T> {
     fn default() -> Self {
@@ -40,17 +40,17 @@ impl<T> Default for Answers<T> {
 
 impl<T: Clone> Answers<T> {
     /// From now on this is answered, and nothing else.
-    pub(crate) fn replace(&self, all: HashMap<String, T>) {
+    pub fn replace(&self, all: HashMap<String, T>) {
         self.all.store(Arc::new(all));
         self.changed.send_replace(());
     }
 
-    pub(crate) fn all(&self) -> Arc<HashMap<String, T>> {
+    pub fn all(&self) -> Arc<HashMap<String, T>> {
         self.all.load_full()
     }
 
     /// The answer, waiting for it if need be.
-    pub(crate) async fn find(&self, asked: &str) -> Option<T> {
+    pub async fn find(&self, asked: &str) -> Option<T> {
         let mut changed = self.changed.subscribe();
         let found = || self.all.load().get(asked).cloned();
         if let Some(answer) = found() {
@@ -83,7 +83,7 @@ fn proved(server_name: &str) -> String {
 }
 
 /// Proves `name` by the digest of a key authorization (RFC 8737 §3). `None` for what cannot be a name.
-pub(crate) fn proof(name: &str, digest: &[u8; 32]) -> Option<Arc<ServerConfig>> {
+pub fn proof(name: &str, digest: &[u8; 32]) -> Option<Arc<ServerConfig>> {
     let key = rcgen::KeyPair::generate().ok()?;
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).ok()?;
     params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(digest)];

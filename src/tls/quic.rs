@@ -21,7 +21,7 @@ use rustls_pki_types::CertificateDer;
 use super::accept::{Session, cipher_name};
 use super::certificate::provider;
 
-pub(crate) use super::config::Error;
+pub use super::config::Error;
 
 use super::hello::{HANDSHAKE_RECORD, HELLO_BYTES_MAX};
 use super::tables::{Choice, Tables};
@@ -33,10 +33,10 @@ const SESSION_ID_AT: usize = 4 + 2 + 32;
 
 /// What is the same for all connections: the keys of first packets and of retries.
 #[derive(Clone)]
-pub(crate) struct Common(Arc<QuicServerConfig>);
+pub struct Common(Arc<QuicServerConfig>);
 
 impl Common {
-    pub(crate) fn new() -> Result<Self, Error> {
+    pub fn new() -> Result<Self, Error> {
         let config = ServerConfig::builder_with_provider(provider().clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|error| Error::Rustls(error.to_string()))?
@@ -48,18 +48,18 @@ impl Common {
     }
 
     /// For connections whose handshakes are all refused.
-    pub(crate) fn crypto(&self) -> Arc<dyn QuicCrypto> {
+    pub fn crypto(&self) -> Arc<dyn QuicCrypto> {
         self.0.clone()
     }
 }
 
 /// The handshake of one connection to `local`, which speaks `protocol`. `tables` is asked when the client has said
 /// whom it wants.
-pub(crate) struct Handshake<T> {
-    pub(crate) common: Common,
-    pub(crate) tables: T,
-    pub(crate) local: IpAddr,
-    pub(crate) protocol: &'static [u8],
+pub struct Handshake<T> {
+    pub common: Common,
+    pub tables: T,
+    pub local: IpAddr,
+    pub protocol: &'static [u8],
 }
 
 impl<T: Fn() -> Arc<Tables> + Send + Sync + 'static> QuicCrypto for Handshake<T> {
@@ -113,10 +113,7 @@ struct Settled {
 }
 
 /// What a handshake has settled. `data` and `identity` are what quinn's connection has of it.
-pub(crate) fn settled(
-    data: Option<Box<dyn Any>>,
-    identity: Option<Box<dyn Any>>,
-) -> Option<Session> {
+pub fn settled(data: Option<Box<dyn Any>>, identity: Option<Box<dyn Any>>) -> Option<Session> {
     let settled = data?.downcast::<Settled>().ok()?;
     let peer_certificates = identity
         .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok())

@@ -12,7 +12,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::certificate::provider;
 
 /// For TLS 1.2, which does not say which curve a scheme is for: each is tried.
-pub(crate) fn verify_tls12(
+pub fn verify_tls12(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
@@ -31,7 +31,7 @@ pub(crate) fn verify_tls12(
 }
 
 /// For TLS 1.3.
-pub(crate) fn verify_tls13(
+pub fn verify_tls13(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,

@@ -6,14 +6,14 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use pontoon_base::parent_domains::Depths;
 use rustls::ServerConfig;
 
 use super::certificate::Pair;
 use super::config::Acceptance;
-use crate::base::parent_domains::Depths;
 
 /// How to go on with a handshake.
-pub(crate) enum Choice {
+pub enum Choice {
     /// Shake hands with this configuration; `options` is the qualified name of the TLS options (`default` for the
     /// default).
     Accept { config: Arc<ServerConfig>, options: Arc<str> },
@@ -23,7 +23,7 @@ pub(crate) enum Choice {
 
 /// What handshakes need, for one entry point.
 #[derive(Debug, Default)]
-pub(crate) struct Tables {
+pub struct Tables {
     exact: HashMap<String, Arc<Acceptance>>,
     /// By what stands behind `*.`.
     wildcard: HashMap<String, Arc<Acceptance>>,
@@ -37,7 +37,7 @@ pub(crate) struct Tables {
 impl Tables {
     /// `hosts` are names of routers in lower case, wildcards as `*.parent` and `**.parent`, each with its options. Those
     /// of `*` are for all names that have none of their own, and `default` for no name then.
-    pub(crate) fn new(
+    pub fn new(
         hosts: impl IntoIterator<Item = (String, Arc<Acceptance>)>,
         default: Arc<Acceptance>,
     ) -> Self {
@@ -58,7 +58,7 @@ impl Tables {
     }
 
     /// Chooses by SNI (any case; `None` where the client sent none); `local` stands in for a missing name.
-    pub(crate) fn choose(&self, server_name: Option<&str>, local: IpAddr) -> Choice {
+    pub fn choose(&self, server_name: Option<&str>, local: IpAddr) -> Choice {
         let name = match server_name {
             Some(name) => name.trim_end_matches('.').to_ascii_lowercase(),
             None if self.exact.is_empty() => String::new(),
@@ -72,12 +72,12 @@ impl Tables {
     }
 
     /// The options that a request for `host` (lower case, no port) would have been shaken with.
-    pub(crate) fn options_of(&self, host: &str) -> Option<&Arc<str>> {
+    pub fn options_of(&self, host: &str) -> Option<&Arc<str>> {
         self.find(host).map(|acceptance| &acceptance.options)
     }
 
     /// The certificate that who asks for `host` (lower case, no port) is shown; `None` where the handshake fails.
-    pub(crate) fn certificate(&self, host: &str) -> Option<&Arc<Pair>> {
+    pub fn certificate(&self, host: &str) -> Option<&Arc<Pair>> {
         let acceptance = self.find(host)?;
         acceptance.config.as_ref()?;
         acceptance.certificates.as_ref().map(|all| all.shown(host))

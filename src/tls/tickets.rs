@@ -30,21 +30,21 @@ static KEYS: LazyLock<ArcSwap<Vec<Key>>> =
 
 /// A key that all peers share, with its name.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Key(Zeroizing<[u8; KEY_LEN]>);
+pub struct Key(Zeroizing<[u8; KEY_LEN]>);
 
 impl Key {
     /// `None` where there is no randomness to be had.
-    pub(crate) fn random() -> Option<Self> {
+    pub fn random() -> Option<Self> {
         let mut bytes = Zeroizing::new([0; KEY_LEN]);
         rand::fill(&mut *bytes).ok()?;
         Some(Self(bytes))
     }
 
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(|bytes| Self(Zeroizing::new(bytes)))
     }
 
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &*self.0
     }
 
@@ -68,7 +68,7 @@ impl fmt::Debug for Key {
 }
 
 /// Puts keys in force, the newest first. None at all are no keys.
-pub(crate) fn put(keys: Vec<Key>) {
+pub fn put(keys: Vec<Key>) {
     if !keys.is_empty() {
         KEYS.store(Arc::new(keys));
     }

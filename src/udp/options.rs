@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "UdpRouter")]
-pub(crate) struct Router {
+pub struct Router {
     /// Where the router listens. Default: all UDP entry points.
-    pub(crate) entry_points: Vec<String>,
+    pub entry_points: Vec<String>,
     /// Name of the service that gets the datagrams. Required.
-    pub(crate) service: String,
+    pub service: String,
 }
 
 /// An entry of `udp.services`: exactly one type is set.
@@ -23,11 +23,11 @@ pub(crate) struct Router {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "UdpService")]
-pub(crate) struct Service {
+pub struct Service {
     /// Spreads sessions over servers.
-    pub(crate) load_balancer: Option<LoadBalancer>,
+    pub load_balancer: Option<LoadBalancer>,
     /// Spreads sessions over services by weight.
-    pub(crate) weighted: Option<Weighted>,
+    pub weighted: Option<Weighted>,
 }
 
 /// `loadBalancer` of a UDP service.
@@ -35,9 +35,9 @@ pub(crate) struct Service {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "UdpLoadBalancer")]
-pub(crate) struct LoadBalancer {
+pub struct LoadBalancer {
     /// The servers.
-    pub(crate) servers: Vec<Server>,
+    pub servers: Vec<Server>,
 }
 
 /// A server of a UDP service.
@@ -45,9 +45,9 @@ pub(crate) struct LoadBalancer {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "UdpServer")]
-pub(crate) struct Server {
+pub struct Server {
     /// `host:port`.
-    pub(crate) address: String,
+    pub address: String,
 }
 
 /// `weighted` of a UDP service.
@@ -55,9 +55,9 @@ pub(crate) struct Server {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "UdpWeighted")]
-pub(crate) struct Weighted {
+pub struct Weighted {
     /// The services.
-    pub(crate) services: Vec<WeightedService>,
+    pub services: Vec<WeightedService>,
 }
 
 /// A child of a weighted UDP service.
@@ -65,10 +65,10 @@ pub(crate) struct Weighted {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "UdpWeightedService")]
-pub(crate) struct WeightedService {
+pub struct WeightedService {
     /// Name of the service.
-    pub(crate) name: String,
+    pub name: String,
     /// Its share in relation to the others'. Default: 1.
     #[default(Some(1))]
-    pub(crate) weight: Option<i64>,
+    pub weight: Option<i64>,
 }

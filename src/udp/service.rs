@@ -5,15 +5,16 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use pontoon_config::reason::Reason;
+use pontoon_service::State;
+use pontoon_service::balancer::{Balancer as _, Member, Phases, Wrr};
+use pontoon_service::state::Ruling;
+use pontoon_upstream::host_and_port;
+
 use super::{Server, options};
-use crate::config::reason::Reason;
-use crate::service::State;
-use crate::service::balancer::{Balancer as _, Member, Phases, Wrr};
-use crate::service::state::Ruling;
-use crate::upstream::host_and_port;
 
 /// Picks the server of a session.
-pub(crate) trait Service: Send + Sync {
+pub trait Service: Send + Sync {
     /// The server for the next session; `None` where there is none.
     fn pick(&self) -> Option<&Server>;
 
@@ -25,14 +26,14 @@ pub(crate) trait Service: Send + Sync {
 }
 
 /// Finds services by the names that options hold.
-pub(crate) trait Lookup {
+pub trait Lookup {
     /// A service, built. It refuses circles.
     fn service(&self, name: &str) -> Result<Arc<dyn Service>, BuildError>;
 }
 
 /// Why a service cannot be built. Texts are Traefik's where it has one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BuildError {
+pub enum BuildError {
     #[error(
         "cannot create service: multi-types service not supported, consider declaring two different pieces of \
          service instead"
@@ -57,7 +58,7 @@ impl From<BuildError> for Reason {
 
 /// Builds the service `name`, which is qualified. `previous` is the service that had the name in the plan before: its
 /// turns go on.
-pub(crate) fn build(
+pub fn build(
     options: &options::Service,
     name: &str,
     lookup: &dyn Lookup,

@@ -7,6 +7,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use pontoon_http::splice::Socket;
+use pontoon_http::{ConnectReason, ProxyError};
 use rustls_pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -19,8 +21,6 @@ use super::io_timeout::Limited;
 use super::lookup::Lookup;
 use super::tls::Configs;
 use super::tls_records::Records;
-use crate::http::splice::Socket;
-use crate::http::{ConnectReason, ProxyError};
 
 /// As in Traefik, not an option.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,7 +55,7 @@ impl ConnectError {
 
 /// A connection to a server.
 #[derive(Debug)]
-pub(crate) enum Stream {
+pub enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<Records>>),
     Unix(UnixStream),

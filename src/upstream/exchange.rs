@@ -15,6 +15,11 @@ use ::http::request::Parts;
 use ::http::uri::{Authority, PathAndQuery};
 use ::http::{HeaderMap, HeaderValue, Method, Uri, Version, uri};
 use http_body::Body as _;
+use pontoon_http::{
+    Body, Connection as Client, Informational, KeepForwardedFor, OnUpgrade, ProxyError, Record,
+    Response, SilentInterim, UntilEnd, Upgraded,
+};
+use pontoon_observe::trace::{Context, Kind, RequestHead, Span};
 use tokio::time::Instant;
 
 use super::connector::Scheme;
@@ -23,11 +28,6 @@ use super::outgoing::{Made, Outgoing, Over};
 use super::pinned::{self, Home};
 use super::pool::{Lease, Pool, Want};
 use super::{BuildError, Transport, gzip, h1, h2, headers, tunnel};
-use crate::http::{
-    Body, Connection as Client, Informational, KeepForwardedFor, OnUpgrade, ProxyError, Record,
-    Response, SilentInterim, UntilEnd, Upgraded,
-};
-use crate::observe::trace::{Context, Kind, RequestHead, Span};
 
 /// Connections that a request tries before it gives up, where the ones before had not taken it.
 const ATTEMPTS: usize = 3;
@@ -65,7 +65,7 @@ impl<'a> Way<'a> {
 
 /// One server of a load balancer.
 #[derive(Debug, Clone)]
-pub(crate) struct Server {
+pub struct Server {
     url: Arc<str>,
     /// Host and port as in the URL.
     address: Arc<str>,
@@ -88,7 +88,7 @@ pub(super) struct Answer {
 
 impl Server {
     /// A server at `url`, whose scheme is `http`, `https` or `h2c`.
-    pub(crate) fn new(
+    pub fn new(
         url: &str,
         preserve_path: bool,
         pass_host_header: bool,
@@ -104,7 +104,7 @@ impl Server {
             _ => return Err(bad("the scheme must be http, https or h2c")),
         };
         let full = uri.authority().ok_or_else(|| bad("has no host"))?;
-        let authority: Authority = crate::http::url::host_of(full.as_str())
+        let authority: Authority = pontoon_http::url::host_of(full.as_str())
             .parse()
             .map_err(|_error| bad("has no usable host"))?;
         let in_brackets = authority.host();
@@ -135,7 +135,7 @@ impl Server {
     }
 
     /// The server at a Unix socket, which is spoken to in the clear.
-    pub(crate) fn at_socket(path: &Path, transport: Arc<Transport>) -> Self {
+    pub fn at_socket(path: &Path, transport: Arc<Transport>) -> Self {
         Self {
             url: format!("unix://{}", path.display()).into(),
             address: path.display().to_string().into(),
@@ -150,12 +150,13 @@ impl Server {
     }
 
     /// This server, asked over a new connection each time: only so it shows whether it takes any.
-    pub(crate) fn apart(&self) -> Self {
+    #[must_use]
+    pub fn apart(&self) -> Self {
         Self { pool: Arc::new(self.pool.apart()), ..self.clone() }
     }
 
     /// As configured.
-    pub(crate) fn url(&self) -> &Arc<str> {
+    pub fn url(&self) -> &Arc<str> {
         &self.url
     }
 
@@ -171,11 +172,7 @@ impl Server {
     /// sent again, to another server too.
     ///
     /// A switch of protocols goes on by itself once the client has got the response.
-    pub(crate) async fn send(
-        &self,
-        outgoing: &mut Outgoing,
-        over: Over,
-    ) -> Result<Response, ProxyError> {
+    pub async fn send(&self, outgoing: &mut Outgoing, over: Over) -> Result<Response, ProxyError> {
         {
             let exchange = outgoing.request.exchange();
             let mut record = exchange.record();
@@ -197,7 +194,7 @@ impl Server {
     }
 
     /// A connection for a request that has none at hand.
-    pub(crate) fn connect(&self, outgoing: &Outgoing) -> Dial<'_, Made, ProxyError> {
+    pub fn connect(&self, outgoing: &Outgoing) -> Dial<'_, Made, ProxyError> {
         let leaves_http = outgoing.upgrade.is_some();
         let client = Some(&outgoing.request.exchange().connection);
         let (want, _) = self.needs(outgoing.request.headers(), leaves_http, client);
@@ -303,7 +300,7 @@ impl Server {
     }
 
     /// A span of a request to this server.
-    pub(crate) fn asked(&self, name: &str, context: &Context, head: RequestHead<'_>) -> Span {
+    pub fn asked(&self, name: &str, context: &Context, head: RequestHead<'_>) -> Span {
         let scheme = match self.scheme {
             Scheme::Https => "https",
             Scheme::Http | Scheme::H2c => "http",
@@ -543,7 +540,7 @@ fn set_length(parts: &mut Parts, body: &Body) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::upstream::Options;
+    use crate::Options;
 
     fn server(url: &str, preserve_path: bool) -> Result<Server, BuildError> {
         let transport = Transport::build(&Options::default()).unwrap();

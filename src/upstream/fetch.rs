@@ -13,23 +13,23 @@ use ::http::uri::PathAndQuery;
 use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
+use pontoon_http::{Body, ConnectReason, Connection as Client, Exchange, ProxyError};
 
 use super::exchange::Way;
 use super::{Server, gzip, headers};
-use crate::http::{Body, ConnectReason, Connection as Client, Exchange, ProxyError};
 
 /// As many as Go's client follows.
 const REDIRECTS_MAX: usize = 10;
 /// What Go's client calls itself: servers may refuse whoever has no name, and know this one from Traefik.
-pub(crate) const OUR_NAME: HeaderValue = HeaderValue::from_static("Go-http-client/1.1");
+pub const OUR_NAME: HeaderValue = HeaderValue::from_static("Go-http-client/1.1");
 
 /// Trailers of a fetched response, in its extensions where there were any: gRPC's status is among them.
 #[derive(Debug, Clone)]
-pub(crate) struct Trailers(pub(crate) HeaderMap);
+pub struct Trailers(pub HeaderMap);
 
 /// Why there is no whole response.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FetchError {
+pub enum FetchError {
     /// No connection could be made.
     #[error("connecting to {server}: {reason}")]
     Connect { server: String, reason: ConnectReason },
@@ -43,7 +43,7 @@ pub(crate) enum FetchError {
     #[error("the body has more than {0} bytes")]
     TooLarge(usize),
     /// A redirect that cannot be followed.
-    #[error("redirect to `{}`: {problem}", crate::http::url::without_secrets(.location))]
+    #[error("redirect to `{}`: {problem}", pontoon_http::url::without_secrets(.location))]
     Redirect { location: String, problem: &'static str },
 }
 
@@ -53,7 +53,7 @@ impl Server {
     /// `follow_redirects` up to ten are followed, to other servers too (over the same transport, without credentials).
     /// Whoever asks for a client has the client's connection in the extensions: a sign-in by connection is then for this
     /// client alone, no `User-Agent` is added, and `Proxy-Authenticate` stays in the response.
-    pub(crate) async fn fetch(
+    pub async fn fetch(
         &self,
         request: ::http::Request<Bytes>,
         follow_redirects: bool,
@@ -71,7 +71,7 @@ impl Server {
 
     /// As [`Self::fetch`], but only the head of the response is waited for, and no body is given: it may be long, or
     /// have no end.
-    pub(crate) async fn fetch_head(
+    pub async fn fetch_head(
         &self,
         request: ::http::Request<Bytes>,
         follow_redirects: bool,
@@ -84,7 +84,7 @@ impl Server {
 
     /// Asks this server for a response that may go on for ever: its head comes within `timeout`, its body as it is read.
     /// Otherwise as [`Self::fetch`], without redirects.
-    pub(crate) async fn open(
+    pub async fn open(
         &self,
         request: ::http::Request<Bytes>,
         timeout: Duration,
@@ -99,7 +99,7 @@ impl Server {
     }
 
     /// Sends a request of our own in the place of a client's, whose `exchange` tells of it. The body comes as it is read, unpacked.
-    pub(crate) async fn call(
+    pub async fn call(
         &self,
         request: ::http::Request<Bytes>,
         exchange: &Exchange,

@@ -9,8 +9,7 @@ use ::http::{HeaderMap, HeaderValue, Method};
 use bytes::{Buf, Bytes};
 use flate2::{Decompress, FlushDecompress, Status};
 use http_body::{Body as HttpBody, Frame};
-
-use crate::http::{Body, BodyError, Response};
+use pontoon_http::{Body, BodyError, Response};
 
 /// Largest piece that is unpacked at once: whatever a body grows to, no more of it is held.
 const PIECE: usize = 16 * 1024;

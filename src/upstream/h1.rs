@@ -19,14 +19,14 @@ use ::http::request::Parts;
 use ::http::{Method, StatusCode, header};
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
-
-use self::send::Sending;
-use crate::base::timer::Timer;
-use crate::http::h1::{self, Decoder, Limits, ResponseHead, Wire};
-use crate::http::splice::Socket;
-use crate::http::{
+use pontoon_base::timer::Timer;
+use pontoon_http::h1::{self, Decoder, Limits, ResponseHead, Wire};
+use pontoon_http::splice::Socket;
+use pontoon_http::{
     Body, BodyError, Connection as Client, Informational, Piece, Response, Source, Upgraded,
 };
+
+use self::send::Sending;
 
 /// Heads of responses.
 ///
@@ -72,7 +72,7 @@ pub(crate) enum Error {
 /// A request that got no response.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    pub(crate) error: Error,
+    pub error: Error,
     /// The request's body, whole, where the request may safely be sent again on another connection: either no byte
     /// was written, or a connection turned out to be closed and the method may be repeated.
     pub(crate) unsent: Option<Body>,
@@ -80,16 +80,16 @@ pub(crate) struct Failure {
 
 /// What is sent, besides the head.
 pub(crate) struct Extras<'a> {
-    pub(crate) body: Body,
+    pub body: Body,
     /// Interim responses go there.
-    pub(crate) informational: Option<&'a Informational>,
+    pub informational: Option<&'a Informational>,
     /// From the end of the request to the end of the response's head; `None` for as long as it takes.
     pub(crate) head_timeout: Option<Duration>,
     /// There are other servers for a request that may be repeated, should this one hang up: one that ends drops those that
     /// have only just come. (A server without others may hang up because of the request.)
     pub(crate) may_go_on: bool,
     /// The client whose forwarded headers are not among those of the request.
-    pub(crate) forwarded: Option<&'a Client>,
+    pub forwarded: Option<&'a Client>,
 }
 
 /// What a server answers.

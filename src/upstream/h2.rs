@@ -15,13 +15,13 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use pontoon_http::Body;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::connector::{ConnectError, Stream};
 use super::spawn;
 use super::write_coalescing::Gathering;
-use crate::http::Body;
 
 /// Streams before the server has said how many it takes (RFC 9113, 6.5.2: servers should take 100).
 const STREAMS_AT_FIRST: usize = 100;

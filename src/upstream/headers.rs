@@ -3,8 +3,7 @@
 use ::http::header::{CONNECTION, CONTENT_LENGTH, Entry, HOST, TE, UPGRADE};
 use ::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
-
-use crate::http::ProxyError;
+use pontoon_http::ProxyError;
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 

@@ -13,11 +13,11 @@ use tokio::time::timeout;
 const PATIENCE: Duration = Duration::from_millis(250);
 
 /// A connection in the making.
-pub(crate) type Dial<'a, C, E> = Pin<Box<dyn Future<Output = Result<C, E>> + Send + 'a>>;
+pub type Dial<'a, C, E> = Pin<Box<dyn Future<Output = Result<C, E>> + Send + 'a>>;
 
 /// The first connection that comes of those that `next` begins, and who has it. `lost` is told who has failed, and who had
 /// the time and stayed silent; what is still under way is given up. `None`: all have failed.
-pub(crate) async fn race<'a, T: Copy, C, E>(
+pub async fn race<'a, T: Copy, C, E>(
     mut next: impl FnMut() -> Option<(T, Dial<'a, C, E>)>,
     mut lost: impl FnMut(T, Option<E>),
 ) -> Option<(T, C)> {

@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use pontoon_base::timer::Timer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::connector::Stream;
-use crate::base::timer::Timer;
 
 /// How long a server may be silent; `None`: for ever.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) struct Limits {
 }
 
 /// A connection that fails when its server is silent for too long.
-pub(crate) struct Limited {
+pub struct Limited {
     stream: Stream,
     limits: Limits,
     /// Since nothing was read, or written.

@@ -2,68 +2,68 @@
 //!
 //! Traefik v3: `ServersTransport`. Same options, same defaults.
 
+use pontoon_config::value::{Duration, FileOrContent};
 use pontoon_options::options;
+use pontoon_tls::options::Spiffe;
 use rustls_pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
 use super::BuildError;
-use crate::config::value::{Duration, FileOrContent};
-use crate::tls::options::Spiffe;
 
 /// An entry of `http.serversTransports`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServersTransport")]
-pub(crate) struct Options {
+pub struct Options {
     /// Name for SNI and for checking the server's certificate. Default: the host of the server's URL.
-    pub(crate) server_name: String,
+    pub server_name: String,
     /// Takes any certificate. Default: false.
-    pub(crate) insecure_skip_verify: bool,
+    pub insecure_skip_verify: bool,
     /// Authorities that sign servers' certificates, in place of the system's: file names or PEM texts.
     #[serde(rename = "rootCAs")]
-    pub(crate) root_cas: Vec<FileOrContent>,
+    pub root_cas: Vec<FileOrContent>,
     /// Certificates that are shown to servers which ask for one; the first that fits is.
-    pub(crate) certificates: Vec<Certificate>,
+    pub certificates: Vec<Certificate>,
     /// Go's names of TLS 1.2 suites. Default: all that rustls has.
-    pub(crate) cipher_suites: Vec<String>,
+    pub cipher_suites: Vec<String>,
     /// `VersionTLS10` to `VersionTLS13`. Default: 1.2. As in Traefik 3.7, without `maxVersion` no option of TLS counts.
-    pub(crate) min_version: String,
+    pub min_version: String,
     /// As `minVersion`. Default: the newest.
-    pub(crate) max_version: String,
+    pub max_version: String,
     /// Idle connections kept per server. Default: 0, which means 2; a negative number keeps none.
     ///
     /// Differs: the limit is shared out evenly among the cores and rounded up, one per core at least; those above it
     /// are closed after a second and not at once, so that a burst finds the connections of the one before.
-    pub(crate) max_idle_conns_per_host: i64,
+    pub max_idle_conns_per_host: i64,
     /// Time limits. Default: those of [`ForwardingTimeouts`].
-    pub(crate) forwarding_timeouts: Option<ForwardingTimeouts>,
+    pub forwarding_timeouts: Option<ForwardingTimeouts>,
     /// Speaks HTTP/1.1 to `https` servers even if they offer HTTP/2. Default: false.
     #[serde(rename = "disableHTTP2")]
-    pub(crate) disable_http2: bool,
+    pub disable_http2: bool,
     /// A URI that must be among the alternative names of the server's certificate. Default: not checked. Deprecated:
     /// counts as one of `peerCertSANs`.
     #[serde(rename = "peerCertURI")]
-    pub(crate) peer_cert_uri: String,
+    pub peer_cert_uri: String,
     /// Names of which the server's certificate must have one, even with `insecureSkipVerify`. Default: not checked.
     #[serde(rename = "peerCertSANs")]
-    pub(crate) peer_cert_sans: Vec<PeerCertSan>,
+    pub peer_cert_sans: Vec<PeerCertSan>,
     /// Verifies servers by SPIFFE ids, and shows them ours; excludes the other options of TLS. Default: off.
-    pub(crate) spiffe: Option<Spiffe>,
+    pub spiffe: Option<Spiffe>,
 }
 
 /// One of `peerCertSANs`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct PeerCertSan {
+pub struct PeerCertSan {
     /// `URI`, compared in any case, or `DNSName`, compared as host names are. Required.
     #[serde(rename = "type")]
     #[shown]
-    pub(crate) kind: String,
+    pub kind: String,
     /// The name. Required.
     #[shown]
-    pub(crate) value: String,
+    pub value: String,
 }
 
 /// A name that a server's certificate may have to have.
@@ -78,36 +78,35 @@ pub(super) enum PeerName {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServersTransportCertificate")]
-pub(crate) struct Certificate {
+pub struct Certificate {
     /// The chain, leaf first: a file name or PEM text.
-    pub(crate) cert_file: FileOrContent,
+    pub cert_file: FileOrContent,
     /// The key of the leaf: a file name or PEM text.
-    pub(crate) key_file: FileOrContent,
+    pub key_file: FileOrContent,
 }
 
 /// `forwardingTimeouts` of a transport.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[expect(clippy::struct_field_names, reason = "they are Traefik's")]
-pub(crate) struct ForwardingTimeouts {
+pub struct ForwardingTimeouts {
     /// For making a TCP connection. 0: as long as the system tries. Default: 30 s.
     #[default(Duration::from_secs(30))]
-    pub(crate) dial_timeout: Duration,
+    pub dial_timeout: Duration,
     /// From the end of the request until the head of the response. 0: none. Default: 0.
-    pub(crate) response_header_timeout: Duration,
+    pub response_header_timeout: Duration,
     /// How long an unused connection is kept. 0: until the server closes it. Default: 90 s.
     #[default(Duration::from_secs(90))]
-    pub(crate) idle_conn_timeout: Duration,
+    pub idle_conn_timeout: Duration,
     /// Silence of a server that owes an answer, or the rest of it: between two reads. 0: none. Default: 0.
-    pub(crate) read_timeout: Duration,
+    pub read_timeout: Duration,
     /// How long a server may take nothing of what is sent: between two writes. 0: none. Default: 0.
-    pub(crate) write_timeout: Duration,
+    pub write_timeout: Duration,
     /// HTTP/2: silence after which the server is pinged. 0: never. Default: 0.
-    pub(crate) read_idle_timeout: Duration,
+    pub read_idle_timeout: Duration,
     /// HTTP/2: the connection is closed if a ping is not answered within it. Default: 15 s.
     #[default(Duration::from_secs(15))]
-    pub(crate) ping_timeout: Duration,
+    pub ping_timeout: Duration,
 }
 
 impl Options {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use ::http::{HeaderValue, Uri};
 use http_body::Body as _;
+use pontoon_http::{Exchange, ProxyError, Request, Response};
 use tokio::time::Instant;
 
 use super::pool::Lease;
-use crate::http::{Exchange, ProxyError, Request, Response};
 
 /// A request that can be sent to any server of a service, until something of it was sent.
-pub(crate) struct Outgoing {
+pub struct Outgoing {
     pub(super) request: Request,
     pub(super) started: Instant,
     /// What belongs to no server in particular was done.
@@ -24,7 +24,7 @@ pub(crate) struct Outgoing {
 }
 
 /// Which connection a request may take.
-pub(crate) enum Over {
+pub enum Over {
     /// One that is there, or a new one.
     Any,
     /// One that is there: whoever sends the request sees to new ones.
@@ -34,10 +34,10 @@ pub(crate) enum Over {
 }
 
 /// A connection that was made for a request.
-pub(crate) struct Made(pub(super) Lease);
+pub struct Made(pub(super) Lease);
 
 impl Outgoing {
-    pub(crate) fn new(request: Request) -> Self {
+    pub fn new(request: Request) -> Self {
         Self {
             request,
             started: Instant::now(),
@@ -48,16 +48,16 @@ impl Outgoing {
         }
     }
 
-    pub(crate) fn request(&self) -> &Request {
+    pub fn request(&self) -> &Request {
         &self.request
     }
 
-    pub(crate) fn started(&self) -> Instant {
+    pub fn started(&self) -> Instant {
         self.started
     }
 
     /// Notes what has become of the request so far.
-    pub(crate) fn note(&self, result: &mut Result<Response, ProxyError>) {
+    pub fn note(&self, result: &mut Result<Response, ProxyError>) {
         let exchange = self.request.exchange();
         if exchange.connection.noted.any() {
             note(result, exchange);

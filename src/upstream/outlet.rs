@@ -6,10 +6,10 @@ use std::time::Duration;
 use ::http::Request;
 use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_config::value::ClientTls;
+use pontoon_observe::{Outlet, Reply};
 
 use super::{Server, Trailers, Transport};
-use crate::config::value::ClientTls;
-use crate::observe::{Outlet, Reply};
 
 /// Longest time for one message and its answer.
 const TIME_MAX: Duration = Duration::from_secs(10);
@@ -21,7 +21,7 @@ struct Collector {
 }
 
 /// An outlet to the server at `url`, whose scheme is `http`, `https` or `h2c`. It does not connect yet.
-pub(crate) fn outlet(url: &str, tls: Option<&ClientTls>) -> Result<Arc<dyn Outlet>, String> {
+pub fn outlet(url: &str, tls: Option<&ClientTls>) -> Result<Arc<dyn Outlet>, String> {
     let tls = tls.cloned().unwrap_or_default().read().map_err(|error| format!("tls: {error}"))?;
     let transport = Transport::of_client(&tls, 1).map_err(|error| format!("tls: {error}"))?;
     let server = Server::new(url, false, true, transport).map_err(|error| error.to_string())?;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use ::http::header::{AUTHORIZATION, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, WWW_AUTHENTICATE};
 use ::http::{HeaderMap, HeaderName, StatusCode};
+use pontoon_http::Connection as Client;
 
 use super::connector::Stream;
 use super::h1::Connection;
 use super::pool::{Cell, Lease, Pool};
-use crate::http::Connection as Client;
 
 /// A connection that only its client gets.
 struct Pinned {

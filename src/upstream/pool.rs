@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-
+use pontoon_base::{cores, timer};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -18,7 +18,6 @@ use super::h1::Connection;
 use super::h2::{self, Multiplexed};
 use super::io_timeout;
 use super::tls::Configs;
-use crate::base::{cores, timer};
 
 /// Times that a request waits for a connection which others then have filled, before it makes one of its own.
 const SHARED_DIALS_MAX: usize = 4;

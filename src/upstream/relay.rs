@@ -11,10 +11,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use pontoon_http::upgrade::Stream;
 use tokio::io::ReadBuf;
 use tokio::time::{Instant, Sleep, sleep};
-
-use crate::http::upgrade::Stream;
 
 /// Read at once.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -25,7 +24,7 @@ thread_local! {
 }
 
 /// Copies until both directions have ended. Once one has, the other may go on for `cut`; `None`: for ever.
-pub(crate) async fn both_ways(
+pub async fn both_ways(
     client: &mut (dyn Stream + '_),
     server: &mut (dyn Stream + '_),
     cut: Option<Duration>,

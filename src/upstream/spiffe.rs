@@ -25,9 +25,10 @@ use tracing::{info, warn};
 
 pub(super) use self::id::Allowed;
 
+use pontoon_base::backoff::Backoff;
+use pontoon_tls::certificate::provider;
+
 use self::workload::Endpoint;
-use crate::base::backoff::Backoff;
-use crate::tls::certificate::provider;
 
 /// Exponential backoff after failures of the Workload API: the first wait, up to [`WAIT_MAX`].
 const WAIT_MIN: Duration = Duration::from_secs(1);
@@ -35,7 +36,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Who we are, as the Workload API says last; nobody before it has said something. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Identity(Arc<ArcSwapOption<Svid>>);
+pub struct Identity(Arc<ArcSwapOption<Svid>>);
 
 /// An X.509-SVID with the authorities of the trust domains that it may talk to.
 #[derive(Debug)]
@@ -53,7 +54,7 @@ impl std::fmt::Debug for Identity {
 
 impl Identity {
     /// Follows the Workload API at `address` until told to stop.
-    pub(crate) async fn run(self, address: String, stop: CancellationToken) {
+    pub async fn run(self, address: String, stop: CancellationToken) {
         let endpoint = match Endpoint::parse(&address) {
             Ok(endpoint) => endpoint,
             Err(error) => {

@@ -23,7 +23,7 @@ use super::transport::BuildError;
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How connections to TCP servers are made.
-pub(crate) struct StreamTransport {
+pub struct StreamTransport {
     /// `None`: as long as the system tries.
     dial_timeout: Option<Duration>,
     /// Time between two probes; `None`: none are sent.
@@ -35,7 +35,7 @@ pub(crate) struct StreamTransport {
 
 impl StreamTransport {
     /// Of `tls`, what belongs to TLS counts. It does no I/O but for reading the system's authorities, once per process.
-    pub(crate) fn build(
+    pub fn build(
         dial_timeout: Option<Duration>,
         keep_alive: Option<Duration>,
         tls: &Options,
@@ -45,7 +45,7 @@ impl StreamTransport {
     }
 
     /// Builds it for servers that SPIFFE tells apart: `identity` is ours.
-    pub(crate) fn build_with(
+    pub fn build_with(
         dial_timeout: Option<Duration>,
         keep_alive: Option<Duration>,
         tls: &Options,
@@ -76,14 +76,14 @@ impl StreamTransport {
 }
 
 /// A server of a TCP service.
-pub(crate) struct StreamServer {
+pub struct StreamServer {
     target: Target,
     transport: Arc<StreamTransport>,
 }
 
 impl StreamServer {
     /// The server at `address`, which is `host:port`; `port` stands in for its own. With `tls`, TLS is spoken to it.
-    pub(crate) fn new(
+    pub fn new(
         address: &str,
         port: Option<u16>,
         tls: bool,
@@ -104,7 +104,7 @@ impl StreamServer {
     }
 
     /// Connects, sends `first`, and shakes hands where TLS is spoken.
-    pub(crate) async fn connect(&self, first: &[u8]) -> io::Result<Stream> {
+    pub async fn connect(&self, first: &[u8]) -> io::Result<Stream> {
         let limit = self.transport.dial_timeout;
         let dialing = self.target.dial(limit.map(|limit| Instant::now() + limit));
         let mut tcp = match limit {
@@ -132,7 +132,7 @@ fn timed_out(what: &str) -> io::Error {
 }
 
 /// Host, without brackets, and port.
-pub(crate) fn host_and_port(address: &str) -> Option<(&str, u16)> {
+pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let port = port.parse().ok()?;
     let host = match host.strip_prefix('[') {

@@ -12,6 +12,8 @@ use http_body_util::StreamBody;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use pontoon_config::value::{Duration as Setting, FileOrContent};
+use pontoon_http::{Body, Connection, Exchange, ProxyError, Request};
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -20,8 +22,6 @@ use tokio_rustls::TlsAcceptor;
 
 use super::fetch::FetchError;
 use super::*;
-use crate::config::value::{Duration as Setting, FileOrContent};
-use crate::http::{Body, Connection, Exchange, ProxyError, Request};
 
 const SECOND: Duration = Duration::from_secs(1);
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
@@ -251,7 +251,7 @@ fn tls(protocols: &[&str]) -> (TlsAcceptor, String) {
     let certificate = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
     let mut config =
-        rustls::ServerConfig::builder_with_provider(crate::tls::certificate::provider().clone())
+        rustls::ServerConfig::builder_with_provider(pontoon_tls::certificate::provider().clone())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
@@ -413,14 +413,14 @@ async fn a_switch_of_protocols_becomes_a_tunnel() {
             .header("upgrade", "websocket")
             .header("sec-websocket-key", "k");
         let mut request = request(builder, Body::Empty);
-        let (sender, on_upgrade) = crate::http::upgrade::channel();
+        let (sender, on_upgrade) = pontoon_http::upgrade::channel();
         request.extensions_mut().insert(on_upgrade);
         let server = server("http", address, &Options::default());
         let response = send(&server, request).await.unwrap();
         assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
         assert_eq!(response.headers()["connection"], "Upgrade");
         let (mut client, near) = tokio::io::duplex(64);
-        sender.give(crate::http::Upgraded::new(near, Bytes::from_static(b"pi")));
+        sender.give(pontoon_http::Upgraded::new(near, Bytes::from_static(b"pi")));
         client.write_all(b"ng").await.unwrap();
         let mut text = String::new();
         client.read_to_string(&mut text).await.unwrap();
@@ -443,7 +443,7 @@ async fn a_switch_to_something_else_is_refused() {
     let builder =
         ::http::Request::get("/").header("connection", "upgrade").header("upgrade", "websocket");
     let mut request = request(builder, Body::Empty);
-    let (_sender, on_upgrade) = crate::http::upgrade::channel();
+    let (_sender, on_upgrade) = pontoon_http::upgrade::channel();
     request.extensions_mut().insert(on_upgrade);
     let server = server("http", address, &Options::default());
     let (response, ()) = tokio::join!(send(&server, request), serve);

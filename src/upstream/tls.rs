@@ -7,6 +7,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use pontoon_config::value::FileOrContent;
+use pontoon_tls::Pair;
+use pontoon_tls::certificate::provider;
+use pontoon_tls::options::Spiffe;
+use pontoon_tls::signature;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{
     ResolvesClientCert, Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name,
@@ -27,11 +32,6 @@ use super::options::PeerName;
 use super::spiffe::{self, Allowed, Identity};
 use super::transport::BuildError;
 use super::{Certificate, Options, short_rsa_keys};
-use crate::config::value::FileOrContent;
-use crate::tls::Pair;
-use crate::tls::certificate::provider;
-use crate::tls::options::Spiffe;
-use crate::tls::signature;
 
 /// Where systems keep their authorities; the first that has some is used.
 const BUNDLES: [&str; 4] = [
@@ -197,7 +197,7 @@ fn system_roots() -> Arc<RootCertStore> {
 }
 
 /// The authorities of the machine as text, for lists that add to them; `None` where it has none.
-pub(crate) fn system_authorities() -> Option<FileOrContent> {
+pub fn system_authorities() -> Option<FileOrContent> {
     let named = std::env::var("SSL_CERT_FILE").ok();
     let mut files = named.iter().map(String::as_str).chain(BUNDLES);
     files.find_map(|path| std::fs::read_to_string(path).ok()).map(FileOrContent)
@@ -205,7 +205,7 @@ pub(crate) fn system_authorities() -> Option<FileOrContent> {
 
 /// Checks servers for commands: by Mozilla's list and by `more`, as the authorities of a transport are. One of them may be the
 /// server's own certificate.
-pub(crate) fn verifier_of_commands(
+pub fn verifier_of_commands(
     more: Vec<CertificateDer<'static>>,
 ) -> Result<Arc<dyn ServerCertVerifier>, Error> {
     let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
@@ -453,9 +453,10 @@ impl ResolvesClientCert for Shown {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_config::value::FileOrContent;
+
     use super::*;
-    use crate::config::value::FileOrContent;
-    use crate::upstream::options::PeerCertSan;
+    use crate::options::PeerCertSan;
 
     fn refused(options: &Options) -> String {
         Configs::build(options, None).unwrap_err().to_string()
@@ -514,7 +515,7 @@ mod tests {
     fn checked(options: &Options, name: &str, leaf: &CertificateDer<'_>) -> Result<(), Error> {
         let names = options.peer_names().unwrap();
         let verifier = Verifier { names, ..Verifier::build(options) };
-        let now = UnixTime::since_unix_epoch(crate::base::clock::now());
+        let now = UnixTime::since_unix_epoch(pontoon_base::clock::now());
         let name = ServerName::try_from(name).unwrap();
         verifier.verify_server_cert(leaf, &[], &name, &[], now).map(|_| ())
     }
@@ -564,7 +565,7 @@ mod tests {
         let mut parameters = rcgen::CertificateParams::new(["a.test".to_owned()]).unwrap();
         parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let leaf = parameters.self_signed(&key).unwrap();
-        let now = UnixTime::since_unix_epoch(crate::base::clock::now());
+        let now = UnixTime::since_unix_epoch(pontoon_base::clock::now());
         for (more, name, is_taken) in [
             (vec![leaf.der().clone()], "a.test", true),
             (vec![leaf.der().clone()], "b.test", false),
@@ -607,7 +608,7 @@ j7FXZk12tYlfUmjFz4ewua8aO/OPdRGH+tSoX5CjBnotW0s3wRhlwmAA
     /// Such certificates were refused from clients, from servers that are not checked, and as our own; Traefik takes them.
     #[tokio::test]
     async fn certificates_of_version_1_shake_hands() {
-        use crate::tls::options::{ClientAuth, Options as Accepting};
+        use pontoon_tls::options::{ClientAuth, Options as Accepting};
 
         let other = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap().cert.pem();
         let file = |text: &str| FileOrContent(text.to_owned());
@@ -626,9 +627,9 @@ j7FXZk12tYlfUmjFz4ewua8aO/OPdRGH+tSoX5CjBnotW0s3wRhlwmAA
                 Some(ClientAuth { ca_files: vec![file(authority)], ..ClientAuth::default() });
             let options =
                 Accepting { max_version: newest.to_owned(), client_auth, ..Accepting::default() };
-            let certificates = Arc::new(crate::tls::Certificates::new(&[], pair.clone()));
-            let resumption = crate::tls::Resumption::new("old", &options);
-            let config = crate::tls::build(&options, certificates, &resumption).unwrap();
+            let certificates = Arc::new(pontoon_tls::Certificates::new(&[], pair.clone()));
+            let resumption = pontoon_tls::Resumption::new("old", &options);
+            let config = pontoon_tls::build(&options, certificates, &resumption).unwrap();
             let (near, far) = tokio::io::duplex(64 * 1024);
             let name = ServerName::try_from("old.test").unwrap();
             let accepting = tokio_rustls::TlsAcceptor::from(config).accept(far);

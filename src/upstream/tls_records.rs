@@ -15,7 +15,7 @@ const HEADER: u8 = 5;
 
 /// A server's socket, whose records are counted as they are read.
 #[derive(Debug)]
-pub(crate) struct Records {
+pub struct Records {
     tcp: TcpStream,
     place: Place,
 }

@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
+use pontoon_base::cores;
+use pontoon_config::value::ClientTls;
 use rustls_pki_types::ServerName;
 use tracing::error;
 
@@ -15,12 +16,10 @@ use super::pool::{Pool, Settings};
 use super::spiffe::Identity;
 use super::tls::{Configs, check_files};
 use super::{Certificate, Options, h2, io_timeout};
-use crate::base::cores;
-use crate::config::value::ClientTls;
 
 /// Why a transport or a server cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BuildError {
+pub enum BuildError {
     /// An option has a value that cannot work.
     #[error("option `{option}`: {problem}")]
     Option { option: &'static str, problem: String },
@@ -39,7 +38,7 @@ impl BuildError {
 }
 
 /// A transport, built. Servers at the same address share a pool in it, whatever service they belong to.
-pub(crate) struct Transport {
+pub struct Transport {
     settings: Settings,
     /// For SNI and certificates, in place of the server's host.
     server_name: Option<ServerName<'static>>,
@@ -50,13 +49,13 @@ pub(crate) struct Transport {
 
 impl Transport {
     /// Builds a transport without SPIFFE. It does no I/O but for reading the system's authorities, once per process.
-    pub(crate) fn build(options: &Options) -> Result<Arc<Self>, BuildError> {
+    pub fn build(options: &Options) -> Result<Arc<Self>, BuildError> {
         check_files(options)?;
         Self::build_with(options, None)
     }
 
     /// Builds it for servers that SPIFFE tells apart: `identity` is ours.
-    pub(crate) fn build_with(
+    pub fn build_with(
         options: &Options,
         identity: Option<&Identity>,
     ) -> Result<Arc<Self>, BuildError> {
@@ -93,7 +92,7 @@ impl Transport {
 
     /// Builds the transport `name` of services. As in Traefik, one whose options of TLS cannot work goes on with none:
     /// its servers are asked all the same, and those with TLS are checked by the system's authorities.
-    pub(crate) fn of_services(
+    pub fn of_services(
         name: &str,
         options: &Options,
         identity: Option<&Identity>,
@@ -105,7 +104,7 @@ impl Transport {
     }
 
     /// Builds a transport to a server that is no service, with so many idle connections.
-    pub(crate) fn of_client(
+    pub fn of_client(
         tls: &ClientTls,
         max_idle_conns_per_host: i64,
     ) -> Result<Arc<Self>, BuildError> {
@@ -176,8 +175,9 @@ impl std::fmt::Debug for Transport {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_tls::options::Spiffe;
+
     use super::*;
-    use crate::tls::options::Spiffe;
 
     #[test]
     fn servers_at_one_address_share_a_pool_until_all_are_gone() {

@@ -3,8 +3,9 @@
 //! As in Traefik there is no time limit: a WebSocket may be silent for as long as it likes. An end of one direction is
 //! passed on and the other goes on. The client's side ends when its entry point does.
 
+use pontoon_http::{OnUpgrade, Upgraded};
+
 use super::relay;
-use crate::http::{OnUpgrade, Upgraded};
 
 /// Waits until the client has got its response, then copies.
 pub(super) async fn run(client: OnUpgrade, mut server: Upgraded) {

@@ -3,23 +3,8 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
+use pontoon_replica::limits::{Identity, Limits, Rate, Timing};
 use tokio::time::Instant;
-
-#[path = "../../src/cores.rs"]
-#[expect(dead_code, unused_imports, reason = "a part of the crate, of which only cells are used")]
-mod cores;
-#[path = "../../src/hashed.rs"]
-#[expect(unused_imports, reason = "those of its tests, which no bench runs")]
-mod hashed;
-#[path = "../../src/replica/limits/mod.rs"]
-#[expect(
-    dead_code,
-    unused_imports,
-    reason = "a part of the crate, of which only rates are measured"
-)]
-mod limits;
-
-use limits::{Identity, Limits, Rate, Timing};
 
 const SOURCES: u32 = 10_000;
 

@@ -6,35 +6,7 @@ use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderValue, Method, Uri};
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
-
-#[path = "../../src/config"]
-#[expect(dead_code, unused_imports, reason = "options of the router need some types of it")]
-mod config {
-    pub(crate) mod reason;
-    pub(crate) mod text;
-    pub(crate) mod value;
-}
-#[path = "../../src/hashed.rs"]
-#[expect(unused_imports, reason = "those of its tests, which no bench runs")]
-mod hashed;
-#[path = "../../src/http/names.rs"]
-#[expect(unused_imports, reason = "its tests are left out")]
-mod names;
-#[path = "../../src/http/pattern.rs"]
-#[expect(dead_code, unused_imports, reason = "only what rules need of it is used")]
-mod pattern;
-mod http {
-    pub(crate) use super::{names, pattern};
-}
-#[path = "../../src/router/mod.rs"]
-#[expect(
-    dead_code,
-    unused_imports,
-    reason = "a part of the crate, of which only the table is measured"
-)]
-mod router;
-
-use router::{Entry, Rule, Syntax, Table, Target};
+use pontoon_router::{Entry, Rule, Syntax, Table, Target};
 
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pontoon_state::command::{LearnScope, LearnSessions, NewSession, Operation};
+use pontoon_state::{Scope, Session, Sessions};
 
 use super::{Error, proto};
-use crate::state::command::{LearnScope, LearnSessions, NewSession, Operation};
-use crate::state::{Scope, Session, Sessions};
 
 const KEY: usize = size_of::<u128>();
 

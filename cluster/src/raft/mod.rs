@@ -13,9 +13,8 @@ mod tests;
 use std::io::Cursor;
 
 use bytes::Bytes;
+use pontoon_state::command::Outcome;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::state::command::Outcome;
 
 /// A proposal as it stands in the log: encoded once, by the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
-
 use arc_swap::ArcSwap;
 use openraft::storage::RaftStateMachine;
 use openraft::{
     AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError,
 };
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use pontoon_state::command::{Outcome, Revision};
+use pontoon_state::{Documents, Position, State};
 use prost::Message as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -21,8 +22,6 @@ use super::reigns::Reigns;
 use super::{LogId, RaftEntry, SnapshotMeta, StorageError, StoredMembership, Types, log};
 use crate::codec::{self, proto};
 use crate::metrics::Counters;
-use crate::state::command::{Outcome, Revision};
-use crate::state::{Documents, Position, State};
 use crate::store::{self, Backend};
 
 /// Wait before a disk that took no state snapshot is tried again.

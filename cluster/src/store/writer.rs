@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use pontoon_state::known_fault::{self, KnownFault};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::{Backend, Error, Step};
 use crate::metrics::Counters;
-use crate::state::known_fault::{self, KnownFault};
 
 /// Jobs that may wait; more make the proposer wait.
 const JOBS_MAX: usize = 1024;

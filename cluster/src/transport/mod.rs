@@ -5,7 +5,7 @@ pub(crate) mod refusals;
 pub(crate) mod server;
 pub(crate) mod tls;
 
-use crate::state::command::COMMAND_BYTES_MAX;
+use pontoon_state::command::COMMAND_BYTES_MAX;
 
 /// Largest message between peers: a command, or a share of the log that ends with one.
 pub(crate) const MESSAGE_BYTES_MAX: usize = COMMAND_BYTES_MAX + (16 << 20);

@@ -82,7 +82,7 @@ impl Store {
                 all.insert(name.to_owned(), account.clone());
                 let text = serde_json::to_vec_pretty(&all).map_err(|error| error.to_string())?;
                 let path = path.clone();
-                let write = move || crate::acme::storage::replace(path.as_ref(), &text);
+                let write = move || crate::storage::replace(path.as_ref(), &text);
                 let written = tokio::task::spawn_blocking(write).await;
                 written.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
             }
@@ -138,7 +138,7 @@ impl Records for AcmeDns {
 mod tests {
     use super::super::testing::{Provider, records};
     use super::*;
-    use crate::acme::challenge::Challenge;
+    use crate::challenge::Challenge;
 
     #[tokio::test]
     async fn a_new_name_gets_an_account_and_is_told_its_alias() {

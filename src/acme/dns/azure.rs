@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use dns_update::jwt::{JwtSignAlgorithm, sign_jwt};
 use http::Method;
+use pontoon_base::clock;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
@@ -15,7 +16,6 @@ use serde_json::{Value, json};
 use super::api::{Api, FORM, Lent, escaped, form, granted, list_at, text_at, within};
 use super::variables::{Terms, Variables};
 use super::{Records, Txt};
-use crate::base::clock;
 
 /// What begins the names of environments, who gives tokens there, and where resources are managed.
 const ENVIRONMENTS: [(&str, &str, &str); 3] = [

@@ -54,7 +54,7 @@ mod tests {
     use super::super::testing::{Provider, TERMS};
     use super::super::variables::testing::environment;
     use super::*;
-    use crate::acme::challenge::Challenge;
+    use crate::challenge::Challenge;
 
     /// An empty value alone may count as an update of the address.
     #[tokio::test]

@@ -245,7 +245,7 @@ fn place<'a>(code: &str, name: &'a str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acme::options::Propagation;
+    use crate::options::Propagation;
 
     #[test]
     fn some_keep_one_value_for_a_whole_domain() {

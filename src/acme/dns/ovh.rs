@@ -8,12 +8,12 @@ use async_trait::async_trait;
 use aws_lc_rs::digest;
 use http::Method;
 use parking_lot::Mutex;
+use pontoon_base::hex;
 use serde_json::{Value, json};
 
 use super::api::{Api, FORM, Lent, Refused, escaped, form, granted, text_at, within};
 use super::variables::{Terms, Variables};
 use super::{Records, Txt};
-use crate::base::hex;
 
 /// Names of APIs, where they are, and who gives out tokens for them.
 const ENDPOINTS: &[(&str, &str, &str)] = &[

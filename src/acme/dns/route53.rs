@@ -7,6 +7,8 @@ use bytes::Bytes;
 use dns_update::DnsUpdater;
 use dns_update::providers::lightsail::LightsailConfig;
 use http::{HeaderMap, Method};
+use pontoon_config::value::Secret;
+use pontoon_upstream::aws::{Call, Credentials, Keys, Role, Service};
 use quick_xml::escape::escape;
 
 use super::api::{escaped, form};
@@ -15,8 +17,6 @@ use super::sets::{Change, Sets};
 use super::variables::{Terms, Variables};
 use super::xml::Element;
 use super::{Records, Txt};
-use crate::config::value::Secret;
-use crate::upstream::aws::{Call, Credentials, Keys, Role, Service};
 
 const VERSION: &str = "/2013-04-01";
 /// Pages of zones that are looked through.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep_until};
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -14,7 +13,7 @@ use super::providers::provider;
 use super::variables::Terms;
 use super::variables::testing::environment;
 use super::{Records, Txt};
-use crate::acme::challenge::Challenge;
+use crate::challenge::Challenge;
 
 /// What a provider was asked.
 #[derive(Debug, Clone, Default)]

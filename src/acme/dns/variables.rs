@@ -4,9 +4,10 @@ use std::cell::RefCell;
 use std::str::FromStr as _;
 use std::time::Duration;
 
+use pontoon_config::value;
+
 use super::Error;
 use super::api::escaped;
-use crate::config::value;
 
 /// What replaces a secret in texts.
 const HIDDEN: &str = "***";

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Txt;
 use super::query::{self, NameServers};
-use crate::acme::options::DnsChallenge;
+use crate::options::DnsChallenge;
 
 /// The options, with the deprecated ones among them.
 #[derive(Debug, Clone, PartialEq)]
@@ -96,7 +96,7 @@ async fn all_have(servers: &[Vec<String>], txt: &Txt<'_>) -> Result<(), String> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acme::options::Propagation;
+    use crate::options::Propagation;
 
     fn looks(options: &DnsChallenge) -> Looks {
         Looks::new(options, Duration::from_mins(1), Duration::from_secs(2))
@@ -105,13 +105,13 @@ mod tests {
     #[test]
     fn deprecated_options_mean_the_same() {
         let old = DnsChallenge {
-            delay_before_check: crate::config::value::Duration::from_secs(3),
+            delay_before_check: pontoon_config::value::Duration::from_secs(3),
             disable_propagation_check: true,
             ..DnsChallenge::default()
         };
         let new = DnsChallenge {
             propagation: Some(Propagation {
-                delay_before_checks: crate::config::value::Duration::from_secs(3),
+                delay_before_checks: pontoon_config::value::Duration::from_secs(3),
                 disable_checks: true,
                 ..Propagation::default()
             }),

@@ -8,6 +8,16 @@ use ::http::header::AUTHORIZATION;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
+use pontoon_base::hex;
+use pontoon_base::task::run_blocking;
+use pontoon_config::value::Secret;
+use pontoon_http::{Request, Response};
+use pontoon_middleware::basic_auth::hash::Hash;
+use pontoon_middleware::basic_auth::{COMPARISONS_MAX, PASSWORD_BYTES_MAX};
+use pontoon_middleware::claimed::{Names, claim};
+use pontoon_middleware::user_field::UserField;
+use pontoon_middleware::{Next, Shared};
+use pontoon_replica::limits::OnNoQuorum;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use tokio::runtime::Handle;
@@ -17,18 +27,8 @@ use super::limit::Cashier;
 use super::resource::unauthorized;
 use super::step::{Context, Halt, Place, Step};
 use super::strip_credentials;
-use crate::ai::caller::Caller;
-use crate::ai::keys::{GROUP, Key, KeyOptions, Keys};
-use crate::base::hex;
-use crate::base::task::run_blocking;
-use crate::config::value::Secret;
-use crate::http::{Request, Response};
-use crate::middleware::basic_auth::hash::Hash;
-use crate::middleware::basic_auth::{COMPARISONS_MAX, PASSWORD_BYTES_MAX};
-use crate::middleware::claimed::{Names, claim};
-use crate::middleware::user_field::UserField;
-use crate::middleware::{Next, Shared};
-use crate::replica::limits::OnNoQuorum;
+use crate::caller::Caller;
+use crate::keys::{GROUP, Key, KeyOptions, Keys};
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use ::http::{HeaderMap, Method, Uri};
 use bytes::Bytes;
+use pontoon_config::value::{ClientTls, Secret};
+use pontoon_upstream::{FetchError, Server, Transport};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::ai::provider;
-use crate::config::value::{ClientTls, Secret};
-use crate::upstream::{FetchError, Server, Transport};
+use crate::provider;
 
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const IDLE_CONNECTIONS: i64 = 64;

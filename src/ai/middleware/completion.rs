@@ -4,24 +4,24 @@ use std::sync::Arc;
 
 use ::http::header::AUTHORIZATION;
 use ::http::{HeaderName, HeaderValue, Method};
-use pontoon_ai::json::{self, Members, items};
-use pontoon_ai::{Call, Failure, Format};
+use pontoon_ai_formats::json::{self, Members, items};
+use pontoon_ai_formats::{Call, Failure, Format};
+use pontoon_config::value::Secret;
+use pontoon_http::{Request, Response};
+use pontoon_middleware::claimed::{Names, claim};
+use pontoon_middleware::{Next, Shared};
+use pontoon_observe::trace::InSpan as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::step::{Context, Halt, Step};
-use crate::ai::budget::{Asked, Ceiling};
-use crate::ai::gateway::Gateway;
-use crate::ai::meter::{Served, metered};
-use crate::ai::provider::{ANTHROPIC_VERSION, sensitive};
-use crate::ai::targets::Profile;
-use crate::ai::telemetry::{Origin, Report};
-use crate::ai::{body, credentials};
-use crate::config::value::Secret;
-use crate::http::{Request, Response};
-use crate::middleware::claimed::{Names, claim};
-use crate::middleware::{Next, Shared};
-use crate::observe::trace::InSpan as _;
+use crate::budget::{Asked, Ceiling};
+use crate::gateway::Gateway;
+use crate::meter::{Served, metered};
+use crate::provider::{ANTHROPIC_VERSION, sensitive};
+use crate::targets::Profile;
+use crate::telemetry::{Origin, Report};
+use crate::{body, credentials};
 
 const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 

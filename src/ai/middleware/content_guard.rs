@@ -3,21 +3,21 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pontoon_ai::guard::{Blocked, Entity, Mask, Rule, Rules, Window};
-use pontoon_ai::json::{Query, option};
-use pontoon_ai::{Failure, Format, Relay, Stop};
+use pontoon_ai_formats::guard::{Blocked, Entity, Mask, Rule, Rules, Window};
+use pontoon_ai_formats::json::{Query, option};
+use pontoon_ai_formats::{Failure, Format, Relay, Stop};
+use pontoon_base::clock;
+use pontoon_http::pattern::Pattern;
+use pontoon_http::{ProxyError, Request, Response};
+use pontoon_middleware::{Next, Shared};
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::deny::{ClientFormat, Deny};
 use super::step::{Context, Counter, Halt, Place, Step};
-use crate::ai::body;
-use crate::ai::statistics::Kind;
-use crate::ai::stream_filter::{Filter, Flow, filter};
-use crate::base::clock;
-use crate::http::pattern::Pattern;
-use crate::http::{ProxyError, Request, Response};
-use crate::middleware::{Next, Shared};
+use crate::body;
+use crate::statistics::Kind;
+use crate::stream_filter::{Filter, Flow, filter};
 
 /// Larger bodies are searched off the core, which has other requests.
 const INLINE_BYTES_MAX: usize = 64 << 10;

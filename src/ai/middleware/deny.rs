@@ -1,12 +1,12 @@
 //! `onDenyResponse` and `clientRequestFormat`: how guards and budgets say no.
 
-use pontoon_ai::{Answer, Call, Failure, Format, Stop};
+use pontoon_ai_formats::{Answer, Call, Failure, Format, Stop};
+use pontoon_base::clock;
+use pontoon_http::{Request, Response};
 use serde::Deserialize;
 
-use crate::ai::body;
-use crate::ai::meter::Served;
-use crate::base::clock;
-use crate::http::{Request, Response};
+use crate::body;
+use crate::meter::Served;
 
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -10,8 +10,13 @@ use ::http::HeaderName;
 use ::http::header::AUTHORIZATION;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pontoon_ai::Failure;
-use pontoon_ai::json::{items, printed, text};
+use pontoon_ai_formats::Failure;
+use pontoon_ai_formats::json::{items, printed, text};
+use pontoon_base::clock;
+use pontoon_config::value::{Duration, Secret};
+use pontoon_http::{Request, Response};
+use pontoon_middleware::claimed::{Names, claim};
+use pontoon_middleware::{Next, Shared, in_a_header};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -22,12 +27,7 @@ use super::predicate::{Facts, Predicate};
 use super::resource::unauthorized;
 use super::step::{Halt, Step};
 use super::strip_credentials;
-use crate::ai::caller::{Caller, member};
-use crate::base::clock;
-use crate::config::value::{Duration, Secret};
-use crate::http::{Request, Response};
-use crate::middleware::claimed::{Names, claim};
-use crate::middleware::{Next, Shared, in_a_header};
+use crate::caller::{Caller, member};
 
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 

@@ -4,29 +4,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ::http::Method;
-use pontoon_ai::json::{Members, printed};
-use pontoon_ai::{Call, Failure, Format, Usage};
+use pontoon_ai_formats::json::{Members, printed};
+use pontoon_ai_formats::{Call, Failure, Format, Usage};
+use pontoon_base::hex;
+use pontoon_base::wildcard;
+use pontoon_http::{Request, Response};
+use pontoon_middleware::source::{IpStrategy, Source, SourceCriterion};
+use pontoon_middleware::{Next, Shared};
+use pontoon_replica::limits::OnNoQuorum;
+use pontoon_service::ai::Price;
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::deny::{ClientFormat, Deny};
 use super::step::{Context, Halt, Place, Step};
-use crate::ai::body;
-use crate::ai::budget::{
+use crate::body;
+use crate::budget::{
     self, Asked, Ceiling, Limit, LimitOptions, LimitsOptions, OUTPUT_ESTIMATE, Tab,
 };
-use crate::ai::caller::{Caller, member};
-use crate::ai::meter::{Served, metered};
-use crate::ai::price;
-use crate::ai::statistics::Kind;
-use crate::base::hex;
-use crate::base::wildcard;
-use crate::http::{Request, Response};
-use crate::middleware::source::{IpStrategy, Source, SourceCriterion};
-use crate::middleware::{Next, Shared};
-use crate::replica::limits::OnNoQuorum;
-use crate::service::ai::Price;
+use crate::caller::{Caller, member};
+use crate::meter::{Served, metered};
+use crate::price;
+use crate::statistics::Kind;
 
 /// A limit on output below this is one that every model takes.
 const SMALL_OUTPUT: u64 = 4096;

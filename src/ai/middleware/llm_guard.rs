@@ -4,8 +4,15 @@ use ::http::Method;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use pontoon_ai::guard::prose;
-use pontoon_ai::{Answer, Call, Failure, Format, json};
+use pontoon_ai_formats::guard::prose;
+use pontoon_ai_formats::{Answer, Call, Failure, Format, json};
+use pontoon_base::log_throttle;
+use pontoon_config::value::Secret;
+use pontoon_http::{Exchange, Request, Response};
+use pontoon_middleware::plugin::config::typed;
+use pontoon_middleware::plugin::{OnFailure, hub_names};
+use pontoon_middleware::{Next, Shared};
+use pontoon_template::Template;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::warn;
@@ -14,15 +21,8 @@ use super::client::{self, Client, Error};
 use super::deny::{ClientFormat, Deny};
 use super::predicate::{Facts, Predicate};
 use super::step::{Context, Halt, Place, Step};
-use crate::ai::statistics::Kind;
-use crate::ai::{body, credentials};
-use crate::base::log_throttle;
-use crate::config::value::Secret;
-use crate::http::{Exchange, Request, Response};
-use crate::middleware::plugin::config::typed;
-use crate::middleware::plugin::{OnFailure, hub_names};
-use crate::middleware::{Next, Shared};
-use crate::template::Template;
+use crate::statistics::Kind;
+use crate::{body, credentials};
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]

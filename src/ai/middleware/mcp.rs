@@ -8,8 +8,10 @@ use std::sync::Arc;
 
 use ::http::header::UPGRADE;
 use ::http::{HeaderName, HeaderValue, StatusCode};
-use pontoon_ai::json::{self, text};
-use pontoon_ai::sse;
+use pontoon_ai_formats::json::{self, text};
+use pontoon_ai_formats::sse;
+use pontoon_http::{Pinned, Request, Response};
+use pontoon_middleware::{Next, Shared, because};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -17,12 +19,10 @@ use self::policy::{Action, Policies, Policy};
 use super::predicate::Facts;
 use super::resource::{self, Resource};
 use super::step::{Context, Halt, Place, Step};
-use crate::ai::body;
-use crate::ai::caller::Caller;
-use crate::ai::statistics::{Kind, Labels, Sample};
-use crate::ai::stream_filter::{Filter, Flow, filter};
-use crate::http::{Pinned, Request, Response};
-use crate::middleware::{Next, Shared, because};
+use crate::body;
+use crate::caller::Caller;
+use crate::statistics::{Kind, Labels, Sample};
+use crate::stream_filter::{Filter, Flow, filter};
 
 const SESSION: HeaderName = HeaderName::from_static("mcp-session-id");
 /// Codes of JSON-RPC.

@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use pontoon_ai::json::{Query, printed};
+use pontoon_ai_formats::json::{Query, printed};
+use pontoon_http::pattern::Pattern;
+use pontoon_middleware::condition::{self, Condition, Literal, Operator, Parser};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::ai::caller::member;
-use crate::http::pattern::Pattern;
-use crate::middleware::condition::{self, Condition, Literal, Operator, Parser};
+use crate::caller::member;
 
 const FUNCTIONS: &str =
     "Equals, OneOf, Prefix, Contains, SplitContains, Regex, Exists, Lt, Lte, Gt, Gte";

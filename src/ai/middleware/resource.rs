@@ -3,13 +3,13 @@
 use ::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, WWW_AUTHENTICATE};
 use ::http::{HeaderValue, Method, Uri};
 use bytes::Bytes;
-use pontoon_ai::Failure;
-use pontoon_ai::json::compact;
+use pontoon_ai_formats::Failure;
+use pontoon_ai_formats::json::compact;
+use pontoon_http::{Request, Response};
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::ai::body;
-use crate::http::{Request, Response};
+use crate::body;
 
 const WELL_KNOWN: &str = "/.well-known/oauth-protected-resource";
 

@@ -4,15 +4,15 @@ use std::any::Any;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use pontoon_ai::Failure;
+use pontoon_ai_formats::Failure;
+use pontoon_http::{Exchange, ProxyError, Request, Response};
+use pontoon_middleware::{BuildContext, Middleware, Next, Shared};
 
 use super::resource::Resource;
-use crate::ai::body;
-use crate::ai::caller::Caller;
-use crate::ai::gateway::Gateway;
-use crate::ai::statistics::{Kind, Labels, Sample};
-use crate::http::{Exchange, ProxyError, Request, Response};
-use crate::middleware::{BuildContext, Middleware, Next, Shared};
+use crate::body;
+use crate::caller::Caller;
+use crate::gateway::Gateway;
+use crate::statistics::{Kind, Labels, Sample};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Halt {

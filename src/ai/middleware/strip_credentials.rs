@@ -3,8 +3,7 @@
 use ::http::header::COOKIE;
 use ::http::{HeaderMap, HeaderName};
 use percent_encoding::percent_decode_str;
-
-use crate::http::Request;
+use pontoon_http::Request;
 
 /// The value of a header behind its `scheme`, where it has to have one.
 pub(super) fn in_header<'a>(

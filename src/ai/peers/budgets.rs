@@ -10,8 +10,8 @@ use pontoon_cluster::{Cluster, Status};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
-use crate::ai::accounts::{Account, Statement};
-use crate::ai::gateway::Gateway;
+use crate::accounts::{Account, Statement};
+use crate::gateway::Gateway;
 
 /// Of questions to other peers. It never changes: releases differ.
 pub(super) const TOPIC: &str = "ai-budgets";

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_base::clock;
+use pontoon_base::log_throttle;
 use pontoon_cluster::{Cluster, Expected, PatchDocument, Reply, Revision};
+use pontoon_control::documents::Store;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::ai::accounts::Statement;
-use crate::ai::gateway::Gateway;
-use crate::ai::ledger::Ledger;
-use crate::base::clock;
-use crate::base::log_throttle;
-use crate::control::documents::Store;
+use crate::accounts::Statement;
+use crate::gateway::Gateway;
+use crate::ledger::Ledger;
 
 /// By the names of accounts.
 const DOCUMENT: &str = ".budgets";

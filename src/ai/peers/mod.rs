@@ -8,23 +8,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Revision};
+use pontoon_control::documents::Store;
+use pontoon_startup::Startup;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
-use crate::ai::gateway::Gateway;
-use crate::ai::keys::KeyOptions;
-use crate::ai::statistics::Summary;
-use crate::ai::{body, cache};
-use crate::base::task::Group;
-use crate::control::documents::Store;
-use crate::startup::Startup;
+use crate::gateway::Gateway;
+use crate::keys::KeyOptions;
+use crate::statistics::Summary;
+use crate::{body, cache};
 
 /// The document of keys that were made through the API, by their names.
-pub(crate) const KEYS: &str = ".keys";
+pub const KEYS: &str = ".keys";
 /// Whose budgets those keys have.
-pub(crate) const KEY_OWNER: &str = "key";
+pub const KEY_OWNER: &str = "key";
 /// Topics of questions to other peers. They never change: releases differ.
 const RESTS: &str = "ai-rests";
 const SUMMARY: &str = "ai-summary";
@@ -33,7 +33,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Takes keys and budgets from the store, and goes on in `tasks`.
-pub(crate) fn start(gateway: &Arc<Gateway>, startup: &Startup, store: &Store, tasks: &Group) {
+pub fn start(gateway: &Arc<Gateway>, startup: &Startup, store: &Store, tasks: &Group) {
     let hub = startup.hub.clone().unwrap_or_default();
     for (limit, options) in
         [(&body::AI_BYTES_MAX, hub.aigateway), (&body::MCP_BYTES_MAX, hub.mcpgateway)]
@@ -97,7 +97,7 @@ fn answer<Q, A>(
 }
 
 /// The keys in the log, as applied here.
-pub(crate) fn keys(store: &Store) -> Vec<KeyOptions> {
+pub fn keys(store: &Store) -> Vec<KeyOptions> {
     let document = store.document(KEYS).unwrap_or_default();
     document
         .entries
@@ -107,7 +107,7 @@ pub(crate) fn keys(store: &Store) -> Vec<KeyOptions> {
 }
 
 /// Sums over all peers in reach.
-pub(crate) async fn summary(gateway: &Gateway, store: &Store) -> Summary {
+pub async fn summary(gateway: &Gateway, store: &Store) -> Summary {
     let mut summary = gateway.statistics.summary();
     if let Some(cluster) = store.cluster() {
         for (_, told) in cluster.ask_others(SUMMARY, b"null".to_vec(), ANSWER_TIMEOUT).await {

@@ -7,24 +7,24 @@ use std::time::Duration;
 use ::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use ::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
-use pontoon_ai::json::Members;
-use pontoon_ai::{Answer, Call, Cause, Failure, Format, Progress, Stop, translate};
+use pontoon_ai_formats::json::Members;
+use pontoon_ai_formats::{Answer, Call, Cause, Failure, Format, Progress, Stop, translate};
+use pontoon_base::clock;
+use pontoon_base::timer::Timer;
+use pontoon_http::{Body, Response, fields, retry_after};
+use pontoon_service::ai::Provider;
+use pontoon_service::ai::{self, Native};
+use pontoon_upstream::Transport;
 use serde_json::Value;
 use tracing::{debug, warn};
 
-use crate::ai::gateway::Gateway;
-use crate::ai::meter::{Meter, Relayed, Served};
-use crate::ai::price;
-use crate::ai::provider::{self, ANTHROPIC_VERSION, Endpoint, Operation};
-use crate::ai::targets::Profile;
-use crate::ai::telemetry::{Origin, Report};
-use crate::ai::{body, credentials};
-use crate::base::clock;
-use crate::base::timer::Timer;
-use crate::http::{Body, Response, fields, retry_after};
-use crate::service::ai::Provider;
-use crate::service::ai::{self, Native};
-use crate::upstream::Transport;
+use crate::gateway::Gateway;
+use crate::meter::{Meter, Relayed, Served};
+use crate::price;
+use crate::provider::{self, ANTHROPIC_VERSION, Endpoint, Operation};
+use crate::targets::Profile;
+use crate::telemetry::{Origin, Report};
+use crate::{body, credentials};
 
 pub(super) struct Target {
     pub(super) profile: Arc<Profile>,

@@ -5,14 +5,14 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use pontoon_cluster::Revision;
+use pontoon_compile::Report;
 use tokio::time::Instant;
 
 use super::finding::Findings;
-use crate::compile::Report;
 
 /// What the last look has found.
 #[derive(Default)]
-pub(in crate::api) struct Diagnosis {
+pub(crate) struct Diagnosis {
     /// One look at a time.
     pub(super) looking: tokio::sync::Mutex<()>,
     pub(super) last: Mutex<Last>,

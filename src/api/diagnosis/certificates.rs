@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::acme::state::{Record, State};
-use crate::api::certificates::{SOON, fingerprint, instant, life, now, sorted, status};
-use crate::tls::Pair;
+use pontoon_acme::state::{Record, State};
+use pontoon_tls::Pair;
 
 use super::finding::{Finding, Findings, Severity};
+use crate::certificates::{SOON, fingerprint, instant, life, now, sorted, status};
 
 const DAY: i64 = 24 * 3600;
 

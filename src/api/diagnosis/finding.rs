@@ -1,19 +1,19 @@
 //! One thing that is wrong, and how many are told of.
 
+use pontoon_compile::Compiled;
+use pontoon_config::decode;
+use pontoon_provider::{Place, Providers};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::SHOWN_MAX;
-use crate::api::certificates::instant;
-use crate::api::items::Kind;
-use crate::compile::Compiled;
-use crate::config::decode;
-use crate::provider::{Place, Providers};
+use crate::certificates::instant;
+use crate::items::Kind;
 
 /// How bad it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum Severity {
+pub(crate) enum Severity {
     /// Requests fail, or nothing can be changed.
     Bad,
     /// It needs somebody soon.
@@ -22,7 +22,7 @@ pub(in crate::api) enum Severity {
 
 /// Something that is wrong.
 #[derive(Debug, Clone)]
-pub(in crate::api) struct Finding {
+pub(crate) struct Finding {
     pub(super) severity: Severity,
     /// What is wrong, in a word: with the object it tells whether it is the same thing as before.
     pub(super) what: &'static str,
@@ -92,7 +92,7 @@ impl Finding {
 
 /// The worst, and how many there are.
 #[derive(Debug, Clone, Default)]
-pub(in crate::api) struct Findings {
+pub(crate) struct Findings {
     bad: Vec<Finding>,
     warn: Vec<Finding>,
     /// Of both, those that are left out.
@@ -152,7 +152,7 @@ impl Findings {
     }
 
     /// How many are bad, and how many are warnings.
-    pub(in crate::api) fn counts(&self) -> [usize; 2] {
+    pub(crate) fn counts(&self) -> [usize; 2] {
         let [bad, warn] = self.omitted;
         [self.bad.len() + bad, self.warn.len() + warn]
     }

@@ -16,16 +16,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
+use pontoon_acme::state::State as Orders;
 use pontoon_cluster::Cluster;
+use pontoon_http::Response;
+use pontoon_provider::source_errors::{self, Trouble};
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::parts::{Head, Inner, broken};
 use super::problem::Problem;
 use super::{answer, certificates::now};
-use crate::acme::state::State as Orders;
-use crate::http::Response;
-use crate::provider::source_errors::{self, Trouble};
 use finding::{Finding, Findings};
 
 /// Most that are told of.

@@ -1,12 +1,12 @@
 //! Objects that do not work, or not as they are written: the plan alone says so.
 
-use crate::api::document::{name_of, path_of};
-use crate::api::items::{Item, Kind};
-use crate::compile::source::{INTERNAL, split};
-use crate::compile::{Compiled, HINTS_MAX, Report, Sources, Status};
-use crate::config::reason::Reason;
+use pontoon_compile::source::{INTERNAL, split};
+use pontoon_compile::{Compiled, HINTS_MAX, Report, Sources, Status};
+use pontoon_config::reason::Reason;
 
 use super::finding::{Finding, Findings, Severity, place_in};
+use crate::document::{name_of, path_of};
+use crate::items::{Item, Kind};
 
 const KINDS: [Kind; 8] = [
     Kind::HttpRouter,
@@ -116,10 +116,10 @@ pub(super) fn advice(provider: &str) -> String {
 mod tests {
     use std::sync::Arc;
 
+    use pontoon_compile::testing::{compiled, example, source};
     use serde_json::json;
 
     use super::*;
-    use crate::compile::tests::{compiled, example, source};
 
     #[test]
     fn each_mistake_says_what_and_what_to_do() {

@@ -3,7 +3,7 @@
 use pontoon_cluster::{PeerStatus, Revision, Role, Status};
 
 use super::finding::{Finding, Severity};
-use crate::api::certificates::now;
+use crate::certificates::now;
 
 /// Seconds for which a peer may start or drain before that is a problem.
 const START: i64 = 6;

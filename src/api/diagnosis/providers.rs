@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_provider::source_errors::Trouble;
+
 use super::finding::{Finding, Severity, place_in};
-use crate::provider::source_errors::Trouble;
 
 pub(super) fn look(troubles: &BTreeMap<String, Trouble>) -> Vec<Finding> {
     let each = |(provider, trouble): (&String, &Trouble)| {

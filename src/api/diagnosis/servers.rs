@@ -1,10 +1,10 @@
 //! Services of which a server fails its checks, or that have none left.
 
-use crate::api::items::{Item, Kind};
-use crate::compile::Report;
-use crate::service::{ServerStatus, State};
+use pontoon_compile::Report;
+use pontoon_service::{ServerStatus, State};
 
 use super::finding::{Finding, Findings, Severity};
+use crate::items::{Item, Kind};
 
 /// Most servers that a sentence names.
 const NAMED_MAX: usize = 3;

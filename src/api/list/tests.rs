@@ -1,10 +1,10 @@
 //! Pages, filters and order of lists.
 
 use http_body_util::BodyExt as _;
+use pontoon_compile::testing::compiled;
 use serde_json::json;
 
 use super::*;
-use crate::compile::tests::compiled;
 
 /// Status, `X-Next-Page` and body of what a list call is answered.
 async fn asked(

@@ -3,18 +3,17 @@
 use std::collections::VecDeque;
 
 use pontoon_cluster::Revision;
+use pontoon_observe::traffic::Series;
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::{Duration, Instant};
-
-use crate::observe::traffic::Series;
 
 /// Most revisions whose age is kept.
 const REVISIONS_MAX: usize = 256;
 
 /// What answers need to know of those before.
 #[derive(Default)]
-pub(in crate::api) struct Last {
+pub(crate) struct Last {
     pub(super) made: Option<Instant>,
     pub(super) by_peer: Vec<(String, Series)>,
     pub(super) counts: Value,
@@ -24,7 +23,7 @@ pub(in crate::api) struct Last {
 }
 
 /// Shared by all who ask.
-pub(in crate::api) type Shared = Mutex<Last>;
+pub(crate) type Shared = Mutex<Last>;
 
 /// When revisions were first seen in force at any peer, oldest first.
 #[derive(Default)]

@@ -1,10 +1,10 @@
 //! What a check has found, for people and for programs (docs/COMMANDS.md).
 
 use clap::builder::styling::{AnsiColor, Style};
+use pontoon_config::decode::Error;
 use serde_json::{Value, json};
 
 use crate::cli::output;
-use crate::config::decode::Error;
 
 /// What was found.
 #[derive(Default)]

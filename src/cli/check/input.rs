@@ -3,10 +3,11 @@
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use pontoon_config::decode::Error;
+use pontoon_config::node::{Document, Format};
+use pontoon_config::value::text_of;
+
 use crate::cli::{FILE_BYTES_MAX, read_bounded};
-use crate::config::decode::Error;
-use crate::config::node::{Document, Format};
-use crate::config::value::text_of;
 
 /// A text with startup or dynamic configuration, or both.
 pub(super) struct Input {

@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use pontoon_config::decode::Error;
+use pontoon_config::node::Document;
+use pontoon_provider::file::options::File;
+use pontoon_provider::file::{read_as_file, read_file};
+use pontoon_startup::unknown as unknown_keys;
+use pontoon_startup::{Inputs, LoadError, Loaded, Origin, load_document};
+
 use super::findings::{Findings, add};
 use super::input::Input;
 use super::source_positions::{Files, at_option};
-use crate::config::decode::Error;
-use crate::config::node::Document;
-use crate::provider::file::options::File;
-use crate::provider::file::{read_as_file, read_file};
-use crate::startup::unknown as unknown_keys;
-use crate::startup::{Inputs, LoadError, Loaded, Origin, load_document};
 use crate::{app, cli};
 
 /// What files say together, and what could not be read of them.

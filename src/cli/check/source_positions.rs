@@ -1,10 +1,11 @@
 //! Files of dynamic configuration together, and where in them something stands.
 
+use pontoon_config::decode::Error;
+use pontoon_config::node::{Document, Entry, Node, Position, Value};
+use pontoon_dynamic::Configuration;
+use pontoon_provider::file::Looked;
+
 use super::findings::{Findings, add};
-use crate::config::decode::Error;
-use crate::config::node::{Document, Entry, Node, Position, Value};
-use crate::dynamic::Configuration;
-use crate::provider::file::Looked;
 
 /// What files say together; of two objects with the same name, the first counts.
 #[derive(Default)]

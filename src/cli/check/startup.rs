@@ -1,8 +1,8 @@
 //! What a start would say of the startup configuration, or stumble over.
 
-use crate::acme::resolver::Resolver;
-use crate::observe;
-use crate::startup::Startup;
+use pontoon_acme::resolver::Resolver;
+use pontoon_observe as observe;
+use pontoon_startup::Startup;
 
 /// Formats of logs that do not exist.
 pub(super) fn log_formats(startup: &Startup) -> Vec<String> {

@@ -1,9 +1,8 @@
 //! `pontoon demo --ai`: the gateway before two sample providers, of which the first is always overloaded.
 
-use pontoon_ai::{Answer, Call, Failure, Format, Stop};
+use pontoon_ai_formats::{Answer, Call, Failure, Format, Stop};
+use pontoon_base::clock;
 use serde_json::{Value, json};
-
-use crate::base::clock;
 
 /// Enough for two of the printed questions.
 const TOKENS: u32 = 90;

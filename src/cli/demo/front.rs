@@ -1,9 +1,8 @@
 //! One address for all peers, as DNS or anycast gives them: a connection goes to a peer that takes it.
 
+use pontoon_base::task::Group;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
-
-use crate::base::task::Group;
 
 /// Listens on a free port; its address.
 pub(super) async fn start(peers: Vec<String>, tasks: &Group) -> anyhow::Result<String> {

@@ -6,11 +6,11 @@ use std::process::{ExitCode, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use pontoon_base::hex;
 use sha2::{Digest as _, Sha256};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::Instant;
 
-use crate::base::hex;
 use crate::cli::http::{Call, Client};
 use crate::cli::run;
 

@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 
+use pontoon_ai::body::REQUEST_BYTES;
+use pontoon_base::task::Group;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use super::ai;
-use crate::ai::body::REQUEST_BYTES;
-use crate::base::task::Group;
 
 /// Largest head that is read.
 const HEAD_BYTES_MAX: usize = 16 << 10;

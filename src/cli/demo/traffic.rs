@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-
 use ::http::{Request, StatusCode, header};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use pontoon_base::task::Group;
+use pontoon_upstream::{self as upstream, Server, Transport};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::HOST;
-use crate::base::task::Group;
-use crate::upstream::{self, Server, Transport};
 
 /// Clients that ask at the same time.
 const CLIENTS: usize = 8;

@@ -9,14 +9,13 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use pontoon_base::clock;
+use pontoon_tls::Pair;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
 use time::{Duration, OffsetDateTime};
-
-use crate::base::clock;
-use crate::tls::Pair;
 
 /// How long it is good for: browsers refuse longer ones.
 const LIFETIME: Duration = Duration::days(397);

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use pontoon_router::testing::get;
 use serde_json::{Value, json};
 
-use crate::compile::tests::{compiled, settings, source};
-use crate::compile::{Compiled, RouterReport, Sources, Status, compile};
-use crate::router::testing::get;
+use crate::testing::{compiled, settings, source};
+use crate::{Compiled, RouterReport, Sources, Status, compile};
 
 /// Routers by their letters: `(name, parents, service)`.
 fn routers(all: &[(&str, &[&str], &str)]) -> Value {

@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use pontoon_cluster::Map;
+use pontoon_config::reason::{About, Reason};
+use pontoon_middleware::Shared;
+use pontoon_service::Service;
+use pontoon_service::health::Checker;
+use pontoon_state::Map;
+use pontoon_upstream::Transport;
 
 use super::super::change::{Changes, Key, Kind};
 use super::super::object_report::Users;
 use super::super::routers::all::{All, Outcome};
 use super::super::routers::compiled::Kept;
 use super::super::source::qualify;
-use crate::config::reason::{About, Reason};
-use crate::middleware::Shared;
-use crate::service::Service;
-use crate::service::health::Checker;
-use crate::upstream::Transport;
 
 /// How deep services and chains may refer to each other.
 pub(super) const DEPTH_MAX: usize = 64;

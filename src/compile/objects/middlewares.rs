@@ -4,12 +4,13 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use pontoon_config::reason::Reason;
+use pontoon_middleware::{self as middleware, BuildContext, Link, Shared};
+
 use super::super::change::{Key, Kind};
 use super::super::source::{qualify, split};
 use super::built::{DEPTH_MAX, Own, Record, circle};
 use super::{Objects, Recorder};
-use crate::config::reason::Reason;
-use crate::middleware::{self, BuildContext, Link, Shared};
 
 /// Most middlewares that one name may stand for.
 const PARTS_MAX: usize = 1024;

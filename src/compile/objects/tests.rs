@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::compile::Status;
-use crate::compile::tests::{compiled, example};
+use crate::Status;
+use crate::testing::{compiled, example};
 
 #[test]
 fn error_pages_that_lead_back_to_themselves_are_refused() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use pontoon_cluster::Map;
+use pontoon_state::Map;
 
 use super::compiled::{Kept, parents};
 
@@ -120,10 +120,10 @@ impl All {
 
 /// What came of a compilation.
 pub(crate) struct Outcome {
-    pub(crate) all: All,
+    pub all: All,
     /// Routers that are no longer there as they were.
     pub(crate) removed: Vec<Arc<Kept>>,
     pub(crate) added: Vec<Arc<Kept>>,
     /// Names do not tell routers apart, now or before.
-    pub(crate) anew: bool,
+    pub anew: bool,
 }

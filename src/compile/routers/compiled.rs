@@ -2,28 +2,29 @@
 
 use std::sync::Arc;
 
-use crate::compile::object_report::RouterReport;
-use crate::compile::source::{qualify, split};
-use crate::compile::tls::DEFAULT;
-use crate::config::text::Text;
-use crate::http::SharedHandler;
-use crate::middleware::{Link, Shared};
-use crate::plan::{Below, Route};
-use crate::router::options::Options;
-use crate::router::{Entry, Rule};
+use pontoon_config::text::Text;
+use pontoon_http::SharedHandler;
+use pontoon_middleware::{Link, Shared};
+use pontoon_plan::{Below, Route};
+use pontoon_router::options::Options;
+use pontoon_router::{Entry, Rule};
+
+use crate::object_report::RouterReport;
+use crate::source::{qualify, split};
+use crate::tls::DEFAULT;
 
 /// A router, compiled, and what it was compiled from. There may be a hundred thousand: what is rare is boxed.
 pub(crate) struct Kept {
     /// Qualified, with the prefix of the entry point where the model made a copy.
-    pub(crate) name: Arc<str>,
+    pub name: Arc<str>,
     /// Qualified name of the router as it was written, where that is another one.
     pub(super) origin: Option<Box<Arc<str>>>,
     /// As written.
     pub(super) original: Arc<Options>,
-    pub(crate) report: RouterReport,
-    pub(crate) rule: Option<Arc<Rule>>,
+    pub report: RouterReport,
+    pub rule: Option<Arc<Rule>>,
     /// Absent where the router is disabled.
-    pub(crate) entry: Option<Arc<Entry<Route>>>,
+    pub entry: Option<Arc<Entry<Route>>>,
     /// What the route was built with, where that is more than a service.
     pub(super) parts: Option<Box<Parts>>,
     /// Disabled whatever its middlewares and its service are.

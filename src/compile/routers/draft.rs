@@ -2,42 +2,43 @@
 
 use std::sync::Arc;
 
+use pontoon_config::reason::Reason;
+use pontoon_config::text::{Text, Texts};
+use pontoon_router::Rule;
+use pontoon_router::options::{Observability, Options};
+
 use super::compiled::parents;
-use crate::compile::object_report::Status;
-use crate::compile::objects::Objects;
-use crate::compile::settings::Settings;
-use crate::compile::source::Sources;
-use crate::compile::tls::Tls;
-use crate::config::reason::Reason;
-use crate::config::text::{Text, Texts};
-use crate::router::Rule;
-use crate::router::options::{Observability, Options};
+use crate::object_report::Status;
+use crate::objects::Objects;
+use crate::settings::Settings;
+use crate::source::Sources;
+use crate::tls::Tls;
 
 /// What routers are compiled from.
 pub(crate) struct Context<'a> {
-    pub(crate) sources: &'a Sources,
-    pub(crate) settings: &'a Settings,
-    pub(crate) tls: &'a Tls,
-    pub(crate) objects: &'a Objects<'a>,
+    pub sources: &'a Sources,
+    pub settings: &'a Settings,
+    pub tls: &'a Tls,
+    pub objects: &'a Objects<'a>,
 }
 
 /// A router on its way: options with the entry point's model applied.
 #[derive(Clone)]
 pub(crate) struct Draft {
-    pub(crate) name: Arc<str>,
-    pub(crate) origin: Arc<str>,
-    pub(crate) provider: Arc<str>,
-    pub(crate) original: Arc<Options>,
-    pub(crate) options: Arc<Options>,
-    pub(crate) entry_points: Texts,
+    pub name: Arc<str>,
+    pub origin: Arc<str>,
+    pub provider: Arc<str>,
+    pub original: Arc<Options>,
+    pub options: Arc<Options>,
+    pub entry_points: Texts,
     pub(crate) observed: Observability,
-    pub(crate) rule: Option<Arc<Rule>>,
-    pub(crate) hosts: Vec<String>,
+    pub rule: Option<Arc<Rule>>,
+    pub hosts: Vec<String>,
     /// Qualified name of its TLS options.
-    pub(crate) tls_options: Text,
-    pub(crate) status: Status,
-    pub(crate) errors: Vec<Reason>,
-    pub(crate) using: Vec<Text>,
+    pub tls_options: Text,
+    pub status: Status,
+    pub errors: Vec<Reason>,
+    pub using: Vec<Text>,
     pub(crate) withheld: bool,
 }
 

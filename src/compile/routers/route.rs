@@ -2,24 +2,25 @@
 
 use std::sync::Arc;
 
+use pontoon_config::reason::Reason;
+use pontoon_config::text::shared;
+use pontoon_http::{Limited, SharedHandler};
+use pontoon_middleware::recursion::Guarded;
+use pontoon_middleware::router_span::Traced;
+use pontoon_middleware::{Chain, Link};
+use pontoon_observe::trace::Traces;
+use pontoon_plan::{Below, Observed, Route};
+use pontoon_router::options::Observability;
+use pontoon_router::{Entry, ModelReader};
+
 use super::all::All;
 use super::compiled::{Kept, Parts};
 use super::draft::{Context, Draft};
-use crate::compile::change::{Key, Kind};
-use crate::compile::layers::{self, LAYERS_MAX};
-use crate::compile::object_report::{Applied, RouterReport, Status};
-use crate::compile::source::{qualify, split};
-use crate::compile::{intern, withheld};
-use crate::config::reason::Reason;
-use crate::config::text::shared;
-use crate::http::{Limited, SharedHandler};
-use crate::middleware::recursion::Guarded;
-use crate::middleware::router_span::Traced;
-use crate::middleware::{Chain, Link};
-use crate::observe::trace::Traces;
-use crate::plan::{Below, Observed, Route};
-use crate::router::options::Observability;
-use crate::router::{Entry, ModelReader};
+use crate::change::{Key, Kind};
+use crate::layers::{self, LAYERS_MAX};
+use crate::object_report::{Applied, RouterReport, Status};
+use crate::source::{qualify, split};
+use crate::{intern, withheld};
 
 /// Routers as the plan has them, those below before those above.
 pub(super) fn finish_all(

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::compile::object_report::{ObjectReport, RouterReport, Status};
-use crate::compile::settings::Settings;
-use crate::compile::source::{Objects, Source, Sources, no_entry_point};
-use crate::compile::tls::Tls;
-use crate::config::reason::Reason;
+use pontoon_config::reason::Reason;
+
+use crate::object_report::{ObjectReport, RouterReport, Status};
+use crate::settings::Settings;
+use crate::source::{Objects, Source, Sources, no_entry_point};
+use crate::tls::Tls;
 
 /// What they are compiled from.
 #[derive(Clone, Copy)]

@@ -10,14 +10,15 @@ mod udp;
 
 use std::sync::Arc;
 
+use pontoon_config::reason::Reason;
+use pontoon_service::health::Checker;
+
 use self::findings::Context;
 use super::digest::Sum;
 use super::object_report::Status;
 use super::settings::Settings;
 use super::source::{Source, Sources};
 use super::tls::Tls;
-use crate::config::reason::Reason;
-use crate::service::health::Checker;
 
 pub(crate) use tcp::Tcp;
 
@@ -25,13 +26,13 @@ pub(crate) use udp::Udp;
 
 /// What came of them.
 #[derive(Default)]
-pub(crate) struct Streams {
-    pub(crate) tcp: Tcp,
-    pub(crate) udp: Udp,
+pub struct Streams {
+    pub tcp: Tcp,
+    pub udp: Udp,
     /// Part of the plan's digest.
-    pub(crate) digest: Sum,
+    pub digest: Sum,
     /// Objects that do not work.
-    pub(crate) disabled: usize,
+    pub disabled: usize,
 }
 
 /// Compiles those of `sources`; unchanged objects of `previous` are kept.
@@ -86,7 +87,7 @@ pub(super) fn same(old: &Sources, new: &Sources) -> bool {
 }
 
 impl Streams {
-    pub(crate) fn objects(&self) -> usize {
+    pub fn objects(&self) -> usize {
         let Self { tcp, udp, .. } = self;
         tcp.routers.len()
             + tcp.services.len()
@@ -96,7 +97,7 @@ impl Streams {
     }
 
     /// Lines about routers that are not just enabled.
-    pub(crate) fn faults(&self) -> impl Iterator<Item = (Status, Reason)> {
+    pub fn faults(&self) -> impl Iterator<Item = (Status, Reason)> {
         let line = |kind: &str, name: &str, status: Status, errors: &[Reason]| {
             let all = Reason::all(errors);
             (status, all.reworded(format!("{kind} router {name}: {all}")))
@@ -112,7 +113,7 @@ impl Streams {
     }
 
     /// Health checks that must run.
-    pub(crate) fn checkers(&self) -> impl Iterator<Item = Arc<Checker>> {
+    pub fn checkers(&self) -> impl Iterator<Item = Arc<Checker>> {
         let built = self.tcp.services.values().filter_map(|service| service.built.as_ref());
         built.flat_map(|service| service.checkers())
     }

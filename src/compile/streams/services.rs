@@ -8,12 +8,13 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use pontoon_config::reason::{About, Kind, Reason};
+use pontoon_tcp::options::ServersTransport;
+use pontoon_tcp::{self as tcp, Transport};
+use pontoon_udp as udp;
+
 use super::super::settings::Settings;
 use super::super::source::{Objects, Source, Sources, qualify, split};
-use crate::config::reason::{About, Kind, Reason};
-use crate::tcp::options::ServersTransport;
-use crate::tcp::{self, Transport};
-use crate::udp;
 
 /// How deep services may refer to each other.
 const DEPTH_MAX: usize = 64;

@@ -6,6 +6,14 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use pontoon_config::reason::{Kind, Reason};
+use pontoon_router as router;
+use pontoon_router::Syntax;
+use pontoon_router::tcp::{Entry, Rule};
+use pontoon_tcp::options::{Middleware as MiddlewareOptions, Router as Options, RouterTls};
+use pontoon_tcp::{Ending, Middleware, Route, Service, middleware};
+use pontoon_tls::Acceptance;
+
 use super::super::certificate_names::no_certificate;
 use super::super::models::default_entry_points;
 use super::super::object_report::{ObjectReport, RouterReport, Status, StreamServiceReport};
@@ -13,17 +21,10 @@ use super::super::source::{qualify, split};
 use super::super::tls::Tls;
 use super::findings::{Context, Findings, reports};
 use super::services::{Built, MadeTransports, OverTcp, Services, Transports};
-use crate::config::reason::{Kind, Reason};
-use crate::router;
-use crate::router::Syntax;
-use crate::router::tcp::{Entry, Rule};
-use crate::tcp::options::{Middleware as MiddlewareOptions, Router as Options, RouterTls};
-use crate::tcp::{Ending, Middleware, Route, Service, middleware};
-use crate::tls::Acceptance;
 
 /// A TCP router, compiled.
-pub(crate) struct Router {
-    pub(crate) report: Arc<RouterReport<Options>>,
+pub struct Router {
+    pub report: Arc<RouterReport<Options>>,
     /// As written.
     original: Arc<Options>,
     rule: Option<Arc<Rule>>,
@@ -35,12 +36,12 @@ pub(crate) struct Router {
 
 impl Router {
     /// The names in its rule.
-    pub(crate) fn server_names(&self) -> Vec<String> {
+    pub fn server_names(&self) -> Vec<String> {
         self.rule.as_ref().map(|rule| rule.server_names()).unwrap_or_default()
     }
 
     /// What its entry points have of it, and whether that is for connections with TLS.
-    pub(crate) fn entry(&self, name: &Arc<str>) -> Option<(Entry<Arc<Route>>, bool)> {
+    pub fn entry(&self, name: &Arc<str>) -> Option<(Entry<Arc<Route>>, bool)> {
         let (rule, route) = (self.rule.clone()?, self.route.clone()?);
         let secure = !matches!(route.ending, Ending::Plain);
         let entry = Entry {
@@ -59,10 +60,10 @@ type Made = HashMap<String, (Arc<MiddlewareOptions>, Result<Arc<dyn Middleware>,
 
 /// What came of all TCP objects, by qualified name.
 #[derive(Default)]
-pub(crate) struct Tcp {
-    pub(crate) routers: BTreeMap<Arc<str>, Arc<Router>>,
-    pub(crate) services: BTreeMap<Arc<str>, StreamServiceReport>,
-    pub(crate) middlewares: BTreeMap<Arc<str>, ObjectReport<MiddlewareOptions>>,
+pub struct Tcp {
+    pub routers: BTreeMap<Arc<str>, Arc<Router>>,
+    pub services: BTreeMap<Arc<str>, StreamServiceReport>,
+    pub middlewares: BTreeMap<Arc<str>, ObjectReport<MiddlewareOptions>>,
     built: Built<OverTcp>,
     transports: MadeTransports,
     made: Made,

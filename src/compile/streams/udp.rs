@@ -6,26 +6,27 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use pontoon_udp::options::{Router as Options, Service as ServiceOptions};
+use pontoon_udp::{Route, Service};
+
 use super::super::object_report::{ObjectReport, RouterReport, Status};
 use super::super::source::{qualify, split};
 use super::findings::{Context, Findings, reports};
 use super::services::{Built, OverUdp, Services, Transports};
-use crate::udp::options::{Router as Options, Service as ServiceOptions};
-use crate::udp::{Route, Service};
 
 /// What came of all UDP objects, by qualified name.
 #[derive(Default)]
-pub(crate) struct Udp {
-    pub(crate) routers: BTreeMap<Arc<str>, Arc<RouterReport<Options>>>,
-    pub(crate) services: BTreeMap<Arc<str>, ObjectReport<ServiceOptions>>,
+pub struct Udp {
+    pub routers: BTreeMap<Arc<str>, Arc<RouterReport<Options>>>,
+    pub services: BTreeMap<Arc<str>, ObjectReport<ServiceOptions>>,
     /// The one router of each entry point.
-    pub(crate) routes: HashMap<String, Arc<Route>>,
+    pub routes: HashMap<String, Arc<Route>>,
     built: Built<OverUdp>,
 }
 
 impl Udp {
     /// A service, where a router has made it.
-    pub(crate) fn service(&self, name: &str) -> Option<&Arc<dyn Service>> {
+    pub fn service(&self, name: &str) -> Option<&Arc<dyn Service>> {
         self.built.get(name)
     }
 

@@ -9,7 +9,7 @@ use serde::de::{DeserializeSeed, Error as _, IntoDeserializer, MapAccess, SeqAcc
 use super::Decoder;
 use super::error::{Failure, nearest, without_value};
 use super::scalar::ScalarDecoder;
-use crate::config::node::{Entry, Kind, Node, Scalar, Value};
+use crate::node::{Entry, Kind, Node, Scalar, Value};
 
 /// The elements of a list.
 pub(super) struct Pieces<'a> {

@@ -4,7 +4,7 @@
 //! a list may be empty. The table is what Traefik 3.7.1 takes.
 
 use super::error::without_value;
-use crate::config::node::{Node, Value};
+use crate::node::{Node, Value};
 
 /// Keys of the objects that may be empty, without the names between them.
 const MAY_BE_EMPTY: &[&str] = &[
@@ -93,7 +93,7 @@ const MAY_BE_EMPTY: &[&str] = &[
 ];
 
 /// True for an object that may be empty; `keys` are those to it, without names.
-pub(crate) fn may_be_empty(keys: &str) -> bool {
+pub fn may_be_empty(keys: &str) -> bool {
     MAY_BE_EMPTY.iter().any(|known| known.eq_ignore_ascii_case(keys))
 }
 
@@ -110,7 +110,7 @@ pub(super) fn is_empty(node: &Node) -> bool {
 }
 
 /// What is wrong with an object that is empty and must not be; `None` for others.
-pub(crate) fn refusal(node: &Node, keys: &str) -> Option<String> {
+pub fn refusal(node: &Node, keys: &str) -> Option<String> {
     if !is_empty(node) || may_be_empty(keys) {
         return None;
     }
@@ -128,7 +128,6 @@ pub(crate) fn refusal(node: &Node, keys: &str) -> Option<String> {
     })
 }
 
-#[cfg(test)]
-pub(crate) fn all() -> &'static [&'static str] {
+pub fn all() -> &'static [&'static str] {
     MAY_BE_EMPTY
 }

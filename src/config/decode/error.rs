@@ -5,40 +5,40 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use crate::config::node::{Position, Source};
+use crate::node::{Position, Source};
 
 /// Why a source cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Error {
+pub struct Error {
     /// Keys from the root, with dots between; empty for the whole.
-    pub(crate) path: String,
-    pub(crate) message: String,
+    pub path: String,
+    pub message: String,
     /// The known key or value that is nearest to what stands there.
-    pub(crate) hint: Option<Box<str>>,
+    pub hint: Option<Box<str>>,
     /// File name, or what else the source is; may be empty.
-    pub(crate) file: Box<str>,
+    pub file: Box<str>,
     /// From 1; 0 where it is not known.
-    pub(crate) line: usize,
-    pub(crate) column: usize,
+    pub line: usize,
+    pub column: usize,
     /// The line itself.
-    pub(crate) excerpt: Option<Box<str>>,
+    pub excerpt: Option<Box<str>>,
     /// It costs one object, and the others can be used.
-    pub(crate) in_object: bool,
+    pub in_object: bool,
 }
 
 impl Error {
     /// An error whose place is not known.
-    pub(crate) fn unplaced(message: String) -> Self {
+    pub fn unplaced(message: String) -> Self {
         Self { message, ..Self::default() }
     }
 
     /// An error about a file as a whole.
-    pub(crate) fn of_file(file: &str, message: impl Into<String>) -> Self {
+    pub fn of_file(file: &str, message: impl Into<String>) -> Self {
         Self { file: file.into(), ..Self::unplaced(message.into()) }
     }
 
     /// An error of a place in a source.
-    pub(crate) fn of_source(source: &Source, at: Position, message: impl Into<String>) -> Self {
+    pub fn of_source(source: &Source, at: Position, message: impl Into<String>) -> Self {
         Self {
             path: String::new(),
             message: message.into(),
@@ -52,7 +52,7 @@ impl Error {
     }
 
     /// The place, and the sentence: one line, without what stands there, which may be a secret.
-    pub(crate) fn line(&self) -> String {
+    pub fn line(&self) -> String {
         match (&*self.file, self.line) {
             ("", _) => self.sentence(),
             (file, 0) => format!("{file}: {}", self.sentence()),
@@ -61,7 +61,7 @@ impl Error {
     }
 
     /// The file and line number in a text that [`Self::line`] wrote. Errors are replicated and sent between peers as that text.
-    pub(crate) fn parse_location(line: &str) -> Option<(&str, u32)> {
+    pub fn parse_location(line: &str) -> Option<(&str, u32)> {
         let (location, _) = line.split_once(": ")?;
         let mut parts = location.rsplitn(3, ':');
         let (column, number, file) = (parts.next()?, parts.next()?, parts.next()?);
@@ -70,7 +70,7 @@ impl Error {
     }
 
     /// As one sentence, without the place.
-    pub(crate) fn sentence(&self) -> String {
+    pub fn sentence(&self) -> String {
         let path = if self.path.is_empty() { String::new() } else { format!("{}: ", self.path) };
         let hint = self.hint.as_ref().map(|hint| format!("; did you mean `{hint}`?"));
         format!("{path}{}{}", self.message, hint.unwrap_or_default())
@@ -191,15 +191,12 @@ impl serde::de::Error for Failure {
 }
 
 /// The word that is so near to `text` that it was probably meant.
-pub(crate) fn nearest(text: &str, words: &[&'static str]) -> Option<&'static str> {
+pub fn nearest(text: &str, words: &[&'static str]) -> Option<&'static str> {
     nearest_of(text, words.iter().copied())
 }
 
 /// Of any words, the one that is so near to `text` that it was probably meant.
-pub(crate) fn nearest_of<'a>(
-    text: &str,
-    words: impl IntoIterator<Item = &'a str>,
-) -> Option<&'a str> {
+pub fn nearest_of<'a>(text: &str, words: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     const LENGTH_MAX: usize = 64;
     if text.len() > LENGTH_MAX {
         return None;

@@ -6,7 +6,7 @@
 //! somebody wrote, most objects must not be empty.
 
 mod access;
-pub(crate) mod empty;
+pub mod empty;
 mod error;
 mod scalar;
 
@@ -19,7 +19,7 @@ use serde::forward_to_deserialize_any;
 use super::node::{Document, Entry, Format, Kind, Node, Position, Scalar, Value};
 use access::{MapEntries, Pieces, StructEntries};
 
-pub(crate) use error::{Error, nearest, nearest_of};
+pub use error::{Error, nearest, nearest_of};
 
 use error::{Failure, Finding, without_value};
 use scalar::ScalarDecoder;
@@ -35,7 +35,7 @@ static EMPTY: Node =
 
 /// Which keys the root of a document may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Root {
+pub enum Root {
     /// Those of the type only.
     Strict,
     /// Others are passed over: a file may hold startup and dynamic configuration. `startup::unknown` names what is
@@ -44,12 +44,12 @@ pub(crate) enum Root {
 }
 
 /// Decodes a whole document.
-pub(crate) fn document<T: DeserializeOwned>(document: &Document, root: Root) -> Result<T, Error> {
+pub fn document<T: DeserializeOwned>(document: &Document, root: Root) -> Result<T, Error> {
     part(document, &document.root, "", root)
 }
 
 /// Decodes a document, with a warning for each thing that is passed over, as in Traefik.
-pub(crate) fn document_and_warnings<T: DeserializeOwned>(
+pub fn document_and_warnings<T: DeserializeOwned>(
     document: &Document,
     root: Root,
 ) -> Result<(T, Vec<Error>), Error> {
@@ -57,7 +57,7 @@ pub(crate) fn document_and_warnings<T: DeserializeOwned>(
 }
 
 /// Decodes a part of a document; `path` says where it stands.
-pub(crate) fn part<T: DeserializeOwned>(
+pub fn part<T: DeserializeOwned>(
     document: &Document,
     node: &Node,
     path: &str,
@@ -67,7 +67,7 @@ pub(crate) fn part<T: DeserializeOwned>(
 }
 
 /// Decodes a part of a document, with a warning for each thing that is passed over.
-pub(crate) fn part_and_warnings<T: DeserializeOwned>(
+pub fn part_and_warnings<T: DeserializeOwned>(
     document: &Document,
     node: &Node,
     path: &str,
@@ -104,7 +104,7 @@ pub(crate) fn part_and_warnings<T: DeserializeOwned>(
 }
 
 /// Decodes one object that is written in JSON. The error is a sentence.
-pub(crate) fn json<T: DeserializeOwned>(text: &[u8]) -> Result<T, String> {
+pub fn json<T: DeserializeOwned>(text: &[u8]) -> Result<T, String> {
     let text = std::str::from_utf8(text).map_err(|error| error.to_string())?;
     Document::parse("", text, Format::Json)
         .and_then(|parsed| document(&parsed, Root::Strict))

@@ -5,8 +5,8 @@ use serde::de::{Deserializer, Error as _, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
 use super::error::{Failure, nearest};
-use crate::config::node::{Kind, Position};
-use crate::config::value::boolean;
+use crate::node::{Kind, Position};
+use crate::value::boolean;
 
 #[derive(Clone, Copy)]
 pub(super) struct ScalarDecoder<'a> {

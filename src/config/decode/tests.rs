@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::config::node::{environment, flags};
+use crate::node::{environment, flags};
 
 #[derive(Debug, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -21,7 +21,7 @@ struct Options {
     domains: Vec<Domain>,
     headers: BTreeMap<String, String>,
     free: Option<serde_json::Value>,
-    timeout: crate::config::value::Duration,
+    timeout: crate::value::Duration,
     port: u16,
 }
 
@@ -280,7 +280,7 @@ proptest! {
         millis in 0_i64..1 << 40,
     ) {
         let tls = strict.map(|strict| Tls { strict, ..Tls::default() });
-        let timeout = crate::config::value::Duration::from_millis(millis);
+        let timeout = crate::value::Duration::from_millis(millis);
         let options =
             Options { entry_points, priority, rule, tls, headers, timeout, ..Options::default() };
         let text = serde_json::to_vec(&options).unwrap();

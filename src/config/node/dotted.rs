@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::{DEPTH_MAX, Document, Entry, Kind, Node, Position, Source, Value};
-use crate::config::decode::Error;
+use crate::decode::Error;
 
 /// Longest part of a path in bytes.
 const SEGMENT_MAX: usize = 1024;
 
 /// Builds a tree from paths. Segments are the same in any case; the first spelling stays.
 #[derive(Default)]
-pub(crate) struct Dotted {
+pub struct Dotted {
     root: Branch,
     lines: Vec<String>,
 }
@@ -27,7 +27,7 @@ struct Branch {
 impl Dotted {
     /// Adds a value. `line` is what messages show of it. A path given twice holds both values: a list takes both,
     /// anything else the last.
-    pub(crate) fn insert<'a>(
+    pub fn insert<'a>(
         &mut self,
         path: impl IntoIterator<Item = &'a str>,
         value: &str,
@@ -59,7 +59,7 @@ impl Dotted {
     }
 
     /// Replaces what stands at a path.
-    pub(crate) fn set<'a>(
+    pub fn set<'a>(
         &mut self,
         path: impl IntoIterator<Item = &'a str> + Clone,
         value: &str,
@@ -76,13 +76,14 @@ impl Dotted {
     }
 
     /// Puts the indexes of lists in the order of their numbers.
-    pub(crate) fn ordered(mut self) -> Self {
+    #[must_use]
+    pub fn ordered(mut self) -> Self {
         self.root.order();
         self
     }
 
     /// The tree, in the order in which paths were added; `name` stands in messages.
-    pub(crate) fn finish(self, name: &str) -> Document {
+    pub fn finish(self, name: &str) -> Document {
         let source = Arc::new(Source::new(name, self.lines.join("\n")));
         Document::new(source, self.root.finish())
     }
@@ -137,7 +138,7 @@ impl Branch {
 }
 
 /// The segments of a dotted path: `a.b[0].c` is `a`, `b`, `0`, `c`.
-pub(crate) fn segments(path: &str) -> impl Iterator<Item = &str> + Clone {
+pub fn segments(path: &str) -> impl Iterator<Item = &str> + Clone {
     path.split('.').flat_map(|part| {
         let (name, indexes) = part.split_once('[').unwrap_or((part, ""));
         let indexes = indexes.split('[').filter(|index| !index.is_empty());
@@ -146,7 +147,7 @@ pub(crate) fn segments(path: &str) -> impl Iterator<Item = &str> + Clone {
 }
 
 /// Flags: `--a.b=value`, `-a.b`. Of a name that is spelled in several ways, the flag that is first by its bytes decides.
-pub(crate) fn flags<S: AsRef<str>>(arguments: &[S]) -> Result<Document, Error> {
+pub fn flags<S: AsRef<str>>(arguments: &[S]) -> Result<Document, Error> {
     let lines: Vec<String> = arguments.iter().map(|one| one.as_ref().to_owned()).collect();
     let fail = |line: usize, message: String| {
         let position = Position { line, column: 1 };
@@ -179,7 +180,7 @@ pub(crate) fn flags<S: AsRef<str>>(arguments: &[S]) -> Result<Document, Error> {
 
 /// Environment variables: `TRAEFIK_A_B`, or `PONTOON_A_B`, which wins. Others are passed over, and so are those whose
 /// prefix and first key are not in capitals.
-pub(crate) fn environment<N: AsRef<str>, V: AsRef<str>>(variables: &[(N, V)]) -> Document {
+pub fn environment<N: AsRef<str>, V: AsRef<str>>(variables: &[(N, V)]) -> Document {
     let mut found: Vec<(usize, String, &str, &str)> = Vec::new();
     for (name, value) in variables {
         let name = name.as_ref();

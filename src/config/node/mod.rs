@@ -10,30 +10,30 @@ use std::sync::Arc;
 
 use super::decode::Error;
 
-pub(crate) use dotted::{Dotted, environment, flags, segments};
+pub use dotted::{Dotted, environment, flags, segments};
 
 /// Largest source in bytes.
-pub(crate) const SIZE_MAX: usize = 64 << 20;
+pub const SIZE_MAX: usize = 64 << 20;
 /// Deepest nesting.
-pub(crate) const DEPTH_MAX: usize = 64;
+pub const DEPTH_MAX: usize = 64;
 
 /// Where a part stands: line and column from 1; line 0 where that is not known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Position {
-    pub(crate) line: usize,
-    pub(crate) column: usize,
+pub struct Position {
+    pub line: usize,
+    pub column: usize,
 }
 
 /// One part of a configuration.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct Node {
-    pub(crate) value: Value,
-    pub(crate) position: Position,
+pub struct Node {
+    pub value: Value,
+    pub position: Position,
 }
 
 /// What a part is.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) enum Value {
+pub enum Value {
     /// Written, but without a value: counts as absent.
     #[default]
     Null,
@@ -44,14 +44,14 @@ pub(crate) enum Value {
 
 /// A single value; the type that it decodes to says what its text means.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Scalar {
-    pub(crate) text: String,
-    pub(crate) kind: Kind,
+pub struct Scalar {
+    pub text: String,
+    pub kind: Kind,
 }
 
 /// How a scalar is written, for where the type leaves it open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Text,
     Bool,
     Number,
@@ -61,36 +61,36 @@ pub(crate) enum Kind {
 
 /// A key and what it holds.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Entry {
-    pub(crate) key: String,
-    pub(crate) position: Position,
-    pub(crate) node: Node,
+pub struct Entry {
+    pub key: String,
+    pub position: Position,
+    pub node: Node,
 }
 
 /// A text with its name, for messages.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Source {
+pub struct Source {
     /// File name, or what else the text is.
-    pub(crate) name: String,
+    pub name: String,
     text: String,
 }
 
 /// A whole source, decoded to a tree.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Document {
-    pub(crate) source: Arc<Source>,
-    pub(crate) root: Node,
+pub struct Document {
+    pub source: Arc<Source>,
+    pub root: Node,
     /// Somebody wrote it: an object without anything in it is a mistake, but for those whose presence says something.
-    pub(crate) is_handmade: bool,
+    pub is_handmade: bool,
     /// Keys that nobody knows are left out with a warning; elsewhere they are errors.
-    pub(crate) is_pruned: bool,
+    pub is_pruned: bool,
     /// Where a second document of a YAML file begins, which is not read.
-    pub(crate) second: Option<Position>,
+    pub second: Option<Position>,
 }
 
 /// Notations of files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Format {
+pub enum Format {
     Yaml,
     Toml,
     Json,
@@ -98,7 +98,7 @@ pub(crate) enum Format {
 
 impl Format {
     /// By the extension of the file's name: `.yaml`, `.yml`, `.toml`, `.json`.
-    pub(crate) fn of(path: &Path) -> Option<Self> {
+    pub fn of(path: &Path) -> Option<Self> {
         match path.extension()?.to_str()?.to_ascii_lowercase().as_str() {
             "yaml" | "yml" => Some(Self::Yaml),
             "toml" => Some(Self::Toml),
@@ -109,22 +109,24 @@ impl Format {
 }
 
 impl Document {
-    pub(crate) fn new(source: Arc<Source>, root: Node) -> Self {
+    pub fn new(source: Arc<Source>, root: Node) -> Self {
         Self { source, root, is_handmade: false, is_pruned: false, second: None }
     }
 
     /// Marks it as written by hand.
-    pub(crate) fn handmade(self) -> Self {
+    #[must_use]
+    pub fn handmade(self) -> Self {
         Self { is_handmade: true, ..self }
     }
 
     /// Without the keys that nobody knows.
-    pub(crate) fn pruned(self) -> Self {
+    #[must_use]
+    pub fn pruned(self) -> Self {
         Self { is_pruned: true, ..self }
     }
 
     /// Parses `text`; `name` stands in messages. Bounded in size and depth; never panics.
-    pub(crate) fn parse(name: &str, text: &str, format: Format) -> Result<Self, Error> {
+    pub fn parse(name: &str, text: &str, format: Format) -> Result<Self, Error> {
         if text.len() > SIZE_MAX {
             let message = format!("larger than {SIZE_MAX} bytes");
             return Err(Error::of_source(&Source::new(name, ""), Position::default(), message));
@@ -144,12 +146,12 @@ impl Document {
 }
 
 impl Source {
-    pub(crate) fn new(name: impl Into<String>, text: impl Into<String>) -> Self {
+    pub fn new(name: impl Into<String>, text: impl Into<String>) -> Self {
         Self { name: name.into(), text: text.into() }
     }
 
     /// A line for a message, shortened.
-    pub(crate) fn line(&self, number: usize) -> Option<String> {
+    pub fn line(&self, number: usize) -> Option<String> {
         const SHOWN_MAX: usize = 160;
         let line = self.text.lines().nth(number.checked_sub(1)?)?;
         let line = line.trim_end();
@@ -161,7 +163,7 @@ impl Source {
 }
 
 impl Node {
-    pub(crate) fn new(value: Value, position: Position) -> Self {
+    pub fn new(value: Value, position: Position) -> Self {
         Self { value, position }
     }
 
@@ -170,7 +172,7 @@ impl Node {
     }
 
     /// The entries of a map, of which null is an empty one; `None` for others.
-    pub(crate) fn entries(&self) -> Option<&[Entry]> {
+    pub fn entries(&self) -> Option<&[Entry]> {
         match &self.value {
             Value::Map(entries) => Some(entries),
             Value::Null => Some(&[]),
@@ -187,13 +189,13 @@ impl Node {
     }
 
     /// The part at a key, in any case.
-    pub(crate) fn get(&self, key: &str) -> Option<&Self> {
+    pub fn get(&self, key: &str) -> Option<&Self> {
         let entries = self.entries()?;
         entries.iter().find(|entry| entry.key.eq_ignore_ascii_case(key)).map(|entry| &entry.node)
     }
 
     /// What it is, for messages.
-    pub(crate) fn describe(&self) -> &'static str {
+    pub fn describe(&self) -> &'static str {
         match &self.value {
             Value::Null => "nothing",
             Value::Scalar(Scalar { kind: Kind::Bool, .. }) => "a boolean",

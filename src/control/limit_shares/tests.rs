@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_replica::limits::{Identity, Limits, Rate, Rates};
 use proptest::prelude::*;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
 use super::*;
-use crate::replica::limits::{Identity, Limits, Rate, Rates};
 
 const STEP: Duration = Duration::from_millis(5);
 

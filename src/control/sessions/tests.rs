@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pontoon_cluster::{LearnSessions, Sessions as All};
+use pontoon_replica::sessions::{Limits, Scope, Sessions};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-
-use crate::replica::sessions::{Limits, Scope, Sessions};
 
 const LIMITS: Limits = Limits { ttl_ms: 3_600_000, sessions_max: 1000 };
 const PEERS: usize = 3;

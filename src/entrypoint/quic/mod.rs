@@ -10,6 +10,9 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_base::task::Group;
+use pontoon_http::h3;
+use pontoon_tls as tls;
 use quinn::{Connecting, Endpoint, EndpointConfig, Incoming, ServerConfig, TokioRuntime, VarInt};
 use quinn::{Runtime as _, crypto};
 use tokio::time::{Instant, timeout_at};
@@ -21,9 +24,6 @@ use super::connection_limit::{Intake, Places};
 use super::exchange::{Ends, Requests};
 use super::stream::Open;
 use super::tcp::canonical;
-use crate::base::task::Group;
-use crate::http::h3;
-use crate::tls;
 
 /// The one version (RFC 9000).
 const VERSION: u32 = 1;

@@ -1,35 +1,14 @@
 //! Batches over real sockets, with this machine's sender and with the one that needs no `io_uring`.
-#![expect(clippy::disallowed_methods, reason = "the task ends with the test's runtime")]
 
 use socket2::SockRef;
 use tokio::io::AsyncReadExt as _;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
+use super::testing::{narrow_pair, start, start_with};
 use super::*;
 
 /// For a narrow socket, but not for a batch.
 const TOO_MUCH: usize = BYTES_MAX - 1024;
-
-/// Gives the test's thread a queue.
-pub(crate) async fn start() {
-    start_with(Sender::new()).await;
-}
-
-async fn start_with(sender: Sender) {
-    drop(tokio::spawn(run_with(sender)));
-    while QUEUE.with(|own| own.get().is_none()) {
-        tokio::task::yield_now().await;
-    }
-}
-
-/// The two ends of a connection; the first takes little at once.
-pub(crate) async fn narrow_pair() -> (TcpStream, TcpStream) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    SockRef::from(&listener).set_recv_buffer_size(4096).unwrap();
-    let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-    SockRef::from(&near).set_send_buffer_size(4096).unwrap();
-    (near, listener.accept().await.unwrap().0)
-}
 
 fn queued(socket: TcpStream, bytes: impl AsRef<[u8]>) -> Batched<TcpStream> {
     let mut batched = Batched::new(socket);

@@ -5,8 +5,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use http_body::Frame;
 
 use super::framing::DecodeError;
-use crate::http::fields;
-use crate::http::forwarded::is_managed;
+use crate::fields;
+use crate::forwarded::is_managed;
 
 /// Longest line with a chunk's size and its extensions.
 const SIZE_LINE_MAX: usize = 4096;
@@ -20,7 +20,7 @@ const OVERHEAD_MAX: usize = 16 * 1024;
 
 /// Takes a chunked body apart.
 #[derive(Debug, Default)]
-pub(crate) struct Chunked {
+pub struct Chunked {
     state: State,
     /// Bytes of framing that the data does not excuse.
     overhead: usize,
@@ -39,15 +39,12 @@ enum State {
 }
 
 impl Chunked {
-    pub(crate) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         self.state == State::Done
     }
 
     /// The next piece of the body; `None` where more input is needed or where the body has ended.
-    pub(crate) fn decode(
-        &mut self,
-        input: &mut BytesMut,
-    ) -> Result<Option<Frame<Bytes>>, DecodeError> {
+    pub fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Frame<Bytes>>, DecodeError> {
         loop {
             match self.state {
                 State::Size => {

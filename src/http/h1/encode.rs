@@ -12,16 +12,16 @@ use http_body::{Body as _, Frame};
 use super::chunked::may_be_trailer;
 use super::common;
 use super::wire::{COPIED_MAX, Wire};
-use crate::http::splice::Socket;
-use crate::http::{Body, BodyError, Piece, reason};
+use crate::splice::Socket;
+use crate::{Body, BodyError, Piece, reason};
 
 /// Room that is made for a head and a small body: a parked connection has no buffer, and this is one step to the size
 /// of a usual head, not many.
-pub(crate) const HEAD_WRITE: usize = 1024 + COPIED_MAX;
+pub const HEAD_WRITE: usize = 1024 + COPIED_MAX;
 
 /// How the body being written says where it ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BodyEncoder {
+pub enum BodyEncoder {
     /// All is written.
     Done,
     Length(u64),
@@ -32,11 +32,11 @@ pub(crate) enum BodyEncoder {
 /// A body does not have the length that its head says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the body does not have the length that its head says")]
-pub(crate) struct WrongLength;
+pub struct WrongLength;
 
 impl BodyEncoder {
     /// Puts the next piece of `body`, or its end. A body of known length is spliced where both its ends can. False for the end.
-    pub(crate) fn poll_put<IO: Socket>(
+    pub fn poll_put<IO: Socket>(
         &mut self,
         cx: &mut Context<'_>,
         wire: &mut Wire<IO>,
@@ -69,7 +69,7 @@ impl BodyEncoder {
     }
 
     /// Puts a frame; `last` where the body says that nothing follows.
-    pub(crate) fn put<IO>(
+    pub fn put<IO>(
         &mut self,
         wire: &mut Wire<IO>,
         frame: Frame<Bytes>,
@@ -116,7 +116,7 @@ impl BodyEncoder {
     }
 
     /// Puts the end of the body.
-    pub(crate) fn end<IO>(&mut self, wire: &mut Wire<IO>) -> Result<(), WrongLength> {
+    pub fn end<IO>(&mut self, wire: &mut Wire<IO>) -> Result<(), WrongLength> {
         match self {
             Self::Length(1..) => return Err(WrongLength),
             Self::Chunked => wire.flat().extend_from_slice(b"0\r\n\r\n"),
@@ -143,7 +143,7 @@ pub(crate) fn put_status_line(out: &mut Vec<u8>, version: Version, status: Statu
 }
 
 /// Writes one field.
-pub(crate) fn put_field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
+pub fn put_field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
     let name = name.as_str();
     if let Some(known) = common::line_start(name) {
         out.extend_from_slice(known.as_bytes());
@@ -156,7 +156,7 @@ pub(crate) fn put_field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
 }
 
 /// Writes `Content-Length`.
-pub(crate) fn put_length(out: &mut Vec<u8>, length: u64) {
+pub fn put_length(out: &mut Vec<u8>, length: u64) {
     out.extend_from_slice(b"Content-Length: ");
     out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
     out.extend_from_slice(b"\r\n");

@@ -7,7 +7,7 @@ use super::chunked::Chunked;
 
 /// How a message says where its body ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Framing {
+pub enum Framing {
     Empty,
     Length(u64),
     Chunked,
@@ -17,7 +17,7 @@ pub(crate) enum Framing {
 
 /// What is wrong with a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum DecodeError {
+pub enum DecodeError {
     #[error("the connection ended within the body")]
     UnexpectedEnd,
     #[error("invalid chunk size")]
@@ -40,7 +40,7 @@ pub(crate) enum DecodeError {
 
 /// Takes one body out of the stream of bytes.
 #[derive(Debug)]
-pub(crate) enum Decoder {
+pub enum Decoder {
     Done,
     Length(u64),
     Chunked(Chunked),
@@ -48,7 +48,7 @@ pub(crate) enum Decoder {
 }
 
 impl Decoder {
-    pub(crate) fn new(framing: Framing) -> Self {
+    pub fn new(framing: Framing) -> Self {
         match framing {
             Framing::Empty | Framing::Length(0) => Self::Done,
             Framing::Length(length) => Self::Length(length),
@@ -57,12 +57,12 @@ impl Decoder {
         }
     }
 
-    pub(crate) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         matches!(self, Self::Done)
     }
 
     /// Bytes that are still to come, where that is known.
-    pub(crate) fn left(&self) -> Option<u64> {
+    pub fn left(&self) -> Option<u64> {
         match self {
             Self::Done => Some(0),
             Self::Length(left) => Some(*left),
@@ -71,10 +71,7 @@ impl Decoder {
     }
 
     /// The next piece; `None` where more input is needed, or where the body has ended.
-    pub(crate) fn decode(
-        &mut self,
-        input: &mut BytesMut,
-    ) -> Result<Option<Frame<Bytes>>, DecodeError> {
+    pub fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Frame<Bytes>>, DecodeError> {
         match self {
             Self::Done => Ok(None),
             Self::Length(_) | Self::UntilClose if input.is_empty() => Ok(None),
@@ -102,7 +99,7 @@ impl Decoder {
     }
 
     /// Tells the decoder that no more input comes.
-    pub(crate) fn end_of_input(&mut self) -> Result<(), DecodeError> {
+    pub fn end_of_input(&mut self) -> Result<(), DecodeError> {
         match self {
             Self::Done => Ok(()),
             Self::UntilClose => {

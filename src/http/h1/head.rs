@@ -20,13 +20,13 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
 use super::common;
 use super::framing::Framing;
-use crate::http::fields::ADDED_FIELDS;
+use crate::fields::ADDED_FIELDS;
 
 /// How large a head may be.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
-    pub(crate) head_bytes_max: usize,
-    pub(crate) headers_max: usize,
+pub struct Limits {
+    pub head_bytes_max: usize,
+    pub headers_max: usize,
 }
 
 /// Most fields that the map of headers can hold.
@@ -45,11 +45,11 @@ const NOT_ASCII: &AsciiSet = &AsciiSet::EMPTY;
 
 /// A request that is not answered by a handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Refusal {
-    pub(crate) status: StatusCode,
-    pub(crate) reason: &'static str,
+pub struct Refusal {
+    pub status: StatusCode,
+    pub reason: &'static str,
     /// The client gets the reason, too, where Go tells it.
-    pub(crate) is_told: bool,
+    pub is_told: bool,
 }
 
 const fn refused(status: StatusCode, reason: &'static str) -> Refusal {
@@ -69,23 +69,23 @@ const BAD_HOST: Refusal = Refusal { is_told: true, ..bad("malformed Host header"
 
 /// A request's head and what it says of the connection.
 #[derive(Debug)]
-pub(crate) struct RequestHead {
-    pub(crate) parts: Box<Parts>,
-    pub(crate) framing: Framing,
-    pub(crate) keep_alive: bool,
+pub struct RequestHead {
+    pub parts: Box<Parts>,
+    pub framing: Framing,
+    pub keep_alive: bool,
     pub(crate) expect_continue: bool,
     /// Asks for another protocol.
-    pub(crate) upgrade: bool,
+    pub upgrade: bool,
 }
 
 /// A response's head and what it says of the connection.
 #[derive(Debug)]
-pub(crate) struct ResponseHead {
-    pub(crate) status: StatusCode,
-    pub(crate) version: Version,
-    pub(crate) headers: HeaderMap,
-    pub(crate) framing: Framing,
-    pub(crate) keep_alive: bool,
+pub struct ResponseHead {
+    pub status: StatusCode,
+    pub version: Version,
+    pub headers: HeaderMap,
+    pub framing: Framing,
+    pub keep_alive: bool,
 }
 
 /// Where a name and its value are in the head.
@@ -132,7 +132,7 @@ fn has_bare_line_feed(head: &[u8], fields: &[Field]) -> bool {
 }
 
 /// Takes a request's head from `input`; `None` where more is needed.
-pub(crate) fn request(
+pub fn request(
     input: &mut BytesMut,
     scanned: &mut usize,
     limits: &Limits,
@@ -305,7 +305,7 @@ impl Facts {
 }
 
 /// A `Content-Length`: digits and nothing else.
-pub(crate) fn parse_length(value: &HeaderValue) -> Option<u64> {
+pub fn parse_length(value: &HeaderValue) -> Option<u64> {
     let text = value.as_bytes();
     if text.is_empty() || text.len() > 19 || !text.iter().all(u8::is_ascii_digit) {
         return None;
@@ -458,7 +458,7 @@ fn parse_target(target: &Bytes, method: &Method, headers: &mut HeaderMap) -> Res
 
 /// Path and query of a target that begins with a slash, over any version of HTTP. `?query=up>0` and bytes that are no UTF-8:
 /// Go takes what is visible, and means the same by it as by its escape. `None` for control characters and fragments.
-pub(crate) fn origin_form(target: &Bytes) -> Option<PathAndQuery> {
+pub fn origin_form(target: &Bytes) -> Option<PathAndQuery> {
     let is_odd = |byte: &u8| byte.is_ascii_control() || *byte == b'#';
     if !target.starts_with(b"/") || target.iter().any(is_odd) {
         return None;
@@ -489,7 +489,7 @@ fn origin_of_absolute(uri: Uri, headers: &mut HeaderMap) -> Result<Uri, Refusal>
 }
 
 /// Takes a response's head from `input`; `None` where more is needed. `method` is the request's.
-pub(crate) fn response(
+pub fn response(
     input: &mut BytesMut,
     scanned: &mut usize,
     limits: &Limits,

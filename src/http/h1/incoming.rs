@@ -9,14 +9,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use parking_lot::{Mutex, MutexGuard};
-
 use http::{HeaderMap, StatusCode, Version, header};
 use http_body::SizeHint;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::encode::{put_field, put_status_line};
 use super::framing::DecodeError;
-use crate::http::{BodyError, Deadlines, Late, Piece, Source};
+use crate::{BodyError, Deadlines, Late, Piece, Source};
 
 /// Interim heads that wait to be written; a handler that sends more loses them.
 const INTERIM_BYTES_MAX: usize = 64 * 1024;
@@ -161,7 +160,7 @@ impl State {
 }
 
 /// The body of a request whose end had not come with its head.
-pub(crate) struct Incoming {
+pub struct Incoming {
     cell: Arc<Cell>,
     request: u64,
     /// What is still to come, by `Content-Length`.
@@ -240,7 +239,7 @@ impl fmt::Debug for Incoming {
 
 /// A request's way to send interim responses.
 #[derive(Clone)]
-pub(crate) struct Interim {
+pub struct Interim {
     cell: Arc<Cell>,
     request: u64,
 }
@@ -250,7 +249,7 @@ impl Interim {
         Self { cell, request }
     }
 
-    pub(crate) fn send(&self, status: StatusCode, headers: &HeaderMap) {
+    pub fn send(&self, status: StatusCode, headers: &HeaderMap) {
         let mut state = self.cell.lock();
         let open = state.request == self.request && state.interim_open;
         if !open || state.interim.len() > INTERIM_BYTES_MAX {

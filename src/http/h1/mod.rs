@@ -13,22 +13,18 @@ mod wire;
 
 pub(crate) use chunked::clean_trailers;
 
-pub(crate) use encode::{BodyEncoder, HEAD_WRITE, put_field, put_length};
+pub use encode::{BodyEncoder, HEAD_WRITE, put_field, put_length};
 
-#[cfg(any(test, fuzzing))]
-pub(crate) use framing::Framing;
+pub use framing::Framing;
 
-pub(crate) use framing::{DecodeError, Decoder};
+pub use framing::{DecodeError, Decoder};
 
-pub(crate) use head::{
-    Limits, ResponseHead, origin_form, parse_length, response as parse_response,
-};
+pub use head::{Limits, ResponseHead, origin_form, parse_length, response as parse_response};
 
-#[cfg(any(test, fuzzing))]
-pub(crate) use head::{Refusal, RequestHead, request as parse_request};
+pub use head::{Refusal, RequestHead, request as parse_request};
 
-pub(crate) use incoming::{Incoming, Interim};
+pub use incoming::{Incoming, Interim};
 
-pub(crate) use server::{Service, Settings, serve};
+pub use server::{Service, Settings, serve};
 
-pub(crate) use wire::Wire;
+pub use wire::Wire;

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
+use pontoon_base::timer::Timer;
 use tokio::time::Instant;
 
 use super::encode::put_length;
@@ -22,10 +23,9 @@ use super::framing::Decoder;
 use super::head::{self, Limits, Refusal, RequestHead};
 use super::incoming::Owned;
 use super::wire::Wire;
-use crate::base::timer::Timer;
-use crate::http::splice::Socket;
-use crate::http::upgrade::{self, Upgraded};
-use crate::http::{Body, Drain, Informational, Response, pinned, reason};
+use crate::splice::Socket;
+use crate::upgrade::{self, Upgraded};
+use crate::{Body, Drain, Informational, Response, pinned, reason};
 
 /// Body of a request that nobody reads is thrown away up to this size, to keep the connection.
 const DISCARD_BYTES_MAX: u64 = 256 * 1024;
@@ -47,21 +47,21 @@ const LINGER_MAX_DRAINING: Duration = Duration::from_secs(5);
 
 /// Limits of a connection. `None` means none.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// A larger head is answered with 431. Go's default: 1 MiB.
-    pub(crate) head_bytes_max: usize,
+    pub head_bytes_max: usize,
     /// A head with more fields is answered with 431.
-    pub(crate) headers_max: usize,
+    pub headers_max: usize,
     /// From the first byte of a request (of the connection, for its first) to the last of its body.
-    pub(crate) read_timeout: Option<Duration>,
+    pub read_timeout: Option<Duration>,
     /// From the end of a request's head to the end of its response.
-    pub(crate) write_timeout: Option<Duration>,
+    pub write_timeout: Option<Duration>,
     /// Between two requests.
-    pub(crate) idle_timeout: Option<Duration>,
+    pub idle_timeout: Option<Duration>,
     /// The response to this many requests says `Connection: close`.
-    pub(crate) requests_max: Option<u64>,
+    pub requests_max: Option<u64>,
     /// Responses after this age of the connection say `Connection: close`.
-    pub(crate) connection_time_max: Option<Duration>,
+    pub connection_time_max: Option<Duration>,
 }
 
 impl Default for Settings {
@@ -79,7 +79,7 @@ impl Default for Settings {
 }
 
 /// Answers requests. The future is dropped when the client goes away.
-pub(crate) trait Service {
+pub trait Service {
     /// `interim` is the way back to the client before there is a response.
     fn call(
         &self,
@@ -91,7 +91,7 @@ pub(crate) trait Service {
 
 /// How a connection came to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub enum Ended {
     /// In order, between two requests.
     Closed,
     /// Nothing came in time, or the response was not taken in time.
@@ -117,7 +117,7 @@ enum After {
 /// `drain` has begun, the next response says `Connection: close`; a client that asks nothing any more has some time to.
 ///
 /// No `async fn`: its future would keep room for `io` twice, and TLS makes that a kilobyte.
-pub(crate) fn serve<IO, S>(
+pub fn serve<IO, S>(
     io: IO,
     already_read: Bytes,
     settings: Arc<Settings>,

@@ -13,8 +13,8 @@ use tokio::net::TcpStream;
 use tokio_util::io::poll_read_buf;
 
 use super::framing::Decoder;
-use crate::http::batch::{Batched, Unsent};
-use crate::http::splice::{self, Piped, Socket};
+use crate::batch::{Batched, Unsent};
+use crate::splice::{self, Piped, Socket};
 
 /// Room of a thread's own buffer.
 const SCRATCH_BYTES: usize = 16 * 1024;
@@ -34,10 +34,10 @@ thread_local! {
 }
 
 /// A connection's bytes, both ways.
-pub(crate) struct Wire<IO> {
+pub struct Wire<IO> {
     io: Batched<IO>,
     /// Read, not used yet.
-    pub(crate) read: BytesMut,
+    pub read: BytesMut,
     /// Heads, chunk sizes, small bodies: written first.
     flat: Vec<u8>,
     flat_written: usize,
@@ -51,11 +51,11 @@ pub(crate) struct Wire<IO> {
     /// The stream is shut down right behind what waits.
     pub(super) closes: bool,
     /// Bytes of this message that the stream has taken.
-    pub(crate) written: u64,
+    pub written: u64,
 }
 
 impl<IO> Wire<IO> {
-    pub(crate) fn new(io: IO, already_read: Bytes) -> Self {
+    pub fn new(io: IO, already_read: Bytes) -> Self {
         Self {
             io: Batched::new(io),
             read: BytesMut::from(already_read),
@@ -71,17 +71,17 @@ impl<IO> Wire<IO> {
     }
 
     /// The stream, and what was read ahead.
-    pub(crate) fn into_parts(self) -> (IO, Bytes) {
+    pub fn into_parts(self) -> (IO, Bytes) {
         (self.io.into_inner(), self.read.freeze())
     }
 
     /// True where a deferred message has come back, and has to be flushed. The task is woken for that.
-    pub(crate) fn has_come_back(&mut self, cx: &Context<'_>) -> bool {
+    pub fn has_come_back(&mut self, cx: &Context<'_>) -> bool {
         self.io.unsent(cx).map(|unsent| self.take_back(unsent)).is_some()
     }
 
     /// Has a deferred message sent now at the latest. True where it has come back, and has to be flushed.
-    pub(crate) fn settle(&mut self) -> bool {
+    pub fn settle(&mut self) -> bool {
         self.io.settle().map(|unsent| self.take_back(unsent)).is_some()
     }
 
@@ -91,7 +91,7 @@ impl<IO> Wire<IO> {
     }
 
     /// Gives memory back while nothing happens.
-    pub(crate) fn park(&mut self) {
+    pub fn park(&mut self) {
         if self.read.is_empty() {
             self.read = BytesMut::new();
         }
@@ -102,13 +102,13 @@ impl<IO> Wire<IO> {
     }
 
     /// Where the next head or chunk size goes. Only while no body waits behind it.
-    pub(crate) fn flat(&mut self) -> &mut Vec<u8> {
+    pub fn flat(&mut self) -> &mut Vec<u8> {
         debug_assert!(self.body.is_empty() && self.tail.is_empty(), "a body waits already");
         &mut self.flat
     }
 
     /// Puts `body`, then `tail`, behind what is already waiting.
-    pub(crate) fn push(&mut self, body: Bytes, tail: Bytes) {
+    pub fn push(&mut self, body: Bytes, tail: Bytes) {
         debug_assert!(self.tail.is_empty() && self.piped.is_none(), "one body at a time");
         if !self.body.is_empty() {
             // It was hoped for a pipe, so nothing frames it.
@@ -130,7 +130,7 @@ impl<IO> Wire<IO> {
     }
 
     /// True where another piece of body can be taken.
-    pub(crate) fn takes_more(&self) -> bool {
+    pub fn takes_more(&self) -> bool {
         self.body.is_empty()
             && self.tail.is_empty()
             && self.piped.is_none()
@@ -138,7 +138,7 @@ impl<IO> Wire<IO> {
     }
 
     /// True where nothing waits to be written; it may still wait to be flushed.
-    pub(crate) fn is_written(&self) -> bool {
+    pub fn is_written(&self) -> bool {
         self.are_buffers_written() && self.piped.is_none()
     }
 
@@ -168,17 +168,13 @@ impl<IO> Wire<IO> {
 
 impl<IO: AsyncRead + Unpin> Wire<IO> {
     /// Reads once, behind what is there. At least `room` bytes are asked for.
-    pub(crate) fn poll_fill(
-        &mut self,
-        cx: &mut Context<'_>,
-        room: usize,
-    ) -> Poll<io::Result<usize>> {
+    pub fn poll_fill(&mut self, cx: &mut Context<'_>, room: usize) -> Poll<io::Result<usize>> {
         self.read.reserve(room);
         poll_read_buf(Pin::new(self.io.get_mut()), cx, &mut self.read)
     }
 
     /// Reads once, without holding memory while nothing comes.
-    pub(crate) fn poll_fill_lean(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    pub fn poll_fill_lean(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if !self.read.is_empty() {
             return self.poll_fill(cx, HEAD_READ);
         }
@@ -213,7 +209,7 @@ impl<IO: Socket> Wire<IO> {
 
     /// Leaves a small message that waits whole to the core's batch; from now on it counts as written, unless it
     /// [comes back](Self::has_come_back). False where it has to be flushed.
-    pub(crate) fn defer(&mut self, cx: &Context<'_>) -> bool {
+    pub fn defer(&mut self, cx: &Context<'_>) -> bool {
         let length = self.flat.len() + self.body.len() + self.tail.len();
         let is_whole = self.written == 0 && self.flat_written == 0 && self.piped.is_none();
         let is_deferred = is_whole
@@ -227,7 +223,7 @@ impl<IO: Socket> Wire<IO> {
 
     /// Takes the next bytes of a body into a pipe, once nothing is left that was read ahead. `None` where they have to be
     /// read: never more than the body has, so the next message stays in the socket.
-    pub(crate) fn poll_splice(
+    pub fn poll_splice(
         &mut self,
         cx: &mut Context<'_>,
         decoder: &mut Decoder,
@@ -243,7 +239,7 @@ impl<IO: Socket> Wire<IO> {
     }
 
     /// Writes all that waits, and flushes.
-    pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.settle();
         while !self.are_buffers_written() {
             let flat = self.flat.get(self.flat_written..).unwrap_or_default();
@@ -275,7 +271,7 @@ impl<IO: Socket> Wire<IO> {
     }
 
     /// Ends the writing side.
-    pub(crate) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(self.io.get_mut()).poll_shutdown(cx)
     }
 }

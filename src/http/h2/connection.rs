@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use ::http::request::Parts;
 use bytes::BytesMut;
+use pontoon_base::timer::Timer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::Instant;
 use tracing::error;
@@ -25,9 +26,8 @@ use super::line::{self, FIRST_WINDOW, Line};
 use super::stream::Progress;
 use super::streams::Streams;
 use super::upload;
-use crate::base::timer::Timer;
-use crate::http::interim::Interims;
-use crate::http::{Body, Informational, Response};
+use crate::interim::Interims;
+use crate::{Body, Informational, Response};
 
 /// A ping after this time without a request, so that a dead client does not hold its streams.
 pub(super) const PING_INTERVAL: Duration = Duration::from_mins(1);

@@ -1,4 +1,4 @@
-//! What must hold for any bytes that a client of HTTP/2 sends (`crate::fuzzing`).
+//! What must hold for any bytes that a client of HTTP/2 sends (`pontoon_fuzzing`).
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::Settings;
 use super::connection::Connection;
 use super::frame::{self, HEAD_BYTES, Head};
-use crate::http::{Body, Response};
+use crate::{Body, Response};
 
 /// A client that has sent all it ever will, and takes what it gets.
 #[derive(Default)]
@@ -59,7 +59,7 @@ impl AsyncWrite for Client {
 
 /// A connection's frames behind the preface, whose requests are echoed: what comes back are whole frames, and each
 /// response begins with a head and ends once.
-pub(crate) fn connection(bytes: &[u8]) {
+pub fn connection(bytes: &[u8]) {
     let settings = Settings {
         streams_max: 10,
         decoder_table_bytes: 4096,
@@ -111,7 +111,7 @@ fn check(mut rest: &[u8]) {
 
 /// Frames as a client may send them: kind, flags, stream and payload of each.
 #[cfg(test)]
-pub(crate) fn frames(frames: &[(u8, u8, u32, Vec<u8>)]) -> Vec<u8> {
+pub fn frames(frames: &[(u8, u8, u32, Vec<u8>)]) -> Vec<u8> {
     let mut bytes =
         Head { length: 0, kind: frame::SETTINGS, flags: 0, stream: 0 }.written().to_vec();
     for (kind, flags, stream, payload) in frames {
@@ -120,4 +120,35 @@ pub(crate) fn frames(frames: &[(u8, u8, u32, Vec<u8>)]) -> Vec<u8> {
         bytes.extend(payload);
     }
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn connections_of_http2_hold(
+            frames in prop::collection::vec(
+                (
+                    prop_oneof![4 => 0_u8..2, 1 => 2_u8..11],
+                    prop_oneof![Just(5_u8), Just(1), Just(4), any::<u8>()],
+                    0_u32..8,
+                    prop_oneof![
+                        // GET and POST, http, /, a.test, and a field that is kept.
+                        3 => Just(b"\x82\x86\x84\x41\x06a.test\x40\x01x\x01y".to_vec()),
+                        1 => Just(b"\x83\x86\x84\xbe\xbf\x0f\x0d\x015".to_vec()),
+                        1 => prop::collection::vec(any::<u8>(), 0..40),
+                        1 => Just(vec![0, 0, 0, 8]),
+                    ],
+                ),
+                0..12,
+            ),
+            tail in prop::collection::vec(any::<u8>(), 0..12),
+        ) {
+            let mut bytes = super::frames(&frames);
+            bytes.extend(tail);
+            super::connection(&bytes);
+        }
+    }
 }

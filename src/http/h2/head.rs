@@ -2,8 +2,8 @@
 
 use ::http::header::{CONNECTION, CONTENT_LENGTH, DATE, HeaderMap, HeaderName, HeaderValue};
 
-use crate::http::date;
-use crate::http::fields::{HTTP1_RESPONSE_FIELDS, is_http1_response_field};
+use crate::date;
+use crate::fields::{HTTP1_RESPONSE_FIELDS, is_http1_response_field};
 
 /// What the head of a response has already.
 #[derive(Debug, Clone, Copy, Default)]
@@ -30,7 +30,7 @@ pub(super) fn survey(headers: &mut HeaderMap) -> Known {
 }
 
 /// Removes what is only for HTTP/1, and adds `Date` and, where `length` is known, `Content-Length`, unless they are there.
-pub(in crate::http) fn complete(headers: &mut HeaderMap, length: Option<u64>) {
+pub(crate) fn complete(headers: &mut HeaderMap, length: Option<u64>) {
     let known = survey(headers);
     if let Some(length) = length.filter(|_| !known.is_measured) {
         headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
@@ -43,7 +43,7 @@ pub(in crate::http) fn complete(headers: &mut HeaderMap, length: Option<u64>) {
 }
 
 /// Removes what is only for HTTP/1.
-pub(in crate::http) fn remove_foreign(headers: &mut HeaderMap) {
+pub(crate) fn remove_foreign(headers: &mut HeaderMap) {
     let listed: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()

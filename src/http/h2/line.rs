@@ -11,7 +11,7 @@ use super::guard::Guard;
 use super::head;
 use super::hpack;
 use super::output::Output;
-use crate::http::date;
+use crate::date;
 
 /// Bytes of requests' bodies that a client may send ahead for all its requests: more than for one, so that one that
 /// stands still does not stop the others.

@@ -13,7 +13,7 @@ mod connection;
 mod flow;
 mod frame;
 #[cfg(any(test, fuzzing))]
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod guard;
 mod head;
 mod hpack;
@@ -44,31 +44,32 @@ use self::connection::{Connection, Error};
 
 pub(super) use self::head::{complete, remove_foreign};
 
+use pontoon_base::timer::Timer;
+
 use super::{Body, Drain, Informational, Response};
-use crate::base::timer::Timer;
 
 /// What a client sends first.
-pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Limits of a client's HTTP/2 connection. `None`: no limit.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
-    pub(crate) streams_max: u32,
-    pub(crate) decoder_table_bytes: u32,
-    pub(crate) head_bytes_max: u32,
+pub struct Settings {
+    pub streams_max: u32,
+    pub decoder_table_bytes: u32,
+    pub head_bytes_max: u32,
     /// Values of headers that a request may have; one with more is answered 431.
-    pub(crate) header_values_max: usize,
+    pub header_values_max: usize,
     /// For a request's body.
-    pub(crate) read_timeout: Option<Duration>,
+    pub read_timeout: Option<Duration>,
     /// For a response, from the end of the request's head.
-    pub(crate) write_timeout: Option<Duration>,
-    pub(crate) idle_timeout: Option<Duration>,
-    pub(crate) requests_max: Option<u64>,
-    pub(crate) connection_time_max: Option<Duration>,
+    pub write_timeout: Option<Duration>,
+    pub idle_timeout: Option<Duration>,
+    pub requests_max: Option<u64>,
+    pub connection_time_max: Option<Duration>,
 }
 
 /// Serves a client's connection to its end. On `drain`, requests under way still get their responses.
-pub(crate) async fn serve<IO, S, F>(mut io: IO, settings: Arc<Settings>, service: S, drain: Drain)
+pub async fn serve<IO, S, F>(mut io: IO, settings: Arc<Settings>, service: S, drain: Drain)
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     S: Fn(Box<Parts>, Body, Option<Informational>) -> F + Send + 'static,

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use ::http::request::Parts;
 use ::http::{HeaderMap, Method, StatusCode};
 use bytes::{Buf, Bytes, BytesMut};
+use pontoon_base::timer::Timer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::io::poll_read_buf;
 use tracing::{debug, error};
@@ -19,9 +20,8 @@ use super::hpack::Malformed;
 use super::request::{Fields, Refusal, Request};
 use super::stream::Stream;
 use super::upload::Upload;
-use crate::base::timer::Timer;
-use crate::http::validation::Name;
-use crate::http::{Body, Informational, Response, h1, pinned, plain_text, reason};
+use crate::validation::Name;
+use crate::{Body, Informational, Response, h1, pinned, plain_text, reason};
 
 /// Read at once while bodies come.
 const BODY_READ: usize = 32 * 1024;

@@ -7,9 +7,9 @@ use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version};
 use bytes::Bytes;
 
-use crate::http::fields::ADDED_FIELDS;
-use crate::http::h1;
-use crate::http::validation::{self, HeaderKind, Malformed, Name};
+use crate::fields::ADDED_FIELDS;
+use crate::h1;
+use crate::validation::{self, HeaderKind, Malformed, Name};
 
 /// What most requests have.
 const USUAL_FIELDS: usize = 16;

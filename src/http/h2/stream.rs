@@ -9,6 +9,7 @@ use std::time::Duration;
 use ::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use http_body::Body as _;
+use pontoon_base::timer::{Timer, coarse_now};
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -16,9 +17,8 @@ use super::flow::Allowance;
 use super::frame::Code;
 use super::line::Line;
 use super::upload::Upload;
-use crate::base::timer::{Timer, coarse_now};
-use crate::http::interim::Interim;
-use crate::http::{Body, BodyError, Late, Response};
+use crate::interim::Interim;
+use crate::{Body, BodyError, Late, Response};
 
 /// How long a client that has its response may pause in sending a body that nobody reads, and how long it may take for
 /// all of it. Some lose a response when a reset comes with it.

@@ -6,8 +6,6 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
-use parking_lot::Mutex;
-
 use ::h2::Reason;
 use ::h2::client::{self, SendRequest};
 use ::http::header::{CONTENT_LENGTH, EXPECT, HeaderValue};
@@ -15,6 +13,7 @@ use ::http::{HeaderMap, Method, Request, StatusCode};
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use parking_lot::Mutex;
 use tokio::io::{DuplexStream, ReadBuf};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -22,7 +21,7 @@ use tokio::time::Instant;
 
 use super::connection::{PING_INTERVAL, Pulse};
 use super::*;
-use crate::http::{BodyError, Late};
+use crate::{BodyError, Late};
 
 fn settings() -> Settings {
     Settings {

@@ -8,18 +8,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use parking_lot::{Mutex, MutexGuard};
-
 use ::http::HeaderMap;
 use bytes::{Bytes, BytesMut};
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use parking_lot::{Mutex, MutexGuard};
+use pontoon_base::timer::Timer;
 
 use super::flow::Intake;
 use super::frame::{Code, Fault};
 use super::line::Line;
-use crate::base::timer::Timer;
-use crate::http::interim::Interim;
-use crate::http::{BodyError, Late};
+use crate::interim::Interim;
+use crate::{BodyError, Late};
 
 /// Bytes of a request's body that a client may send ahead.
 pub(super) const WINDOW_BYTES: u32 = 1024 * 1024;

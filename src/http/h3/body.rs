@@ -6,12 +6,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use pontoon_base::timer::Timer;
 
 use super::frames::{self, Error, Head, Incoming, Section};
 use super::{Shared, code, head};
-use crate::base::timer::Timer;
-use crate::http::interim::Interim;
-use crate::http::{Body, BodyError, Late, h1};
+use crate::interim::Interim;
+use crate::{Body, BodyError, Late, h1};
 
 /// The body of request `id`, which must be sent within its time; `length` is what its head says.
 pub(super) async fn received(

@@ -1,4 +1,4 @@
-//! What must hold for any head that a client of HTTP/3 sends (`crate::fuzzing`).
+//! What must hold for any head that a client of HTTP/3 sends (`pontoon_fuzzing`).
 
 use ::http::header::{CONTENT_LENGTH, HOST};
 use ::http::{Method, Version};
@@ -9,7 +9,7 @@ const BYTES_MAX: u64 = 16 * 1024;
 
 /// A request's field section: what is taken names one host and one length, has nothing of HTTP/1's, and is the same
 /// when it is written down and read again.
-pub(crate) fn head(bytes: &[u8]) {
+pub fn head(bytes: &[u8]) {
     let Ok(head::Request { parts, length }) = head::request(bytes, BYTES_MAX) else { return };
     assert_eq!(parts.version, Version::HTTP_3);
     for name in ["connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade"] {
@@ -53,11 +53,41 @@ pub(crate) fn head(bytes: &[u8]) {
 
 /// A field section as a client may write it.
 #[cfg(test)]
-pub(crate) fn section(fields: &[(String, Vec<u8>)]) -> Vec<u8> {
+pub fn section(fields: &[(String, Vec<u8>)]) -> Vec<u8> {
     let mut section = Vec::new();
     qpack::begin(&mut section);
     for (name, value) in fields {
         qpack::put(&mut section, name, value);
     }
     section
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn heads_of_http3_hold(
+            others in prop::collection::vec(
+                ("(:(method|path|scheme|authority|status)|host|te|content-length|connection|[a-z-]{0,9}|X)", "(trailers|https|/[a-z?#%]{0,9}|[0-9a-z.:]{0,9}|.{0,9})"),
+                0..6,
+            ),
+            begins_well: bool,
+            tail in prop::collection::vec(any::<u8>(), 0..12),
+            is_cut: bool,
+        ) {
+            let usual = [(":method", "GET"), (":scheme", "https"), (":authority", "a.test"), (":path", "/")];
+            let usual = usual.map(|(name, value)| (name.to_owned(), value.as_bytes().to_vec()));
+            let others = others.into_iter().map(|(name, value)| (name, value.into_bytes()));
+            let fields: Vec<_> = usual.into_iter().filter(|_| begins_well).chain(others).collect();
+            let mut section = super::section(&fields);
+            super::head(&section);
+            section.extend(tail);
+            if is_cut {
+                section.truncate(section.len() / 2);
+            }
+            super::head(&section);
+        }
+    }
 }

@@ -9,8 +9,8 @@ use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Versio
 use bytes::Bytes;
 
 use super::{frames, qpack, varint};
-use crate::http::h1;
-use crate::http::validation::{self, HeaderKind, Malformed, Name, set_pseudo};
+use crate::h1;
+use crate::validation::{self, HeaderKind, Malformed, Name, set_pseudo};
 
 /// A request's head.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ mod code;
 mod control;
 mod frames;
 #[cfg(any(test, fuzzing))]
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod head;
 mod pause;
 mod qpack;
@@ -33,6 +33,7 @@ use std::time::Duration;
 use ::http::request::Parts;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use pontoon_base::timer::Timer;
 use quinn::{RecvStream, SendStream, TransportConfig, VarInt};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
@@ -44,10 +45,9 @@ use self::pause::Pause;
 use self::stream::End;
 use super::interim::Interims;
 use super::{Body, Drain, Informational, Response};
-use crate::base::timer::Timer;
 
 /// The protocol's name in TLS.
-pub(crate) const PROTOCOL: &[u8] = b"h3";
+pub const PROTOCOL: &[u8] = b"h3";
 
 /// Requests under way on one connection, at most. Traefik has the same.
 const STREAMS_MAX: u32 = 100;
@@ -82,17 +82,17 @@ const ANY_REQUEST: u64 = (1 << 62) - 4;
 
 /// Limits of a client's HTTP/3 connection. `None`: no limit.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
-    pub(crate) head_bytes_max: u64,
+pub struct Settings {
+    pub head_bytes_max: u64,
     /// For a request's head; for its body.
-    pub(crate) read_timeout: Option<Duration>,
+    pub read_timeout: Option<Duration>,
     /// For a response, from the end of the request's head.
-    pub(crate) write_timeout: Option<Duration>,
-    pub(crate) idle_timeout: Option<Duration>,
+    pub write_timeout: Option<Duration>,
+    pub idle_timeout: Option<Duration>,
 }
 
 /// How QUIC is spoken on entry points.
-pub(crate) fn transport() -> TransportConfig {
+pub fn transport() -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(STREAMS_MAX.into())
@@ -125,7 +125,7 @@ impl Shared {
 }
 
 /// Serves a client's connection to its end. On `drain`, requests under way still get their responses.
-pub(crate) async fn serve<S, F>(
+pub async fn serve<S, F>(
     connection: quinn::Connection,
     settings: Arc<Settings>,
     service: S,

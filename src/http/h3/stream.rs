@@ -9,15 +9,15 @@ use ::http::request::Parts;
 use ::http::{Method, StatusCode};
 use bytes::Bytes;
 use http_body::Body as _;
+use pontoon_base::timer::Timer;
 use quinn::{RecvStream, SendStream, VarInt};
 use tracing::debug;
 
 use super::frames::{self, Error, Incoming, Section};
 use super::{Shared, body, code, head, varint};
-use crate::base::timer::Timer;
-use crate::http::h2;
-use crate::http::interim::Interim;
-use crate::http::{Body, Informational, Late, Response, pinned, plain_text};
+use crate::h2;
+use crate::interim::Interim;
+use crate::{Body, Informational, Late, Response, pinned, plain_text};
 
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -173,7 +173,7 @@ enum Failure {
     #[error("the client has gone: {0}")]
     Client(#[from] quinn::WriteError),
     #[error("the body broke off: {0}")]
-    Body(crate::http::BodyError),
+    Body(crate::BodyError),
 }
 
 impl Reply {

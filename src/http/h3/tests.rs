@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::http::{BodyError, Late};
+use crate::{BodyError, Late};
 
 fn settings() -> Settings {
     Settings {

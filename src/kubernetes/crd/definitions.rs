@@ -1,8 +1,7 @@
 //! `deploy/kubernetes/crds.yaml`: what the API of Kubernetes is to take for one of our objects, from the types of our options.
 
+use pontoon_dynamic::Configuration;
 use serde_json::{Map, Value, json};
-
-use crate::dynamic::Configuration;
 
 const HEADER: &str = "\
 # The custom resources of the provider `kubernetesCRD`. A cluster that has Traefik's definitions of them needs nothing from here.
@@ -392,7 +391,8 @@ fn definitions() -> String {
 
 #[test]
 fn definitions_are_those_of_the_types() {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/kubernetes/crds.yaml");
+    let path =
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/kubernetes/crds.yaml");
     let text = definitions();
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &text).unwrap();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_middleware::plugin;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -9,12 +10,11 @@ use serde_json::{Map, Value, json};
 use super::Context;
 use super::resources::{Backend, Middleware, MiddlewareTcp, Reference};
 use super::services::Target;
-use crate::kubernetes::core::ConfigMap;
-use crate::kubernetes::draft::{Draft, MIDDLEWARES, SERVICES, TCP_MIDDLEWARES};
-use crate::kubernetes::names::Bearer;
-use crate::kubernetes::objects::Object;
-use crate::kubernetes::secrets;
-use crate::middleware::plugin;
+use crate::core::ConfigMap;
+use crate::draft::{Draft, MIDDLEWARES, SERVICES, TCP_MIDDLEWARES};
+use crate::names::Bearer;
+use crate::objects::Object;
+use crate::secrets;
 
 /// How a text in the options of a plugin names an entry of a secret: `urn:k8s:secret:NAME:ENTRY`.
 const SECRET_URN: &str = "urn:k8s:secret:";

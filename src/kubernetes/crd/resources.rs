@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::kubernetes::core::PortRef;
-use crate::kubernetes::objects::{Kind, Resource};
+use crate::core::PortRef;
+use crate::objects::{Kind, Resource};
 
 const fn kind(name: &'static str, plural: &'static str) -> Kind {
     Kind::of("traefik.io", "v1alpha1", name, plural)
@@ -47,7 +47,7 @@ resources! {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Reference {
-    pub(crate) name: String,
+    pub name: String,
     pub(crate) namespace: String,
 }
 
@@ -59,59 +59,59 @@ pub(crate) type Unknown = BTreeMap<String, Value>;
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct RouteSpec {
     pub(crate) ingress_class_name: Option<String>,
-    pub(crate) entry_points: Vec<String>,
+    pub entry_points: Vec<String>,
     pub(crate) parent_refs: Vec<Reference>,
-    pub(crate) routes: Vec<Route>,
-    pub(crate) tls: Option<RouteTls>,
+    pub routes: Vec<Route>,
+    pub tls: Option<RouteTls>,
     #[serde(flatten)]
-    pub(crate) unknown: Unknown,
+    pub unknown: Unknown,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Route {
     #[serde(rename = "match")]
-    pub(crate) rule: String,
-    pub(crate) kind: String,
+    pub rule: String,
+    pub kind: String,
     pub(crate) priority: i64,
     pub(crate) syntax: String,
-    pub(crate) middlewares: Vec<Reference>,
+    pub middlewares: Vec<Reference>,
     pub(crate) observability: Value,
     pub(crate) responding_timeouts: Value,
-    pub(crate) services: Vec<Backend>,
+    pub services: Vec<Backend>,
     #[serde(flatten)]
-    pub(crate) unknown: Unknown,
+    pub unknown: Unknown,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct RouteTls {
     pub(crate) secret_name: String,
-    pub(crate) options: Option<Reference>,
-    pub(crate) cert_resolver: String,
+    pub options: Option<Reference>,
+    pub cert_resolver: String,
     pub(crate) domains: Value,
     pub(crate) passthrough: bool,
     /// Only the store `default` is ever served.
-    pub(crate) store: Value,
+    pub store: Value,
     #[serde(flatten)]
-    pub(crate) unknown: Unknown,
+    pub unknown: Unknown,
 }
 
 /// A service that is referred to, and how it is to be used.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Backend {
-    pub(crate) name: String,
-    pub(crate) kind: String,
+    pub name: String,
+    pub kind: String,
     pub(crate) namespace: String,
-    pub(crate) middlewares: Vec<Reference>,
-    pub(crate) port: PortRef,
-    pub(crate) scheme: String,
+    pub middlewares: Vec<Reference>,
+    pub port: PortRef,
+    pub scheme: String,
     pub(crate) strategy: String,
     pub(crate) sticky: Value,
     pub(crate) pass_host_header: Option<bool>,
     pub(crate) response_forwarding: Value,
-    pub(crate) servers_transport: String,
+    pub servers_transport: String,
     pub(crate) weight: Option<i64>,
     #[serde(rename = "nativeLB")]
     pub(crate) native_lb: Option<bool>,
@@ -122,11 +122,11 @@ pub(crate) struct Backend {
     /// Of mirrors.
     pub(crate) percent: i64,
     /// Of TCP services.
-    pub(crate) tls: bool,
-    pub(crate) proxy_protocol: Value,
-    pub(crate) termination_delay: Option<i64>,
+    pub tls: bool,
+    pub proxy_protocol: Value,
+    pub termination_delay: Option<i64>,
     #[serde(flatten)]
-    pub(crate) unknown: Unknown,
+    pub unknown: Unknown,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
@@ -141,7 +141,7 @@ pub(crate) struct TraefikServiceSpec {
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Several {
-    pub(crate) services: Vec<Backend>,
+    pub services: Vec<Backend>,
     pub(crate) sticky: Value,
 }
 
@@ -149,7 +149,7 @@ pub(crate) struct Several {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Mirroring {
     #[serde(flatten)]
-    pub(crate) main: Backend,
+    pub main: Backend,
     pub(crate) mirror_body: Option<bool>,
     pub(crate) max_body_size: Option<i64>,
     pub(crate) mirrors: Vec<Backend>,
@@ -158,9 +158,9 @@ pub(crate) struct Mirroring {
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Failover {
-    pub(crate) service: Backend,
+    pub service: Backend,
     pub(crate) fallback: Backend,
-    pub(crate) errors: Value,
+    pub errors: Value,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
@@ -169,7 +169,7 @@ pub(crate) struct TlsOptionSpec {
     pub(crate) client_auth: ClientAuth,
     /// The rest is the same as in `tls.options`.
     #[serde(flatten)]
-    pub(crate) rest: BTreeMap<String, Value>,
+    pub rest: BTreeMap<String, Value>,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
@@ -177,9 +177,9 @@ pub(crate) struct TlsOptionSpec {
 pub(crate) struct ClientAuth {
     pub(crate) secret_names: Vec<String>,
     #[serde(rename = "clientAuthType")]
-    pub(crate) kind: String,
+    pub kind: String,
     #[serde(flatten)]
-    pub(crate) unknown: Unknown,
+    pub unknown: Unknown,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
@@ -187,9 +187,9 @@ pub(crate) struct ClientAuth {
 pub(crate) struct TlsStoreSpec {
     pub(crate) default_certificate: Option<Certificate>,
     pub(crate) default_generated_cert: Value,
-    pub(crate) certificates: Vec<Certificate>,
+    pub certificates: Vec<Certificate>,
     #[serde(flatten)]
-    pub(crate) unknown: Unknown,
+    pub unknown: Unknown,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]

@@ -1,5 +1,6 @@
 //! `IngressRoute`, `IngressRouteTCP` and `IngressRouteUDP`.
 
+use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
 
 use super::Context;
@@ -9,16 +10,15 @@ use super::resources::{
 };
 use super::services::{Parent, Target};
 use super::tls::DEFAULT;
-use crate::kubernetes::backends::Wish;
-use crate::kubernetes::core::Service;
-use crate::kubernetes::draft::{
+use crate::backends::Wish;
+use crate::core::Service;
+use crate::draft::{
     Draft, MIDDLEWARES, Place, ROUTERS, SERVICES, TCP_MIDDLEWARES, TCP_ROUTERS, TCP_SERVICES,
     TCP_TRANSPORTS, TLS_OPTIONS, UDP_ROUTERS, UDP_SERVICES, object,
 };
-use crate::kubernetes::names::Bearer;
-use crate::kubernetes::objects::{Meta, Object, Resource};
-use crate::kubernetes::references::hashed;
-use crate::provider::labels::normalized;
+use crate::names::Bearer;
+use crate::objects::{Meta, Object, Resource};
+use crate::references::hashed;
 
 /// A route of an object.
 #[derive(Clone, Copy)]

@@ -1,17 +1,17 @@
 //! Services that routes, middlewares and `TraefikService`s refer to.
 
+use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
 
 use super::Context;
 use super::resources::{
     Backend, Failover, Mirroring, Reference, ServersTransport, Several, TraefikService,
 };
-use crate::kubernetes::backends::{Found, Wish};
-use crate::kubernetes::core::Service;
-use crate::kubernetes::draft::{Draft, SERVICES, TRANSPORTS, object};
-use crate::kubernetes::names::Bearer;
-use crate::kubernetes::objects::Object;
-use crate::provider::labels::normalized;
+use crate::backends::{Found, Wish};
+use crate::core::Service;
+use crate::draft::{Draft, SERVICES, TRANSPORTS, object};
+use crate::names::Bearer;
+use crate::objects::Object;
 
 /// Who refers to services.
 #[derive(Clone, Copy)]
@@ -226,7 +226,7 @@ impl Context<'_> {
 }
 
 /// Servers as a load balancer has them.
-pub(in crate::kubernetes) fn servers(found: &Found, scheme: &str) -> Result<Value, String> {
+pub(crate) fn servers(found: &Found, scheme: &str) -> Result<Value, String> {
     let scheme = match scheme {
         "" => found.scheme(),
         "http" | "https" | "h2c" => scheme,

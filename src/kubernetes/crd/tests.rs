@@ -1,11 +1,9 @@
 //! YAML objects in, a dynamic configuration out.
 
 use super::KubernetesCrd;
-use crate::kubernetes::follow::{Translate as _, Translation};
-use crate::kubernetes::objects::of_yaml;
-use crate::kubernetes::testing::{
-    SOURCE, STRANGE, assert_configuration, assert_source, options, pods, urls,
-};
+use crate::follow::{Translate as _, Translation};
+use crate::objects::of_yaml;
+use crate::testing::{SOURCE, STRANGE, assert_configuration, assert_source, options, pods, urls};
 
 fn translated(options: &KubernetesCrd, yaml: &str) -> Translation {
     options.translate(&of_yaml(&options.watched(), yaml))

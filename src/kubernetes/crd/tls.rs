@@ -6,12 +6,12 @@ use serde_json::{Map, Value, json};
 use super::Context;
 use super::middlewares::rest;
 use super::resources::{ServersTransport, ServersTransportTcp, TlsOption, TlsStore};
-use crate::kubernetes::draft::{
+use crate::draft::{
     Draft, Place, TCP_TRANSPORTS, TLS_OPTIONS, TLS_STORES, TRANSPORTS, closed, object,
 };
-use crate::kubernetes::names::Age;
-use crate::kubernetes::objects::{Object, Resource};
-use crate::kubernetes::secrets;
+use crate::names::Age;
+use crate::objects::{Object, Resource};
+use crate::secrets;
 
 /// Options and stores of this name are for all who name none.
 pub(super) const DEFAULT: &str = "default";

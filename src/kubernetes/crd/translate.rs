@@ -5,14 +5,14 @@ use super::resources::{
     IngressRoute, IngressRouteTcp, IngressRouteUdp, Middleware, MiddlewareTcp, RouteSpec,
     ServersTransport, ServersTransportTcp, TlsOption, TlsStore, TraefikService,
 };
-use crate::kubernetes::backends::{Backends, Rules};
-use crate::kubernetes::core::{ConfigMap, EndpointSlice, Node, Secret, Service};
-use crate::kubernetes::draft::Draft;
-use crate::kubernetes::follow::{Source, Translate, Translation};
-use crate::kubernetes::names::Names;
-use crate::kubernetes::objects::{Meta, Objects, Watched};
-use crate::kubernetes::references::References;
-use crate::kubernetes::{CLASS, NOT_OF_HELM};
+use crate::backends::{Backends, Rules};
+use crate::core::{ConfigMap, EndpointSlice, Node, Secret, Service};
+use crate::draft::Draft;
+use crate::follow::{Source, Translate, Translation};
+use crate::names::Names;
+use crate::objects::{Meta, Objects, Watched};
+use crate::references::References;
+use crate::{CLASS, NOT_OF_HELM};
 
 /// What is needed to understand one object.
 pub(super) struct Context<'a> {

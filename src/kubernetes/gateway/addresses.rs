@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use super::StatusAddress;
 use super::conditions::Condition;
 use super::resources::{Address, Gateway};
-use crate::kubernetes::core::Outside;
-use crate::kubernetes::names::Age;
-use crate::kubernetes::objects::{Meta, Object};
+use crate::core::Outside;
+use crate::names::Age;
+use crate::objects::{Meta, Object};
 
 /// So many addresses of a range are given to gateways, at most.
 const RANGE_MAX: usize = 4096;
@@ -71,7 +71,7 @@ impl Range {
 /// Addresses of the range that gateways have, by their namespace, name and identity. Their statuses say it too, but later: who has
 /// read an address in one must find it in force.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Given(Arc<Mutex<BTreeMap<[String; 3], IpAddr>>>);
+pub struct Given(Arc<Mutex<BTreeMap<[String; 3], IpAddr>>>);
 
 fn identity(gateway: &Object<Gateway>) -> [String; 3] {
     let Meta { namespace, name, uid, .. } = &gateway.meta;

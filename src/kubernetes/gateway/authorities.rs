@@ -1,8 +1,8 @@
 //! Authorities that gateways and policies name, and what is wrong with a reference to one.
 
 use super::resources::ObjectRef;
-use crate::kubernetes::objects::Objects;
-use crate::kubernetes::secrets;
+use crate::objects::Objects;
+use crate::secrets;
 
 /// Why there is no authority where one is named: a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,6 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use pontoon_config::quote::quoted;
+use pontoon_provider::labels::extras::flag;
+use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
 
 use super::conditions::Condition;
@@ -14,18 +17,13 @@ use super::order::Order;
 use super::policies;
 use super::resources::{BackendRef, BackendTlsPolicy, ObjectRef, RouteRule};
 use super::sites::Shown;
-use crate::config::quote::quoted;
-use crate::kubernetes::backends::{Backends, Found, Wish};
-use crate::kubernetes::core::{PortRef, Service, ServicePort};
-use crate::kubernetes::crd::resources::TraefikService;
-use crate::kubernetes::draft::{
-    Draft, MIDDLEWARES, Place, SERVICES, TCP_SERVICES, UDP_SERVICES, object,
-};
-use crate::kubernetes::names::Names;
-use crate::kubernetes::objects::{Objects, Resource, key};
-use crate::kubernetes::references::References;
-use crate::provider::labels::extras::flag;
-use crate::provider::labels::normalized;
+use crate::backends::{Backends, Found, Wish};
+use crate::core::{PortRef, Service, ServicePort};
+use crate::crd::resources::TraefikService;
+use crate::draft::{Draft, MIDDLEWARES, Place, SERVICES, TCP_SERVICES, UDP_SERVICES, object};
+use crate::names::Names;
+use crate::objects::{Objects, Resource, key};
+use crate::references::References;
 
 /// What annotations of a service that are for us start with.
 const OPTIONS: &str = "traefik.io/service.";

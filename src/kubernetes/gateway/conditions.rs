@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::kubernetes::status::NOW;
+use crate::status::NOW;
 
 /// Classes with this controller are ours.
 pub(super) const CONTROLLER: &str = "traefik.io/gateway-controller";

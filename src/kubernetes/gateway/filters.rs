@@ -1,13 +1,13 @@
 //! Filters of routes and of their backends: middlewares, and services that get copies.
 
+use pontoon_config::quote::literal;
 use serde_json::{Map, Value, json};
 
 use super::backends::{Finder, Route};
 use super::conditions::Condition;
 use super::resources::{Cors, Filter, HeaderFilter, Mirror, Pattern, RewriteFilter};
-use crate::config::quote::literal;
-use crate::kubernetes::crd::resources::Middleware;
-use crate::kubernetes::draft::{Draft, MIDDLEWARES, SERVICES, object};
+use crate::crd::resources::Middleware;
+use crate::draft::{Draft, MIDDLEWARES, SERVICES, object};
 
 /// Whom filters and backends belong to.
 #[derive(Clone, Copy)]

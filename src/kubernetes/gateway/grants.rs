@@ -6,9 +6,9 @@ use super::Gateways;
 use super::resources::{
     AllowedNamespaces, GROUP, Gateway, ListenerSet, ObjectRef, ParentRef, ReferenceGrant,
 };
-use crate::kubernetes::core::Namespace;
-use crate::kubernetes::objects::Objects;
-use crate::kubernetes::secrets;
+use crate::core::Namespace;
+use crate::objects::Objects;
+use crate::secrets;
 
 /// May an object refer to one of the namespace `namespace`? Its own is always allowed.
 pub(super) fn is_granted(

@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 use super::listeners::Open;
 use super::resources::Gateway;
 use super::sites::Site;
-use crate::kubernetes::core::{EndpointSlice, SERVICE_NAME, Service};
-use crate::kubernetes::draft::Draft;
-use crate::kubernetes::objects::{Kind, Meta, Object, Objects, Resource as _};
-use crate::kubernetes::references::hash;
-use crate::kubernetes::status::Status;
+use crate::core::{EndpointSlice, SERVICE_NAME, Service};
+use crate::draft::Draft;
+use crate::objects::{Kind, Meta, Object, Objects, Resource as _};
+use crate::references::hash;
+use crate::status::Status;
 
 /// The label with the name of the gateway, by the specification.
 const GATEWAY: &str = "gateway.networking.k8s.io/gateway-name";

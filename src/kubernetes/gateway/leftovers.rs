@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
 
 use super::backends::{answering, refusing};
@@ -12,9 +13,8 @@ use super::hosts::Hosts;
 use super::listeners::Open;
 use super::routes::route_of;
 use super::rules;
-use crate::kubernetes::draft::{Draft, MIDDLEWARES, ROUTERS, TCP_ROUTERS, object};
-use crate::kubernetes::references::hash;
-use crate::provider::labels::normalized;
+use crate::draft::{Draft, MIDDLEWARES, ROUTERS, TCP_ROUTERS, object};
+use crate::references::hash;
 
 /// Tried after all others.
 const LAST: i64 = -1_000_000_000;

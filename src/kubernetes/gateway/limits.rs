@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::resources::{RouteRule, Timeouts};
-use crate::kubernetes::draft::{Draft, MIDDLEWARES};
+use crate::draft::{Draft, MIDDLEWARES};
 
 /// `respondingTimeouts` of a router: for the request and for all of its answer.
 pub(super) fn request(timeouts: &Timeouts) -> Value {

@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pontoon_config::quote::quoted;
+
 use super::conditions::Condition;
 use super::grants::{is_among, pair};
 use super::hosts::more_precise;
 use super::resources::{GROUP, Listener, ListenerSet};
 use super::sites::Site;
 use super::{EntryPoint, Gateways, validation};
-use crate::config::quote::quoted;
-use crate::kubernetes::draft::Draft;
-use crate::kubernetes::objects::{Meta, Object, Objects};
+use crate::draft::Draft;
+use crate::objects::{Meta, Object, Objects};
 
 /// A listener, as routes see it.
 pub(super) struct Open<'a> {

@@ -9,7 +9,7 @@ use std::collections::btree_map::Entry;
 
 use super::hosts::Precision;
 use super::rules::Rank;
-use crate::kubernetes::draft::{Draft, Place};
+use crate::draft::{Draft, Place};
 
 /// What has been served so far.
 #[derive(Default)]

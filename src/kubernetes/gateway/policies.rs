@@ -9,9 +9,9 @@ use super::grants::Realm;
 use super::listeners::Open;
 use super::resources::{AltName, BackendTlsPolicy, GROUP};
 use super::sites::Shown;
-use crate::kubernetes::draft::{Draft, TCP_TRANSPORTS, TRANSPORTS, object};
-use crate::kubernetes::objects::{Object, Objects, Resource as _, key};
-use crate::kubernetes::status::{List, Status, Subject};
+use crate::draft::{Draft, TCP_TRANSPORTS, TRANSPORTS, object};
+use crate::objects::{Object, Objects, Resource as _, key};
+use crate::status::{List, Status, Subject};
 
 /// The API keeps no more in a status.
 const ANCESTORS_MAX: usize = 16;

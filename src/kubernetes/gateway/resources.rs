@@ -16,7 +16,7 @@ pub(crate) use route::{
     RouteRule, RouteSpec, SessionPersistence, Timeouts,
 };
 
-use crate::kubernetes::objects::{Kind, Resource};
+use crate::objects::{Kind, Resource};
 
 pub(super) const GROUP: &str = "gateway.networking.k8s.io";
 
@@ -28,7 +28,7 @@ macro_rules! resources {
             #[serde(default)]
             pub(crate) struct $name {
                 pub(crate) spec: $spec,
-                pub(crate) status: Value,
+                pub status: Value,
             }
 
             impl Resource for $name {
@@ -64,10 +64,10 @@ pub(crate) struct ClassSpec {
 pub(crate) struct GatewaySpec {
     pub(crate) gateway_class_name: String,
     pub(crate) listeners: Vec<Listener>,
-    pub(crate) addresses: Vec<Address>,
+    pub addresses: Vec<Address>,
     pub(crate) infrastructure: Infrastructure,
     pub(crate) allowed_listeners: AllowedListeners,
-    pub(crate) tls: GatewayTls,
+    pub tls: GatewayTls,
 }
 
 /// An address that a gateway asks for.
@@ -76,9 +76,9 @@ pub(crate) struct GatewaySpec {
 pub(crate) struct Address {
     /// `IPAddress` where nothing stands.
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
     /// Empty: any.
-    pub(crate) value: String,
+    pub value: String,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
@@ -108,28 +108,28 @@ pub(crate) struct AllowedListeners {
 #[serde(default)]
 pub(crate) struct GatewayTls {
     pub(crate) frontend: Frontend,
-    pub(crate) backend: Backend,
+    pub backend: Backend,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Frontend {
     #[serde(rename = "default")]
-    pub(crate) all: FrontendTls,
+    pub all: FrontendTls,
     pub(crate) per_port: Vec<PortTls>,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct PortTls {
-    pub(crate) port: u16,
-    pub(crate) tls: FrontendTls,
+    pub port: u16,
+    pub tls: FrontendTls,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct FrontendTls {
-    pub(crate) validation: Option<ClientValidation>,
+    pub validation: Option<ClientValidation>,
 }
 
 /// How certificates of clients are checked.
@@ -137,9 +137,9 @@ pub(crate) struct FrontendTls {
 #[serde(default)]
 pub(crate) struct ClientValidation {
     #[serde(rename = "caCertificateRefs")]
-    pub(crate) authorities: Vec<ObjectRef>,
+    pub authorities: Vec<ObjectRef>,
     /// `AllowValidOnly` where nothing stands, or `AllowInsecureFallback`.
-    pub(crate) mode: String,
+    pub mode: String,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
@@ -159,19 +159,19 @@ pub(crate) struct ListenerSetSpec {
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Listener {
-    pub(crate) name: String,
+    pub name: String,
     /// Empty: all.
     pub(crate) hostname: String,
-    pub(crate) port: u16,
+    pub port: u16,
     pub(crate) protocol: String,
-    pub(crate) tls: Option<ListenerTls>,
+    pub tls: Option<ListenerTls>,
     pub(crate) allowed_routes: AllowedRoutes,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ListenerTls {
-    pub(crate) mode: String,
+    pub mode: String,
     pub(crate) certificate_refs: Vec<ObjectRef>,
 }
 
@@ -185,7 +185,7 @@ pub(crate) struct AllowedRoutes {
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct AllowedNamespaces {
-    pub(crate) from: String,
+    pub from: String,
     /// An empty one selects all, and none selects nothing.
     pub(crate) selector: Option<Selector>,
 }
@@ -200,9 +200,9 @@ pub(crate) struct Selector {
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Expression {
-    pub(crate) key: String,
+    pub key: String,
     pub(crate) operator: String,
-    pub(crate) values: Vec<String>,
+    pub values: Vec<String>,
 }
 
 impl Selector {
@@ -223,8 +223,8 @@ impl Selector {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct GroupKind {
-    pub(crate) group: Option<String>,
-    pub(crate) kind: String,
+    pub group: Option<String>,
+    pub kind: String,
 }
 
 impl GroupKind {
@@ -238,17 +238,17 @@ impl GroupKind {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ObjectRef {
-    pub(crate) group: String,
-    pub(crate) kind: String,
-    pub(crate) name: String,
+    pub group: String,
+    pub kind: String,
+    pub name: String,
     pub(crate) namespace: String,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct GrantSpec {
-    pub(crate) from: Vec<ObjectRef>,
-    pub(crate) to: Vec<ObjectRef>,
+    pub from: Vec<ObjectRef>,
+    pub to: Vec<ObjectRef>,
 }
 
 #[cfg(test)]

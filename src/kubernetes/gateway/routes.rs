@@ -1,5 +1,6 @@
 //! Routes: which listeners take them, the routers that they become, and what their status says.
 
+use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
 
 use super::backends::{Finder, Route, refusing};
@@ -12,11 +13,10 @@ use super::order::{Claim, Ranked, Verdict};
 use super::resources::{GROUP, Match, ParentRef, RouteRule, RouteSpec};
 use super::rules::{Rule, anything, grpc, http, prefix, sni};
 use super::{limits, sessions};
-use crate::kubernetes::draft::{Draft, Place, ROUTERS, SERVICES, TCP_ROUTERS, UDP_ROUTERS, object};
-use crate::kubernetes::objects::{Kind, Meta};
-use crate::kubernetes::references::hash;
-use crate::kubernetes::status::{List, Status, Subject};
-use crate::provider::labels::normalized;
+use crate::draft::{Draft, Place, ROUTERS, SERVICES, TCP_ROUTERS, UDP_ROUTERS, object};
+use crate::objects::{Kind, Meta};
+use crate::references::hash;
+use crate::status::{List, Status, Subject};
 
 /// The API keeps no more in a status.
 const PARENTS_MAX: usize = 32;

@@ -2,11 +2,11 @@
 //!
 //! Differs: Traefik gives rules of a `GRPCRoute` no priority, so that `a.B` comes before `a.B/C`, and does not anchor them.
 
+use pontoon_config::quote::{literal, quoted};
 use serde_json::Value;
 
 use super::hosts::Hosts;
 use super::resources::{Match, Pattern};
-use crate::config::quote::{literal, quoted};
 
 /// A match, as a router has it.
 pub(super) struct Rule {

@@ -2,11 +2,11 @@
 //!
 //! Gateway API: GEP-1619. Header sessions, where the answer names a header for the client to send back, are not built.
 
+use pontoon_config::value::Duration;
 use serde_json::{Value, json};
 
 use super::resources::SessionPersistence;
-use crate::config::value::Duration;
-use crate::kubernetes::draft::{Draft, SERVICES};
+use crate::draft::{Draft, SERVICES};
 
 /// Makes the service of a rule, and those that it spreads requests over, sticky. The error is a sentence.
 pub(super) fn keep(

@@ -8,8 +8,8 @@ use super::addresses::Placed;
 use super::conditions::Condition;
 use super::grants::{is_among, pair};
 use super::resources::{GROUP, Gateway, ListenerSet};
-use crate::kubernetes::names::Age;
-use crate::kubernetes::objects::{Object, Objects};
+use crate::names::Age;
+use crate::objects::{Object, Objects};
 
 /// A gateway.
 pub(super) struct Site<'a> {

@@ -7,8 +7,8 @@ use super::listeners::Open;
 use super::resources::{GROUP, Gateway, ListenerSet};
 use super::sites::{Shown, Site, names};
 use super::validation::is_insecure;
-use crate::kubernetes::objects::{Objects, Resource as _};
-use crate::kubernetes::status::Status;
+use crate::objects::{Objects, Resource as _};
+use crate::status::Status;
 
 impl Site<'_> {
     /// Its status, if it says something else now.

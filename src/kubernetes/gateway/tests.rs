@@ -1,15 +1,13 @@
 //! YAML objects in, a dynamic configuration and statuses out.
 
+use pontoon_provider::kubernetes_options::crd::KubernetesCrd;
 use serde_json::Value;
 
 use super::{EntryPoint, Gateways, KubernetesGateway, StatusAddress};
-use crate::kubernetes::follow::{Translate as _, Translation};
-use crate::kubernetes::objects::of_yaml;
-use crate::kubernetes::references::hash;
-use crate::kubernetes::testing::{
-    SOURCE, STRANGE, assert_configuration, assert_source, options, pods, urls,
-};
-use crate::provider::kubernetes_options::crd::KubernetesCrd;
+use crate::follow::{Translate as _, Translation};
+use crate::objects::of_yaml;
+use crate::references::hash;
+use crate::testing::{SOURCE, STRANGE, assert_configuration, assert_source, options, pods, urls};
 
 const GATEWAY: &str = r"
 apiVersion: gateway.networking.k8s.io/v1

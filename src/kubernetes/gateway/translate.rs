@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use pontoon_provider::kubernetes_options::crd::KubernetesCrd;
 use serde_json::{Value, json};
 
 use super::addresses::{self, Given, Range};
@@ -17,17 +18,16 @@ use super::routes::Any;
 use super::sites::Site;
 use super::statuses::set_statuses;
 use super::{EntryPoint, KubernetesGateway, infrastructure, leftovers, policies};
-use crate::kubernetes::backends::{Backends, Rules};
-use crate::kubernetes::core::{ConfigMap, EndpointSlice, Namespace, Outside, Secret, Service};
-use crate::kubernetes::crd::resources::{Middleware, TraefikService};
-use crate::kubernetes::draft::{Draft, MIDDLEWARES, SERVICES};
-use crate::kubernetes::follow::{Source, Translate, Translation};
-use crate::kubernetes::names::{Age, Names};
-use crate::kubernetes::objects::{Meta, Object, Objects, Resource, Watched};
-use crate::kubernetes::references::References;
-use crate::kubernetes::status::{Pace, Status};
-use crate::kubernetes::{NOT_OF_HELM, published};
-use crate::provider::kubernetes_options::crd::KubernetesCrd;
+use crate::backends::{Backends, Rules};
+use crate::core::{ConfigMap, EndpointSlice, Namespace, Outside, Secret, Service};
+use crate::crd::resources::{Middleware, TraefikService};
+use crate::draft::{Draft, MIDDLEWARES, SERVICES};
+use crate::follow::{Source, Translate, Translation};
+use crate::names::{Age, Names};
+use crate::objects::{Meta, Object, Objects, Resource, Watched};
+use crate::references::References;
+use crate::status::{Pace, Status};
+use crate::{NOT_OF_HELM, published};
 
 /// What we do beyond the core of the Gateway API, by its names.
 const FEATURES: [&str; 48] = [
@@ -83,14 +83,14 @@ const FEATURES: [&str; 48] = [
 
 /// The provider's options, and the entry points that listeners may be.
 #[derive(Clone)]
-pub(crate) struct Gateways {
-    pub(crate) options: KubernetesGateway,
-    pub(crate) entry_points: Vec<EntryPoint>,
+pub struct Gateways {
+    pub options: KubernetesGateway,
+    pub entry_points: Vec<EntryPoint>,
     /// Where `kubernetesCRD` is on, its options: routes may refer to its middlewares and services.
-    pub(crate) custom_resources: Option<KubernetesCrd>,
-    pub(crate) given: Given,
+    pub custom_resources: Option<KubernetesCrd>,
+    pub given: Given,
     /// The name of an entry point that is no more than a port, for datagrams or not; or why it cannot be had.
-    pub(crate) opened: fn(u16, bool) -> Result<String, String>,
+    pub opened: fn(u16, bool) -> Result<String, String>,
 }
 
 impl Translate for Gateways {

@@ -2,15 +2,15 @@
 //!
 //! Gateway API: `Gateway`, "tls.frontend" (GEP-91).
 
+use pontoon_provider::labels::normalized;
 use serde_json::json;
 
 use super::authorities::{Unusable, authority};
 use super::conditions::Condition;
 use super::grants::is_granted;
 use super::resources::{ClientValidation, Gateway, ObjectRef};
-use crate::kubernetes::draft::{Draft, TLS_OPTIONS, closed};
-use crate::kubernetes::objects::{Object, Objects};
-use crate::provider::labels::normalized;
+use crate::draft::{Draft, TLS_OPTIONS, closed};
+use crate::objects::{Object, Objects};
 
 /// Clients may come without a certificate, or with any.
 const INSECURE: &str = "AllowInsecureFallback";

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::node::{Dotted, segments};
+use pontoon_dynamic::Configuration;
 use serde_json::{Value, json};
-
-use crate::config::node::{Dotted, segments};
-use crate::dynamic::Configuration;
 
 const PREFIX: &str = "traefik.ingress.kubernetes.io/";
 /// The object that annotations are about while they are decoded.

@@ -3,15 +3,15 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::kubernetes::core::{LoadBalancerStatus, Outside, PortRef};
-use crate::kubernetes::objects::{Kind, Object, Resource};
-use crate::kubernetes::status::Status;
+use crate::core::{LoadBalancerStatus, Outside, PortRef};
+use crate::objects::{Kind, Object, Resource};
+use crate::status::Status;
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Ingress {
     pub(crate) spec: IngressSpec,
-    pub(crate) status: IngressStatus,
+    pub status: IngressStatus,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
@@ -26,7 +26,7 @@ pub(crate) struct IngressSpec {
     pub(crate) ingress_class_name: Option<String>,
     pub(crate) default_backend: Option<Backend>,
     pub(crate) rules: Vec<IngressRule>,
-    pub(crate) tls: Vec<IngressTls>,
+    pub tls: Vec<IngressTls>,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
@@ -39,42 +39,42 @@ pub(crate) struct IngressTls {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct IngressRule {
-    pub(crate) host: String,
-    pub(crate) http: HttpRule,
+    pub host: String,
+    pub http: HttpRule,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct HttpRule {
-    pub(crate) paths: Vec<HttpPath>,
+    pub paths: Vec<HttpPath>,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct HttpPath {
-    pub(crate) path: String,
+    pub path: String,
     pub(crate) path_type: String,
-    pub(crate) backend: Backend,
+    pub backend: Backend,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Backend {
-    pub(crate) service: Option<BackendService>,
+    pub service: Option<BackendService>,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackendService {
-    pub(crate) name: String,
-    pub(crate) port: BackendPort,
+    pub name: String,
+    pub port: BackendPort,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackendPort {
-    pub(crate) name: String,
-    pub(crate) number: u16,
+    pub name: String,
+    pub number: u16,
 }
 
 impl BackendPort {

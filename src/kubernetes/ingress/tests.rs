@@ -1,14 +1,12 @@
 //! YAML objects in, a dynamic configuration out.
 
+use pontoon_provider::kubernetes_options::ingress::IngressEndpoint;
 use serde_json::json;
 
 use super::{Ingresses, KubernetesIngress};
-use crate::kubernetes::follow::{Translate as _, Translation};
-use crate::kubernetes::objects::of_yaml;
-use crate::kubernetes::testing::{
-    SOURCE, STRANGE, assert_configuration, assert_source, options, pods, urls,
-};
-use crate::provider::kubernetes_options::ingress::IngressEndpoint;
+use crate::follow::{Translate as _, Translation};
+use crate::objects::of_yaml;
+use crate::testing::{SOURCE, STRANGE, assert_configuration, assert_source, options, pods, urls};
 
 fn ingresses(options: &KubernetesIngress) -> Ingresses {
     Ingresses { options: options.clone(), rule_syntax: "v3".to_owned() }

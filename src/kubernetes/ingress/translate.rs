@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::quote::quoted;
+use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
 
 use super::KubernetesIngress;
 use super::annotations::{OfRouter, OfService};
 use super::resources::{Backend, HttpPath, Ingress, IngressClass, status};
-use crate::config::quote::quoted;
-use crate::kubernetes::backends::{Backends, Rules, Wish};
-use crate::kubernetes::core::{EndpointSlice, Node, Outside, Secret, Service};
-use crate::kubernetes::crd::services::servers;
-use crate::kubernetes::draft::{Draft, ROUTERS, SERVICES};
-use crate::kubernetes::follow::{Source, Translate, Translation};
-use crate::kubernetes::names::{Age, Bearer, Names};
-use crate::kubernetes::objects::{Object, Objects, Watched};
-use crate::kubernetes::references::{References, hashed};
-use crate::kubernetes::status::Status;
-use crate::kubernetes::{CLASS, NOT_OF_HELM, published};
-use crate::provider::labels::normalized;
+use crate::backends::{Backends, Rules, Wish};
+use crate::core::{EndpointSlice, Node, Outside, Secret, Service};
+use crate::crd::services::servers;
+use crate::draft::{Draft, ROUTERS, SERVICES};
+use crate::follow::{Source, Translate, Translation};
+use crate::names::{Age, Bearer, Names};
+use crate::objects::{Object, Objects, Watched};
+use crate::references::{References, hashed};
+use crate::status::Status;
+use crate::{CLASS, NOT_OF_HELM, published};
 
 /// The controller of the classes that are ours.
 const CONTROLLER: &str = "traefik.io/ingress-controller";
@@ -28,10 +28,10 @@ const LAST: i64 = i32::MIN as i64;
 
 /// The provider's options, and the syntax of rules that do not name theirs.
 #[derive(Clone)]
-pub(crate) struct Ingresses {
-    pub(crate) options: KubernetesIngress,
+pub struct Ingresses {
+    pub options: KubernetesIngress,
     /// `v2`; all else is the present one.
-    pub(crate) rule_syntax: String,
+    pub rule_syntax: String,
 }
 
 struct Context<'a> {

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::quote::{literal, quoted};
 use serde_json::json;
 
 use super::annotations::Annotations;
 use super::middlewares::Place;
 use super::translate::Context;
 use super::transports;
-use crate::config::quote::{literal, quoted};
-use crate::kubernetes::draft::{Draft, SERVICES, object};
-use crate::kubernetes::ingress::resources::{Backend, HttpPath, Ingress, IngressRule};
-use crate::kubernetes::objects::Object;
+use crate::draft::{Draft, SERVICES, object};
+use crate::ingress::resources::{Backend, HttpPath, Ingress, IngressRule};
+use crate::objects::Object;
 
 /// By [`spot`].
 pub(super) type Canaries<'a> = BTreeMap<[&'a str; 4], Canary<'a>>;

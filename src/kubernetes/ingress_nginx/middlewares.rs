@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use super::annotations::Annotations;
 use super::{KubernetesIngressNginx, snippets};
-use crate::kubernetes::core::{ConfigMap, Secret};
-use crate::kubernetes::draft::object;
-use crate::kubernetes::ingress::resources::Backend;
-use crate::kubernetes::objects::Objects;
-use crate::kubernetes::secrets;
+use crate::core::{ConfigMap, Secret};
+use crate::draft::object;
+use crate::ingress::resources::Backend;
+use crate::objects::Objects;
+use crate::secrets;
 
 /// A middleware, and how the name of its router goes on in its own.
 pub(super) type Named = (&'static str, Value);

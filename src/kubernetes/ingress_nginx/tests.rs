@@ -1,11 +1,12 @@
 //! YAML objects in, a dynamic configuration out.
 
+use pontoon_dynamic::Http;
+
 use super::{KubernetesIngressNginx, NginxIngresses};
-use crate::dynamic::Http;
-use crate::kubernetes::follow::{Translate as _, Translation};
-use crate::kubernetes::gateway::EntryPoint;
-use crate::kubernetes::objects::of_yaml;
-use crate::kubernetes::testing::{SOURCE, STRANGE, assert_source, options, pods, urls};
+use crate::follow::{Translate as _, Translation};
+use crate::gateway::EntryPoint;
+use crate::objects::of_yaml;
+use crate::testing::{SOURCE, STRANGE, assert_source, options, pods, urls};
 
 fn translated(options: KubernetesIngressNginx, yaml: &str) -> Translation {
     let entry_point =

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use pontoon_config::quote::quoted;
+use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
 
 use super::KubernetesIngressNginx;
@@ -9,26 +11,20 @@ use super::annotations::Annotations;
 use super::canaries::{Canaries, Canary, spot};
 use super::middlewares::{self, Named, Place, reference};
 use super::transports;
-use crate::config::quote::quoted;
-use crate::kubernetes::backends::{Backends, Found, Rules, Wish};
-use crate::kubernetes::core::{
-    ConfigMap, EndpointSlice, Namespace, Outside, PortRef, Secret, Service,
-};
-use crate::kubernetes::draft::{
+use crate::backends::{Backends, Found, Rules, Wish};
+use crate::core::{ConfigMap, EndpointSlice, Namespace, Outside, PortRef, Secret, Service};
+use crate::draft::{
     Draft, MIDDLEWARES, ROUTERS, SERVICES, TCP_ROUTERS, TCP_SERVICES, TLS_OPTIONS, TRANSPORTS,
     object,
 };
-use crate::kubernetes::follow::{Source, Translate, Translation};
-use crate::kubernetes::gateway::EntryPoint;
-use crate::kubernetes::ingress::metadata;
-use crate::kubernetes::ingress::resources::{
-    Backend, HttpPath, Ingress, IngressClass, IngressRule, status,
-};
-use crate::kubernetes::names::{Age, Bearer, Names};
-use crate::kubernetes::objects::{Object, Objects, Watched};
-use crate::kubernetes::status::Status;
-use crate::kubernetes::{CLASS, NOT_OF_HELM, published};
-use crate::provider::labels::normalized;
+use crate::follow::{Source, Translate, Translation};
+use crate::gateway::EntryPoint;
+use crate::ingress::metadata;
+use crate::ingress::resources::{Backend, HttpPath, Ingress, IngressClass, IngressRule, status};
+use crate::names::{Age, Bearer, Names};
+use crate::objects::{Object, Objects, Watched};
+use crate::status::Status;
+use crate::{CLASS, NOT_OF_HELM, published};
 
 const DEFAULT_BACKEND: &str = "default-backend";
 /// After all rules.
@@ -36,9 +32,9 @@ const LAST: i64 = i32::MIN as i64;
 
 /// The provider's options, and the entry points that there are.
 #[derive(Clone)]
-pub(crate) struct NginxIngresses {
-    pub(crate) options: KubernetesIngressNginx,
-    pub(crate) entry_points: Vec<EntryPoint>,
+pub struct NginxIngresses {
+    pub options: KubernetesIngressNginx,
+    pub entry_points: Vec<EntryPoint>,
 }
 
 pub(super) struct Context<'a> {

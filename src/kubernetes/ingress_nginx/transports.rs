@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::middlewares::{Place, reference};
-use crate::kubernetes::draft::object;
-use crate::kubernetes::secrets;
+use crate::draft::object;
+use crate::secrets;
 
 /// The transport to the servers.
 pub(super) fn transport(place: &Place<'_>, scheme: &str) -> Result<Value, String> {

@@ -1,9 +1,9 @@
 //! YAML objects in, a dynamic configuration and statuses out.
 
 use super::{Knative, KnativeService};
-use crate::kubernetes::follow::{Translate as _, Translation};
-use crate::kubernetes::objects::of_yaml;
-use crate::kubernetes::testing::{SOURCE, assert_configuration, assert_source, options};
+use crate::follow::{Translate as _, Translation};
+use crate::objects::of_yaml;
+use crate::testing::{SOURCE, assert_configuration, assert_source, options};
 
 const INGRESS: &str = r"
 apiVersion: networking.internal.knative.dev/v1alpha1

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::quote::quoted;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Knative, KnativeService};
-use crate::config::quote::quoted;
-use crate::kubernetes::NOT_OF_HELM;
-use crate::kubernetes::backends::{Backends, Rules, Wish};
-use crate::kubernetes::core::{PortRef, Secret, Service};
-use crate::kubernetes::draft::{Draft, MIDDLEWARES, ROUTERS, SERVICES, object};
-use crate::kubernetes::follow::{Source, Translate, Translation};
-use crate::kubernetes::names::{Bearer, Names};
-use crate::kubernetes::objects::{Kind, Object, Objects, Resource, Watched};
-use crate::kubernetes::status::{NOW, Status};
+use crate::NOT_OF_HELM;
+use crate::backends::{Backends, Rules, Wish};
+use crate::core::{PortRef, Secret, Service};
+use crate::draft::{Draft, MIDDLEWARES, ROUTERS, SERVICES, object};
+use crate::follow::{Source, Translate, Translation};
+use crate::names::{Bearer, Names};
+use crate::objects::{Kind, Object, Objects, Resource, Watched};
+use crate::status::{NOW, Status};
 
 const CLASS: &str = "networking.knative.dev/ingress.class";
 const OURS: &str = "traefik.ingress.networking.knative.dev";

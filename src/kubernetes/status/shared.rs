@@ -5,9 +5,9 @@ use serde_json::Value;
 /// Such a list.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct List {
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// The member of an entry that says which place it is about.
-    pub(crate) place: &'static str,
+    pub place: &'static str,
     /// The `controllerName` of our entries. Another installation may have the same.
     pub(crate) controller: &'static str,
     /// The API takes no more entries.

@@ -6,8 +6,8 @@ use ::http::Method;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::kubernetes::core::Service;
-use crate::kubernetes::objects::Resource as _;
+use crate::core::Service;
+use crate::objects::Resource as _;
 
 const LIST: List = List { name: "parents", place: "parentRef", controller: "ours", most: 3 };
 

@@ -7,7 +7,7 @@ use subtle::ConstantTimeEq;
 
 /// A hash that a password is compared with.
 #[derive(Clone)]
-pub(in crate::middleware) enum Hash {
+pub enum Hash {
     /// `$2a$`, `$2b$`, `$2x$`, `$2y$`; with its cost.
     Bcrypt { text: String, cost: u32 },
     /// `$apr1$salt$digest`, or `$1$…`.
@@ -18,7 +18,7 @@ pub(in crate::middleware) enum Hash {
 
 impl Hash {
     /// `None` for kinds that are not known: no password fits them.
-    pub(in crate::middleware) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         if let Some(digest) = text.strip_prefix("{SHA}") {
             return STANDARD.decode(digest).ok().map(Self::Sha1);
         }
@@ -64,7 +64,7 @@ impl Hash {
     }
 
     /// True if `password` has this hash. Takes long, but for SHA-1.
-    pub(in crate::middleware) fn fits(&self, password: &[u8]) -> bool {
+    pub fn fits(&self, password: &[u8]) -> bool {
         match self {
             Self::Bcrypt { text, .. } => bcrypt::verify(password, text).unwrap_or(false),
             Self::Md5 { magic, salt, digest } => {

@@ -4,7 +4,7 @@
 
 use ::http::{Method, StatusCode};
 
-use crate::middleware::condition::{self, Literal, Operator, Parser};
+use crate::condition::{self, Literal, Operator, Parser};
 
 /// What has to be true for another try.
 pub(super) type Condition = condition::Condition<Term>;

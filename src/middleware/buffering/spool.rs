@@ -14,9 +14,8 @@ use ::http::HeaderMap;
 use bytes::{Bytes, BytesMut};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
+use pontoon_http::{Body, BodyError};
 use tokio::task::{JoinHandle, spawn_blocking};
-
-use crate::http::{Body, BodyError};
 
 /// Bytes that are written to the file at once.
 const WRITE: usize = 256 * 1024;
@@ -25,11 +24,11 @@ const READ: usize = 64 * 1024;
 
 /// How much of a body is taken in.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::middleware) struct Limits {
+pub(crate) struct Limits {
     /// Bytes that are held in memory.
-    pub(in crate::middleware) memory: usize,
+    pub memory: usize,
     /// Bytes; `None`: no limit.
-    pub(in crate::middleware) max: Option<u64>,
+    pub max: Option<u64>,
 }
 
 impl Limits {
@@ -40,7 +39,7 @@ impl Limits {
 
 /// Why a body could not be taken in.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::middleware) enum Failure {
+pub(crate) enum Failure {
     #[error("the body is too large")]
     TooLarge(Box<Begun>),
     #[error("reading the body: {0}")]
@@ -51,7 +50,7 @@ pub(in crate::middleware) enum Failure {
 
 /// A body that has been read to its end. It can be sent any number of times.
 #[derive(Debug, Default)]
-pub(in crate::middleware) struct Whole {
+pub(crate) struct Whole {
     memory: Bytes,
     file: Option<Spilled>,
     trailers: Option<HeaderMap>,
@@ -66,10 +65,7 @@ struct Spilled {
 
 impl Whole {
     /// Reads `body` to its end.
-    pub(in crate::middleware) async fn read(
-        mut body: Body,
-        limits: Limits,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn read(mut body: Body, limits: Limits) -> Result<Self, Failure> {
         if !limits.allow(body.size_hint().lower()) {
             return Err(Failure::TooLarge(Box::new(Begun { rest: body, ..Begun::default() })));
         }
@@ -113,7 +109,7 @@ impl Whole {
     }
 
     /// The body, once more.
-    pub(in crate::middleware) fn body(&self) -> Body {
+    pub(crate) fn body(&self) -> Body {
         if self.file.is_none() && self.trailers.is_none() {
             return Body::from(self.memory.clone());
         }
@@ -129,7 +125,7 @@ impl Whole {
 
 /// A body that is larger than allowed: what was taken in, and the rest.
 #[derive(Debug, Default)]
-pub(in crate::middleware) struct Begun {
+pub(crate) struct Begun {
     memory: Bytes,
     writer: Option<Writer>,
     rest: Body,
@@ -137,7 +133,7 @@ pub(in crate::middleware) struct Begun {
 
 impl Begun {
     /// All of it, once.
-    pub(in crate::middleware) async fn body(self) -> Result<Body, Failure> {
+    pub(crate) async fn body(self) -> Result<Body, Failure> {
         let Self { memory, writer, rest } = self;
         let Some(writer) = writer else {
             return Ok(if memory.is_empty() { rest } else { rest.behind(memory, None) });

@@ -7,7 +7,7 @@ use http_body_util::StreamBody;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::middleware::testing::{answered, built, fine, passed, refused, request, service, text};
+use crate::testing::{answered, built, fine, passed, refused, request, service, text};
 
 fn options(json: &str) -> Buffering {
     serde_json::from_str(json).unwrap()

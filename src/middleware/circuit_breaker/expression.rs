@@ -4,7 +4,7 @@
 //! its own kind.
 
 use super::metrics::Measure;
-use crate::middleware::condition::{self, Literal, Operator, Parser};
+use crate::condition::{self, Literal, Operator, Parser};
 
 /// What the expression says of the metrics.
 pub(super) type Condition = condition::Condition<Comparison>;

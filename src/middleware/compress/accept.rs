@@ -2,8 +2,7 @@
 
 use ::http::HeaderMap;
 use ::http::header::{ACCEPT_ENCODING, HeaderValue};
-
-use crate::http::accept_encoding::{items, takes_gzip};
+use pontoon_http::accept_encoding::{items, takes_gzip};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Encoding {

@@ -11,9 +11,9 @@ use std::task::{Context, Poll};
 use ::http::HeaderMap;
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
+use pontoon_http::{Body, BodyError};
 
 use super::accept::Encoding;
-use crate::http::{Body, BodyError};
 
 /// Bytes that are compressed in one go.
 const SLICE: usize = 16 * 1024;

@@ -5,7 +5,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 
 use super::*;
-use crate::middleware::testing::{answered, header, refused, request};
+use crate::testing::{answered, header, refused, request};
 
 /// Headers of a response and what became of it: the encoding, or nothing.
 async fn encoding(options: &str, asked: &[(&str, &str)], answer: Answer) -> String {

@@ -6,12 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use aws_lc_rs::hmac;
+use parking_lot::Mutex;
+use pontoon_base::hex;
 use tokio::time::Instant;
-
-use crate::base::hex;
 
 /// From the issue of a nonce.
 const LIFETIME: Duration = Duration::from_mins(5);

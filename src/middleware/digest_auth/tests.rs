@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::middleware::testing::{built, header, refused, request, service, text, warnings};
+use crate::testing::{built, header, refused, request, service, text, warnings};
 
 fn vault() -> DigestAuth {
     let options = r##"{"realm": "vault", "headerField": "X-Remote-User", "removeHeader": true,

@@ -1,14 +1,12 @@
 //! What is caught, which page is asked for, and with what.
 
 use parking_lot::Mutex;
+use pontoon_http::{Handler as _, NothingSent};
 
 use super::*;
-use crate::http::{Handler as _, NothingSent};
-use crate::middleware::Chain;
-use crate::middleware::headers::Headers;
-use crate::middleware::testing::{
-    built, built_with, header, refused, request, secure, service, text,
-};
+use crate::Chain;
+use crate::headers::Headers;
+use crate::testing::{built, built_with, header, refused, request, secure, service, text};
 
 /// What the service of the pages got.
 type Asked = Arc<Mutex<Vec<Request>>>;

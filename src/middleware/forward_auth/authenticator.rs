@@ -5,10 +5,10 @@ use std::sync::Arc;
 use ::http::{HeaderValue, Uri};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use pontoon_upstream::{Server, Transport};
 
 use super::location::Base;
-use crate::middleware::BuildError;
-use crate::upstream::{Server, Transport};
+use crate::BuildError;
 
 /// The option without which nobody can be asked.
 pub(super) const ADDRESS: &str = "address";
@@ -33,7 +33,7 @@ impl Authenticator {
         let base = Base::new(&uri).ok_or_else(|| wrong("has no host".to_owned()))?;
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
         let authority = uri.authority().map_or("", |authority| authority.as_str());
-        let host = crate::http::url::host_of(authority);
+        let host = pontoon_http::url::host_of(authority);
         Ok(Self {
             shown: format!("{}://{host}{target}", uri.scheme_str().unwrap_or_default()),
             server: Server::new(address, false, true, transport)

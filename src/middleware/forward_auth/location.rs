@@ -1,8 +1,7 @@
 //! Where a `Location` of the authenticator leads, seen from outside (RFC 3986, section 5.2).
 
 use ::http::Uri;
-
-use crate::http::path;
+use pontoon_http::path;
 
 /// The authenticator's URL, against which relative ones are resolved.
 #[derive(Debug, Clone)]
@@ -17,7 +16,7 @@ pub(super) struct Base {
 impl Base {
     /// `None` where the URL has no host.
     pub(super) fn new(url: &Uri) -> Option<Self> {
-        let host = crate::http::url::host_of(url.authority()?.as_str());
+        let host = pontoon_http::url::host_of(url.authority()?.as_str());
         Some(Self {
             scheme: url.scheme_str()?.to_owned(),
             authority: host.to_owned(),

@@ -1,9 +1,8 @@
 //! What the authenticator is told: headers of the client's request, and `X-Forwarded-*`.
 
 use ::http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
-
-use crate::http::{Request, alias, fields, forwarded};
-use crate::upstream::OUR_NAME;
+use pontoon_http::{Request, alias, fields, forwarded};
+use pontoon_upstream::OUR_NAME;
 
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");

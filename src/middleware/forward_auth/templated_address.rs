@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_http::{ProxyError, Request, Response, Template};
+use pontoon_upstream::{Server, Transport};
 
 use super::authenticator::Authenticator;
 use super::{Closed, ForwardAuth, Gate};
-use crate::http::{ProxyError, Request, Response, Template};
-use crate::middleware::{BuildError, Middleware, Next};
-use crate::upstream::{Server, Transport};
+use crate::{BuildError, Middleware, Next};
 
 pub(super) struct Elsewhere {
     gate: Gate,

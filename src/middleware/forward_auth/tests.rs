@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::middleware::testing::{header, refused, request, response, secure, text, warnings};
+use crate::testing::{header, refused, request, response, secure, text, warnings};
 
 fn here(json: &str) -> Here {
     let mut options: ForwardAuth = serde_json::from_str(json).unwrap();

@@ -11,8 +11,7 @@ use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body::{Body as HttpBody, Frame};
-
-use crate::http::{Body, BodyError};
+use pontoon_http::{Body, BodyError};
 
 /// Go's: bits that stand for nothing are not looked at.
 const BASE64: GeneralPurpose =

@@ -2,11 +2,11 @@
 
 use ::http::{HeaderMap, HeaderValue, Method, header};
 use ::regex::Regex;
+use pontoon_http::{Body, Request, Response};
 
 use super::Headers;
 use super::custom::header_value;
-use crate::http::{Body, Request, Response};
-use crate::middleware::{BuildError, rewrite};
+use crate::{BuildError, rewrite};
 
 pub(super) struct Cors {
     credentials: bool,

@@ -1,10 +1,10 @@
 //! Custom headers of requests and responses.
 
 use ::http::{HeaderMap, HeaderName, HeaderValue};
+use pontoon_http::{KeepForwardedFor, Request, Response};
 
-use crate::http::{KeepForwardedFor, Request, Response};
-use crate::middleware::claimed::{Names, claim, withhold};
-use crate::middleware::{BuildContext, BuildError};
+use crate::claimed::{Names, claim, withhold};
+use crate::{BuildContext, BuildError};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 

@@ -1,11 +1,11 @@
 //! Headers that tell browsers to be careful, and the list of hosts that are answered.
 
 use ::http::{HeaderMap, HeaderName, HeaderValue, header};
+use pontoon_http::Request;
 
 use super::Headers;
 use super::custom::{header_name, header_value};
-use crate::http::Request;
-use crate::middleware::BuildError;
+use crate::BuildError;
 
 pub(super) struct Security {
     /// Empty: all.

@@ -1,12 +1,12 @@
 //! What clients and servers get of `headers`.
 
 use http_body_util::BodyExt as _;
+use pontoon_config::decode;
+use pontoon_http::{Body, Handler as _, KeepForwardedFor};
 
 use super::*;
-use crate::config::decode;
-use crate::http::{Body, Handler as _, KeepForwardedFor};
-use crate::middleware::Chain;
-use crate::middleware::testing::{
+use crate::Chain;
+use crate::testing::{
     answered, built, ending_in, header, passed, refused, request, response, secure, service, text,
     warnings,
 };
@@ -70,7 +70,7 @@ async fn errors_get_the_headers_and_stay_safe_to_retry() {
     let answer = answer.await.unwrap();
     assert_eq!(answer.status(), 504);
     assert_eq!(header(answer.headers(), "x-frame-options"), "DENY");
-    assert!(answer.extensions().get::<crate::http::NothingSent>().is_some());
+    assert!(answer.extensions().get::<pontoon_http::NothingSent>().is_some());
 }
 
 /// A chain runs them without a future of their own, and nothing may show it.

@@ -4,10 +4,9 @@ use ::http::{HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::utf8_percent_encode;
+use pontoon_base::percent::NOT_IN_QUERY_VALUE;
+use pontoon_observe::subject_and_issuer;
 use rustls_pki_types::CertificateDer;
-
-use crate::base::percent::NOT_IN_QUERY_VALUE;
-use crate::observe::subject_and_issuer;
 
 const VERIFY: HeaderName = HeaderName::from_static("ssl-client-verify");
 const SUBJECT: HeaderName = HeaderName::from_static("ssl-client-subject-dn");

@@ -7,7 +7,7 @@ use rcgen::{
 use time::OffsetDateTime;
 
 use super::*;
-use crate::middleware::testing::{header, passed, secure, with_certificates};
+use crate::testing::{header, passed, secure, with_certificates};
 
 fn name(parts: Vec<(DnType, DnValue)>) -> DistinguishedName {
     let mut name = DistinguishedName::new();

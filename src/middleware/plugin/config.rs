@@ -2,13 +2,12 @@
 //!
 //! Traefik reads files, labels and keys into texts, and guests are written for that; from Kubernetes and `rest` types stay.
 
+use pontoon_config::decode;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::config::decode;
-
 /// Beside a plugin's name: what the secrets hold that its options name, as a list of `{name, value}`. The API never shows it.
-pub(crate) const SECRETS: &str = "@secrets";
+pub const SECRETS: &str = "@secrets";
 
 /// Puts what `secrets` hold in the place of their names, at any depth.
 pub(super) fn reveal(options: &mut Value, secrets: &Value) {
@@ -26,7 +25,7 @@ pub(super) fn reveal(options: &mut Value, secrets: &Value) {
 }
 
 /// The options of a plugin that is built in.
-pub(crate) fn typed<T: DeserializeOwned + Default>(options: &Value) -> Result<T, String> {
+pub fn typed<T: DeserializeOwned + Default>(options: &Value) -> Result<T, String> {
     match options {
         // A label that says no more than `true`.
         Value::Null | Value::Bool(true) => Ok(T::default()),
@@ -36,7 +35,7 @@ pub(crate) fn typed<T: DeserializeOwned + Default>(options: &Value) -> Result<T,
 }
 
 /// What `get_config` gives for the middleware of this qualified name: compact JSON with sorted keys.
-pub(crate) fn for_guest(options: Value, middleware: &str) -> Vec<u8> {
+pub fn for_guest(options: Value, middleware: &str) -> Vec<u8> {
     let keeps_types = middleware.ends_with("@rest") || middleware.ends_with("@kubernetescrd");
     let mut options = match options {
         Value::Object(members) if members.is_empty() || keeps_types => Value::Object(members),

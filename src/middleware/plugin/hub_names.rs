@@ -1,7 +1,7 @@
 //! The names of Traefik Hub's plugins. Their options hold credentials, which the file provider reads and the API hides.
 
 /// The middlewares of the gateway, under their names in `plugin`.
-pub(crate) const ALL: [&str; 18] = [
+pub const ALL: [&str; 18] = [
     "ai-quota",
     "ai-rate-limit",
     "api-key",
@@ -23,6 +23,6 @@ pub(crate) const ALL: [&str; 18] = [
 ];
 
 /// Labels may have lost the case of a name.
-pub(crate) fn find(name: &str) -> Option<&'static str> {
+pub fn find(name: &str) -> Option<&'static str> {
     ALL.into_iter().find(|known| known.eq_ignore_ascii_case(name))
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// What becomes of a request whose plugin fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum OnFailure {
+pub enum OnFailure {
     /// It is refused.
     #[default]
     Closed,

@@ -7,16 +7,16 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use pontoon_base::hex;
+use pontoon_config::value;
+use pontoon_replica::limits::Rate;
+use pontoon_upstream as upstream;
+use pontoon_upstream::redis::{Redis, RedisOptions, Reply, Script};
 use sha2::{Digest, Sha256};
 use tracing::{info, warn};
 
 use super::Redis as Options;
-use crate::base::hex;
-use crate::config::value;
-use crate::middleware::BuildError;
-use crate::replica::limits::Rate;
-use crate::upstream;
-use crate::upstream::redis::{Redis, RedisOptions, Reply, Script};
+use crate::BuildError;
 
 /// Takes a token, where it does not take too long to come. Gives 1 where it does, and the microseconds until it comes.
 const TAKE: &str = "

@@ -4,14 +4,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use parking_lot::Mutex;
-
 use ::http::HeaderMap;
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use parking_lot::Mutex;
+use pontoon_http::{Body, BodyError};
 
-use crate::http::{Body, BodyError};
-use crate::middleware::buffering::{self, Failure, Limits};
+use crate::buffering::{self, Failure, Limits};
 
 /// A body for several tries, one after the other.
 pub(super) enum Replay {

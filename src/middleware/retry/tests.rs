@@ -4,10 +4,10 @@ use ::http::StatusCode;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
+use pontoon_http::Body;
 
 use super::*;
-use crate::http::Body;
-use crate::middleware::testing::{built, refused, request, service};
+use crate::testing::{built, refused, request, service};
 
 /// Runs a request with `body` against a service that answers from a list and then 200; tells the outcome, and what
 /// body each try had.

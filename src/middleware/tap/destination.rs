@@ -7,15 +7,15 @@ use ::http::header::{CONTENT_TYPE, HOST};
 use ::http::uri::PathAndQuery;
 use ::http::{HeaderValue, Method, Uri};
 use http_body_util::BodyExt as _;
+use pontoon_base::log_throttle;
+use pontoon_http::{Body, Exchange, KeepForwardedFor, Request, SharedHandler};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tracing::error;
 
 use super::TapRequest;
 use super::record::Record;
-use crate::base::log_throttle;
-use crate::http::{Body, Exchange, KeepForwardedFor, Request, SharedHandler};
-use crate::middleware::{BuildContext, BuildError};
+use crate::{BuildContext, BuildError};
 
 /// Permits for records that are sent beside a response; each stands for a kibibyte.
 const WAITING_MAX: u32 = 64 * 1024;

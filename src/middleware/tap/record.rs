@@ -8,14 +8,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
+use pontoon_base::{clock, hex};
+use pontoon_http::{Body, BodyError, Request, Response};
 use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
-use crate::base::{clock, hex};
-use crate::http::{Body, BodyError, Request, Response};
-use crate::middleware::canonical;
+use crate::canonical;
 
 /// A record as it is sent.
 pub(super) struct Record {
@@ -24,7 +24,7 @@ pub(super) struct Record {
     pub(super) json: Bytes,
     /// Whom the client has asked.
     pub(super) host: Option<::http::HeaderValue>,
-    pub(super) connection: std::sync::Arc<crate::http::Connection>,
+    pub(super) connection: std::sync::Arc<pontoon_http::Connection>,
 }
 
 /// What both records of a request have.
@@ -35,7 +35,7 @@ pub(super) struct Head {
     trace: Option<String>,
     started: Instant,
     host: Option<::http::HeaderValue>,
-    connection: std::sync::Arc<crate::http::Connection>,
+    connection: std::sync::Arc<pontoon_http::Connection>,
 }
 
 #[derive(Serialize)]

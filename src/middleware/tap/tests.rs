@@ -1,13 +1,11 @@
 //! What records say, and what becomes of requests whose records are not taken.
 
 use parking_lot::Mutex;
+use pontoon_http::SharedHandler;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::http::SharedHandler;
-use crate::middleware::testing::{
-    built, built_with, ending_in, header, refused, request, service, text,
-};
+use crate::testing::{built, built_with, ending_in, header, refused, request, service, text};
 
 /// What the service of the records got.
 type Got = Arc<Mutex<Vec<Request>>>;

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use pontoon_config::decode::nearest;
 use tracing::warn;
 
-use crate::config::decode::nearest;
-use crate::observe::options::AccessLogFields;
+use crate::options::AccessLogFields;
 
 /// A field of a line. In the order of their names, in which JSON has them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use ::http::{HeaderMap, HeaderValue, Version};
 use itoa::Integer;
+use pontoon_http::url::replace_login;
 use time::UtcOffset;
 
 use super::fields::{FIELDS, Field, Fields, Mode, Name};
 use super::subject::subject;
 use super::{text, times};
-use crate::http::url::replace_login;
-use crate::observe::otlp::messages::KeyValue;
-use crate::observe::{Summary, otlp};
+use crate::otlp::messages::KeyValue;
+use crate::{Summary, otlp};
 
 const REDACTED: &str = "REDACTED";
 /// Stands before the names of trailers, as in Go.

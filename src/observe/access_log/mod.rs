@@ -15,7 +15,7 @@ mod text;
 mod times;
 mod writer;
 
-pub(crate) use subject::subject_and_issuer;
+pub use subject::subject_and_issuer;
 
 pub(super) use times::{local_offset, put_rfc3339};
 
@@ -23,6 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use pontoon_base::clock;
 use tracing::error;
 
 use self::fields::{Field, Fields};
@@ -35,7 +36,6 @@ use super::otlp::messages::LogRecord;
 use super::outlet::Connect;
 use super::records::{Records, access, records};
 use super::{Error, Summary};
-use crate::base::clock;
 
 /// The running access log.
 pub(super) struct AccessLog {
@@ -144,7 +144,7 @@ fn output(options: &Options) -> Result<Output, Error> {
 }
 
 /// Whether `accessLog.format` may be `name`.
-pub(crate) fn is_access_log_format(name: &str) -> bool {
+pub fn is_access_log_format(name: &str) -> bool {
     known_format(name).is_some()
 }
 

@@ -1,10 +1,9 @@
 //! The names in a client's certificate, as Go writes them: `TLSClientSubject`.
 
+use pontoon_base::hex;
 use x509_parser::asn1_rs::{Oid, oid};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::x509::X509Name;
-
-use crate::base::hex;
 
 /// What Go knows by name, in the order in which it stands in the text.
 const NAMED: [(Oid<'static>, &str); 9] = [
@@ -29,7 +28,7 @@ pub(super) fn subject(certificate: &[u8]) -> Option<String> {
 }
 
 /// Subject and issuer.
-pub(crate) fn subject_and_issuer(certificate: &[u8]) -> Option<(String, String)> {
+pub fn subject_and_issuer(certificate: &[u8]) -> Option<(String, String)> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     Some((text(certificate.subject()), text(certificate.issuer())))
 }

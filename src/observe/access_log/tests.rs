@@ -5,17 +5,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ::http::{HeaderValue, Uri};
+use pontoon_config::value;
 use time::UtcOffset;
 
 use super::fields::Fields;
 use super::line::{Format, Line};
 use super::{AccessLog, Filter, Options, range};
-use crate::config::value;
-use crate::observe::options::{
-    AccessLogFields, AccessLogFilters, AccessLogHeaders, AccessLogQuery,
-};
-use crate::observe::testing::{Sample, nowhere};
-use crate::observe::trace::Ids;
+use crate::options::{AccessLogFields, AccessLogFilters, AccessLogHeaders, AccessLogQuery};
+use crate::testing::{Sample, nowhere};
+use crate::trace::Ids;
 
 fn line(sample: &Sample, options: &AccessLogFields, format: Format) -> String {
     let fields = Fields::new(Some(options));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use time::UtcOffset;
 
-use crate::observe::file::utc;
+use crate::file::utc;
 
 /// A second in one zone, as both formats write it.
 struct Second {
@@ -28,7 +28,7 @@ thread_local! {
 }
 
 /// The offset of local time in a second since the epoch: clocks are put forward and back while this runs.
-pub(in crate::observe) fn local_offset(second: u64) -> UtcOffset {
+pub(crate) fn local_offset(second: u64) -> UtcOffset {
     let (known, offset) = OFFSET.get();
     if known == second {
         return offset;
@@ -40,7 +40,7 @@ pub(in crate::observe) fn local_offset(second: u64) -> UtcOffset {
 }
 
 /// RFC 3339 with as much of the fraction as there is, as Go's `RFC3339Nano`.
-pub(in crate::observe) fn put_rfc3339(out: &mut Vec<u8>, since_epoch: Duration, offset: UtcOffset) {
+pub(crate) fn put_rfc3339(out: &mut Vec<u8>, since_epoch: Duration, offset: UtcOffset) {
     with_second(since_epoch.as_secs(), offset, |second| {
         out.extend_from_slice(second.rfc3339.as_bytes());
         put_fraction(out, since_epoch.subsec_nanos());

@@ -13,12 +13,11 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-
+use pontoon_base::cores::{self, PerCore};
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::base::cores::{self, PerCore};
-use crate::observe::file::LineFile;
+use crate::file::LineFile;
 
 /// Messages that may wait.
 const QUEUE_MAX: usize = 256;

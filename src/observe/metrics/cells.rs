@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ::http::Method;
 
 use super::conventions::Conventions;
-use crate::observe::{Protocol, Summary};
+use crate::{Protocol, Summary};
 
 /// Cells of one core; beyond, the core's table is emptied early.
 pub(super) const CELLS_MAX: usize = 4096;
@@ -315,14 +315,14 @@ fn other(labels: &[String]) -> Box<[String]> {
 
 /// Which scopes are counted.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::observe) struct Wanted {
-    pub(in crate::observe) entry_points: bool,
-    pub(in crate::observe) routers: bool,
-    pub(in crate::observe) services: bool,
+pub(crate) struct Wanted {
+    pub entry_points: bool,
+    pub routers: bool,
+    pub services: bool,
     /// Requests also by labels from headers.
-    pub(in crate::observe) by_header: bool,
+    pub by_header: bool,
     /// Durations by OpenTelemetry's conventions.
-    pub(in crate::observe) conventions: bool,
+    pub(crate) conventions: bool,
 }
 
 /// Sums of all cores.
@@ -421,7 +421,7 @@ fn other_answer<'a>(summary: &Summary<'a>) -> Option<Summary<'a>> {
 
 /// Mixes the few words of a key. Nobody outside chooses keys, so it needs no secret.
 #[derive(Default)]
-pub(in crate::observe) struct Mix(u64);
+pub(crate) struct Mix(u64);
 
 impl Mix {
     const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -11,7 +11,7 @@ use ::http::{HeaderValue, Version};
 
 use super::cells::{Counts, method};
 use super::family::{Label, sorted};
-use crate::observe::Summary;
+use crate::Summary;
 
 /// Series of one core between two sums.
 const CORE_SERIES_MAX: usize = 1000;

@@ -3,7 +3,7 @@
 //! Traefik v3: `OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION`; `explicitBoundaries` has no effect then.
 
 use super::family::Durations;
-use crate::observe::otlp::messages::{Buckets, ExponentialHistogramDataPoint, KeyValue};
+use crate::otlp::messages::{Buckets, ExponentialHistogramDataPoint, KeyValue};
 
 /// Buckets for each doubling: 2 to the power of [`SCALE`].
 const PER_DOUBLING: i32 = 1 << SCALE;
@@ -70,7 +70,7 @@ pub(super) fn point(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observe::metrics::cells::Counts;
+    use crate::metrics::cells::Counts;
 
     fn told(seconds: &[f64]) -> ExponentialHistogramDataPoint {
         let bounds = bounds();

@@ -4,29 +4,29 @@ use std::borrow::Cow;
 
 /// Series of one name.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Family {
-    pub(crate) name: Cow<'static, str>,
-    pub(crate) help: &'static str,
+pub struct Family {
+    pub name: Cow<'static, str>,
+    pub help: &'static str,
     /// At least one; all of the same kind.
-    pub(crate) points: Vec<Point>,
+    pub points: Vec<Point>,
 }
 
 /// A series and its value.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Point {
+pub struct Point {
     /// In the order of their names.
-    pub(crate) labels: Vec<Label>,
-    pub(crate) value: Value,
+    pub labels: Vec<Label>,
+    pub value: Value,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Label {
-    pub(crate) name: Cow<'static, str>,
-    pub(crate) value: String,
+pub struct Label {
+    pub name: Cow<'static, str>,
+    pub value: String,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Value {
+pub enum Value {
     Counter(f64),
     Gauge(f64),
     Durations(Durations),
@@ -34,13 +34,13 @@ pub(crate) enum Value {
 
 /// Times in seconds; in `gen_ai.client.token.usage`, tokens.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct Durations {
-    pub(crate) count: u64,
-    pub(crate) sum: f64,
+pub struct Durations {
+    pub count: u64,
+    pub sum: f64,
     /// Upper bounds, and how many have it as their first one that they do not exceed.
-    pub(crate) buckets: Vec<(f64, u64)>,
+    pub buckets: Vec<(f64, u64)>,
     /// Single times, where the sink wants them: at most as many as `count`.
-    pub(crate) samples: Vec<f32>,
+    pub samples: Vec<f32>,
 }
 
 impl Family {
@@ -52,13 +52,13 @@ impl Family {
 }
 
 impl Label {
-    pub(crate) fn new(name: impl Into<Cow<'static, str>>, value: impl Into<String>) -> Self {
+    pub fn new(name: impl Into<Cow<'static, str>>, value: impl Into<String>) -> Self {
         Self { name: name.into(), value: value.into() }
     }
 }
 
 /// Labels in the order of their names.
-pub(crate) fn sorted(mut labels: Vec<Label>) -> Vec<Label> {
+pub fn sorted(mut labels: Vec<Label>) -> Vec<Label> {
     labels.sort_by(|one, other| one.name.cmp(&other.name));
     labels
 }

@@ -15,8 +15,8 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::family::{Family, Label, Value};
 use super::push::Sink;
-use crate::observe::options::InfluxDb2;
-use crate::observe::outlet::{Connect, Outlet};
+use crate::options::InfluxDb2;
+use crate::outlet::{Connect, Outlet};
 
 /// Bytes of one request, about.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -168,7 +168,7 @@ fn escaped(text: &str, special: &[char]) -> String {
 mod tests {
     use super::super::family::{Durations, Point};
     use super::*;
-    use crate::observe::testing::nowhere;
+    use crate::testing::nowhere;
 
     fn options() -> InfluxDb2 {
         InfluxDb2 {

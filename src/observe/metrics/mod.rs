@@ -11,7 +11,7 @@ mod cells;
 mod conventions;
 mod exponential;
 mod families;
-pub(crate) mod family;
+pub mod family;
 mod influx;
 mod lines;
 mod otlp;
@@ -28,6 +28,8 @@ use std::sync::{Arc, OnceLock};
 
 use ::http::{HeaderMap, HeaderName};
 use parking_lot::{Mutex, MutexGuard};
+use pontoon_base::clock;
+use pontoon_base::cores::PerCore;
 use tracing::warn;
 
 use self::cells::{Core, Resolution, Scope};
@@ -35,8 +37,6 @@ use self::families::Families;
 use self::family::Family;
 use self::reader::{Keeps, Reader, ReaderId, Reading};
 use super::{Error, Summary};
-use crate::base::clock;
-use crate::base::cores::PerCore;
 
 pub(super) use cells::Mix;
 
@@ -51,43 +51,43 @@ const HEADER_VALUE_MAX: usize = 128;
 
 /// A certificate in use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Certificate {
-    pub(crate) common_name: String,
+pub struct Certificate {
+    pub common_name: String,
     /// In decimal.
-    pub(crate) serial: String,
-    pub(crate) sans: Vec<String>,
+    pub serial: String,
+    pub sans: Vec<String>,
     /// Seconds since the Unix epoch.
-    pub(crate) not_after: i64,
+    pub not_after: i64,
 }
 
 /// Whether a server of a service is up.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ServerUp {
+pub struct ServerUp {
     /// `name@provider`
-    pub(crate) service: Arc<str>,
-    pub(crate) url: Arc<str>,
-    pub(crate) up: bool,
+    pub service: Arc<str>,
+    pub url: Arc<str>,
+    pub up: bool,
 }
 
 /// What kind of number it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Counter,
     Gauge,
 }
 
 /// A number of the cluster's or the program's, such as `pontoon_cluster_term`.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Number {
-    pub(crate) name: &'static str,
-    pub(crate) help: &'static str,
-    pub(crate) kind: Kind,
-    pub(crate) labels: Vec<(&'static str, String)>,
-    pub(crate) value: f64,
+pub struct Number {
+    pub name: &'static str,
+    pub help: &'static str,
+    pub kind: Kind,
+    pub labels: Vec<(&'static str, String)>,
+    pub value: f64,
 }
 
 /// What is read at the moment when metrics are asked for. It must not wait.
-pub(crate) trait Source: Send + Sync {
+pub trait Source: Send + Sync {
     fn certificates(&self) -> Vec<Certificate>;
     fn servers(&self) -> Vec<ServerUp>;
     fn numbers(&self) -> Vec<Number>;

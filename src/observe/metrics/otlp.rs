@@ -7,20 +7,20 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use pontoon_base::clock;
 use prost::Message as _;
 
 use super::exponential;
 use super::family::{Durations, Family, Label, Point, Value};
 use super::push::Sink;
-use crate::base::clock;
-use crate::observe::options::OtlpMetrics;
-use crate::observe::otlp::messages::{
+use crate::options::OtlpMetrics;
+use crate::otlp::messages::{
     AggregationTemporality, Data, ExponentialHistogram, ExportMetricsServiceRequest, Gauge,
     Histogram, HistogramDataPoint, KeyValue, Metric, NumberDataPoint, Resource, ResourceMetrics,
     ScopeMetrics, Sum,
 };
-use crate::observe::otlp::{Exporter, Signal, Target, int, resource, scope, text};
-use crate::observe::outlet::Connect;
+use crate::otlp::{Exporter, Signal, Target, int, resource, scope, text};
+use crate::outlet::Connect;
 
 /// Labels that are numbers by OpenTelemetry's conventions.
 const NUMBERS: [&str; 2] = ["http.response.status_code", "server.port"];

@@ -4,11 +4,10 @@
 
 use std::fs::{read_dir, read_to_string};
 
+use pontoon_base::clock;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{Counter, Gauge};
-
-use crate::base::clock;
 
 /// Linux counts time for programs in hundredths of a second, whatever its own clock does.
 const TICKS_PER_SECOND: f64 = 100.0;

@@ -6,6 +6,8 @@ use ::http::HeaderValue;
 use ::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_http::accept_encoding::takes_gzip;
+use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{
     Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
@@ -15,9 +17,7 @@ use prometheus::{Registry, TextEncoder};
 use super::family::{Durations, Family, Label, Point, Value};
 use super::process::Process;
 use super::{Metrics, RELOADS, ReaderId};
-use crate::http::accept_encoding::takes_gzip;
-use crate::http::{Body, Handler, ProxyError, Request, Response};
-use crate::observe::otlp::packed;
+use crate::otlp::packed;
 
 /// Hands the families to the registry.
 struct Gathered {
@@ -37,15 +37,12 @@ impl Collector for Gathered {
 }
 
 /// Answers Prometheus: `prometheus@internal`.
-pub(in crate::observe) struct Exposition {
+pub(crate) struct Exposition {
     registry: Registry,
 }
 
 impl Exposition {
-    pub(in crate::observe) fn new(
-        metrics: Arc<Metrics>,
-        reader: ReaderId,
-    ) -> Result<Self, prometheus::Error> {
+    pub(crate) fn new(metrics: Arc<Metrics>, reader: ReaderId) -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
         // The registry asks for one description; names and labels of the others come and go.
         let description = Desc::new(
@@ -88,7 +85,7 @@ impl Handler for Exposition {
 }
 
 /// A family as the registry has it.
-pub(super) fn family(from: Family) -> MetricFamily {
+pub(crate) fn family(from: Family) -> MetricFamily {
     let mut family = MetricFamily::default();
     family.set_field_type(match from.points.first().map(|point| &point.value) {
         Some(Value::Counter(_)) => MetricType::COUNTER,

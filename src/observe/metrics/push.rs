@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use pontoon_base::clock;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use super::Metrics;
 use super::family::Family;
 use super::reader::ReaderId;
-use crate::base::clock;
-use crate::observe::delivery::Delivery;
+use crate::delivery::Delivery;
 
 /// Where metrics are pushed to.
 #[async_trait]
@@ -26,18 +26,14 @@ pub(super) trait Sink: Send + Sync {
 }
 
 /// A sink, and when and what it gets.
-pub(in crate::observe) struct Pushed {
+pub(crate) struct Pushed {
     pub(super) sink: Arc<dyn Sink>,
     pub(super) reader: ReaderId,
     pub(super) every: Duration,
 }
 
 /// Pushes until `stop`. One push is under way at a time; what a failed one held is lost.
-pub(in crate::observe) async fn push(
-    metrics: Arc<Metrics>,
-    pushed: Pushed,
-    stop: CancellationToken,
-) {
+pub(crate) async fn push(metrics: Arc<Metrics>, pushed: Pushed, stop: CancellationToken) {
     let mut ticks = tokio::time::interval_at(Instant::now() + pushed.every, pushed.every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut delivery = Delivery::new(pushed.sink.name());

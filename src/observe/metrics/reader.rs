@@ -5,16 +5,16 @@ use super::conventions::{Conventions, Sums};
 
 /// What a sink asks for.
 #[derive(Debug, Clone)]
-pub(in crate::observe) struct Reading {
-    pub(in crate::observe) wanted: Wanted,
+pub(crate) struct Reading {
+    pub wanted: Wanted,
     /// Upper bounds of durations, in seconds.
-    pub(in crate::observe) bounds: Vec<f64>,
-    pub(in crate::observe) keeps: Keeps,
+    pub(crate) bounds: Vec<f64>,
+    pub keeps: Keeps,
 }
 
 /// From when on sums count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::observe) enum Keeps {
+pub(crate) enum Keeps {
     /// From the start of the process.
     Sums,
     /// From when the sink read last, and single durations with them.
@@ -23,7 +23,7 @@ pub(in crate::observe) enum Keeps {
 
 /// Which of the readers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::observe) struct ReaderId(pub(super) usize);
+pub(crate) struct ReaderId(pub(super) usize);
 
 /// Sums for one sink.
 pub(super) struct Reader {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_config::value;
 use tracing::error;
 
 use super::cells::Wanted;
@@ -13,26 +14,25 @@ use super::lines::{Datagrams, Dialect};
 use super::otlp::Otlp;
 use super::push::{Pushed, Sink};
 use super::reader::{Keeps, ReaderId, Reading};
-use crate::config::value;
-use crate::observe::options::{Metrics as Options, Prometheus};
-use crate::observe::outlet::Connect;
+use crate::options::{Metrics as Options, Prometheus};
+use crate::outlet::Connect;
 
 /// In place of an interval that is none.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The sinks of a configuration.
 #[derive(Default)]
-pub(in crate::observe) struct Sinks {
-    pub(in crate::observe) readings: Vec<Reading>,
-    pub(in crate::observe) prometheus: Option<ReaderId>,
-    pub(in crate::observe) pushed: Vec<Pushed>,
+pub(crate) struct Sinks {
+    pub(crate) readings: Vec<Reading>,
+    pub prometheus: Option<ReaderId>,
+    pub(crate) pushed: Vec<Pushed>,
     /// Label to header.
-    pub(in crate::observe) headers: BTreeMap<String, String>,
+    pub headers: BTreeMap<String, String>,
 }
 
 impl Sinks {
     /// What `options` ask for. A sink with options that cannot work is left out, and said to be, as in Traefik.
-    pub(in crate::observe) fn new(options: &Options, connect: Connect) -> Self {
+    pub(crate) fn new(options: &Options, connect: Connect) -> Self {
         let mut sinks = Self::default();
         if let Some(options) = &options.prometheus {
             sinks.prometheus(options);
@@ -123,7 +123,7 @@ impl Sinks {
     }
 
     /// True if nobody wants metrics.
-    pub(in crate::observe) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.readings.is_empty()
     }
 }

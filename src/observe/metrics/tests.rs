@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{HeaderName, Method};
+use pontoon_http::Translated;
 use prometheus::TextEncoder;
 
 use super::family::{Family, Value};
 use super::prometheus::{Exposition, family};
 use super::reader::ReaderId;
 use super::{Certificate, Kind, Metrics, Number, ServerUp, Sinks, Source};
-use crate::http::Translated;
-use crate::observe::options::{self, Prometheus as Options};
-use crate::observe::testing::{Sample, nowhere};
-use crate::observe::{Error, Protocol};
+use crate::options::{self, Prometheus as Options};
+use crate::testing::{Sample, nowhere};
+use crate::{Error, Protocol};
 
 fn all(options: &options::Metrics) -> Result<Metrics, Error> {
     let sinks = Sinks::new(options, nowhere);

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use pontoon_base::backoff::Backoff;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{Again, Exporter, Failure};
-use crate::base::backoff::Backoff;
-use crate::observe::delivery::Delivery;
+use crate::delivery::Delivery;
 
 /// A batch that a collector cannot take now is tried again so often.
 const TRIES: u32 = 5;
@@ -54,7 +54,7 @@ impl Limits {
 }
 
 /// Takes items from anywhere, without waiting.
-pub(in crate::observe) struct Queue<T> {
+pub(crate) struct Queue<T> {
     items: mpsc::Sender<T>,
     batch_max: usize,
     shared: Arc<Shared>,
@@ -76,7 +76,7 @@ struct Shared {
 
 impl<T> Queue<T> {
     /// A full queue drops the item and counts it.
-    pub(in crate::observe) fn add(&self, item: T) {
+    pub(crate) fn add(&self, item: T) {
         if self.items.try_send(item).is_err() {
             self.shared.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -97,10 +97,10 @@ impl<T> Queue<T> {
 }
 
 /// Makes one message of several items.
-pub(in crate::observe) type Encode<T> = Box<dyn Fn(Vec<T>) -> Vec<u8> + Send + Sync>;
+pub(crate) type Encode<T> = Box<dyn Fn(Vec<T>) -> Vec<u8> + Send + Sync>;
 
 /// The other end of a queue.
-pub(in crate::observe) struct Batches<T> {
+pub(crate) struct Batches<T> {
     items: mpsc::Receiver<T>,
     limits: Limits,
     shared: Arc<Shared>,
@@ -111,7 +111,7 @@ pub(in crate::observe) struct Batches<T> {
 
 impl<T: Send + 'static> Batches<T> {
     /// `sink` is the option that asks for it, `variables` begins the names of its variables.
-    pub(in crate::observe) fn new(
+    pub(crate) fn new(
         sink: &'static str,
         variables: &str,
         exporter: Exporter,
@@ -134,7 +134,7 @@ impl<T: Send + 'static> Batches<T> {
     }
 
     /// Sends what comes until `stop`, and then what is left.
-    pub(in crate::observe) async fn run(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut lost = Lost { full: 0, not_taken: 0, may_tell: Instant::now() };
         loop {
             let waited = tokio::time::timeout(self.limits.delay, self.shared.full.notified());

@@ -8,7 +8,7 @@ use prost::{Enumeration, Message, Oneof};
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct AnyValue {
     #[prost(oneof = "Value", tags = "1, 2, 3, 4, 5")]
-    pub(crate) value: Option<Value>,
+    pub value: Option<Value>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -29,30 +29,30 @@ pub(crate) enum Value {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ArrayValue {
     #[prost(message, repeated, tag = "1")]
-    pub(crate) values: Vec<AnyValue>,
+    pub values: Vec<AnyValue>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct KeyValue {
     #[prost(string, tag = "1")]
-    pub(crate) key: String,
+    pub key: String,
     #[prost(message, optional, tag = "2")]
-    pub(crate) value: Option<AnyValue>,
+    pub value: Option<AnyValue>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct InstrumentationScope {
     #[prost(string, tag = "1")]
-    pub(crate) name: String,
+    pub name: String,
     #[prost(string, tag = "2")]
-    pub(crate) version: String,
+    pub version: String,
 }
 
 /// `resource.proto`
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Resource {
     #[prost(message, repeated, tag = "1")]
-    pub(crate) attributes: Vec<KeyValue>,
+    pub attributes: Vec<KeyValue>,
 }
 
 /// `trace_service.proto`
@@ -66,7 +66,7 @@ pub(crate) struct ExportTraceServiceRequest {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ResourceSpans {
     #[prost(message, optional, tag = "1")]
-    pub(crate) resource: Option<Resource>,
+    pub resource: Option<Resource>,
     #[prost(message, repeated, tag = "2")]
     pub(crate) scope_spans: Vec<ScopeSpans>,
 }
@@ -74,16 +74,16 @@ pub(crate) struct ResourceSpans {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ScopeSpans {
     #[prost(message, optional, tag = "1")]
-    pub(crate) scope: Option<InstrumentationScope>,
+    pub scope: Option<InstrumentationScope>,
     #[prost(message, repeated, tag = "2")]
-    pub(crate) spans: Vec<Span>,
+    pub spans: Vec<Span>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 #[expect(clippy::struct_field_names, reason = "the names are OTLP's")]
 pub(crate) struct Span {
     #[prost(bytes = "vec", tag = "1")]
-    pub(crate) trace_id: Vec<u8>,
+    pub trace_id: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) span_id: Vec<u8>,
     #[prost(string, tag = "3")]
@@ -91,24 +91,24 @@ pub(crate) struct Span {
     #[prost(bytes = "vec", tag = "4")]
     pub(crate) parent_span_id: Vec<u8>,
     #[prost(fixed32, tag = "16")]
-    pub(crate) flags: u32,
+    pub flags: u32,
     #[prost(string, tag = "5")]
-    pub(crate) name: String,
+    pub name: String,
     #[prost(enumeration = "SpanKind", tag = "6")]
-    pub(crate) kind: i32,
+    pub kind: i32,
     #[prost(fixed64, tag = "7")]
     pub(crate) start_time_unix_nano: u64,
     #[prost(fixed64, tag = "8")]
     pub(crate) end_time_unix_nano: u64,
     #[prost(message, repeated, tag = "9")]
-    pub(crate) attributes: Vec<KeyValue>,
+    pub attributes: Vec<KeyValue>,
     #[prost(message, optional, tag = "15")]
-    pub(crate) status: Option<Status>,
+    pub status: Option<Status>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
-pub(crate) enum SpanKind {
+pub enum SpanKind {
     Unspecified = 0,
     Internal = 1,
     Server = 2,
@@ -118,14 +118,14 @@ pub(crate) enum SpanKind {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Status {
     #[prost(string, tag = "2")]
-    pub(crate) message: String,
+    pub message: String,
     #[prost(enumeration = "StatusCode", tag = "3")]
-    pub(crate) code: i32,
+    pub code: i32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
-pub(crate) enum StatusCode {
+pub enum StatusCode {
     Unset = 0,
     Ok = 1,
     Error = 2,
@@ -142,7 +142,7 @@ pub(crate) struct ExportMetricsServiceRequest {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ResourceMetrics {
     #[prost(message, optional, tag = "1")]
-    pub(crate) resource: Option<Resource>,
+    pub resource: Option<Resource>,
     #[prost(message, repeated, tag = "2")]
     pub(crate) scope_metrics: Vec<ScopeMetrics>,
 }
@@ -150,21 +150,21 @@ pub(crate) struct ResourceMetrics {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ScopeMetrics {
     #[prost(message, optional, tag = "1")]
-    pub(crate) scope: Option<InstrumentationScope>,
+    pub scope: Option<InstrumentationScope>,
     #[prost(message, repeated, tag = "2")]
-    pub(crate) metrics: Vec<Metric>,
+    pub metrics: Vec<Metric>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Metric {
     #[prost(string, tag = "1")]
-    pub(crate) name: String,
+    pub name: String,
     #[prost(string, tag = "2")]
-    pub(crate) description: String,
+    pub description: String,
     #[prost(string, tag = "3")]
-    pub(crate) unit: String,
+    pub unit: String,
     #[prost(oneof = "Data", tags = "5, 7, 9, 10")]
-    pub(crate) data: Option<Data>,
+    pub data: Option<Data>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -197,7 +197,7 @@ pub(crate) struct Sum {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
-pub(crate) enum AggregationTemporality {
+pub enum AggregationTemporality {
     Unspecified = 0,
     Delta = 1,
     Cumulative = 2,
@@ -222,7 +222,7 @@ pub(crate) struct ExponentialHistogram {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct NumberDataPoint {
     #[prost(message, repeated, tag = "7")]
-    pub(crate) attributes: Vec<KeyValue>,
+    pub attributes: Vec<KeyValue>,
     #[prost(fixed64, tag = "2")]
     pub(crate) start_time_unix_nano: u64,
     #[prost(fixed64, tag = "3")]
@@ -235,15 +235,15 @@ pub(crate) struct NumberDataPoint {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct HistogramDataPoint {
     #[prost(message, repeated, tag = "9")]
-    pub(crate) attributes: Vec<KeyValue>,
+    pub attributes: Vec<KeyValue>,
     #[prost(fixed64, tag = "2")]
     pub(crate) start_time_unix_nano: u64,
     #[prost(fixed64, tag = "3")]
     pub(crate) time_unix_nano: u64,
     #[prost(fixed64, tag = "4")]
-    pub(crate) count: u64,
+    pub count: u64,
     #[prost(double, optional, tag = "5")]
-    pub(crate) sum: Option<f64>,
+    pub sum: Option<f64>,
     #[prost(fixed64, repeated, tag = "6")]
     pub(crate) bucket_counts: Vec<u64>,
     #[prost(double, repeated, tag = "7")]
@@ -253,21 +253,21 @@ pub(crate) struct HistogramDataPoint {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ExponentialHistogramDataPoint {
     #[prost(message, repeated, tag = "1")]
-    pub(crate) attributes: Vec<KeyValue>,
+    pub attributes: Vec<KeyValue>,
     #[prost(fixed64, tag = "2")]
     pub(crate) start_time_unix_nano: u64,
     #[prost(fixed64, tag = "3")]
     pub(crate) time_unix_nano: u64,
     #[prost(fixed64, tag = "4")]
-    pub(crate) count: u64,
+    pub count: u64,
     #[prost(double, optional, tag = "5")]
-    pub(crate) sum: Option<f64>,
+    pub sum: Option<f64>,
     #[prost(sint32, tag = "6")]
-    pub(crate) scale: i32,
+    pub scale: i32,
     #[prost(fixed64, tag = "7")]
     pub(crate) zero_count: u64,
     #[prost(message, optional, tag = "8")]
-    pub(crate) positive: Option<Buckets>,
+    pub positive: Option<Buckets>,
     #[prost(double, tag = "14")]
     pub(crate) zero_threshold: f64,
 }
@@ -275,7 +275,7 @@ pub(crate) struct ExponentialHistogramDataPoint {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Buckets {
     #[prost(sint32, tag = "1")]
-    pub(crate) offset: i32,
+    pub offset: i32,
     #[prost(uint64, repeated, tag = "2")]
     pub(crate) bucket_counts: Vec<u64>,
 }
@@ -291,7 +291,7 @@ pub(crate) struct ExportLogsServiceRequest {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ResourceLogs {
     #[prost(message, optional, tag = "1")]
-    pub(crate) resource: Option<Resource>,
+    pub resource: Option<Resource>,
     #[prost(message, repeated, tag = "2")]
     pub(crate) scope_logs: Vec<ScopeLogs>,
 }
@@ -299,7 +299,7 @@ pub(crate) struct ResourceLogs {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ScopeLogs {
     #[prost(message, optional, tag = "1")]
-    pub(crate) scope: Option<InstrumentationScope>,
+    pub scope: Option<InstrumentationScope>,
     #[prost(message, repeated, tag = "2")]
     pub(crate) log_records: Vec<LogRecord>,
 }
@@ -315,20 +315,20 @@ pub(crate) struct LogRecord {
     #[prost(string, tag = "3")]
     pub(crate) severity_text: String,
     #[prost(message, optional, tag = "5")]
-    pub(crate) body: Option<AnyValue>,
+    pub body: Option<AnyValue>,
     #[prost(message, repeated, tag = "6")]
-    pub(crate) attributes: Vec<KeyValue>,
+    pub attributes: Vec<KeyValue>,
     #[prost(fixed32, tag = "8")]
-    pub(crate) flags: u32,
+    pub flags: u32,
     #[prost(bytes = "vec", tag = "9")]
-    pub(crate) trace_id: Vec<u8>,
+    pub trace_id: Vec<u8>,
     #[prost(bytes = "vec", tag = "10")]
     pub(crate) span_id: Vec<u8>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
-pub(crate) enum SeverityNumber {
+pub enum SeverityNumber {
     Unspecified = 0,
     Trace = 1,
     Debug = 5,

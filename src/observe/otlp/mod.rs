@@ -20,13 +20,12 @@ use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Ur
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use pontoon_base::log_throttle;
+use pontoon_http::{grpc, retry_after};
 use tracing::warn;
 
 use super::options::{OtlpGrpc, OtlpHttp};
 use super::outlet::{Connect, Outlet, Reply};
-use crate::base::log_throttle;
-use crate::http::{grpc, retry_after};
-
 use messages::InstrumentationScope;
 
 pub(super) use batch::{Batches, Queue};

@@ -11,7 +11,7 @@ use super::messages::Resource;
 use super::{int, text};
 
 /// The resource by its options and the environment.
-pub(in crate::observe) fn resource(name: &str, attributes: &BTreeMap<String, String>) -> Resource {
+pub(crate) fn resource(name: &str, attributes: &BTreeMap<String, String>) -> Resource {
     made(name, attributes, &|variable| std::env::var(variable).ok())
 }
 
@@ -62,7 +62,6 @@ fn found() -> BTreeMap<String, String> {
 #[cfg(test)]
 mod tests {
     use super::super::messages::Value;
-
     use super::*;
 
     fn value(resource: &Resource, key: &str) -> Option<String> {

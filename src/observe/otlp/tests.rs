@@ -26,7 +26,7 @@ thread_local! {
 #[expect(clippy::unnecessary_wraps, reason = "stands for one that may fail")]
 fn connect(
     url: &str,
-    _: Option<&crate::config::value::ClientTls>,
+    _: Option<&pontoon_config::value::ClientTls>,
 ) -> Result<Arc<dyn Outlet>, String> {
     URLS.with_borrow_mut(|urls| urls.push(url.to_owned()));
     Ok(Arc::new(Fake { answer: Mutex::default(), asked: Mutex::default() }))

@@ -7,25 +7,22 @@ fn attribute(key: impl Into<String>, value: Value) -> KeyValue {
 }
 
 /// A text.
-pub(in crate::observe) fn text(key: impl Into<String>, value: impl Into<String>) -> KeyValue {
+pub(crate) fn text(key: impl Into<String>, value: impl Into<String>) -> KeyValue {
     attribute(key, Value::StringValue(value.into()))
 }
 
 /// A whole number.
-pub(in crate::observe) fn int(key: impl Into<String>, value: i64) -> KeyValue {
+pub(crate) fn int(key: impl Into<String>, value: i64) -> KeyValue {
     attribute(key, Value::IntValue(value))
 }
 
 /// A number.
-pub(in crate::observe) fn double(key: impl Into<String>, value: f64) -> KeyValue {
+pub(crate) fn double(key: impl Into<String>, value: f64) -> KeyValue {
     attribute(key, Value::DoubleValue(value))
 }
 
 /// Several texts.
-pub(in crate::observe) fn texts(
-    key: impl Into<String>,
-    values: impl Iterator<Item = String>,
-) -> KeyValue {
+pub(crate) fn texts(key: impl Into<String>, values: impl Iterator<Item = String>) -> KeyValue {
     let values = values.map(|value| AnyValue { value: Some(Value::StringValue(value)) });
     attribute(key, Value::ArrayValue(ArrayValue { values: values.collect() }))
 }

@@ -4,18 +4,18 @@ use std::fmt;
 use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderName, HeaderValue};
+use pontoon_http::Request;
+use pontoon_http::trace_ids::Ids;
 
 use super::span::{Kind, Span};
 use super::{Metered, Tracer};
-use crate::http::Request;
-use crate::http::trace_ids::Ids;
 
 pub(super) static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 pub(super) static TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
 /// The span that a request is in, among the request's extensions.
 #[derive(Clone)]
-pub(crate) struct Context {
+pub struct Context {
     pub(super) tracer: Arc<Tracer>,
     pub(super) ids: Ids,
     /// `tracestate`, as it came.
@@ -24,7 +24,7 @@ pub(crate) struct Context {
 }
 
 /// Reads and sets the span of a request.
-pub(crate) trait InSpan {
+pub trait InSpan {
     /// The span that the request is in; `None` unless it is recorded.
     fn span(&self) -> Option<&Context>;
 
@@ -44,24 +44,24 @@ impl InSpan for Request {
 
 impl Context {
     /// A span inside of this one.
-    pub(crate) fn child(&self, name: impl Into<String>, kind: Kind) -> Span {
+    pub fn child(&self, name: impl Into<String>, kind: Kind) -> Span {
         let ids = Ids::new(Some(self.ids), rand::random(), true);
         let context = Self { ids, ..self.clone() };
         Span::new(context, name.into(), kind, Some(self.ids), false)
     }
 
     /// A span of a router, middleware or service: `None` unless these are told of.
-    pub(crate) fn inner(&self, name: &str) -> Option<Span> {
+    pub fn inner(&self, name: &str) -> Option<Span> {
         self.detailed.then(|| self.child(name, Kind::Internal))
     }
 
     /// The span that stands for the metrics of a router, where it has some.
-    pub(crate) fn of_router_metrics(&self) -> Option<Span> {
+    pub fn of_router_metrics(&self) -> Option<Span> {
         self.metrics("metrics-router", |metered| metered.routers)
     }
 
     /// The span of a service's metrics.
-    pub(crate) fn of_service_metrics(&self) -> Option<Span> {
+    pub fn of_service_metrics(&self) -> Option<Span> {
         self.metrics("metrics-service", |metered| metered.services)
     }
 
@@ -81,7 +81,7 @@ impl Context {
     }
 
     /// Tells whoever is asked next of this span.
-    pub(crate) fn write(&self, headers: &mut HeaderMap) {
+    pub fn write(&self, headers: &mut HeaderMap) {
         if !self.tracer.propagates {
             return;
         }

@@ -34,17 +34,17 @@ use super::otlp::messages::{
 use super::otlp::{Batches, Exporter, Queue, Signal, Target, resource, scope};
 use super::outlet::Connect;
 
-pub(crate) use context::{Context, InSpan};
+pub use context::{Context, InSpan};
 
-pub(crate) use crate::http::trace_ids::Ids;
+pub(crate) use pontoon_http::trace_ids::Ids;
 
-pub(crate) use server::{Incoming, Recorded};
+pub use server::{Incoming, Recorded};
 
-pub(crate) use span::{Kind, RequestHead, Span};
+pub use span::{Kind, RequestHead, Span};
 
 /// How much is told of a router's requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Traces {
+pub enum Traces {
     None,
     /// A span of the request and one of each try.
     Minimal,
@@ -54,7 +54,7 @@ pub(crate) enum Traces {
 
 impl Traces {
     /// By the options `tracing` and `traceVerbosity`; what Traefik does not know is `minimal`.
-    pub(crate) fn of(tracing: bool, verbosity: &str) -> Self {
+    pub fn of(tracing: bool, verbosity: &str) -> Self {
         match (tracing, verbosity) {
             (false, _) => Self::None,
             (true, "detailed") => Self::Detailed,
@@ -75,7 +75,7 @@ struct Metered {
 pub(super) type Spans = Batches<Data>;
 
 /// Begins traces, and takes the spans that have ended.
-pub(crate) struct Tracer {
+pub struct Tracer {
     sampler: Sampler,
     add_internals: bool,
     /// `traceparent` is read and written.

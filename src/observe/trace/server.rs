@@ -5,26 +5,26 @@ use std::sync::Arc;
 
 use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderValue, StatusCode, Version};
+use pontoon_http::trace_ids::Ids;
 
 use super::context::{Context, TRACEPARENT, TRACESTATE};
 use super::span::{Kind, Span, first};
 use super::{Tracer, Traces};
-use crate::http::trace_ids::Ids;
 
 /// A request that may be traced.
-pub(crate) struct Incoming<'a> {
-    pub(crate) entry_point: &'a str,
-    pub(crate) client: SocketAddr,
+pub struct Incoming<'a> {
+    pub entry_point: &'a str,
+    pub client: SocketAddr,
     /// What its router, or else its entry point, wants.
-    pub(crate) traces: Traces,
+    pub traces: Traces,
     /// Its router is the program's own.
-    pub(crate) internal: bool,
+    pub internal: bool,
     /// Bytes of its body, where they are known.
-    pub(crate) body: Option<u64>,
+    pub body: Option<u64>,
 }
 
 /// A request that is recorded: its spans end with its response.
-pub(crate) struct Recorded {
+pub struct Recorded {
     /// Inside of the other one, so it ends first.
     metrics: Option<Span>,
     server: Span,
@@ -32,7 +32,7 @@ pub(crate) struct Recorded {
 
 impl Tracer {
     /// The ids of a request, and its spans where it is recorded. The next one that is asked learns of it by `parts`.
-    pub(crate) fn begin(
+    pub fn begin(
         self: &Arc<Self>,
         parts: &mut Parts,
         incoming: &Incoming<'_>,
@@ -91,12 +91,12 @@ fn state(headers: &HeaderMap) -> Option<HeaderValue> {
 
 impl Recorded {
     /// The head of the response as the client gets it.
-    pub(crate) fn answered(&mut self, status: StatusCode, headers: &HeaderMap) {
+    pub fn answered(&mut self, status: StatusCode, headers: &HeaderMap) {
         self.server.response(status, Version::HTTP_11, Some(headers));
     }
 
     /// Says that the request was refused, and why.
-    pub(crate) fn refused(&mut self, reason: impl Into<String>) {
+    pub fn refused(&mut self, reason: impl Into<String>) {
         self.server.fail(reason);
     }
 }

@@ -6,15 +6,13 @@ use std::time::Duration;
 
 use ::http::header::USER_AGENT;
 use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version};
+use pontoon_base::clock;
+use pontoon_http::trace_ids::Ids;
 
 use super::context::Context;
 use super::query;
-use crate::base::clock;
-use crate::http::trace_ids::Ids;
-use crate::observe::otlp::messages::{
-    KeyValue, Span as Data, SpanKind, Status, StatusCode as Outcome,
-};
-use crate::observe::otlp::{int, text, texts};
+use crate::otlp::messages::{KeyValue, Span as Data, SpanKind, Status, StatusCode as Outcome};
+use crate::otlp::{int, text, texts};
 
 /// OTLP's bits: it is known whether the parent is elsewhere; it is.
 const HAS_IS_REMOTE: u32 = 1 << 8;
@@ -25,14 +23,14 @@ const GIVEN_UP: u16 = 499;
 
 /// On which side of a call a span stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Server,
     Client,
     Internal,
 }
 
 /// A span that has not ended.
-pub(crate) struct Span {
+pub struct Span {
     context: Context,
     kind: Kind,
     /// There was a response, or what stands for one.
@@ -42,10 +40,10 @@ pub(crate) struct Span {
 
 /// What a span tells of a request that is sent.
 #[derive(Clone, Copy)]
-pub(crate) struct RequestHead<'a> {
-    pub(crate) method: &'a Method,
-    pub(crate) uri: &'a Uri,
-    pub(crate) headers: &'a HeaderMap,
+pub struct RequestHead<'a> {
+    pub method: &'a Method,
+    pub uri: &'a Uri,
+    pub headers: &'a HeaderMap,
 }
 
 impl Span {
@@ -77,16 +75,16 @@ impl Span {
     }
 
     /// What is inside of this span gets it as its context.
-    pub(crate) fn context(&self) -> &Context {
+    pub fn context(&self) -> &Context {
         &self.context
     }
 
     /// Adds an attribute.
-    pub(crate) fn text(&mut self, key: &'static str, value: impl Into<String>) {
+    pub fn text(&mut self, key: &'static str, value: impl Into<String>) {
         self.set(text(key, value));
     }
 
-    pub(crate) fn number(&mut self, key: &'static str, value: u64) {
+    pub fn number(&mut self, key: &'static str, value: u64) {
         self.set(int(key, i64::try_from(value).unwrap_or(i64::MAX)));
     }
 
@@ -97,12 +95,12 @@ impl Span {
     }
 
     /// Adds `http.request.resend_count`.
-    pub(crate) fn resent(&mut self, times: u32) {
+    pub fn resent(&mut self, times: u32) {
         self.set(int("http.request.resend_count", times.into()));
     }
 
     /// Says that it failed, and why.
-    pub(crate) fn fail(&mut self, message: impl Into<String>) {
+    pub fn fail(&mut self, message: impl Into<String>) {
         self.answered = true;
         if let Some(data) = &mut self.data {
             data.status = Some(Status { message: message.into(), code: Outcome::Error.into() });
@@ -110,7 +108,7 @@ impl Span {
     }
 
     /// Describes the request that is sent to `scheme://authority`.
-    pub(crate) fn client_request(&mut self, head: RequestHead<'_>, scheme: &str, authority: &str) {
+    pub fn client_request(&mut self, head: RequestHead<'_>, scheme: &str, authority: &str) {
         let RequestHead { method, uri, headers } = head;
         let (host, port) = host_and_port(authority);
         let port = port.unwrap_or(if scheme == "https" { 443 } else { 80 });
@@ -179,12 +177,7 @@ impl Span {
     }
 
     /// Describes the response, whose head is here.
-    pub(crate) fn response(
-        &mut self,
-        status: StatusCode,
-        version: Version,
-        headers: Option<&HeaderMap>,
-    ) {
+    pub fn response(&mut self, status: StatusCode, version: Version, headers: Option<&HeaderMap>) {
         if self.kind == Kind::Client {
             self.set(text("network.protocol.version", protocol(version)));
         }

@@ -3,11 +3,10 @@
 use ::http::request::Parts;
 use ::http::{HeaderMap, Method, StatusCode, Uri, Version};
 
-use crate::observe::otlp::messages::{Span as Data, Value};
-
 use super::context::{TRACEPARENT, TRACESTATE};
 use super::*;
-use crate::observe::otlp::testing::queue;
+use crate::otlp::messages::{Span as Data, Value};
+use crate::otlp::testing::queue;
 
 const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
@@ -108,7 +107,7 @@ fn the_callers_decision_is_followed() {
     assert_eq!(ids.trace_hex(), "0af7651916cd43dd8448eb211c80319c");
     drop(recorded.unwrap());
     let span = &taken()[0];
-    assert_eq!(crate::base::hex::lower(&span.parent_span_id), "b7ad6b7169203331");
+    assert_eq!(pontoon_base::hex::lower(&span.parent_span_id), "b7ad6b7169203331");
     assert_eq!(span.trace_state, "vendor=1");
     assert_eq!(shown(span, "http.response.status_code").as_deref(), Some("499"), "no answer");
 
@@ -181,7 +180,7 @@ fn only_detailed_traces_have_inner_spans() {
         }
         assert_eq!((client.kind, client.status.as_ref().unwrap().code), (3, 2));
         let told = headers[&TRACEPARENT].to_str().unwrap();
-        assert!(told.contains(&crate::base::hex::lower(&client.span_id)), "{told}");
+        assert!(told.contains(&pontoon_base::hex::lower(&client.span_id)), "{told}");
     }
 }
 

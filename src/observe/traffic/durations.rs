@@ -16,7 +16,7 @@ const FEW_MAX: usize = 22;
 
 /// Counts of durations. Sums of two are those of all requests of both.
 #[derive(Debug, Clone)]
-pub(crate) struct Durations(Counts);
+pub struct Durations(Counts);
 
 #[derive(Debug, Clone)]
 enum Counts {
@@ -98,7 +98,7 @@ impl Durations {
         self.count(bucket(duration), 1);
     }
 
-    pub(crate) fn add(&mut self, other: &Self) {
+    pub fn add(&mut self, other: &Self) {
         match &other.0 {
             Counts::Many(counts) => self.add_counts(counts.as_slice()),
             Counts::Few(length, few) => {
@@ -118,7 +118,7 @@ impl Durations {
     }
 
     /// Milliseconds that the `part` of all requests does not exceed; 0 without requests.
-    pub(crate) fn percentile_ms(&self, part: f64) -> f64 {
+    pub fn percentile_ms(&self, part: f64) -> f64 {
         let counts = self.buckets();
         let all: u64 = counts.iter().copied().map(u64::from).sum();
         let wanted = all as f64 * part;

@@ -75,14 +75,14 @@ pub(super) struct Hour<const LEN: usize> {
 
 /// Rates of something, oldest first, and how long its requests take.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Series {
+pub struct Series {
     /// Seconds between two points.
-    pub(crate) step: u32,
+    pub step: u32,
     /// Requests a second; the last point is that of this moment.
-    pub(crate) rate: Vec<f64>,
+    pub rate: Vec<f64>,
     /// Those of them that failed.
-    pub(crate) errors: Vec<f64>,
-    pub(crate) durations: Durations,
+    pub errors: Vec<f64>,
+    pub durations: Durations,
 }
 
 impl<const LEN: usize> Hour<LEN> {
@@ -159,7 +159,7 @@ impl Series {
     }
 
     /// Adds what another peer has counted of the same thing. Its points are told back from now, so clocks need not agree.
-    pub(crate) fn add(&mut self, other: &Self) {
+    pub fn add(&mut self, other: &Self) {
         let add = |sums: &mut [f64], more: &[f64]| {
             for (sum, one) in sums.iter_mut().rev().zip(more.iter().rev()) {
                 *sum += one;

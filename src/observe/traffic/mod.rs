@@ -16,6 +16,7 @@ use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use pontoon_base::cores::PerCore;
 use tokio::time::{Duration, Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -23,11 +24,10 @@ use self::durations::Durations;
 use self::history::{Count, Hour};
 use super::Summary;
 use super::metrics::Mix;
-use crate::base::cores::PerCore;
 
-pub(crate) use self::history::Series;
+pub use self::history::Series;
 
-pub(crate) use self::wire::{Asked, NAMES_MAX, POINTS_MAX, Told};
+pub use self::wire::{Asked, NAMES_MAX, POINTS_MAX, Told};
 
 /// Ways in a table of one core; beyond, only the whole is counted.
 const WAYS_MAX: usize = 16_384 + KEPT_MAX;
@@ -43,7 +43,7 @@ const FORGET_EVERY: u32 = 60;
 
 /// What traffic is told apart by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub enum Kind {
     EntryPoint,
     Router,
     Service,
@@ -96,7 +96,7 @@ struct Hours {
 }
 
 /// Counts what passes this peer.
-pub(crate) struct Traffic {
+pub struct Traffic {
     started: Instant,
     cores: PerCore<Core>,
     hours: Mutex<Hours>,
@@ -144,7 +144,7 @@ impl Traffic {
     }
 
     /// Looks once a second, until `stop`.
-    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let mut ticks = interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut spare = Vec::new();
@@ -198,13 +198,13 @@ impl Traffic {
     }
 
     /// All requests of this peer.
-    pub(crate) fn whole(&self, points: usize) -> Series {
+    pub fn whole(&self, points: usize) -> Series {
         let hours = self.hours();
         hours.all.series(hours.now, points)
     }
 
     /// The hour of each name, also of those without requests.
-    pub(crate) fn series(&self, kind: Kind, names: &[String], points: usize) -> Vec<Series> {
+    pub fn series(&self, kind: Kind, names: &[String], points: usize) -> Vec<Series> {
         let hours = self.hours();
         let all = hours.names.get(kind as usize);
         let found = |name: &String| match all.and_then(|all| all.get(name.as_str())) {
@@ -215,7 +215,7 @@ impl Traffic {
     }
 
     /// The names with most requests a second, and how many they have.
-    pub(crate) fn busiest(&self, kind: Kind, most: usize) -> Vec<(Arc<str>, f64)> {
+    pub fn busiest(&self, kind: Kind, most: usize) -> Vec<(Arc<str>, f64)> {
         let hours = self.hours();
         let all = hours.names.get(kind as usize).into_iter().flatten();
         let rates = all.map(|(name, hour)| (name.clone(), hour.rate(hours.now).0));
@@ -278,7 +278,7 @@ fn names(summary: &Summary<'_>) -> Names {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observe::testing::Sample;
+    use crate::testing::Sample;
 
     #[test]
     fn a_request_counts_for_each_part_of_its_way_once() {

@@ -7,15 +7,15 @@ use super::history::Series;
 use super::{Kind, Traffic};
 
 /// Names that one question has.
-pub(crate) const NAMES_MAX: usize = 100;
+pub const NAMES_MAX: usize = 100;
 /// Points of an answer's lines.
-pub(crate) const POINTS_MAX: usize = 360;
+pub const POINTS_MAX: usize = 360;
 /// Names of the busiest.
 const BUSIEST_MAX: usize = 1000;
 
 /// A question.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Asked {
+pub struct Asked {
     /// 0 for the whole, else a [`Kind`] and 1.
     #[prost(uint32, tag = "1")]
     kind: u32,
@@ -30,7 +30,7 @@ pub(crate) struct Asked {
 
 /// An answer: a line for each name that was asked for, or the busiest names with their rates.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Told {
+pub struct Told {
     #[prost(message, repeated, tag = "1")]
     lines: Vec<Line>,
     #[prost(message, repeated, tag = "2")]
@@ -59,20 +59,20 @@ struct Busy {
 
 impl Asked {
     /// The whole of a peer.
-    pub(crate) fn whole(points: usize) -> Self {
+    pub fn whole(points: usize) -> Self {
         Self { points: u32::try_from(points).unwrap_or(u32::MAX), ..Self::default() }
     }
 
-    pub(crate) fn names(kind: Kind, names: Vec<String>, points: usize) -> Self {
+    pub fn names(kind: Kind, names: Vec<String>, points: usize) -> Self {
         Self { kind: kind as u32 + 1, names, ..Self::whole(points) }
     }
 
-    pub(crate) fn busiest(kind: Kind) -> Self {
+    pub fn busiest(kind: Kind) -> Self {
         Self { kind: kind as u32 + 1, busiest: true, ..Self::default() }
     }
 
     /// As it is sent.
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         self.encode_to_vec()
     }
 
@@ -116,24 +116,24 @@ impl From<&Line> for Series {
 
 impl Told {
     /// As it came from another peer; `None` where it is none.
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Self::decode(bytes).ok()
     }
 
     /// The lines, in the order of the names that were asked for.
-    pub(crate) fn series(&self) -> impl Iterator<Item = Series> {
+    pub fn series(&self) -> impl Iterator<Item = Series> {
         self.lines.iter().map(Series::from)
     }
 
     /// The busiest names.
-    pub(crate) fn rates(&self) -> impl Iterator<Item = (&str, f64)> {
+    pub fn rates(&self) -> impl Iterator<Item = (&str, f64)> {
         self.busiest.iter().map(|busy| (busy.name.as_str(), f64::from(busy.rate)))
     }
 }
 
 impl Traffic {
     /// What this peer has counted.
-    pub(crate) fn tell(&self, asked: &Asked) -> Told {
+    pub fn tell(&self, asked: &Asked) -> Told {
         let points = usize::try_from(asked.points).unwrap_or(POINTS_MAX).min(POINTS_MAX);
         let Some(kind) = asked.kind() else {
             return Told { lines: vec![(&self.whole(points)).into()], busiest: Vec::new() };
@@ -152,7 +152,7 @@ impl Traffic {
     }
 
     /// The answer to another peer's question; `None` to what is none.
-    pub(crate) fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
+    pub fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
         Some(self.tell(&Asked::decode(question).ok()?).encode_to_vec())
     }
 }

@@ -6,16 +6,16 @@ use ::http::header::{HOST, LOCATION};
 use ::http::{HeaderValue, Method, StatusCode, Uri};
 use async_trait::async_trait;
 use percent_encoding::percent_decode_str;
+use pontoon_base::{clock, cores};
+use pontoon_http::{Exchange, ProxyError, Request, Response};
+use pontoon_middleware::plugin::{answer_with_id, new_id};
+use pontoon_middleware::{Middleware, Next, because, broken_off, status_response};
+use pontoon_observe::Protocol;
 use pontoon_waf::{Mode, Refusal, Report, Rules, Transaction};
 use tokio::sync::Semaphore;
 
 use super::incidents::{Finding, Incident, Incidents, clipped};
 use super::sample::{self, Sample};
-use crate::base::{clock, cores};
-use crate::http::{Exchange, ProxyError, Request, Response};
-use crate::middleware::plugin::{answer_with_id, new_id};
-use crate::middleware::{Middleware, Next, because, broken_off, status_response};
-use crate::observe::Protocol;
 
 /// More input than this is looked at off the core, where its other connections need not wait for it.
 const INLINE_BYTES_MAX: usize = 4096;

@@ -25,37 +25,37 @@ const PARAMETERS: [&str; 5] = ["ARGS", "FILES", "REQUEST_COOKIES", "REQUEST_HEAD
 /// A request in which rules have found something.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Incident {
-    pub(crate) id: String,
+pub struct Incident {
+    pub id: String,
     /// Since the Unix epoch.
-    pub(crate) time_ms: u64,
-    pub(crate) middleware: String,
-    pub(crate) router: String,
-    pub(crate) client: IpAddr,
-    pub(crate) method: String,
-    pub(crate) host: String,
+    pub time_ms: u64,
+    pub middleware: String,
+    pub router: String,
+    pub client: IpAddr,
+    pub method: String,
+    pub host: String,
     /// Without the query, which may hold secrets.
-    pub(crate) path: String,
-    pub(crate) refused: bool,
+    pub path: String,
+    pub refused: bool,
     /// With which it was refused, or would have been.
-    pub(crate) status: Option<u16>,
+    pub status: Option<u16>,
     /// The rule that has decided so.
-    pub(crate) rule: Option<u32>,
-    pub(crate) score: u32,
-    pub(crate) findings: Vec<Finding>,
+    pub rule: Option<u32>,
+    pub score: u32,
+    pub findings: Vec<Finding>,
 }
 
 /// What one rule has found.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Finding {
-    pub(crate) rule: u32,
-    pub(crate) message: String,
-    pub(crate) variable: String,
+pub struct Finding {
+    pub rule: u32,
+    pub message: String,
+    pub variable: String,
     /// Masked.
-    pub(crate) text: String,
-    pub(crate) score: u32,
+    pub text: String,
+    pub score: u32,
     /// The entry of `exclusions` that would let it pass.
-    pub(crate) exclusion: String,
+    pub exclusion: String,
 }
 
 impl Finding {
@@ -68,27 +68,27 @@ impl Finding {
 
 /// An exclusion that would have let requests pass.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Proposal {
-    pub(crate) middleware: String,
-    pub(crate) rule: u32,
-    pub(crate) message: String,
-    pub(crate) variable: String,
+pub struct Proposal {
+    pub middleware: String,
+    pub rule: u32,
+    pub message: String,
+    pub variable: String,
     /// What the paths of all of them begin with.
-    pub(crate) path: String,
-    pub(crate) requests: u64,
+    pub path: String,
+    pub requests: u64,
     /// Many speak for a false positive, one for an attack.
-    pub(crate) clients: Vec<IpAddr>,
+    pub clients: Vec<IpAddr>,
     /// The id of one of them.
-    pub(crate) example: String,
-    pub(crate) exclusion: String,
+    pub example: String,
+    pub exclusion: String,
 }
 
 /// Proposals, one for each middleware, rule, variable and first segment of the path.
 #[derive(Default)]
-pub(crate) struct Proposals(HashMap<(String, u32, String, String), Proposal>);
+pub struct Proposals(HashMap<(String, u32, String, String), Proposal>);
 
 impl Proposals {
-    pub(crate) fn add(&mut self, new: Proposal) {
+    pub fn add(&mut self, new: Proposal) {
         let segment = new.path.split('/').nth(1).unwrap_or_default().to_owned();
         let key = (new.middleware.clone(), new.rule, new.variable.clone(), segment);
         let Some(known) = self.0.get_mut(&key) else {
@@ -129,7 +129,7 @@ impl Proposals {
 }
 
 #[derive(Default)]
-pub(crate) struct Incidents(Mutex<Rings>);
+pub struct Incidents(Mutex<Rings>);
 
 #[derive(Default)]
 struct Rings {
@@ -174,13 +174,13 @@ impl Incidents {
         ring.push_front(incident);
     }
 
-    pub(crate) fn find(&self, id: &str) -> Option<Incident> {
+    pub fn find(&self, id: &str) -> Option<Incident> {
         let rings = self.lock();
         rings.refused.iter().chain(&rings.passed).find(|incident| incident.id == id).cloned()
     }
 
     /// The `most` newest of each kind, with their first finding only.
-    pub(crate) fn latest(&self, most: usize) -> Vec<Incident> {
+    pub fn latest(&self, most: usize) -> Vec<Incident> {
         let rings = self.lock();
         let mut latest: Vec<_> = rings
             .refused

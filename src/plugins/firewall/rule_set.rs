@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pontoon_base::task::Group;
 use pontoon_cluster::{Expected, PatchDocument, Reply};
+use pontoon_control::documents::PublishError;
+use pontoon_startup::Startup;
 use pontoon_waf::Library;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tracing::{error, info};
 
 use super::RuleSet;
-use crate::base::task::Group;
-use crate::control::documents::PublishError;
-use crate::plugins::artifacts::{self, Digest, Wanted};
-use crate::plugins::{Error, Loader, archive, backoff, blocking};
-use crate::startup::Startup;
+use crate::artifacts::{self, Digest, Wanted};
+use crate::{Error, Loader, archive, backoff, blocking};
 
 const DOCUMENT: &str = ".waf";
 const KEY: &str = "rules";
@@ -31,11 +31,11 @@ struct Installed {
     url: Option<String>,
 }
 
-pub(super) fn folder(startup: &Startup) -> Option<&str> {
+pub(crate) fn folder(startup: &Startup) -> Option<&str> {
     startup.waf.as_ref().map(|waf| waf.rules.as_str()).filter(|folder| !folder.is_empty())
 }
 
-pub(super) fn read(folder: &str) -> Result<RuleSet, Error> {
+pub(crate) fn read(folder: &str) -> Result<RuleSet, Error> {
     Ok(RuleSet::new(Library::read(Path::new(folder))?, folder.to_owned())?)
 }
 
@@ -46,7 +46,7 @@ fn unpack(archive: &[u8]) -> Result<RuleSet, Error> {
 
 impl Loader {
     /// Makes an archive the rule set of all peers, if it is `sha256` and its rules load: the one at `url`, else `sent`.
-    pub(crate) async fn install(
+    pub async fn install(
         &self,
         sha256: Digest,
         url: Option<&str>,
@@ -81,7 +81,7 @@ impl Loader {
         Ok(rule_set)
     }
 
-    pub(crate) fn has_rule_set(&self, origin: &str) -> bool {
+    pub fn has_rule_set(&self, origin: &str) -> bool {
         matches!(&**self.loaded.firewalls.rule_set.load(), Ok(set) if set.origin == origin)
     }
 
@@ -91,7 +91,7 @@ impl Loader {
     }
 
     /// Loads what is installed, and follows the log from then on.
-    pub(super) async fn start_rule_set(self: &Arc<Self>, tasks: &Group) {
+    pub(crate) async fn start_rule_set(self: &Arc<Self>, tasks: &Group) {
         if self.has_own_rules {
             self.log_rule_set();
         }

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use pontoon_http::{Body, BodyError};
 use tokio::sync::{Semaphore, SemaphorePermit};
-
-use crate::http::{Body, BodyError};
 
 /// The budget is counted in these. The first of each body is free, so that large uploads keep no form out.
 const UNIT: usize = 64 * 1024;

@@ -5,13 +5,13 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use pontoon_config::value::FileOrContent;
+use pontoon_dynamic::Configuration;
 use serde::Deserialize;
 use tracing::error;
 
-use crate::config::value::FileOrContent;
-use crate::dynamic::Configuration;
-use crate::provider::agent::{Agent, Error, Place};
-use crate::provider::labels::normalized;
+use crate::agent::{Agent, Error, Place};
+use crate::labels::normalized;
 
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
 const LEAF: &str = "/v1/agent/connect/ca/leaf/";
@@ -108,7 +108,7 @@ impl MissingCertificate {
 
 /// The transport to servers of one service.
 #[derive(Debug, PartialEq)]
-pub(in crate::provider) struct Secured {
+pub(crate) struct Secured {
     name: String,
     server_name: String,
     /// What servers must be.
@@ -120,7 +120,7 @@ pub(in crate::provider) struct Secured {
 
 impl Secured {
     /// Has the servers of an instance reached through this transport.
-    pub(in crate::provider) fn apply(&self, configuration: &mut Configuration) {
+    pub(crate) fn apply(&self, configuration: &mut Configuration) {
         if let Some(http) = &mut configuration.http {
             for balancer in http.services.values_mut().filter_map(|one| one.load_balancer.as_mut())
             {

@@ -27,7 +27,7 @@ pub(super) use connect::Secured;
 
 use connect::{Identity, MissingCertificate};
 
-pub(crate) use options::ConsulCatalog;
+pub use options::ConsulCatalog;
 
 use options::Endpoint;
 
@@ -37,7 +37,7 @@ const CHECKS: &str = "/v1/health/state/any";
 const AT_ONCE: usize = 8;
 
 /// The provider of one namespace.
-pub(crate) struct ConsulCatalogProvider {
+pub struct ConsulCatalogProvider {
     name: &'static str,
     agent: Agent,
     rules: Rules,
@@ -86,7 +86,7 @@ struct Check {
 
 impl ConsulCatalogProvider {
     /// One for each namespace; without any, one. Errors name the option.
-    pub(crate) fn all(options: &ConsulCatalog) -> Vec<Result<Self, ProviderError>> {
+    pub fn all(options: &ConsulCatalog) -> Vec<Result<Self, ProviderError>> {
         let build = |name: &'static str, namespace: &str| Self::new(options, name, namespace);
         each_namespace("consulcatalog", &options.namespaces, build)
     }

@@ -2,24 +2,23 @@
 //!
 //! Traefik v3: providers. Same keys, same defaults.
 
+use pontoon_config::value::{ClientTls, Duration, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::config::value::{ClientTls, Duration, Secret};
 
 /// `providers.consulCatalog`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ConsulCatalog {
+pub struct ConsulCatalog {
     /// Expression over tags that services must meet. Default: none.
-    pub(crate) constraints: String,
+    pub constraints: String,
     /// Where Consul answers.
-    pub(crate) endpoint: Option<Endpoint>,
+    pub endpoint: Option<Endpoint>,
     /// What tags begin with. Default: traefik.
     #[default("traefik".to_owned())]
-    pub(crate) prefix: String,
+    pub prefix: String,
     /// Time between two looks. Default: 15 s.
     #[default(Duration::from_secs(15))]
     pub(crate) refresh_interval: Duration,
@@ -28,7 +27,7 @@ pub(crate) struct ConsulCatalog {
     /// Reads from any server. Default: false.
     pub(crate) stale: bool,
     /// Reads the agent's cache. Default: false.
-    pub(crate) cache: bool,
+    pub cache: bool,
     /// Services are used unless a tag says no. Default: true.
     #[default(true)]
     pub(crate) exposed_by_default: bool,
@@ -41,14 +40,14 @@ pub(crate) struct ConsulCatalog {
     pub(crate) connect_by_default: bool,
     /// Our own name in Connect. Default: traefik.
     #[default("traefik".to_owned())]
-    pub(crate) service_name: String,
+    pub service_name: String,
     /// Follows changes. Default: false.
-    pub(crate) watch: bool,
+    pub watch: bool,
     /// Check results with which a service is used. Default: passing, warning.
     #[default(vec!["passing".to_owned(), "warning".to_owned()])]
     pub(crate) strict_checks: Vec<String>,
     /// Each becomes a provider of its own, `consulcatalog-NAME`. Default: none.
-    pub(crate) namespaces: Vec<String>,
+    pub namespaces: Vec<String>,
 }
 
 /// `providers.consulCatalog.endpoint`.
@@ -57,17 +56,17 @@ pub(crate) struct ConsulCatalog {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ConsulCatalogEndpoint")]
 #[expect(clippy::struct_field_names, reason = "Traefik's names")]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     /// `host:port` or `unix:///PATH`. Default: that of `CONSUL_HTTP_ADDR`, or 127.0.0.1:8500.
-    pub(crate) address: String,
+    pub address: String,
     /// `http` or `https`. Default: https with `tls` or `CONSUL_HTTP_SSL`, otherwise http.
-    pub(crate) scheme: String,
+    pub scheme: String,
     /// Data centre. Default: the agent's.
     pub(crate) datacenter: String,
     /// Token to show. Default: that of `CONSUL_HTTP_TOKEN_FILE` or `CONSUL_HTTP_TOKEN`, or none.
-    pub(crate) token: Secret,
+    pub token: Secret,
     /// TLS towards Consul. Default: as `CONSUL_CACERT`, `CONSUL_CLIENT_CERT` and their like say.
-    pub(crate) tls: Option<ClientTls>,
+    pub tls: Option<ClientTls>,
     /// HTTP basic authentication. Default: that of `CONSUL_HTTP_AUTH`, or none.
     pub(crate) http_auth: Option<HttpAuth>,
     /// How long a blocking query may wait. Default: 0, which means a minute.
@@ -80,7 +79,7 @@ pub(crate) struct Endpoint {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct HttpAuth {
     /// User.
-    pub(crate) username: String,
+    pub username: String,
     /// Password.
-    pub(crate) password: Secret,
+    pub password: Secret,
 }

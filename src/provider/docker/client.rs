@@ -14,14 +14,14 @@ use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use pontoon_config::value::{ClientTls, FileOrContent, Secret};
+use pontoon_http::Body;
+use pontoon_upstream::{FetchError, Server, Transport};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::options::ENDPOINT;
-use crate::config::value::{ClientTls, FileOrContent, Secret};
-use crate::http::Body;
-use crate::provider::environment::Environment;
-use crate::upstream::{FetchError, Server, Transport};
+use crate::environment::Environment;
 
 /// Longest wait for an answer where `httpClientTimeout` is 0.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ const EVENT_BYTES_MAX: usize = 1 << 20;
 
 /// Why the engine did not say what was asked.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("{source}{}", hint(source))]
     Fetch { source: FetchError },
     #[error("{path}: answered {status}: {message}")]
@@ -58,10 +58,10 @@ fn hint(error: &FetchError) -> &'static str {
 }
 
 /// Filters of a list or of events, as the engine takes them.
-pub(crate) type Filters<'a> = BTreeMap<&'a str, Vec<&'a str>>;
+pub type Filters<'a> = BTreeMap<&'a str, Vec<&'a str>>;
 
 /// How an engine is reached.
-pub(crate) struct Client {
+pub struct Client {
     server: Server,
     timeout: Duration,
     authorization: Option<HeaderValue>,
@@ -69,7 +69,7 @@ pub(crate) struct Client {
 
 impl Client {
     /// The engine at `endpoint`. It does not connect yet; files of `tls` are read.
-    pub(crate) fn new(
+    pub fn new(
         endpoint: &str,
         tls: Option<&ClientTls>,
         username: &str,
@@ -105,7 +105,7 @@ impl Client {
     }
 
     /// What the engine has at `path`, as far as `filters` let it pass.
-    pub(crate) async fn get<T: DeserializeOwned>(
+    pub async fn get<T: DeserializeOwned>(
         &self,
         path: &str,
         filters: &Filters<'_>,
@@ -200,33 +200,33 @@ fn refused(path: &str, status: StatusCode, body: &[u8]) -> Error {
 /// What has happened to something.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Event {
+pub struct Event {
     #[serde(default, rename = "Type")]
-    pub(crate) kind: String,
+    pub kind: String,
     #[serde(default)]
-    pub(crate) action: String,
+    pub action: String,
     #[serde(default)]
     pub(crate) actor: Actor,
 }
 
 /// What an event is about.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct Actor {
+pub struct Actor {
     #[serde(default, rename = "ID")]
-    pub(crate) id: String,
+    pub id: String,
     #[serde(default, rename = "Attributes", deserialize_with = "null_is_default")]
     pub(crate) attributes: BTreeMap<String, String>,
 }
 
 /// Events as they come.
-pub(crate) struct Events {
+pub struct Events {
     body: Body,
     read: BytesMut,
 }
 
 impl Events {
     /// The next event. What has been read stays where this is dropped.
-    pub(crate) async fn next(&mut self) -> Result<Event, Error> {
+    pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
             let broken = |error: serde_json::Error| Error::Events(error.to_string());
             let mut found = serde_json::Deserializer::from_slice(&self.read).into_iter::<Event>();

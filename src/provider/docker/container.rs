@@ -9,32 +9,32 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::client::null_is_default;
-use crate::provider::labels;
+use crate::labels;
 
 /// A container, or a task of a swarm.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Container {
+pub struct Container {
     /// Without a slash.
-    pub(crate) name: String,
+    pub name: String,
     /// Name of its service where labels give none.
-    pub(crate) service: String,
+    pub service: String,
     /// What that name was made of, to the letter.
-    pub(crate) owner: String,
+    pub owner: String,
     /// When it was made, in seconds: the oldest keeps a name.
-    pub(crate) age: u64,
-    pub(crate) labels: BTreeMap<String, String>,
+    pub age: u64,
+    pub labels: BTreeMap<String, String>,
     pub(crate) runs: bool,
     /// False for `starting` and `unhealthy`; true where nothing checks it.
-    pub(crate) healthy: bool,
-    pub(crate) mode: Mode,
+    pub healthy: bool,
+    pub mode: Mode,
     /// Its address in each network, by the network's name.
     pub(crate) networks: BTreeMap<String, String>,
-    pub(crate) ports: Vec<Port>,
+    pub ports: Vec<Port>,
 }
 
 /// Whose network a container uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) enum Mode {
+pub enum Mode {
     #[default]
     Own,
     Host,
@@ -45,14 +45,14 @@ pub(crate) enum Mode {
 /// A port that is exposed or published.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Port {
+pub struct Port {
     #[serde(rename = "PrivatePort")]
-    pub(crate) inside: u16,
+    pub inside: u16,
     /// 0: it is not published.
     #[serde(rename = "PublicPort")]
-    pub(crate) outside: u16,
+    pub outside: u16,
     #[serde(rename = "IP")]
-    pub(crate) ip: String,
+    pub ip: String,
 }
 
 /// An entry of `GET /containers/json`.

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::error;
 
-use crate::provider::Entries;
-use crate::provider::file::inline;
-use crate::provider::labels::alike::{holders, other_name};
-use crate::provider::labels::extras::Extras;
-use crate::provider::labels::merge::Merged;
-use crate::provider::labels::tell;
-
 use super::container::{Container, Mode};
 use super::rules::{Around, Rules};
+use crate::Entries;
+use crate::file::inline;
+use crate::labels::alike::{holders, other_name};
+use crate::labels::extras::Extras;
+use crate::labels::merge::Merged;
+use crate::labels::tell;
 
 /// Containers that are read before other tasks of the runtime have their turn.
 const AT_ONCE: usize = 50;
@@ -30,7 +29,7 @@ pub(crate) struct Known<'a> {
     /// Who keeps a name that several services come to.
     holders: BTreeMap<String, String>,
     /// Where containers are that have the network of the engine's host.
-    pub(crate) host: String,
+    pub host: String,
 }
 
 /// What came of reading a container.
@@ -171,7 +170,7 @@ impl<'a> Known<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::provider::docker::container::Port;
+    use crate::docker::container::Port;
 
     fn container(name: &str, address: &str, labels: &[(&str, &str)]) -> Container {
         Container {

@@ -5,11 +5,11 @@
 //!
 //! Differs: events of pausing, renaming and networks count too, not only `start`, `die` and those of health.
 
-pub(crate) mod client;
+pub mod client;
 pub(crate) mod container;
 pub(crate) mod known;
 mod options;
-pub(crate) mod rules;
+pub mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +27,7 @@ use client::{Client, Error, Event, Events, Filters};
 use container::{Container, Inspected, Listed, Mode};
 use known::Known;
 
-pub(crate) use options::{Docker, ENDPOINT, RunsOn};
+pub use options::{Docker, ENDPOINT, RunsOn};
 
 use rules::Rules;
 
@@ -62,7 +62,7 @@ const EVENTS: [&str; 12] = [
 ];
 
 /// The provider of one engine.
-pub(crate) struct DockerProvider {
+pub struct DockerProvider {
     client: Client,
     rules: Rules,
     watch: bool,
@@ -74,7 +74,7 @@ pub(crate) struct DockerProvider {
 
 impl DockerProvider {
     /// Does not connect yet. The error names the option. `here` is the host by which other peers know this one.
-    pub(crate) fn new(options: &Docker, here: Option<&str>) -> Result<Self, ProviderError> {
+    pub fn new(options: &Docker, here: Option<&str>) -> Result<Self, ProviderError> {
         let local = options.runs_on == RunsOn::EachPeer;
         let here = here.filter(|_| local).map(str::to_owned);
         let named = |error: String| ProviderError::Source(format!("providers.docker: {error}"));

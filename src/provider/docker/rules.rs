@@ -2,40 +2,40 @@
 //!
 //! As in Traefik v3.
 
-use crate::dynamic::Configuration;
-use crate::provider::labels::constraints::{About, Constraint};
-use crate::provider::labels::extras::Extras;
-use crate::provider::labels::{self, DefaultRule, Instance};
+use pontoon_dynamic::Configuration;
 
 use super::container::{Container, Mode};
+use crate::labels::constraints::{About, Constraint};
+use crate::labels::extras::Extras;
+use crate::labels::{self, DefaultRule, Instance};
 
 /// Containers that use each other's networks end here.
 const DEPTH_MAX: usize = 8;
 
 /// What the options of a provider say.
-pub(crate) struct Rules {
+pub struct Rules {
     pub(crate) exposed_by_default: bool,
-    pub(crate) allow_empty_services: bool,
-    pub(crate) use_bind_port_ip: bool,
+    pub allow_empty_services: bool,
+    pub use_bind_port_ip: bool,
     /// Empty: any.
-    pub(crate) network: String,
+    pub network: String,
     /// Where ports lead that are published on all addresses; `None`: it is not known, and they do not count.
-    pub(crate) here: Option<String>,
-    pub(crate) constraint: Constraint,
+    pub here: Option<String>,
+    pub constraint: Constraint,
     pub(crate) default_rule: DefaultRule,
 }
 
 /// What else an address depends on.
-pub(crate) struct Around<'a> {
+pub struct Around<'a> {
     /// Finds a container by its id or name.
-    pub(crate) find: &'a dyn Fn(&str) -> Option<&'a Container>,
+    pub find: &'a dyn Fn(&str) -> Option<&'a Container>,
     /// Where containers are that have the network of the engine's host.
-    pub(crate) host: &'a str,
+    pub host: &'a str,
 }
 
 impl Rules {
     /// Reads the options that are expressions.
-    pub(crate) fn parse(constraints: &str, default_rule: &str) -> Result<Self, String> {
+    pub fn parse(constraints: &str, default_rule: &str) -> Result<Self, String> {
         Ok(Self {
             exposed_by_default: true,
             allow_empty_services: false,
@@ -50,7 +50,7 @@ impl Rules {
     }
 
     /// What a container says. `None`: it is not used.
-    pub(crate) fn read(
+    pub fn read(
         &self,
         container: &Container,
         extras: &Extras,
@@ -151,7 +151,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::provider::docker::container::Port;
+    use crate::docker::container::Port;
 
     fn map(all: &[(&str, &str)]) -> BTreeMap<String, String> {
         all.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()

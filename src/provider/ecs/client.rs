@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use pontoon_upstream::aws::{self, Credentials, Keys, Service};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::options::Ecs;
-use crate::upstream::aws::{self, Credentials, Keys, Service};
 
 /// Pages of one list.
 const PAGES_MAX: usize = 1000;

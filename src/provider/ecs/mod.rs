@@ -24,7 +24,7 @@ use super::labels::normalized;
 use super::{Provider, ProviderError, Updates};
 use client::{Client, Error, Machine};
 
-pub(crate) use options::Ecs;
+pub use options::Ecs;
 
 use tasks::{Definition, Running, Task};
 
@@ -32,7 +32,7 @@ use tasks::{Definition, Running, Task};
 const AT_ONCE: usize = 100;
 
 /// The provider of the clusters of one region.
-pub(crate) struct EcsProvider {
+pub struct EcsProvider {
     rules: Rules,
     options: Ecs,
     refresh: Duration,
@@ -40,7 +40,7 @@ pub(crate) struct EcsProvider {
 
 impl EcsProvider {
     /// Does not connect yet. The error names the option.
-    pub(crate) fn new(options: &Ecs) -> Result<Self, ProviderError> {
+    pub fn new(options: &Ecs) -> Result<Self, ProviderError> {
         let named = |error: String| ProviderError::Source(format!("providers.ecs: {error}"));
         let seconds = u64::try_from(options.refresh_seconds).ok().filter(|seconds| *seconds > 0);
         if options.access_key_id.is_empty() != options.secret_access_key.is_empty() {

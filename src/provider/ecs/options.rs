@@ -2,20 +2,19 @@
 //!
 //! Traefik v3: providers. Same keys, same defaults.
 
+use pontoon_config::value::Secret;
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::config::value::Secret;
 
 /// `providers.ecs`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[expect(clippy::struct_field_names, reason = "Traefik's names")]
-pub(crate) struct Ecs {
+pub struct Ecs {
     /// Expression over labels that containers must meet. Default: none.
-    pub(crate) constraints: String,
+    pub constraints: String,
     /// Containers are used unless a label says no. Default: true.
     #[default(true)]
     pub(crate) exposed_by_default: bool,
@@ -27,7 +26,7 @@ pub(crate) struct Ecs {
     pub(crate) default_rule: String,
     /// Clusters to look at. Default: default.
     #[default(vec!["default".to_owned()])]
-    pub(crate) clusters: Vec<String>,
+    pub clusters: Vec<String>,
     /// Looks at all clusters. Default: false.
     pub(crate) auto_discover_clusters: bool,
     /// Leaves tasks out that are not healthy. Default: false.

@@ -3,12 +3,12 @@
 //! Only configuration files may name them: who writes a label, or through the API, could have any secret of this machine sent to a
 //! server of his own.
 
+use pontoon_config::value::FileOrContent;
+use pontoon_dynamic::Configuration;
+use pontoon_middleware::plugin::hub_names;
 use serde_json::Value;
 
 use super::inline::{Inlined, content};
-use crate::config::value::FileOrContent;
-use crate::dynamic::Configuration;
-use crate::middleware::plugin::hub_names;
 
 /// What cannot be read stays a name, and its object says so.
 pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) {

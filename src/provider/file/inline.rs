@@ -2,24 +2,24 @@
 
 use std::fs;
 
-use crate::config::value::FileOrContent;
-use crate::dynamic::Configuration;
+use pontoon_config::value::FileOrContent;
+use pontoon_dynamic::Configuration;
 
 /// Largest file that is taken in.
 const SIZE_MAX: u64 = 4 << 20;
 
 /// What came of putting contents in the place of names.
 #[derive(Default)]
-pub(in crate::provider) struct Inlined {
-    pub(in crate::provider) problems: Vec<String>,
+pub(crate) struct Inlined {
+    pub problems: Vec<String>,
     /// There was a name of a file.
-    pub(in crate::provider) any: bool,
+    pub any: bool,
     /// Names that are left, since what they stand for cannot be read.
-    pub(in crate::provider) unread: Vec<String>,
+    pub unread: Vec<String>,
 }
 
 /// Puts contents in the place of names. What cannot be read stays a name and is reported.
-pub(in crate::provider) fn contents(configuration: &mut Configuration) -> Inlined {
+pub(crate) fn contents(configuration: &mut Configuration) -> Inlined {
     let mut inlined = Inlined::default();
     configuration.each_file(|place, option, value| {
         inlined.any |= value.is_path();

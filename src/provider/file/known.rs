@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use pontoon_cluster::{Document, Entry, Map, Value};
+use pontoon_base::clock;
+use pontoon_config::decode;
+use pontoon_dynamic::mistake;
+use pontoon_state::{Document, Entry, Map, Value};
+use pontoon_tls::certificate::Pair;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tracing::debug;
 
 use super::last_known_good::StandIn;
 use super::{Place, Source, read, source_positions};
-use crate::base::clock;
-use crate::config::decode;
-use crate::dynamic::mistake;
-use crate::provider::Entries;
-use crate::provider::invalid_objects::{self, shown};
-use crate::tls::certificate::Pair;
+use crate::Entries;
+use crate::invalid_objects::{self, shown};
 
 /// A file that was changed so lately may change again without a new time of change.
 const YOUNG: Duration = Duration::from_secs(1);
@@ -459,7 +459,7 @@ impl Known {
             hash.update([0]);
         }
         let hash = hash.finalize();
-        let text = crate::base::hex::lower(hash.get(..8).unwrap_or(&hash));
+        let text = pontoon_base::hex::lower(hash.get(..8).unwrap_or(&hash));
         self.digest = Some((self.merged.clone(), text.clone()));
         text
     }
@@ -655,11 +655,11 @@ mod tests {
         let mut known = Known::default();
         assert_eq!(known.look(&source).unwrap().entries.len(), 1);
         let lock = |mode| fs::set_permissions(&below, fs::Permissions::from_mode(mode)).unwrap();
-        0.lock();
+        lock(0);
         write(folder.path(), "two");
         let may_all = fs::read_dir(&below).is_ok();
         let found = known.look(&source).unwrap();
-        0o700.lock();
+        lock(0o700);
         assert_eq!(found.entries.len(), 2, "what was known of it stays");
         assert_eq!(found.problems.len(), usize::from(!may_all), "root may read everything");
     }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use pontoon_cluster::{Document, Entry, Map, Value};
+use pontoon_state::{Document, Entry, Map, Value};
 
 use super::known::{CERTIFICATES, certificate_key, is_usable};
-use crate::provider::Entries;
+use crate::Entries;
 
 /// Objects of the document that earlier leaders have published.
 pub(super) struct StandIn {

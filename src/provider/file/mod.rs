@@ -15,7 +15,7 @@ mod credentials;
 pub(super) mod inline;
 mod known;
 mod last_known_good;
-pub(crate) mod options;
+pub mod options;
 mod read;
 mod source_positions;
 mod watch;
@@ -24,23 +24,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use async_trait::async_trait;
 use notify::RecursiveMode;
-use pontoon_cluster::Document;
+use parking_lot::Mutex;
+use pontoon_state::Document;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::{Entries, Place, Provider, ProviderError, Updates, source_errors};
-
 use known::{EMPTY_SETTLE, Found, Known};
 
-pub(crate) use read::{Looked, entries_of, read_as_file, read_file};
+pub use read::{Looked, entries_of, read_as_file, read_file};
 
 /// The file provider.
-pub(crate) struct FileProvider {
+pub struct FileProvider {
     source: Source,
     watch: bool,
     known: Arc<Mutex<Known>>,
@@ -52,13 +50,13 @@ pub(crate) struct FileProvider {
 
 /// What is read.
 #[derive(Debug, Clone)]
-pub(crate) enum Source {
+pub enum Source {
     File(PathBuf),
     Folder(PathBuf),
 }
 
 impl FileProvider {
-    pub(crate) fn new(
+    pub fn new(
         options: &options::File,
         unknown_keys: read::UnknownKeys,
     ) -> Result<Self, ProviderError> {
@@ -84,7 +82,7 @@ impl FileProvider {
     }
 
     /// The files that are read, in the order in which they count, and why folders below are not. Blocks.
-    pub(crate) fn files(&self) -> Result<(Vec<PathBuf>, Vec<String>), ProviderError> {
+    pub fn files(&self) -> Result<(Vec<PathBuf>, Vec<String>), ProviderError> {
         let files = read::files(&self.source).map_err(ProviderError::Source)?;
         Ok((files.paths, files.unread.into_iter().map(|(_, problem)| problem).collect()))
     }

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct File {
+pub struct File {
     /// Folder whose `.toml`, `.yaml` and `.yml` files are read, with its sub-folders.
-    pub(crate) directory: String,
+    pub directory: String,
     /// The one file that is read.
-    pub(crate) filename: String,
+    pub filename: String,
     /// Follows changes. Default: true.
     #[default(true)]
-    pub(crate) watch: bool,
+    pub watch: bool,
     /// Logs files before and after templating, at level DEBUG, whenever they change. They may hold secrets. Default: false.
-    pub(crate) debug_log_generated_template: bool,
+    pub debug_log_generated_template: bool,
 }

@@ -5,14 +5,15 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pontoon_base::clock;
+use pontoon_config::decode::{self, Root};
+use pontoon_config::node::{Document, Format, SIZE_MAX};
+use pontoon_config::value::read_text;
+use pontoon_dynamic::Configuration;
+use pontoon_template as template;
+
 use super::{Source, credentials, inline};
-use crate::base::clock;
-use crate::config::decode::{self, Root};
-use crate::config::node::{Document, Format, SIZE_MAX};
-use crate::config::value::read_text;
-use crate::dynamic::Configuration;
-use crate::provider::Entries;
-use crate::template;
+use crate::Entries;
 
 /// Folders below the one that is read; links in circles end here.
 const DEPTH_MAX: usize = 16;
@@ -92,25 +93,22 @@ pub(super) struct Read {
 }
 
 /// A file that is looked at alone: what it says, and where.
-pub(crate) struct Looked {
-    pub(crate) configuration: Configuration,
+pub struct Looked {
+    pub configuration: Configuration,
     /// For what was left out of it.
-    pub(crate) warnings: Vec<decode::Error>,
+    pub warnings: Vec<decode::Error>,
     /// Of objects that cannot be used; the others can.
-    pub(crate) mistakes: Vec<decode::Error>,
-    pub(crate) document: Document,
+    pub mistakes: Vec<decode::Error>,
+    pub document: Document,
 }
 
 /// Reads a file.
-pub(crate) fn read_file(
-    path: &Path,
-    unknown_keys: UnknownKeys,
-) -> Result<Looked, Vec<decode::Error>> {
+pub fn read_file(path: &Path, unknown_keys: UnknownKeys) -> Result<Looked, Vec<decode::Error>> {
     read(path, |_| clock::now(), |_, _| {}).map(|read| read.checked(unknown_keys).into())
 }
 
 /// Reads `text` as if it stood in the file `name`.
-pub(crate) fn read_as_file(
+pub fn read_as_file(
     name: &str,
     text: String,
     format: Format,
@@ -135,7 +133,7 @@ impl From<Read> for Looked {
 }
 
 /// The entries of a text that stands in no file.
-pub(crate) fn entries_of(text: &str) -> Result<Entries, String> {
+pub fn entries_of(text: &str) -> Result<Entries, String> {
     let failed = |error: decode::Error| error.to_string();
     let document = Document::parse("routes", text, Format::Yaml).map_err(failed)?.handmade();
     let mut configuration: Configuration =

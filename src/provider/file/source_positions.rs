@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::entry_key::entry_key;
-use crate::config::node::Document;
-use crate::dynamic::for_all_kinds;
+use pontoon_config::entry_key::entry_key;
+use pontoon_config::node::Document;
+use pontoon_dynamic::for_all_kinds;
 
 macro_rules! kinds {
     ($($place:literal $section:ident.$field:ident $source:ident: $options:ty;)*) => {
@@ -34,8 +34,9 @@ pub(super) fn lines(document: &Document) -> BTreeMap<String, u32> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_config::node::Format;
+
     use super::*;
-    use crate::config::node::Format;
 
     #[test]
     fn objects_stand_where_their_names_do() {

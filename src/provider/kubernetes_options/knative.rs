@@ -1,23 +1,22 @@
 //! Options of `providers.knative`.
 
+use pontoon_config::value::{Duration, FileOrContent};
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::config::value::{Duration, FileOrContent};
-
 with_api_and_watch_options! {
     /// `providers.knative`. Needs `experimental.knative`.
     #[derive(Default)]
-    pub(crate) struct Knative {
+    pub struct Knative {
         /// Entry points of public services. Default: the default ones.
-        pub(crate) public_entrypoints: Vec<String>,
+        pub public_entrypoints: Vec<String>,
         /// Our service for public traffic.
-        pub(crate) public_service: Option<KnativeService>,
+        pub public_service: Option<KnativeService>,
         /// Entry points of private services. Default: the default ones.
-        pub(crate) private_entrypoints: Vec<String>,
+        pub private_entrypoints: Vec<String>,
         /// Our service for private traffic.
-        pub(crate) private_service: Option<KnativeService>,
+        pub private_service: Option<KnativeService>,
     }
 }
 
@@ -25,9 +24,9 @@ with_api_and_watch_options! {
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct KnativeService {
+pub struct KnativeService {
     /// Name.
-    pub(crate) name: String,
+    pub name: String,
     /// Namespace.
-    pub(crate) namespace: String,
+    pub namespace: String,
 }

@@ -4,7 +4,7 @@
 //! Macros declare the fields that the providers share: `#[serde(flatten)]` would hide them from the decoder, which needs the
 //! list of fields to match keys in any case and to report unknown ones.
 
-use crate::config::value::{Duration, FileOrContent};
+use pontoon_config::value::{Duration, FileOrContent};
 
 /// Declares a provider's options: first those that say how to reach the API, then the given ones, among which must be
 /// `throttle_duration`.
@@ -16,17 +16,17 @@ macro_rules! with_api_options {
         #[serde(rename_all = "camelCase", default)]
         $visibility struct $name {
             /// Address of the Kubernetes API. Default: that of the cluster we run in.
-            pub(crate) endpoint: String,
+            pub endpoint: String,
             /// Token to show: a path or the token. Default: that of our service account.
-            pub(crate) token: FileOrContent,
+            pub token: FileOrContent,
             /// Authority that signs the API's certificate. Default: that of our service account.
-            pub(crate) cert_auth_file_path: String,
+            pub cert_auth_file_path: String,
             $($fields)*
         }
 
         impl $name {
             /// The options that every Kubernetes provider has.
-            pub(crate) fn common(&self) -> super::CommonOptions {
+            pub fn common(&self) -> super::CommonOptions {
                 super::CommonOptions {
                     endpoint: self.endpoint.clone(),
                     token: self.token.clone(),
@@ -45,27 +45,27 @@ macro_rules! with_api_and_watch_options {
             $(#[$($attribute)*])*
             $visibility struct $name {
                 /// Namespaces to look at. Default: all.
-                pub(crate) namespaces: Vec<String>,
+                pub namespaces: Vec<String>,
                 /// Which objects are used. Default: all.
-                pub(crate) label_selector: String,
+                pub label_selector: String,
                 /// Time between two updates. Default: 0.
-                pub(crate) throttle_duration: Duration,
+                pub throttle_duration: Duration,
                 $($fields)*
             }
         }
     };
 }
 
-pub(crate) mod crd;
-pub(crate) mod gateway;
-pub(crate) mod ingress;
-pub(crate) mod ingress_nginx;
-pub(crate) mod knative;
+pub mod crd;
+pub mod gateway;
+pub mod ingress;
+pub mod ingress_nginx;
+pub mod knative;
 
 /// The options that every Kubernetes provider has.
-pub(crate) struct CommonOptions {
-    pub(crate) endpoint: String,
-    pub(crate) token: FileOrContent,
-    pub(crate) cert_auth_file_path: String,
-    pub(crate) throttle_duration: Duration,
+pub struct CommonOptions {
+    pub endpoint: String,
+    pub token: FileOrContent,
+    pub cert_auth_file_path: String,
+    pub throttle_duration: Duration,
 }

@@ -6,8 +6,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
 use super::{Consul, Error, Pairs, Store, Turns, Watch, root};
-use crate::provider::agent::{Agent, Error as AgentError};
-use crate::provider::consul::Access;
+use crate::agent::{Agent, Error as AgentError};
+use crate::consul::Access;
 
 /// The store, or one of its namespaces.
 pub(super) struct ConsulStore {

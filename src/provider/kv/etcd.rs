@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http::HeaderValue;
+use pontoon_config::value::Secret;
+use pontoon_upstream::{Server, Transport};
 use prost::Message;
 use tokio::time::timeout;
 
 use super::grpc::{Caller, Error as GrpcError, Stream};
 use super::{BYTES_MAX, Error, Etcd, Pairs, Store, Turns, Watch, bytes, root};
-use crate::config::value::Secret;
-use crate::upstream::{Server, Transport};
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -147,7 +147,7 @@ impl EtcdStore {
         let scheme = if options.tls.is_some() { "https" } else { "h2c" };
         let server = |endpoint: &String| {
             let host = endpoint.split_once("://").map_or(&**endpoint, |(_, host)| host);
-            if crate::upstream::host_and_port(host).is_none() {
+            if pontoon_upstream::host_and_port(host).is_none() {
                 return Err(format!("`{endpoint}` is not `host:port`"));
             }
             let server = Server::new(&format!("{scheme}://{host}"), false, true, transport.clone());

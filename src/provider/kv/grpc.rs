@@ -6,18 +6,18 @@ use bytes::{Bytes, BytesMut};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, Version};
 use http_body_util::BodyExt as _;
+use pontoon_http::{Body, grpc};
+use pontoon_upstream::{FetchError, Server, Trailers};
 use prost::Message;
 
 use super::BYTES_MAX;
-use crate::http::{Body, grpc};
-use crate::upstream::{FetchError, Server, Trailers};
 
 /// Longest wait for an answer, and for the beginning of a stream.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a call did not give what was asked for.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::provider) enum Error {
+pub(crate) enum Error {
     #[error(transparent)]
     Fetch(#[from] FetchError),
     #[error("{call}: answered {status}")]

@@ -18,13 +18,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
+use pontoon_upstream::redis::Error as RedisError;
 use tokio_util::sync::CancellationToken;
 
 use super::follow::{Feed, Pace, Source, follow};
 use super::{Provider, ProviderError, Updates, agent, each_namespace};
-use crate::upstream::redis::Error as RedisError;
 
-pub(crate) use options::{Consul, Etcd, Redis, Sentinel, ZooKeeper};
+pub use options::{Consul, Etcd, Redis, Sentinel, ZooKeeper};
 
 use tree::Tree;
 
@@ -66,14 +66,14 @@ trait Watch: Send {
 }
 
 /// The provider of one store.
-pub(crate) struct KvProvider {
+pub struct KvProvider {
     name: &'static str,
     store: Box<dyn Store>,
 }
 
 impl KvProvider {
     /// One for each namespace; without any, one. Errors name the option.
-    pub(crate) fn of_consul(options: &Consul) -> Vec<Result<Self, ProviderError>> {
+    pub fn of_consul(options: &Consul) -> Vec<Result<Self, ProviderError>> {
         let build = |name: &'static str, namespace: &str| {
             Self::build(name, consul::ConsulStore::new(options, namespace))
         };
@@ -81,17 +81,17 @@ impl KvProvider {
     }
 
     /// The error names the option.
-    pub(crate) fn of_etcd(options: &Etcd) -> Result<Self, ProviderError> {
+    pub fn of_etcd(options: &Etcd) -> Result<Self, ProviderError> {
         Self::build("etcd", etcd::EtcdStore::new(options))
     }
 
     /// The error names the option.
-    pub(crate) fn of_redis(options: &Redis) -> Result<Self, ProviderError> {
+    pub fn of_redis(options: &Redis) -> Result<Self, ProviderError> {
         Self::build("redis", redis::RedisStore::new(options))
     }
 
     /// The error names the option.
-    pub(crate) fn of_zookeeper(options: &ZooKeeper) -> Result<Self, ProviderError> {
+    pub fn of_zookeeper(options: &ZooKeeper) -> Result<Self, ProviderError> {
         Self::build("zookeeper", zookeeper::ZooKeeperStore::new(options))
     }
 

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::select_ok;
+use pontoon_config::value::ClientTls;
+use pontoon_upstream::redis::{Line, RedisOptions, Reply};
+use pontoon_upstream::{Certificate, Options, host_and_port};
 use tokio::time::{Instant, timeout_at};
 use tracing::info;
 
 use super::{BYTES_MAX, Error, Pairs, Redis, RedisError, Sentinel, Store, Watch, bytes, root};
-use crate::config::value::ClientTls;
-use crate::upstream::redis::{Line, RedisOptions, Reply};
-use crate::upstream::{Certificate, Options, host_and_port};
 
 /// Longest wait for a connection, and for an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);

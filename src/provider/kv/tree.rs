@@ -5,15 +5,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pontoon_config::entry_key::entry_key;
+use pontoon_config::node::Dotted;
+use pontoon_dynamic::Configuration;
 use tracing::error;
 
 use super::Pairs;
-use crate::config::entry_key::entry_key;
-use crate::config::node::Dotted;
-use crate::dynamic::Configuration;
-use crate::provider::Entries;
-use crate::provider::file::inline;
-use crate::provider::labels::described;
+use crate::Entries;
+use crate::file::inline;
+use crate::labels::described;
 
 /// Objects that are read before other tasks of the runtime have their turn.
 const AT_ONCE: usize = 50;

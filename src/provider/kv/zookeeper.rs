@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use pontoon_config::value::Secret;
+use pontoon_upstream::{Options, ServerStream, StreamServer, StreamTransport};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::jute::{self, Answer, Kind};
 use super::{BYTES_MAX, Error, Pairs, Store, Turns, Watch, ZooKeeper, bytes, root};
-use crate::config::value::Secret;
-use crate::upstream::{Options, ServerStream, StreamServer, StreamTransport};
 
 /// Longest wait for a connection, and for an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);

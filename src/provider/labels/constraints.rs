@@ -16,7 +16,7 @@ const BYTES_MAX: usize = 64 << 10;
 
 /// What an expression asks about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum About {
+pub enum About {
     /// Docker, Swarm, ECS.
     Labels,
     /// Consul Catalog, Nomad.
@@ -25,7 +25,7 @@ pub(crate) enum About {
 
 /// A constraint; the empty one is met by all.
 #[derive(Debug, Default)]
-pub(crate) struct Constraint(Option<Expression>);
+pub struct Constraint(Option<Expression>);
 
 #[derive(Debug)]
 enum Expression {
@@ -40,7 +40,7 @@ enum Expression {
 
 impl Constraint {
     /// Reads an expression. The error is a sentence that says where and what.
-    pub(crate) fn parse(text: &str, about: About) -> Result<Self, String> {
+    pub fn parse(text: &str, about: About) -> Result<Self, String> {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }

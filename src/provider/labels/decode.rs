@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::decode::Error;
-use crate::config::node::{Dotted, segments};
-use crate::dynamic::Configuration;
+use pontoon_config::decode::Error;
+use pontoon_config::node::{Dotted, segments};
+use pontoon_dynamic::Configuration;
 
 const ROOT: &str = "traefik.";
 
@@ -30,7 +30,7 @@ pub(super) struct Decoded {
 }
 
 /// True for a label that is about routing or about us in another way.
-pub(crate) fn is_ours(label: &str) -> bool {
+pub fn is_ours(label: &str) -> bool {
     label.get(..ROOT.len()).is_some_and(|start| start.eq_ignore_ascii_case(ROOT))
 }
 
@@ -56,7 +56,7 @@ pub(super) fn decode(labels: &BTreeMap<String, String>) -> Decoded {
 }
 
 /// What is wrong with a label or a key, without its value, which may be a secret.
-pub(crate) fn described(what: &str, error: &Error) -> String {
+pub fn described(what: &str, error: &Error) -> String {
     let hint = error.hint.as_ref().map(|hint| format!("; did you mean `{hint}`?"));
     let line = error.excerpt.as_deref().unwrap_or(&error.path);
     format!("{what} `{line}`: {}{}", error.message, hint.unwrap_or_default())

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_dynamic::{Configuration, Http, Tcp, Udp};
+
 use super::decode::{Decoded, ServerLabels};
 use super::{DefaultRule, Instance, Place};
-use crate::dynamic::{Configuration, Http, Tcp, Udp};
 
 /// Adds to what the labels of an instance say what they leave open. With that, what is wrong with routers, which are left
 /// out. An error: the instance has no address.

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::value::boolean;
+use pontoon_config::value::boolean;
 
 /// What a container or service says of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Extras {
+pub struct Extras {
     /// `traefik.enable`; `None`: as `exposedByDefault` says.
     pub(crate) enable: Option<bool>,
     /// `traefik.docker.network` or `traefik.swarm.network`.
-    pub(crate) network: Option<String>,
+    pub network: Option<String>,
     /// `traefik.docker.allownonrunning`
     pub(crate) allow_non_running: bool,
     /// `traefik.swarm.lbswarm`: the swarm's own load balancing is used.
@@ -57,7 +57,7 @@ fn text(labels: &BTreeMap<String, String>, name: &str) -> Option<String> {
 }
 
 /// The value of a label that says yes or no.
-pub(crate) fn flag(labels: &BTreeMap<String, String>, name: &str) -> Result<Option<bool>, String> {
+pub fn flag(labels: &BTreeMap<String, String>, name: &str) -> Result<Option<bool>, String> {
     let Some(value) = text(labels, name) else { return Ok(None) };
     let said = boolean(&value).map(Some);
     said.ok_or_else(|| {

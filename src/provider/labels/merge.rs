@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use pontoon_cluster::Value;
+use pontoon_config::entry_key::entry_key;
+use pontoon_dynamic::Configuration;
+use pontoon_state::Value;
 use serde_json::Value as Json;
 use tracing::error;
 
-use crate::config::entry_key::entry_key;
-use crate::dynamic::Configuration;
-use crate::provider::Entries;
+use crate::Entries;
 
 /// The objects of all instances.
 #[derive(Default)]

@@ -8,45 +8,44 @@ pub(crate) mod alike;
 pub(crate) mod constraints;
 mod decode;
 mod defaults;
-pub(crate) mod extras;
+pub mod extras;
 pub(crate) mod merge;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
+use pontoon_dynamic::Configuration;
 use tracing::{debug, error};
 
-use crate::dynamic::Configuration;
+pub use pontoon_config::quote::normalized;
 
-pub(crate) use crate::config::quote::normalized;
+use pontoon_template::Template;
 
-use crate::template::Template;
-
-pub(crate) use decode::{described, is_ours};
+pub use decode::{described, is_ours};
 
 /// Where the server of an instance is, given the port that a label names: `HOST:PORT`.
-pub(crate) type Place<'a> = dyn Fn(Option<&str>) -> Result<String, String> + 'a;
+pub type Place<'a> = dyn Fn(Option<&str>) -> Result<String, String> + 'a;
 
 /// One container, task or registered service.
-pub(crate) struct Instance<'a> {
+pub struct Instance<'a> {
     /// Name of its service and its router where labels give none.
-    pub(crate) service: &'a str,
+    pub service: &'a str,
     /// `.Name` in the default rule.
-    pub(crate) called: &'a str,
+    pub called: &'a str,
     /// `.ContainerName` in the default rule.
-    pub(crate) name: &'a str,
-    pub(crate) labels: &'a BTreeMap<String, String>,
+    pub name: &'a str,
+    pub labels: &'a BTreeMap<String, String>,
     /// `None`: it is no server now, and its services are there without it.
-    pub(crate) place: Option<&'a Place<'a>>,
+    pub place: Option<&'a Place<'a>>,
 }
 
 /// The rule of routers that have none: a template with `.Name`, `.ContainerName` and `.Labels`.
 #[derive(Debug)]
-pub(crate) struct DefaultRule(Template);
+pub struct DefaultRule(Template);
 
 impl DefaultRule {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         Template::parse(text).map(Self)
     }
 
@@ -57,7 +56,7 @@ impl DefaultRule {
 }
 
 /// What an instance says, and what is wrong with it: each text names a label or an object.
-pub(crate) fn read(instance: &Instance<'_>, rule: &DefaultRule) -> (Configuration, Vec<String>) {
+pub fn read(instance: &Instance<'_>, rule: &DefaultRule) -> (Configuration, Vec<String>) {
     let decoded = decode::decode(instance.labels);
     if !decoded.problems.is_empty() && !decoded.is_contained {
         return (Configuration::default(), decoded.problems);
@@ -67,7 +66,7 @@ pub(crate) fn read(instance: &Instance<'_>, rule: &DefaultRule) -> (Configuratio
 }
 
 /// Logs what is wrong with an instance. One without labels of ours may not be meant to be served at all.
-pub(crate) fn tell(what: &str, name: &str, labels: &BTreeMap<String, String>, problems: &[String]) {
+pub fn tell(what: &str, name: &str, labels: &BTreeMap<String, String>, problems: &[String]) {
     let meant = labels.keys().any(|label| is_ours(label));
     for problem in problems {
         if meant {

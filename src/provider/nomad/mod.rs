@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use futures_util::future::try_join_all;
+use pontoon_config::value::Secret;
 use serde::Deserialize;
 
 use super::agent::{Agent, Error, Place, url};
@@ -17,10 +18,9 @@ use super::labels::constraints::About;
 use super::labels::extras::flag;
 use super::listing::{Again, Listing};
 use super::{ProviderError, each_namespace};
-use crate::config::value::Secret;
 use options::Endpoint;
 
-pub(crate) use options::Nomad;
+pub use options::Nomad;
 
 const TLS: TlsNames = TlsNames {
     ca: "NOMAD_CACERT",
@@ -35,7 +35,7 @@ const JOBS: &str = "/v1/jobs";
 const AT_ONCE: usize = 8;
 
 /// The provider of one namespace.
-pub(crate) struct NomadProvider {
+pub struct NomadProvider {
     name: &'static str,
     agent: Agent,
     rules: Rules,
@@ -118,7 +118,7 @@ struct Planned {
 
 impl NomadProvider {
     /// One for each namespace; without any, one. Errors name the option.
-    pub(crate) fn all(options: &Nomad) -> Vec<Result<Self, ProviderError>> {
+    pub fn all(options: &Nomad) -> Vec<Result<Self, ProviderError>> {
         let build = |name: &'static str, namespace: &str| Self::new(options, name, namespace);
         each_namespace("nomad", &options.namespaces, build)
     }
@@ -327,7 +327,7 @@ mod tests {
     #[test]
     fn options_that_do_not_fit_together_are_refused() {
         let throttled = Nomad {
-            throttle_duration: crate::config::value::Duration::from_secs(1),
+            throttle_duration: pontoon_config::value::Duration::from_secs(1),
             ..Nomad::default()
         };
         let everywhere = Nomad { namespaces: vec!["*".to_owned()], ..Nomad::default() };

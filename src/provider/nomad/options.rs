@@ -2,27 +2,26 @@
 //!
 //! Traefik v3: providers. Same keys, same defaults.
 
+use pontoon_config::value::{ClientTls, Duration, Secret};
 use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::config::value::{ClientTls, Duration, Secret};
 
 /// `providers.nomad`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Nomad {
+pub struct Nomad {
     /// Template of the rule of routers that have none.
     #[default("Host(`{{ normalize .Name }}`)".to_owned())]
     pub(crate) default_rule: String,
     /// Expression over tags that services must meet. Default: none.
-    pub(crate) constraints: String,
+    pub constraints: String,
     /// Where Nomad answers.
-    pub(crate) endpoint: Option<Endpoint>,
+    pub endpoint: Option<Endpoint>,
     /// What tags begin with. Default: traefik.
     #[default("traefik".to_owned())]
-    pub(crate) prefix: String,
+    pub prefix: String,
     /// Reads from any server. Default: false.
     pub(crate) stale: bool,
     /// Services are used unless a tag says no. Default: true.
@@ -32,13 +31,13 @@ pub(crate) struct Nomad {
     #[default(Duration::from_secs(15))]
     pub(crate) refresh_interval: Duration,
     /// Keeps services without a server. Default: false.
-    pub(crate) allow_empty_services: bool,
+    pub allow_empty_services: bool,
     /// Follows changes. Default: false.
-    pub(crate) watch: bool,
+    pub watch: bool,
     /// Time between two updates, with `watch`. Default: 0.
-    pub(crate) throttle_duration: Duration,
+    pub throttle_duration: Duration,
     /// Each becomes a provider of its own, `nomad-NAME`. Default: none.
-    pub(crate) namespaces: Vec<String>,
+    pub namespaces: Vec<String>,
 }
 
 /// `providers.nomad.endpoint`.
@@ -47,15 +46,15 @@ pub(crate) struct Nomad {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "NomadEndpoint")]
 #[expect(clippy::struct_field_names, reason = "Traefik's names")]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     /// URL, or `unix:///PATH`. Default: that of the environment variable `NOMAD_ADDR`, or `http://127.0.0.1:4646`.
-    pub(crate) address: String,
+    pub address: String,
     /// Region. Default: that of `NOMAD_REGION`, or the agent's.
     pub(crate) region: String,
     /// Token to show. Default: that of `NOMAD_TOKEN`, or none.
-    pub(crate) token: Secret,
+    pub token: Secret,
     /// TLS towards Nomad. Default: that of `NOMAD_CACERT`, `NOMAD_CLIENT_CERT`, `NOMAD_CLIENT_KEY` and their like.
-    pub(crate) tls: Option<ClientTls>,
+    pub tls: Option<ClientTls>,
     /// How long a blocking query may wait. Default: 0, which means a minute.
     pub(crate) endpoint_wait_time: Duration,
 }

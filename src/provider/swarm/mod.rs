@@ -21,7 +21,7 @@ use super::follow::{Feed, Source, follow};
 use super::labels::extras::Extras;
 use super::{Provider, ProviderError, Updates};
 
-pub(crate) use options::Swarm;
+pub use options::Swarm;
 
 use tasks::{Network, Node, Service, Task, View};
 
@@ -37,7 +37,7 @@ const EVENTS: [&str; 8] =
     ["create", "die", "health_status", "kill", "remove", "start", "stop", "update"];
 
 /// The provider of one swarm. Its engine must be a manager.
-pub(crate) struct SwarmProvider {
+pub struct SwarmProvider {
     client: Client,
     rules: Rules,
     watch: bool,
@@ -46,7 +46,7 @@ pub(crate) struct SwarmProvider {
 
 impl SwarmProvider {
     /// Does not connect yet. The error names the option.
-    pub(crate) fn new(options: &Swarm) -> Result<Self, ProviderError> {
+    pub fn new(options: &Swarm) -> Result<Self, ProviderError> {
         let named = |error: String| ProviderError::Source(format!("providers.swarm: {error}"));
         let (username, password) = (options.username.as_str(), &options.password);
         let limit = options.http_client_timeout.positive();

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::provider::docker::client::null_is_default;
-use crate::provider::docker::container::{Container, Mode, Port, seconds};
-use crate::provider::labels;
-use crate::provider::labels::extras::Extras;
+use crate::docker::client::null_is_default;
+use crate::docker::container::{Container, Mode, Port, seconds};
+use crate::labels;
+use crate::labels::extras::Extras;
 
 /// All that was asked for at one time.
 pub(super) struct View {

@@ -10,7 +10,7 @@ use super::share::{Rules, Share};
 use super::table::{Entry, Lease, Moment, Table};
 
 /// What one limiter has under way.
-pub(crate) struct Flights {
+pub struct Flights {
     limits: Arc<Limits>,
     /// Requests of one source at once, over all peers.
     amount: u32,
@@ -18,7 +18,7 @@ pub(crate) struct Flights {
 }
 
 /// A request under way, until it is dropped.
-pub(crate) struct Turn {
+pub struct Turn {
     flights: Arc<Flights>,
     source: u64,
 }
@@ -40,7 +40,7 @@ impl Flights {
     }
 
     /// `None` where the source has all its requests under way.
-    pub(crate) fn turn(self: &Arc<Self>, source: &[u8], now: Instant) -> Option<Turn> {
+    pub fn turn(self: &Arc<Self>, source: &[u8], now: Instant) -> Option<Turn> {
         let source = self.limits.source(source);
         let (now, rules) = (self.limits.seconds(now), self.limits.rules());
         let mut shard = self.table.shard(source)?;

@@ -5,57 +5,57 @@ const CLAIMS_MAX: usize = 8192;
 
 /// Which source of which limiter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct LeaseOf {
-    pub(crate) limiter: u64,
-    pub(crate) source: u64,
+pub struct LeaseOf {
+    pub limiter: u64,
+    pub source: u64,
 }
 
 /// What a peer tells of a busy source.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Claim {
-    pub(crate) of: LeaseOf,
+pub struct Claim {
+    pub of: LeaseOf,
     /// The share that it has now.
-    pub(crate) part: f32,
+    pub part: f32,
     /// Requests a second, or at once.
-    pub(crate) demand: f32,
+    pub demand: f32,
     /// Tokens that it gives back, as a part of the burst.
-    pub(crate) returned: f32,
+    pub returned: f32,
     /// The share is a lease of the last answer.
-    pub(crate) fresh: bool,
+    pub fresh: bool,
 }
 
 /// What a peer tells the leader.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Question {
+pub struct Question {
     /// Differs between peers that do not understand each other's shares.
-    pub(crate) fingerprint: u64,
+    pub fingerprint: u64,
     /// Differs between starts of a peer.
-    pub(crate) boot: u64,
+    pub boot: u64,
     /// Rises with each question.
-    pub(crate) sequence: u64,
+    pub sequence: u64,
     /// Term and mark of the answer that it followed last.
-    pub(crate) term: u64,
-    pub(crate) mark: u64,
+    pub term: u64,
+    pub mark: u64,
     /// How many peers it knows.
-    pub(crate) members: u32,
-    pub(crate) claims: Vec<Claim>,
+    pub members: u32,
+    pub claims: Vec<Claim>,
 }
 
 /// A share of one source.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Grant {
-    pub(crate) of: LeaseOf,
-    pub(crate) part: f32,
+pub struct Grant {
+    pub of: LeaseOf,
+    pub part: f32,
     /// Tokens that others gave back, as a part of the burst.
-    pub(crate) gift: f32,
+    pub gift: f32,
 }
 
 /// What the leader answers.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct Grants {
+pub struct Grants {
     /// When, by the leader's clock. It is only ever shown to the same leader again.
-    pub(crate) mark: u64,
-    pub(crate) grants: Vec<Grant>,
+    pub mark: u64,
+    pub grants: Vec<Grant>,
 }
 
 /// Keeps as many claims as a question may have.
@@ -98,7 +98,7 @@ impl LeaseOf {
 }
 
 impl Question {
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(44 + self.claims.len() * 29);
         for number in [self.fingerprint, self.boot, self.sequence, self.term, self.mark] {
             bytes.extend(number.to_le_bytes());
@@ -114,7 +114,7 @@ impl Question {
         bytes
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
         let mut question = Self {
             fingerprint: reader.long()?,
@@ -142,7 +142,7 @@ impl Question {
 }
 
 impl Grants {
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(8 + self.grants.len() * 24);
         bytes.extend(self.mark.to_le_bytes());
         for grant in &self.grants {
@@ -153,7 +153,7 @@ impl Grants {
         bytes
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
         let mut grants = Self { mark: reader.long()?, grants: Vec::new() };
         while !reader.0.is_empty() {

@@ -6,7 +6,7 @@
 //! shares never add up to more than the whole, whatever is lost on the way (`control::shares` is the leader's side).
 
 mod flights;
-pub(crate) mod message;
+pub mod message;
 mod rates;
 mod share;
 mod table;
@@ -21,34 +21,33 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub(crate) use self::flights::Flights;
+pub use self::flights::Flights;
 
 #[cfg(test)]
 use self::flights::Turn;
 use self::message::{Claim, Grants, LeaseOf, Question};
 
-pub(crate) use self::rates::{Rate, Rates};
+pub use self::rates::{Rate, Rates};
 
 use self::share::{Rules, Share};
 
-pub(crate) use self::tally::Tally;
+pub use self::tally::Tally;
 
-use crate::base::cores::is_sweep_due;
+use pontoon_base::cores::is_sweep_due;
 
 /// The share of a peer that has no requests of a busy source, as a part of the even share: enough for its first ones.
-pub(crate) const SPARE: f64 = 1.0 / 16.0;
+pub const SPARE: f64 = 1.0 / 16.0;
 
 /// What a peer admits that reaches no majority.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema,
 )]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum OnNoQuorum {
+pub enum OnNoQuorum {
     /// The peer's even share passes.
     #[default]
     Share,
@@ -60,23 +59,23 @@ pub(crate) enum OnNoQuorum {
 
 /// How long what peers say to each other counts. All peers must have the same.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Timing {
+pub struct Timing {
     /// Between two questions to the leader.
-    pub(crate) interval: Duration,
+    pub interval: Duration,
     /// Longest wait for its answer; a later one does not count.
-    pub(crate) answer: Duration,
+    pub answer: Duration,
     /// For which a lease on more than the even share counts, from its question on.
-    pub(crate) more: Duration,
+    pub more: Duration,
     /// For which a lease on less than that counts.
-    pub(crate) less: Duration,
+    pub less: Duration,
     /// For how long a leader may go on after the last word of a quorum.
-    pub(crate) confirmed: Duration,
+    pub confirmed: Duration,
     /// A peer that has no answer for so long is without quorum.
-    pub(crate) patience: Duration,
+    pub patience: Duration,
 }
 
 impl Timing {
-    pub(crate) fn new(interval: Duration, election: Duration) -> Self {
+    pub fn new(interval: Duration, election: Duration) -> Self {
         let answer = (4 * interval).max(Duration::from_millis(200));
         let more = answer * 5 / 2;
         let less = 3 * more;
@@ -86,12 +85,12 @@ impl Timing {
 }
 
 /// Which limiter: its name, who uses it, and its options. Peers must agree on all of them.
-pub(crate) struct Identity<'a> {
-    pub(crate) kind: &'static str,
-    pub(crate) name: &'a str,
-    pub(crate) user: &'a str,
+pub struct Identity<'a> {
+    pub kind: &'static str,
+    pub name: &'a str,
+    pub user: &'a str,
     /// As JSON.
-    pub(crate) options: &'a [u8],
+    pub options: &'a [u8],
 }
 
 /// The last answer that was followed.
@@ -118,7 +117,7 @@ struct Shared {
 }
 
 /// All limits of this peer. Limiters of the same identity share what they count.
-pub(crate) struct Limits {
+pub struct Limits {
     started: Instant,
     /// Keys of a hash that nobody guesses; all peers of a cluster have them alike.
     keys: [u64; 2],
@@ -161,14 +160,14 @@ impl<K: Ord + Clone, T> Registry<K, T> {
 
 impl Limits {
     /// Limits of a peer that is alone: only counted, never shared.
-    pub(crate) fn alone() -> Arc<Self> {
+    pub fn alone() -> Arc<Self> {
         let keys = [0_u8, 1].map(|number| RandomState::new().hash_one(number));
         Arc::new(Self::new(keys, None, Instant::now()))
     }
 
     /// Limits that `members` peers share, of a program that starts now. `key` is the same for all of them, `boot` is of this
     /// start alone.
-    pub(crate) fn shared(
+    pub fn shared(
         timing: Timing,
         key: &[u8; 32],
         boot: u64,
@@ -203,37 +202,37 @@ impl Limits {
     }
 
     /// Token buckets of this peer, whatever the others admit.
-    pub(crate) fn own_rates(rate: Rate) -> Arc<Rates> {
+    pub fn own_rates(rate: Rate) -> Arc<Rates> {
         Arc::new(Rates::new(Self::alone(), rate))
     }
 
     /// Limits on the requests that this peer has under way, whatever the others have.
-    pub(crate) fn own_flights(amount: u32) -> Arc<Flights> {
+    pub fn own_flights(amount: u32) -> Arc<Flights> {
         Arc::new(Flights::new(Self::alone(), amount))
     }
 
     /// Token buckets, which all peers share where there are others.
-    pub(crate) fn rates(self: &Arc<Self>, who: &Identity<'_>, rate: Rate) -> Arc<Rates> {
+    pub fn rates(self: &Arc<Self>, who: &Identity<'_>, rate: Rate) -> Arc<Rates> {
         self.rates.get(self.identity(who), || Rates::new(self.clone(), rate))
     }
 
     /// Limits on requests under way, which all peers share where there are others.
-    pub(crate) fn flights(self: &Arc<Self>, who: &Identity<'_>, amount: u32) -> Arc<Flights> {
+    pub fn flights(self: &Arc<Self>, who: &Identity<'_>, amount: u32) -> Arc<Flights> {
         self.flights.get(self.identity(who), || Flights::new(self.clone(), amount))
     }
 
     /// Counts what a middleware admits and denies, over all who use it.
-    pub(crate) fn tally(&self, middleware: &str) -> Arc<Tally> {
+    pub fn tally(&self, middleware: &str) -> Arc<Tally> {
         self.tallies.get(middleware.to_owned(), Tally::default)
     }
 
     /// What has been counted, by middleware.
-    pub(crate) fn tallies(&self) -> Vec<(String, Arc<Tally>)> {
+    pub fn tallies(&self) -> Vec<(String, Arc<Tally>)> {
         self.tallies.all()
     }
 
     /// Whether a quorum has answered lately, or there is nobody to ask.
-    pub(crate) fn has_quorum(&self, now: Instant) -> bool {
+    pub fn has_quorum(&self, now: Instant) -> bool {
         let Some(shared) = &self.shared else { return true };
         let heard = f64::from_bits(shared.heard.load(Ordering::Relaxed));
         shared.members.load(Ordering::Relaxed) == 1
@@ -249,7 +248,7 @@ impl Limits {
     }
 
     /// Peers that differ in it cannot understand each other's shares.
-    pub(crate) fn fingerprint(&self) -> u64 {
+    pub fn fingerprint(&self) -> u64 {
         let Some(Shared { timing, .. }) = &self.shared else { return 0 };
         let interval = timing.interval.as_nanos().to_le_bytes();
         let confirmed = timing.confirmed.as_nanos().to_le_bytes();
@@ -308,7 +307,7 @@ impl Limits {
     }
 
     /// Waits until a source has become busy.
-    pub(crate) async fn wanted(&self) {
+    pub async fn wanted(&self) {
         match &self.shared {
             Some(shared) => shared.wanted.notified().await,
             None => std::future::pending().await,
@@ -316,26 +315,26 @@ impl Limits {
     }
 
     /// True where a limiter counts for all peers: there is something to ask.
-    pub(crate) fn in_use(&self) -> bool {
+    pub fn in_use(&self) -> bool {
         self.rates.is_used() || self.flights.is_used()
     }
 
     /// The cluster has so many peers now.
-    pub(crate) fn set_members(&self, members: u32) {
+    pub fn set_members(&self, members: u32) {
         if let Some(shared) = &self.shared {
             shared.members.store(members.max(1), Ordering::Relaxed);
         }
     }
 
     /// True while there are others, and none of them has been heard yet.
-    pub(crate) fn is_new(&self) -> bool {
+    pub fn is_new(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| {
             shared.members.load(Ordering::Relaxed) > 1 && shared.heard.load(Ordering::Relaxed) == 0
         })
     }
 
     /// What this peer tells the leader now; `None` if it is alone.
-    pub(crate) fn question(&self, now: Instant) -> Option<Question> {
+    pub fn question(&self, now: Instant) -> Option<Question> {
         let shared = self.shared.as_ref()?;
         if shared.members.load(Ordering::Relaxed) == 1 {
             return None;
@@ -372,7 +371,7 @@ impl Limits {
     }
 
     /// Follows the answer to a question that was sent at `sent`, unless it came too late or from a leader of the past.
-    pub(crate) fn follow(&self, term: u64, grants: &Grants, sent: Instant, now: Instant) {
+    pub fn follow(&self, term: u64, grants: &Grants, sent: Instant, now: Instant) {
         let Some(shared) = &self.shared else { return };
         let late = now.saturating_duration_since(sent) > shared.timing.answer;
         let mut followed = shared.followed.lock();

@@ -16,13 +16,13 @@ const LOAN_INTERVALS: u32 = 10;
 
 /// How fast tokens come and how many there are, over all peers.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Rate {
+pub struct Rate {
     /// Seconds between two tokens.
-    pub(crate) interval: f64,
+    pub interval: f64,
     /// Tokens of a full bucket.
-    pub(crate) burst: f64,
+    pub burst: f64,
     /// Seconds that a request may wait for its token.
-    pub(crate) wait_max: f64,
+    pub wait_max: f64,
 }
 
 impl Rate {
@@ -33,7 +33,7 @@ impl Rate {
 }
 
 /// The buckets of one limiter.
-pub(crate) struct Rates {
+pub struct Rates {
     limits: Arc<Limits>,
     rate: Rate,
     table: Table<Bucket>,
@@ -46,7 +46,7 @@ impl Rates {
 
     /// Takes a token of the bucket of `source` at `now`. Tells how long to wait for it; as an error where that is too
     /// long, and the token stays.
-    pub(crate) fn take(&self, source: &[u8], now: Instant) -> Result<Duration, Duration> {
+    pub fn take(&self, source: &[u8], now: Instant) -> Result<Duration, Duration> {
         let source = self.limits.source(source);
         let (now, rules) = (self.limits.seconds(now), self.limits.rules());
         let Some(mut shard) = self.table.shard(source) else { return Ok(Duration::ZERO) };
@@ -66,7 +66,7 @@ impl Rates {
 
     /// After how long a refused request of `source` may ask again: it has only just become busy, and what other peers have of
     /// its burst is on its way. `None` where nothing is to be hoped for.
-    pub(crate) fn hope(&self, source: &[u8], now: Instant) -> Option<Duration> {
+    pub fn hope(&self, source: &[u8], now: Instant) -> Option<Duration> {
         let interval = self.limits.lends(now)?;
         let source = self.limits.source(source);
         let mut shard = self.table.shard(source)?;

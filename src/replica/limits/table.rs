@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
+use pontoon_base::hashed;
 
 use super::message::Claim;
 use super::share::{Rules, Share};
-use crate::base::hashed;
 
 const SHARDS: usize = 64;
 
@@ -71,7 +71,7 @@ impl<E: Entry> Table<E> {
     pub(super) fn shard(&self, source: u64) -> Option<MutexGuard<'_, Shard<E>>> {
         // The map uses other bits.
         let index = usize::try_from(source >> 32).ok()? % SHARDS;
-        self.shards.get(index).map(lock)
+        self.shards.get(index).map(Mutex::lock)
     }
 
     /// Has the leader told of a source from now on.

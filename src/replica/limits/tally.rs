@@ -1,9 +1,9 @@
 //! What a limiter has admitted and denied.
 
-use crate::base::cores::PerCore;
+use pontoon_base::cores::PerCore;
 
 /// Counts of one middleware, each core for itself.
-pub(crate) struct Tally(PerCore<[u64; 2]>);
+pub struct Tally(PerCore<[u64; 2]>);
 
 impl Default for Tally {
     fn default() -> Self {
@@ -12,13 +12,13 @@ impl Default for Tally {
 }
 
 impl Tally {
-    pub(crate) fn count(&self, admitted: bool) {
+    pub fn count(&self, admitted: bool) {
         let [yes, no] = &mut *self.0.local();
         *(if admitted { yes } else { no }) += 1;
     }
 
     /// Admitted, denied.
-    pub(crate) fn sums(&self) -> [u64; 2] {
+    pub fn sums(&self) -> [u64; 2] {
         let mut sums = [0; 2];
         self.0.each(|[yes, no]| {
             let [admitted, denied] = &mut sums;

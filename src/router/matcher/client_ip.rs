@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::{Arguments, Matcher, MatcherError, any_of};
-use crate::router::Target;
-use crate::router::rule::Tree;
+use crate::Target;
+use crate::rule::Tree;
 
 #[derive(Debug)]
 pub(crate) struct ClientIp(pub(super) IpNet);
@@ -18,7 +18,7 @@ pub(super) fn build(arguments: Arguments<'_>) -> Result<Tree, MatcherError> {
 }
 
 /// A network, or an address as a network of its own.
-pub(in crate::router) fn network(text: &str) -> Result<IpNet, MatcherError> {
+pub(crate) fn network(text: &str) -> Result<IpNet, MatcherError> {
     let network = text
         .parse::<IpNet>()
         .ok()
@@ -39,9 +39,9 @@ impl ClientIp {
 
 #[cfg(test)]
 mod tests {
-    use crate::router::Syntax;
-    use crate::router::matcher::testing::{error, matches, matches_v2};
-    use crate::router::target::testing::{Head, get};
+    use crate::Syntax;
+    use crate::matcher::testing::{error, matches, matches_v2};
+    use crate::testing::{Head, get};
 
     #[test]
     fn compares_addresses_and_networks() {

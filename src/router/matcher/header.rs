@@ -4,8 +4,8 @@ use ::http::HeaderName;
 use ::http::header::{HOST, TRAILER, TRANSFER_ENCODING};
 
 use super::{Arguments, Matcher, MatcherError};
-use crate::router::Target;
-use crate::router::rule::Tree;
+use crate::Target;
+use crate::rule::Tree;
 
 #[derive(Debug)]
 pub(crate) struct Header {
@@ -47,9 +47,9 @@ pub(super) fn name_or_none(name: Option<&HeaderName>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::router::Syntax;
-    use crate::router::matcher::testing::{error, matches};
-    use crate::router::target::testing::get;
+    use crate::Syntax;
+    use crate::matcher::testing::{error, matches};
+    use crate::testing::get;
 
     #[test]
     fn any_value_of_the_name_counts_and_must_be_equal() {

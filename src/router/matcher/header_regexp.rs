@@ -1,12 +1,12 @@
 //! `HeaderRegexp(name, expression)`: the expression matches somewhere in one of the headers of that name.
 
 use ::http::HeaderName;
+use pontoon_http::pattern::Pattern;
 
 use super::header::{field_name, name_or_none};
 use super::{Arguments, Matcher, MatcherError};
-use crate::http::pattern::Pattern;
-use crate::router::Target;
-use crate::router::rule::Tree;
+use crate::Target;
+use crate::rule::Tree;
 
 #[derive(Debug)]
 pub(crate) struct HeaderRegexp {
@@ -40,8 +40,8 @@ impl HeaderRegexp {
 
 #[cfg(test)]
 mod tests {
-    use crate::router::matcher::testing::matches;
-    use crate::router::target::testing::get;
+    use crate::matcher::testing::matches;
+    use crate::testing::get;
 
     #[test]
     fn any_value_of_the_name_counts() {

@@ -4,9 +4,9 @@
 use std::fmt;
 
 use super::{Arguments, Matcher, MatcherError, one};
-use crate::router::Target;
-use crate::router::rule::Tree;
-use crate::router::target::canonical_host;
+use crate::Target;
+use crate::rule::Tree;
+use crate::target::canonical_host;
 
 /// A host name, in lower case and without trailing dot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -95,9 +95,9 @@ impl fmt::Display for Host {
 
 #[cfg(test)]
 mod tests {
-    use crate::router::matcher::testing::{error, matches};
-    use crate::router::target::testing::get;
-    use crate::router::{Rule, Syntax};
+    use crate::matcher::testing::{error, matches};
+    use crate::testing::get;
+    use crate::{Rule, Syntax};
 
     #[test]
     fn compares_canonical_names() {

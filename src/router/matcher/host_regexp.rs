@@ -1,9 +1,10 @@
 //! `HostRegexp(expression)`: the expression matches somewhere in the request's host, which is in lower case.
 
+use pontoon_http::pattern::Pattern;
+
 use super::{Arguments, Matcher, MatcherError, one};
-use crate::http::pattern::Pattern;
-use crate::router::Target;
-use crate::router::rule::Tree;
+use crate::Target;
+use crate::rule::Tree;
 
 /// Without `cnameFlattening` the flattened host is empty, so what matches the empty text matches every request.
 #[derive(Debug)]
@@ -45,9 +46,9 @@ impl HostRegexp {
 
 #[cfg(test)]
 mod tests {
-    use crate::router::Syntax;
-    use crate::router::matcher::testing::{error, matches};
-    use crate::router::target::testing::get;
+    use crate::Syntax;
+    use crate::matcher::testing::{error, matches};
+    use crate::testing::get;
 
     #[test]
     fn is_not_anchored_and_sees_the_canonical_host() {

@@ -1,8 +1,8 @@
 //! `Method(name)`: the request's method is `name`, which is read in upper case.
 
 use super::{Arguments, Matcher, MatcherError, any_of};
-use crate::router::Target;
-use crate::router::rule::Tree;
+use crate::Target;
+use crate::rule::Tree;
 
 #[derive(Debug)]
 pub(crate) struct Method(pub(super) Box<str>);
@@ -27,8 +27,8 @@ impl Method {
 mod tests {
     use ::http::Method;
 
-    use crate::router::matcher::testing::{matches, matches_v2};
-    use crate::router::target::testing::{Head, get};
+    use crate::matcher::testing::{matches, matches_v2};
+    use crate::testing::{Head, get};
 
     #[test]
     fn the_argument_is_upper_cased_and_the_request_is_not() {

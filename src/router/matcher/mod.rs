@@ -20,9 +20,10 @@ use std::fmt;
 
 pub(super) use host::{Host, is_below, wildcard_parent};
 
+use pontoon_http::pattern::PatternError;
+
 use super::Target;
 use super::rule::{Asks, Syntax, Tree};
-use crate::http::pattern::PatternError;
 
 /// Expands the registry: the matchers, and the definitions of v3.
 macro_rules! matchers {
@@ -78,7 +79,7 @@ matchers! {
 
 /// Why arguments make no matcher.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum MatcherError {
+pub enum MatcherError {
     #[error("unexpected number of parameters; got {got}, expected one of {}", list(.expected))]
     Count { got: usize, expected: &'static [usize] },
     #[error("no args for matcher {0}")]
@@ -231,8 +232,8 @@ pub(super) fn any_of<M: Asks>(
 mod testing {
     //! Rules of one matcher, for tests.
 
-    use crate::router::target::testing::Head;
-    use crate::router::{Rule, Syntax};
+    use crate::testing::Head;
+    use crate::{Rule, Syntax};
 
     pub(super) fn matches(rule: &str, head: &Head) -> bool {
         Rule::parse(rule, Syntax::V3).unwrap().matches(&head.target())

@@ -2,10 +2,11 @@
 //!
 //! Traefik Hub: AI gateway. A body is read only where the choice of a router comes to depend on it.
 
+use pontoon_base::wildcard;
+
 use super::{Arguments, Matcher, MatcherError, any_of};
-use crate::base::wildcard;
-use crate::router::Target;
-use crate::router::rule::Tree;
+use crate::Target;
+use crate::rule::Tree;
 
 #[derive(Debug)]
 pub(crate) struct Model(Box<str>);

@@ -1,8 +1,8 @@
 //! `Path(path)`: the routing path is `path`, to the octet.
 
 use super::{Arguments, Matcher, MatcherError, one};
-use crate::router::Target;
-use crate::router::rule::Tree;
+use crate::Target;
+use crate::rule::Tree;
 
 #[derive(Debug)]
 pub(crate) struct Path(Box<str>);
@@ -40,9 +40,9 @@ impl Path {
 
 #[cfg(test)]
 mod tests {
-    use crate::router::Syntax;
-    use crate::router::matcher::testing::{error, matches};
-    use crate::router::target::testing::get;
+    use crate::Syntax;
+    use crate::matcher::testing::{error, matches};
+    use crate::testing::get;
 
     #[test]
     fn is_exact_on_the_routing_path() {

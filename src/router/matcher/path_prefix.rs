@@ -2,8 +2,8 @@
 
 use super::path::check_slash;
 use super::{Arguments, Matcher, MatcherError, one};
-use crate::router::Target;
-use crate::router::rule::Tree;
+use crate::Target;
+use crate::rule::Tree;
 
 #[derive(Debug)]
 pub(crate) struct PathPrefix(Box<str>);
@@ -34,9 +34,9 @@ impl PathPrefix {
 
 #[cfg(test)]
 mod tests {
-    use crate::router::Syntax;
-    use crate::router::matcher::testing::{error, matches};
-    use crate::router::target::testing::get;
+    use crate::Syntax;
+    use crate::matcher::testing::{error, matches};
+    use crate::testing::get;
 
     #[test]
     fn is_a_prefix_of_the_text() {

@@ -1,9 +1,10 @@
 //! `PathRegexp(expression)`: the expression matches somewhere in the routing path.
 
+use pontoon_http::pattern::Pattern;
+
 use super::{Arguments, Matcher, MatcherError, one};
-use crate::http::pattern::Pattern;
-use crate::router::Target;
-use crate::router::rule::Tree;
+use crate::Target;
+use crate::rule::Tree;
 
 #[derive(Debug)]
 pub(crate) struct PathRegexp(pub(super) Pattern);
@@ -34,9 +35,9 @@ impl PathRegexp {
 
 #[cfg(test)]
 mod tests {
-    use crate::router::Syntax;
-    use crate::router::matcher::testing::{error, matches};
-    use crate::router::target::testing::get;
+    use crate::Syntax;
+    use crate::matcher::testing::{error, matches};
+    use crate::testing::get;
 
     #[test]
     fn is_not_anchored_and_sees_the_routing_path() {

@@ -4,9 +4,9 @@
 use std::borrow::Cow;
 
 use super::{Arguments, Matcher, MatcherError, one};
-use crate::router::Target;
-use crate::router::rule::Tree;
-use crate::router::target::escaped_octet;
+use crate::Target;
+use crate::rule::Tree;
+use crate::target::escaped_octet;
 
 #[derive(Debug)]
 pub(crate) struct Query(pub(super) Box<(Box<str>, Box<str>)>);
@@ -70,9 +70,9 @@ fn decoded(text: &str) -> Option<Cow<'_, [u8]>> {
 
 #[cfg(test)]
 mod tests {
-    use crate::router::Syntax;
-    use crate::router::matcher::testing::{error, matches};
-    use crate::router::target::testing::get;
+    use crate::Syntax;
+    use crate::matcher::testing::{error, matches};
+    use crate::testing::get;
 
     #[test]
     fn any_decoded_value_of_the_name_counts() {

@@ -1,10 +1,11 @@
 //! `QueryRegexp(name, expression)`: the expression matches somewhere in one of the query's parameters of that name.
 //! `QueryRegexp(name)` is `Query(name)`.
 
+use pontoon_http::pattern::Pattern;
+
 use super::{Arguments, Matcher, MatcherError, query};
-use crate::http::pattern::Pattern;
-use crate::router::Target;
-use crate::router::rule::Tree;
+use crate::Target;
+use crate::rule::Tree;
 
 #[derive(Debug)]
 pub(crate) struct QueryRegexp {
@@ -44,8 +45,8 @@ impl QueryRegexp {
 
 #[cfg(test)]
 mod tests {
-    use crate::router::matcher::testing::matches;
-    use crate::router::target::testing::get;
+    use crate::matcher::testing::matches;
+    use crate::testing::get;
 
     #[test]
     fn any_value_of_the_name_counts() {

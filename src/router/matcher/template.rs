@@ -1,26 +1,24 @@
 //! Templates of the v2 syntax: `{name:expression}` and `{name}` among text that stands for itself.
 
+use pontoon_http::pattern::Pattern;
+
 use super::MatcherError;
-use crate::http::pattern::Pattern;
 
 /// Where a template ends, and what `{name}` stands for.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::router) struct Kind {
+pub(crate) struct Kind {
     /// The matcher, for errors.
-    pub(in crate::router) matcher: &'static str,
+    pub matcher: &'static str,
     /// What a variable without an expression matches.
-    pub(in crate::router) default: &'static str,
+    pub default: &'static str,
     /// Before the text: anchors and flags.
-    pub(in crate::router) start: &'static str,
+    pub start: &'static str,
     /// Behind the text.
-    pub(in crate::router) end: &'static str,
+    pub end: &'static str,
 }
 
 /// The expression that `template` stands for; `None` when it has no variables.
-pub(in crate::router) fn compile(
-    template: &str,
-    kind: Kind,
-) -> Result<Option<Pattern>, MatcherError> {
+pub(crate) fn compile(template: &str, kind: Kind) -> Result<Option<Pattern>, MatcherError> {
     let mut source = kind.start.to_owned();
     let mut has_variables = false;
     let mut rest = template;
@@ -66,7 +64,7 @@ fn braces(text: &str) -> Option<(&str, &str)> {
 }
 
 /// The expression that stands for `text` itself.
-pub(in crate::router) fn literal(text: &str, kind: Kind) -> Result<Pattern, MatcherError> {
+pub(crate) fn literal(text: &str, kind: Kind) -> Result<Pattern, MatcherError> {
     let source = format!("{}{}{}", kind.start, regex::escape(text), kind.end);
     Pattern::new(&source).map_err(|source| MatcherError::Pattern { matcher: kind.matcher, source })
 }

@@ -7,7 +7,7 @@ use super::{
     Arguments, Matcher, MatcherError, any_of, header, header_regexp, host, host_regexp, path,
     path_prefix, path_regexp, query_regexp,
 };
-use crate::router::rule::Tree;
+use crate::rule::Tree;
 
 const HOST: Kind = Kind { matcher: "HostRegexp", default: "[^.]+", start: "(?i)^", end: "$" };
 const PATH: Kind = Kind { matcher: "Path", default: "[^/]+", start: "^", end: "$" };
@@ -96,9 +96,9 @@ pub(super) fn queries(arguments: Arguments<'_>) -> Result<Tree, MatcherError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::router::Syntax;
-    use crate::router::matcher::testing::{error, matches_v2};
-    use crate::router::target::testing::get;
+    use crate::Syntax;
+    use crate::matcher::testing::{error, matches_v2};
+    use crate::testing::get;
 
     #[test]
     fn lists_and_templates_match() {

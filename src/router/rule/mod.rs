@@ -10,16 +10,17 @@ pub(super) use tree::Tree;
 
 use std::fmt;
 
+use pontoon_config::reason::{Kind, Reason};
+
 use super::Target;
 use super::matcher::{Definition, Matcher, MatcherError};
-use crate::config::reason::{Kind, Reason};
 
 /// Limit of a rule's text.
 const TEXT_BYTES_MAX: usize = 256 * 1024;
 
 /// The two rule languages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Syntax {
+pub enum Syntax {
     /// The language of today.
     #[default]
     V3,
@@ -29,7 +30,7 @@ pub(crate) enum Syntax {
 
 impl Syntax {
     /// The language of a router whose option `ruleSyntax` is `name`. Names that Traefik does not know mean v3.
-    pub(crate) fn of(name: &str, default: Self) -> Self {
+    pub fn of(name: &str, default: Self) -> Self {
         match name {
             "" => default,
             "v2" => Self::V2,
@@ -51,13 +52,13 @@ pub(crate) trait Asks: fmt::Display + Sized + 'static {
 
 /// A rule about requests, ready to match.
 #[derive(Debug)]
-pub(crate) struct Rule {
+pub struct Rule {
     tree: Tree,
 }
 
 /// Why a text is no rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum RuleError {
+pub enum RuleError {
     #[error("error while parsing rule {rule}: parsing rule {rule}: {source}")]
     Parse {
         rule: String,
@@ -79,12 +80,12 @@ pub(crate) enum RuleError {
 
 impl RuleError {
     /// The words for the rule of an HTTP router.
-    pub(crate) fn of_requests(&self) -> Reason {
+    pub fn of_requests(&self) -> Reason {
         self.reason(Kind::Matcher, self.to_string()).with_brief(self.brief())
     }
 
     /// What Traefik says of the rule's names where its router has TLS: a mistake in its syntax.
-    pub(crate) fn of_handshakes(&self) -> Option<Reason> {
+    pub fn of_handshakes(&self) -> Option<Reason> {
         match self {
             Self::Parse { rule, source } => {
                 let text = format!(
@@ -97,7 +98,7 @@ impl RuleError {
     }
 
     /// The words for the rule of a TCP router.
-    pub(crate) fn of_connections(&self) -> Reason {
+    pub fn of_connections(&self) -> Reason {
         let text = match self {
             Self::Parse { rule, source } => format!("invalid rule: \"{rule}\" , {source}"),
             Self::Matcher { rule, source, .. } => {
@@ -134,7 +135,7 @@ impl RuleError {
 
 /// A mistake in the syntax of a rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SyntaxError {
+pub enum SyntaxError {
     #[error("1:{column}: expected {expected}, found {found}")]
     Unexpected { column: usize, expected: &'static str, found: String },
     #[error("1:{column}: {reason}")]
@@ -149,21 +150,21 @@ pub(crate) enum SyntaxError {
 
 impl Rule {
     /// Parses `text`. Depth and size of the result are limited.
-    pub(crate) fn parse(text: &str, syntax: Syntax) -> Result<Self, RuleError> {
+    pub fn parse(text: &str, syntax: Syntax) -> Result<Self, RuleError> {
         Ok(Self { tree: parse(text, syntax)? })
     }
 
-    pub(crate) fn matches(&self, target: &Target<'_>) -> bool {
+    pub fn matches(&self, target: &Target<'_>) -> bool {
         self.tree.matches(target)
     }
 
     /// The first thing that the rule asks and the request does not have; `None` where it matches.
-    pub(crate) fn refusal(&self, target: &Target<'_>) -> Option<String> {
+    pub fn refusal(&self, target: &Target<'_>) -> Option<String> {
         self.tree.refusal(target)
     }
 
     /// True if the rule takes requests for the host of this one, whatever else it asks.
-    pub(crate) fn takes_host(&self, target: &Target<'_>) -> bool {
+    pub fn takes_host(&self, target: &Target<'_>) -> bool {
         let (mut asks, mut fits) = (false, false);
         self.tree.visit_positive(&mut |matcher| {
             if matches!(matcher, Matcher::Host(_) | Matcher::HostRegexp(_)) {
@@ -175,7 +176,7 @@ impl Rule {
     }
 
     /// The names in `Host` matchers that are not negated, in lower case, in the order of the rule.
-    pub(crate) fn hosts(&self) -> Vec<String> {
+    pub fn hosts(&self) -> Vec<String> {
         let mut hosts = Vec::new();
         self.tree.visit_positive(&mut |matcher| {
             if let Matcher::Host(host) = matcher {

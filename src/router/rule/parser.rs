@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 
 use super::lexer::{Lexer, Token};
 use super::{Asks, RuleError, Syntax, SyntaxError, Tree};
-use crate::router::matcher::MatcherError;
+use crate::matcher::MatcherError;
 
 /// Limit of nested parentheses.
 const DEPTH_MAX: usize = 64;

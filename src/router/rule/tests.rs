@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::router::target::testing::get;
+use crate::testing::get;
 
 fn matches(rule: &str, host: &str, uri: &str) -> bool {
     Rule::parse(rule, Syntax::V3).unwrap().matches(&get(host, uri).target())

@@ -1,7 +1,7 @@
 //! A parsed rule: matchers joined by all-of and any-of, negated only at the leaves.
 
 use super::Asks;
-use crate::router::matcher::Matcher;
+use crate::matcher::Matcher;
 
 /// Matchers and how they are joined. Groups of a kind are flattened into their parent, and a group has at least two
 /// members, so the depth is at most that of the parentheses.

@@ -8,11 +8,12 @@ use std::cell::Cell;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
+use pontoon_base::hashed;
+use pontoon_base::parent_domains::Depths;
+
 use super::Entry;
-use crate::base::hashed;
-use crate::base::parent_domains::Depths;
-use crate::router::Target;
-use crate::router::matcher::{Host, Matcher, wildcard_parent};
+use crate::Target;
+use crate::matcher::{Host, Matcher, wildcard_parent};
 
 /// From this number of routes on, those of a host are kept by path.
 const PATHS_FROM: usize = 9;

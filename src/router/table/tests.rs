@@ -3,8 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::router::Syntax;
-use crate::router::target::testing::get;
+use crate::Syntax;
+use crate::testing::get;
 
 fn entry(rule: &str, priority: i64, value: usize) -> Arc<Entry<usize>> {
     Arc::new(Entry {

@@ -3,14 +3,14 @@
 use std::fmt;
 
 use ipnet::IpNet;
+use pontoon_http::pattern::Pattern;
 
 use super::Target;
-use crate::http::pattern::Pattern;
-use crate::router::matcher::template::{Kind, compile, literal};
-use crate::router::matcher::{
+use crate::matcher::template::{Kind, compile, literal};
+use crate::matcher::{
     Arguments, Definition, MatcherError, any_of, client_ip, is_below, named, wildcard_parent,
 };
-use crate::router::rule::{Asks, Syntax, Tree};
+use crate::rule::{Asks, Syntax, Tree};
 
 /// ACME's protocol for challenges, which is no router's business.
 const ACME: &str = "acme-tls/1";
@@ -92,7 +92,7 @@ static V2: [Definition<Matcher>; 4] = [
 ];
 
 /// The names of v3.
-pub(crate) fn names() -> Vec<&'static str> {
+pub fn names() -> Vec<&'static str> {
     V3.iter().map(|definition| definition.name).collect()
 }
 

@@ -7,56 +7,55 @@ mod table;
 
 use std::net::IpAddr;
 
-use matcher::{Matcher, Name};
-
 use super::options::length_of;
 use super::rule::{RuleError, Syntax, Tree, parse};
+use matcher::{Matcher, Name};
 
-pub(crate) use matcher::names as matchers;
+pub use matcher::names as matchers;
 
-pub(crate) use table::{Entry, Table};
+pub use table::{Entry, Table};
 
 /// What rules look at.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Target<'a> {
+pub struct Target<'a> {
     /// In lower case; empty for a connection without TLS, and for a client that names no server.
-    pub(crate) server_name: &'a str,
+    pub server_name: &'a str,
     /// Protocols that the client offers, most preferred first.
-    pub(crate) protocols: &'a [Box<[u8]>],
+    pub protocols: &'a [Box<[u8]>],
     /// The socket's peer, or what the PROXY header said.
-    pub(crate) client: IpAddr,
+    pub client: IpAddr,
 }
 
 /// A rule about connections, ready to match.
 #[derive(Debug)]
-pub(crate) struct Rule {
+pub struct Rule {
     tree: Tree<Matcher>,
 }
 
 impl Rule {
     /// Parses `text`. Depth and size of the result are limited.
-    pub(crate) fn parse(text: &str, syntax: Syntax) -> Result<Self, RuleError> {
+    pub fn parse(text: &str, syntax: Syntax) -> Result<Self, RuleError> {
         Ok(Self { tree: parse(text, syntax)? })
     }
 
-    pub(crate) fn matches(&self, target: &Target<'_>) -> bool {
+    pub fn matches(&self, target: &Target<'_>) -> bool {
         self.tree.matches(target)
     }
 
     /// True for ``HostSNI(`*`)`` alone: tried last, and behind HTTPS routers.
-    pub(crate) fn is_catch_all(&self) -> bool {
+    pub fn is_catch_all(&self) -> bool {
         matches!(self.tree, Tree::Is(Matcher::HostSni(Name::Any)))
     }
 
     /// True if it asks for the name of a server, which only TLS tells.
-    pub(crate) fn names_servers(&self) -> bool {
+    pub fn names_servers(&self) -> bool {
         let names =
             |matcher: &Matcher| matches!(matcher, Matcher::HostSni(name) if *name != Name::Any);
         self.tree.has(&names)
     }
 
     /// The names of servers that are asked for and not negated, wildcards as `*.parent` and `**.parent`, in the order of the rule.
-    pub(crate) fn server_names(&self) -> Vec<String> {
+    pub fn server_names(&self) -> Vec<String> {
         let mut names = Vec::new();
         self.tree.visit_positive(&mut |matcher| match matcher {
             Matcher::HostSni(Name::Exact(name)) => names.push(name.to_string()),
@@ -71,7 +70,7 @@ impl Rule {
     }
 
     /// The priority of a router that sets none.
-    pub(crate) fn default_priority(&self, text: &str) -> i64 {
+    pub fn default_priority(&self, text: &str) -> i64 {
         if self.is_catch_all() { -1 } else { length_of(text) }
     }
 }

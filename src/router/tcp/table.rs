@@ -6,25 +6,26 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
+use pontoon_base::parent_domains::Depths;
+
 use super::matcher::{Matcher, Name};
 use super::{Rule, Target};
-use crate::base::parent_domains::Depths;
-use crate::router::matcher::wildcard_parent;
+use crate::matcher::wildcard_parent;
 
 /// A route, before it is in a table.
-pub(crate) struct Entry<T> {
-    pub(crate) rule: Arc<Rule>,
+pub struct Entry<T> {
+    pub rule: Arc<Rule>,
     /// Higher is tried first.
-    pub(crate) priority: i64,
+    pub priority: i64,
     /// The provider's place in `providers.precedence`: among equal priorities, smaller is tried first.
-    pub(crate) precedence: usize,
+    pub precedence: usize,
     /// Decides among equals, so that all peers decide alike.
-    pub(crate) name: Arc<str>,
-    pub(crate) value: T,
+    pub name: Arc<str>,
+    pub value: T,
 }
 
 /// Routes of one entry point, with TLS or without.
-pub(crate) struct Table<T> {
+pub struct Table<T> {
     /// In the order in which they are tried; the index calls them by their place.
     routes: Box<[(Arc<Rule>, T)]>,
     exact: HashMap<Box<str>, Vec<usize>>,
@@ -44,7 +45,7 @@ impl<T> Default for Table<T> {
 }
 
 impl<T> Table<T> {
-    pub(crate) fn new(mut entries: Vec<Entry<T>>) -> Self {
+    pub fn new(mut entries: Vec<Entry<T>>) -> Self {
         entries.sort_by(|a, b| {
             b.priority
                 .cmp(&a.priority)
@@ -82,12 +83,12 @@ impl<T> Table<T> {
         Self { routes, exact, wildcard, nested, depths, general: general.into() }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.routes.is_empty()
     }
 
     /// The route with the highest priority that takes `target`, and whether its rule is a catch-all.
-    pub(crate) fn find(&self, target: &Target<'_>) -> Option<(&T, bool)> {
+    pub fn find(&self, target: &Target<'_>) -> Option<(&T, bool)> {
         let named = self.exact.get(target.server_name).map_or(&[][..], Vec::as_slice);
         let parent = wildcard_parent(target.server_name);
         let below = parent.and_then(|parent| self.wildcard.get(parent));
@@ -113,7 +114,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::router::Syntax;
+    use crate::Syntax;
 
     fn table(rules: &[(&str, i64)]) -> Table<String> {
         let entries = rules.iter().enumerate().map(|(number, (rule, priority))| Entry {

@@ -9,7 +9,7 @@ const SAMPLES: usize = 100;
 
 /// Counters of one server. They survive changes of the configuration, since requests do too.
 #[derive(Debug, Default)]
-pub(crate) struct Load {
+pub struct Load {
     in_flight: AtomicUsize,
     /// Only there once a balancer wants to know.
     latency: OnceLock<Box<Latency>>,
@@ -41,7 +41,7 @@ impl Load {
     }
 
     /// Counts a request until the result is dropped.
-    pub(crate) fn enter(self: &Arc<Self>) -> InFlight {
+    pub fn enter(self: &Arc<Self>) -> InFlight {
         self.in_flight.fetch_add(1, Relaxed);
         InFlight(Arc::clone(self))
     }
@@ -68,7 +68,7 @@ impl Load {
 
 /// A request that counts as in flight.
 #[derive(Debug)]
-pub(crate) struct InFlight(Arc<Load>);
+pub struct InFlight(Arc<Load>);
 
 impl Drop for InFlight {
     fn drop(&mut self) {

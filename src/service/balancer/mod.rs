@@ -13,31 +13,31 @@ pub(crate) use hrw::Hrw;
 
 pub(crate) use load::{InFlight, Load};
 
-pub(crate) use wrr::Wrr;
+pub use wrr::Wrr;
 
 /// What a balancer chooses from: a server, or a service of a weighted one.
 #[derive(Debug, Clone)]
-pub(crate) struct Member {
+pub struct Member {
     /// URL or name.
-    pub(crate) name: Arc<str>,
+    pub name: Arc<str>,
     /// 0: not used.
-    pub(crate) weight: u32,
-    pub(crate) load: Arc<Load>,
+    pub weight: u32,
+    pub load: Arc<Load>,
 }
 
 impl Member {
     /// `weight` as configured: 0 and less mean unused, absent means 1.
-    pub(crate) fn new(name: Arc<str>, weight: Option<i64>, load: Arc<Load>) -> Self {
+    pub fn new(name: Arc<str>, weight: Option<i64>, load: Arc<Load>) -> Self {
         let weight = u32::try_from(weight.unwrap_or(1).max(0)).unwrap_or(u32::MAX);
         Self { name, weight, load }
     }
 }
 
 /// How far each member of an earlier balancer was in its turn, by name; see [`Wrr::new`].
-pub(crate) type Phases = HashMap<Arc<str>, f64>;
+pub type Phases = HashMap<Arc<str>, f64>;
 
 /// Picks one of the members that it was built with.
-pub(crate) trait Balancer: Send + Sync {
+pub trait Balancer: Send + Sync {
     /// The index of the member for a request of `client`, among those that are `usable`.
     fn pick(&self, client: &[u8], usable: &dyn Fn(usize) -> bool) -> Option<usize>;
 
@@ -73,11 +73,7 @@ const STRATEGIES: &[(&str, Make)] = &[
 ];
 
 /// Builds the balancer called `strategy`; `None` where there is none of that name. Empty means `wrr`.
-pub(crate) fn build(
-    strategy: &str,
-    members: &[Member],
-    phases: &Phases,
-) -> Option<Box<dyn Balancer>> {
+pub fn build(strategy: &str, members: &[Member], phases: &Phases) -> Option<Box<dyn Balancer>> {
     let strategy = if strategy.is_empty() { "wrr" } else { strategy };
     let (_, make) = STRATEGIES.iter().find(|(name, _)| *name == strategy)?;
     Some(make(members, phases))

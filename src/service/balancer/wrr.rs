@@ -12,7 +12,7 @@ use super::{Balancer, Member, Phases};
 /// Turns of a round, at most (more only where there are more members). Larger sums of weights are scaled down to it.
 const TURNS_MAX: u64 = 16_384;
 
-pub(crate) struct Wrr {
+pub struct Wrr {
     /// Name, weight after scaling, and phase at the start of a round.
     members: Box<[(Arc<str>, u32, f64)]>,
     /// A round: indexes into `members`, by deadline.
@@ -23,7 +23,7 @@ pub(crate) struct Wrr {
 impl Wrr {
     /// `phases` tells how much of its turn a member still waits (0 excluded, to 1); a member that is not there waits
     /// for a whole turn.
-    pub(crate) fn new(members: &[Member], phases: &Phases) -> Self {
+    pub fn new(members: &[Member], phases: &Phases) -> Self {
         let weights = scaled(members);
         let members: Box<[_]> = members
             .iter()
@@ -44,7 +44,7 @@ impl Wrr {
     }
 
     /// The next member that is `usable`. Members that are not lose their turn.
-    pub(crate) fn next(&self, usable: &dyn Fn(usize) -> bool) -> Option<usize> {
+    pub fn next(&self, usable: &dyn Fn(usize) -> bool) -> Option<usize> {
         for tried in 0..self.turns.len() {
             // A long round may hold few members: find out early that there is nothing to find.
             if tried == self.members.len() && !(0..self.members.len()).any(usable) {

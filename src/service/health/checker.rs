@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
+use pontoon_config::value;
+use pontoon_upstream as upstream;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -14,15 +16,13 @@ use super::super::BuildError;
 use super::super::options::HealthCheck;
 use super::Health;
 use super::probe::HttpProbe;
-use crate::config::value;
-use crate::upstream;
 
 /// Probes of one service that run at the same time.
 const PROBES_MAX: usize = 32;
 
 /// Asks one server how it is.
 #[async_trait]
-pub(crate) trait Probe: Send + Sync {
+pub trait Probe: Send + Sync {
     /// The server as configured.
     fn server(&self) -> &Arc<str>;
 
@@ -31,25 +31,25 @@ pub(crate) trait Probe: Send + Sync {
 }
 
 /// Who asks a server, and what it is asked about.
-pub(crate) type Target = (Box<dyn Probe>, Arc<Health>);
+pub type Target = (Box<dyn Probe>, Arc<Health>);
 
 /// The times of a health check as they are configured, over HTTP or TCP.
-pub(crate) struct Times {
-    pub(crate) interval: value::Duration,
-    pub(crate) unhealthy_interval: Option<value::Duration>,
-    pub(crate) timeout: value::Duration,
+pub struct Times {
+    pub interval: value::Duration,
+    pub unhealthy_interval: Option<value::Duration>,
+    pub timeout: value::Duration,
 }
 
 /// How often servers are asked, and how long they may take.
-pub(crate) struct Rhythm {
+pub struct Rhythm {
     interval: Duration,
     unhealthy_interval: Duration,
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
 }
 
 impl Rhythm {
     /// From the options of `service`; `defaults` stand in for what is not above zero.
-    pub(crate) fn new(service: &str, times: &Times, defaults: &Times) -> Self {
+    pub fn new(service: &str, times: &Times, defaults: &Times) -> Self {
         let positive = |value: value::Duration, default: value::Duration, option: &str| {
             value.positive().unwrap_or_else(|| {
                 error!(service, option, "health check: not above zero, default used");
@@ -70,7 +70,7 @@ impl Rhythm {
 }
 
 /// Probes the servers of one service.
-pub(crate) struct Checker {
+pub struct Checker {
     service: Arc<str>,
     targets: Box<[Target]>,
     interval: Duration,
@@ -80,7 +80,7 @@ pub(crate) struct Checker {
 
 impl Checker {
     /// A checker of `servers`: URL and health of each.
-    pub(crate) fn new(
+    pub fn new(
         options: &HealthCheck,
         service: &Arc<str>,
         servers: impl Iterator<Item = (Arc<str>, Arc<Health>)>,
@@ -101,7 +101,7 @@ impl Checker {
     }
 
     /// A checker that asks by any means.
-    pub(crate) fn of(service: &str, targets: Vec<Target>, rhythm: &Rhythm) -> Self {
+    pub fn of(service: &str, targets: Vec<Target>, rhythm: &Rhythm) -> Self {
         Self {
             service: service.into(),
             targets: targets.into(),
@@ -112,7 +112,7 @@ impl Checker {
     }
 
     /// Probes until `stop`. The first probe of a server comes one interval after it was first seen.
-    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let all = join_all(self.targets.iter().map(|(probe, health)| self.watch(&**probe, health)));
         stop.run_until_cancelled(all).await;
     }

@@ -10,16 +10,15 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
 use tokio::time::Instant;
 
 use super::options::PassiveHealthCheck;
 
-pub(crate) use checker::{Checker, Probe, Rhythm, Target, Times};
+pub use checker::{Checker, Probe, Rhythm, Target, Times};
 
 /// Health of one server. A server is healthy until it is known not to be.
 #[derive(Debug)]
-pub(crate) struct Health {
+pub struct Health {
     /// What the last probe found, or a passive check that leaves it to the next probe.
     up: AtomicBool,
     /// True while `trouble` holds something: the request path looks no further otherwise.
@@ -33,11 +32,11 @@ pub(crate) struct Health {
 
 /// What the last probe found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Checked {
+pub struct Checked {
     /// In words.
-    pub(crate) said: Arc<str>,
+    pub said: Arc<str>,
     /// Since when probes have found the server up, or down, in seconds since 1970.
-    pub(crate) since: u64,
+    pub since: u64,
 }
 
 #[derive(Debug, Default)]
@@ -63,17 +62,17 @@ impl Default for Health {
 
 impl Health {
     /// True for a server that may get requests.
-    pub(crate) fn is_up(&self) -> bool {
+    pub fn is_up(&self) -> bool {
         self.up.load(Relaxed) && (!self.troubled.load(Relaxed) || !self.is_out(Instant::now()))
     }
 
     /// Takes over what a probe found; true if that is news.
-    pub(crate) fn set_up(&self, up: bool) -> bool {
+    pub fn set_up(&self, up: bool) -> bool {
         self.up.swap(up, Relaxed) != up
     }
 
     /// What the last probe found; `None` before the first one, and for servers that are not probed.
-    pub(crate) fn checked(&self) -> Option<Checked> {
+    pub fn checked(&self) -> Option<Checked> {
         self.checked.lock().clone()
     }
 
@@ -81,7 +80,7 @@ impl Health {
     fn set_checked(&self, said: &str, news: bool) {
         let mut checked = self.checked.lock();
         let since = checked.as_ref().map(|checked| checked.since).filter(|_| !news);
-        let since = since.unwrap_or_else(|| crate::base::clock::now().as_secs());
+        let since = since.unwrap_or_else(|| pontoon_base::clock::now().as_secs());
         *checked = Some(Checked { said: said.into(), since });
     }
 
@@ -130,7 +129,7 @@ impl Health {
 
 /// `passiveHealthCheck`, ready to use.
 #[derive(Debug)]
-pub(crate) struct Passive {
+pub struct Passive {
     window: Duration,
     failures_max: u32,
     /// Probes bring a server back, instead of time.
@@ -139,7 +138,7 @@ pub(crate) struct Passive {
 
 impl Passive {
     /// `probed` says that the servers have an active health check too.
-    pub(crate) fn new(options: &PassiveHealthCheck, probed: bool) -> Self {
+    pub fn new(options: &PassiveHealthCheck, probed: bool) -> Self {
         let default = PassiveHealthCheck::default().failure_window;
         let window = options.failure_window.positive().unwrap_or_else(|| default.into());
         let failures_max = u32::try_from(options.max_failed_attempts).unwrap_or(1).max(1);
@@ -147,7 +146,7 @@ impl Passive {
     }
 
     /// A request failed: enough of them within the window take the server out. True for the one that did.
-    pub(crate) fn failed(&self, health: &Health, now: Instant) -> bool {
+    pub fn failed(&self, health: &Health, now: Instant) -> bool {
         let mut trouble = health.trouble.lock();
         if trouble.out_until.is_some_and(|until| now < until) {
             return false;
@@ -173,8 +172,9 @@ impl Passive {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_config::value;
+
     use super::*;
-    use crate::config::value;
 
     fn passive(seconds: i64, attempts: i64, probed: bool) -> Passive {
         let options = PassiveHealthCheck {

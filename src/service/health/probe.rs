@@ -10,13 +10,13 @@ use std::time::Duration;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, Version, header};
 use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_http::grpc;
+use pontoon_http::path::without_dots;
+use pontoon_upstream::{self as upstream, Server, Trailers};
 
 use super::super::BuildError;
 use super::super::options::HealthCheck;
 use super::checker::Probe;
-use crate::http::grpc;
-use crate::http::path::without_dots;
-use crate::upstream::{self, Server, Trailers};
 
 /// Longest answer of a gRPC server.
 const ANSWER_BYTES_MAX: usize = 1 << 20;

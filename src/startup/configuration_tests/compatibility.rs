@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use pontoon_config::decode::empty;
 use serde_json::Value;
 
 use super::{Configuration, Startup, read, root};
-use crate::config::decode::empty;
-use crate::startup::not_built;
+use crate::not_built;
 
 /// An option, and what is said of it.
 struct Row {
@@ -150,7 +150,7 @@ fn page() -> (String, String) {
         "# What differs from Traefik\n\n\
          All of Traefik's options are read, and those that are not named here work as in Traefik v3. What is not built is named at\n\
          start, or disables the object that asks for it. `NAME` stands for a name of yours, `[]` for each of a list.\n\n\
-         Made from the code: `UPDATE=1 cargo test --lib compatibility` renews it.\n",
+         Made from the code: `UPDATE=1 tests/run unit startup` renews it.\n",
     );
     let mut all = String::from(
         "# All options and what becomes of them, made by src/startup/configuration_tests/compatibility.rs.\n",

@@ -3,12 +3,12 @@
 //! No rule is an `anyOf`: validators report a mistake below one at its top, and not where it stands.
 //! `tests/it/real_peers/schemas.rs` compares the result with `pontoon check --strict`.
 
+use pontoon_config::decode::empty::may_be_empty;
+use pontoon_dynamic::Configuration;
 use serde_json::{Map, Value, json};
 
-use crate::config::decode::empty::may_be_empty;
-use crate::dynamic::Configuration;
-use crate::startup::Startup;
-use crate::startup::flags::reference;
+use crate::Startup;
+use crate::flags::reference;
 
 /// Objects that are of exactly one kind. Beside that, a service may have `middlewares`.
 const OF_ONE_KIND: [&str; 5] =

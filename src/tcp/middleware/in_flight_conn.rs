@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{Admission, Middleware};
-use crate::tcp::options;
+use crate::options;
 
 pub(super) struct InFlightConn {
     amount: u64,

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::{Admission, BuildError, Middleware};
-use crate::tcp::options;
+use crate::options;
 
 pub(super) struct IpAllowList(Vec<IpNet>);
 

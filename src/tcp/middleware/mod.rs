@@ -10,23 +10,23 @@ use std::sync::Arc;
 use super::options;
 
 /// Kept as long as the connection lasts.
-pub(crate) type Guard = Box<dyn Any + Send>;
+pub type Guard = Box<dyn Any + Send>;
 
 /// Whether a client may go on.
-pub(crate) enum Admission {
+pub enum Admission {
     Refused,
     Admitted(Option<Guard>),
 }
 
 /// Lets connections pass, or not.
-pub(crate) trait Middleware: Send + Sync {
+pub trait Middleware: Send + Sync {
     /// Decides about a connection of `client`; one that is refused is closed without a word.
     fn admit(&self, client: IpAddr) -> Admission;
 }
 
 /// Why a middleware cannot be built. Texts are Traefik's where it has one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BuildError {
+pub enum BuildError {
     #[error(
         "invalid middleware \"{0}\" configuration: invalid middleware type or middleware does not exist"
     )]
@@ -40,10 +40,7 @@ pub(crate) enum BuildError {
 }
 
 /// Builds the middleware `name`, which is qualified.
-pub(crate) fn build(
-    options: &options::Middleware,
-    name: &str,
-) -> Result<Arc<dyn Middleware>, BuildError> {
+pub fn build(options: &options::Middleware, name: &str) -> Result<Arc<dyn Middleware>, BuildError> {
     let options::Middleware { in_flight_conn, ip_allow_list, ip_white_list } = options;
     let mut lists = ip_allow_list.iter().chain(ip_white_list);
     match (in_flight_conn, lists.next(), lists.next()) {
@@ -55,7 +52,7 @@ pub(crate) fn build(
 }
 
 /// True for a middleware that counts for each router by itself, as in Traefik.
-pub(crate) fn is_per_router(options: &options::Middleware) -> bool {
+pub fn is_per_router(options: &options::Middleware) -> bool {
     options.in_flight_conn.is_some()
 }
 

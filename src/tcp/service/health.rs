@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use pontoon_service::health::{Checker, Health, Probe, Rhythm, Target, Times};
+use pontoon_upstream::{self as upstream, StreamServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::{BuildError, options};
-use crate::service::health::{Checker, Health, Probe, Rhythm, Target, Times};
-use crate::tcp::Transport;
-use crate::tcp::proxy_protocol::Version;
-use crate::upstream::{self, StreamServer};
+use crate::Transport;
+use crate::proxy_protocol::Version;
 
 /// Longest `send` and `expect`.
 const TEXT_BYTES_MAX: usize = 65535;
@@ -110,7 +110,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::tcp::options::ServersTransport;
+    use crate::options::ServersTransport;
 
     fn talk(address: &str, send: &str, expect: &str) -> Talk {
         let transport = Transport::build(&ServersTransport::default(), None).unwrap();

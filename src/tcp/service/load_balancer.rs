@@ -9,23 +9,23 @@ use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_config::value;
+use pontoon_service::balancer::{Balancer as _, Member, Phases, Wrr};
+use pontoon_service::cooldown::{Rest, SECOND_LOOK};
+use pontoon_service::health::{Checker, Health};
+use pontoon_service::state::Ruling;
+use pontoon_service::{ServerStatus, State};
+use pontoon_upstream::relay::both_ways;
+use pontoon_upstream::{Dial, ServerStream, StreamServer, race};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Duration, timeout};
 use tracing::error;
 
 use super::health;
 use super::{BuildError, Service, options};
-use crate::config::value;
-use crate::service::balancer::{Balancer as _, Member, Phases, Wrr};
-use crate::service::cooldown::{Rest, SECOND_LOOK};
-use crate::service::health::{Checker, Health};
-use crate::service::state::Ruling;
-use crate::service::{ServerStatus, State};
-use crate::tcp::proxy_protocol::Version;
-use crate::tcp::transport::{Cut, cut};
-use crate::tcp::{Connection, Error, Handler, POSTGRES_ANSWER, POSTGRES_REQUEST, Transport};
-use crate::upstream::relay::both_ways;
-use crate::upstream::{Dial, ServerStream, StreamServer, hedged_connect};
+use crate::proxy_protocol::Version;
+use crate::transport::{Cut, cut};
+use crate::{Connection, Error, Handler, POSTGRES_ANSWER, POSTGRES_REQUEST, Transport};
 
 /// How long a server may take to answer the request for TLS.
 const STARTTLS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -224,7 +224,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::tcp::options::ServersTransport;
+    use crate::options::ServersTransport;
 
     fn try_built(
         options: Value,

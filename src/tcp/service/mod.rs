@@ -10,13 +10,14 @@ mod weighted;
 use std::any::Any;
 use std::sync::Arc;
 
+use pontoon_config::reason::Reason;
+use pontoon_service::health::Checker;
+use pontoon_service::{ServerStatus, State};
+
 use super::{Handler, Transport, options, transport};
-use crate::config::reason::Reason;
-use crate::service::health::Checker;
-use crate::service::{ServerStatus, State};
 
 /// Takes connections, and tells how its servers are.
-pub(crate) trait Service: Handler {
+pub trait Service: Handler {
     /// True while connections have a chance.
     fn up(&self) -> bool;
 
@@ -37,7 +38,7 @@ pub(crate) trait Service: Handler {
 }
 
 /// Finds other objects by the names that options hold.
-pub(crate) trait Lookup {
+pub trait Lookup {
     /// A service, built. It refuses circles.
     fn service(&self, name: &str) -> Result<Arc<dyn Service>, BuildError>;
     /// A transport, built; the default one for an empty name.
@@ -46,7 +47,7 @@ pub(crate) trait Lookup {
 
 /// Why a service cannot be built. Texts are Traefik's where it has one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BuildError {
+pub enum BuildError {
     #[error(
         "cannot create service: multi-types service not supported, consider declaring two different pieces of \
          service instead"
@@ -76,7 +77,7 @@ impl From<BuildError> for Reason {
 }
 
 /// Builds the service `name`, which is qualified. `previous` is the service that had the name in the plan before.
-pub(crate) fn build(
+pub fn build(
     options: &options::Service,
     name: &str,
     lookup: &dyn Lookup,

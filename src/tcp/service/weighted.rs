@@ -4,12 +4,12 @@ use std::any::Any;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_service::ServerStatus;
+use pontoon_service::balancer::{Balancer as _, Member, Phases, Wrr};
+use pontoon_service::health::Checker;
 
 use super::{BuildError, Lookup, Service, options};
-use crate::service::ServerStatus;
-use crate::service::balancer::{Balancer as _, Member, Phases, Wrr};
-use crate::service::health::Checker;
-use crate::tcp::{Connection, Error, Handler};
+use crate::{Connection, Error, Handler};
 
 pub(super) struct Weighted {
     children: Box<[Arc<dyn Service>]>,
@@ -95,7 +95,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::tcp::Transport;
+    use crate::Transport;
 
     /// Counts connections.
     struct Counting {

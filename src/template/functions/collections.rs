@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::{Arguments, Value, int, members, shown};
-use crate::template::value::{Json, TEXT_BYTES_MAX, Walk};
+use crate::value::{Json, TEXT_BYTES_MAX, Walk};
 
 /// Lists.
 pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value>, String> {

@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use pontoon_base::hex;
+use pontoon_config::quote::{escaped, is_seen, quoted};
 
 use super::{Arguments, Value, shown};
-use crate::base::hex;
-use crate::config::quote::{escaped, is_seen, quoted};
-use crate::template::value::{TEXT_BYTES_MAX, float};
+use crate::value::{TEXT_BYTES_MAX, float};
 
 /// Widest that a value is made.
 const WIDTH_MAX: usize = 1_000_000;

@@ -1,7 +1,7 @@
 //! Functions of numbers.
 
 use super::{Arguments, Value, float, int, shown};
-use crate::template::value::MEMBERS_MAX;
+use crate::value::MEMBERS_MAX;
 
 /// Digits behind the point that a quotient is worked out to.
 const QUOTIENT_DIGITS: i32 = 16;

@@ -1,10 +1,10 @@
 //! Functions of regular expressions.
 
+use pontoon_config::quote::literal;
 use regex::{NoExpand, Regex, RegexBuilder};
 
 use super::{Arguments, Value};
-use crate::config::quote::literal;
-use crate::template::value::{MEMBERS_MAX, TEXT_BYTES_MAX};
+use crate::value::{MEMBERS_MAX, TEXT_BYTES_MAX};
 
 /// Compiled size of an expression.
 const REGEX_BYTES_MAX: usize = 1 << 20;

@@ -2,13 +2,13 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pontoon_base::hex;
+use pontoon_config::quote::normalized;
 use sha1::Digest as _;
 
 use super::patterns::regex;
 use super::{Arguments, Value};
-use crate::base::hex;
-use crate::config::quote::normalized;
-use crate::template::value::{Json, MEMBERS_MAX, TEXT_BYTES_MAX};
+use crate::value::{Json, MEMBERS_MAX, TEXT_BYTES_MAX};
 
 pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value>, String> {
     let text = |place| arguments.text(place);
@@ -131,7 +131,7 @@ pub(super) fn expanded(text: &str) -> Result<String, String> {
 }
 
 /// Numbers are floating, as in Go.
-pub(in crate::template) fn from_json(json: serde_json::Value) -> Result<Value, String> {
+pub(crate) fn from_json(json: serde_json::Value) -> Result<Value, String> {
     Ok(match json {
         serde_json::Value::Null => Value::Nil,
         serde_json::Value::Bool(value) => value.into(),

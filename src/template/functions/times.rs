@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use pontoon_config::value::Duration;
 use time::{OffsetDateTime, UtcOffset};
 
 use super::layout;
 use super::zones::{Shown, Zone};
 use super::{Arguments, Value};
-use crate::config::value::Duration;
-use crate::template::value::Record;
+use crate::value::Record;
 
 const SECOND: i64 = 1_000_000_000;
 

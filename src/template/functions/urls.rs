@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use percent_encoding::{AsciiSet, percent_decode_str, utf8_percent_encode};
+use pontoon_base::percent::NOT_IN_QUERY_VALUE;
 
 use super::{Value, shown};
-use crate::base::percent::NOT_IN_QUERY_VALUE;
 
 /// What is escaped in each part.
 const USER: &AsciiSet = &NOT_IN_QUERY_VALUE

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use super::{Arguments, Value};
-use crate::template::value::Record;
+use crate::value::Record;
 
 /// A version; its numbers may be missing at the end, and `v` may stand before it.
 #[derive(Debug, Clone)]

@@ -1,7 +1,7 @@
 //! Functions that change the case, the length and the lines of texts.
 
 use super::{Arguments, Value};
-use crate::template::value::TEXT_BYTES_MAX;
+use crate::value::TEXT_BYTES_MAX;
 
 pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value>, String> {
     let text = |place| arguments.text(place);

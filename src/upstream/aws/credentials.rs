@@ -11,6 +11,9 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use pontoon_base::clock;
+use pontoon_base::hex;
+use pontoon_config::value::{ClientTls, Secret};
 use serde::Deserialize;
 use sha1::{Digest as _, Sha1};
 use time::OffsetDateTime;
@@ -21,10 +24,7 @@ use tokio::sync::Mutex;
 
 use super::profile::{Origin, Profiles, Role, Sso};
 use super::{Error, Keys, Service, endpoint, patiently, variable};
-use crate::base::clock;
-use crate::base::hex;
-use crate::config::value::{ClientTls, Secret};
-use crate::upstream::{Server, Transport};
+use crate::{Server, Transport};
 
 /// Longest wait for the machine's own answer: where there is none, nobody answers.
 const MACHINE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ const CONTAINER: &str = "http://169.254.170.2";
 const MACHINE: &str = "http://169.254.169.254";
 
 /// The keys to show, which are looked for again before they end.
-pub(crate) struct Credentials {
+pub struct Credentials {
     /// Those that an option names.
     own: Option<Keys>,
     /// Taken with the keys that are found.
@@ -47,18 +47,19 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// `own`: keys that count before all others.
-    pub(crate) fn new(own: Option<Keys>) -> Self {
+    pub fn new(own: Option<Keys>) -> Self {
         Self { own, role: None, known: Mutex::default() }
     }
 
     /// Takes a role with these keys.
-    pub(crate) fn acting_as(self, role: Option<Role>) -> Self {
+    #[must_use]
+    pub fn acting_as(self, role: Option<Role>) -> Self {
         Self { role, ..self }
     }
 
     /// Looks for keys where AWS's clients look, unless those that were found last can still be used. The error says what to
     /// set.
-    pub(crate) async fn keys(&self, region: &str) -> Result<Keys, Error> {
+    pub async fn keys(&self, region: &str) -> Result<Keys, Error> {
         if let Some(own) = self.own.as_ref().filter(|_| self.role.is_none()) {
             return Ok(own.clone());
         }
@@ -77,7 +78,7 @@ impl Credentials {
     }
 
     /// Has keys looked for again: these were refused.
-    pub(crate) async fn forget(&self) {
+    pub async fn forget(&self) {
         *self.known.lock().await = None;
     }
 }
@@ -170,7 +171,7 @@ async fn find(region: &str) -> Result<Known, Error> {
 }
 
 /// The region that requests go to: `own`, if it is set, or that of the environment, of the files, or of the machine.
-pub(crate) async fn region(own: &str) -> Result<String, Error> {
+pub async fn region(own: &str) -> Result<String, Error> {
     let known = Some(own.to_owned()).filter(|region| !region.is_empty());
     let known = known.or_else(|| variable("AWS_REGION")).or_else(|| variable("AWS_DEFAULT_REGION"));
     if let Some(region) = known.or_else(|| profiles().value(&profile(), "region")) {

@@ -9,18 +9,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use pontoon_base::backoff::Backoff;
+use pontoon_base::clock;
+use pontoon_config::value::ClientTls;
 use time::OffsetDateTime;
 
 use super::{FetchError, Server, Transport};
-use crate::base::backoff::Backoff;
-use crate::base::clock;
-use crate::config::value::ClientTls;
 
-pub(crate) use credentials::{Credentials, region};
+pub use credentials::{Credentials, region};
 
-pub(crate) use profile::Role;
+pub use profile::Role;
 
-pub(crate) use sign::Keys;
+pub use sign::Keys;
 
 use sign::{Scope, sign_call};
 
@@ -45,7 +45,7 @@ const DOMAINS: [(&str, &str); 6] = [
 
 /// Why nobody can be asked, or not as somebody.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     /// A file, a profile, a program or a server does not give what it should.
     #[error("{place}: {problem}")]
     Place { place: String, problem: String },
@@ -85,7 +85,7 @@ fn usual_endpoint(service: &str, region: &str) -> String {
 }
 
 /// A service in one region.
-pub(crate) struct Service {
+pub struct Service {
     name: &'static str,
     region: String,
     server: Server,
@@ -93,22 +93,22 @@ pub(crate) struct Service {
 }
 
 /// A request to a service.
-pub(crate) struct Call<'a> {
-    pub(crate) method: Method,
+pub struct Call<'a> {
+    pub method: Method,
     /// Path and query, whose parameters are sorted.
-    pub(crate) target: &'a str,
-    pub(crate) headers: HeaderMap,
-    pub(crate) body: Bytes,
+    pub target: &'a str,
+    pub headers: HeaderMap,
+    pub body: Bytes,
 }
 
 impl Service {
     /// Does not connect yet.
-    pub(crate) fn new(name: &'static str, region: &str) -> Result<Self, Error> {
+    pub fn new(name: &'static str, region: &str) -> Result<Self, Error> {
         Self::at(&endpoint(name, region), name, region)
     }
 
     /// A service that is one for all regions of a partition.
-    pub(crate) fn of_all_regions(name: &'static str, region: &str) -> Result<Self, Error> {
+    pub fn of_all_regions(name: &'static str, region: &str) -> Result<Self, Error> {
         let (region, place) = match region {
             region if region.starts_with("cn-") => ("cn-northwest-1", "amazonaws.com.cn"),
             region if region.starts_with("us-gov-") => ("us-gov-west-1", "us-gov.amazonaws.com"),
@@ -118,7 +118,7 @@ impl Service {
         Self::at(&own, name, region)
     }
 
-    pub(crate) fn at(url: &str, name: &'static str, region: &str) -> Result<Self, Error> {
+    pub fn at(url: &str, name: &'static str, region: &str) -> Result<Self, Error> {
         let host = url.split("://").nth(1).unwrap_or_default().split('/').next();
         let host = HeaderValue::try_from(host.unwrap_or_default())
             .map_err(|_error| Error::at("region", format!("`{region}` is none")))?;
@@ -129,7 +129,7 @@ impl Service {
     }
 
     /// Sends what a call says, signed, and sends it again where AWS wants that.
-    pub(crate) async fn call(
+    pub async fn call(
         &self,
         keys: &Keys,
         content_type: &'static str,
@@ -141,11 +141,7 @@ impl Service {
     }
 
     /// Sends a signed call to an API with methods and paths.
-    pub(crate) async fn send(
-        &self,
-        keys: &Keys,
-        mut call: Call<'_>,
-    ) -> Result<Response<Bytes>, Error> {
+    pub async fn send(&self, keys: &Keys, mut call: Call<'_>) -> Result<Response<Bytes>, Error> {
         call.headers.insert(HOST, self.host.clone());
         let time = i64::try_from(clock::now().as_secs()).unwrap_or_default();
         let time = OffsetDateTime::from_unix_timestamp(time).unwrap_or(OffsetDateTime::UNIX_EPOCH);

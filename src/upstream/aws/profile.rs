@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pontoon_config::value::Secret;
+
 use super::Error;
 use super::sign::Keys;
-use crate::config::value::Secret;
 
 type Section = BTreeMap<String, String>;
 
@@ -38,14 +39,14 @@ pub(super) enum Origin {
 
 /// A role that is taken with the keys of somebody else.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct Role {
-    pub(crate) arn: String,
+pub struct Role {
+    pub arn: String,
     /// What the owner of the role has agreed on; empty: nothing.
-    pub(crate) external_id: String,
+    pub external_id: String,
     /// Name of the session; empty: ours.
-    pub(crate) session: String,
+    pub session: String,
     /// Seconds that the keys last; empty: as long as usual.
-    pub(crate) seconds: String,
+    pub seconds: String,
 }
 
 /// A role for somebody who has signed in by a browser.

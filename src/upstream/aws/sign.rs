@@ -3,23 +3,23 @@
 use aws_lc_rs::hmac::{HMAC_SHA256, Key, Tag, sign};
 use http::HeaderValue;
 use http::header::{AUTHORIZATION, HOST, HeaderName};
+use pontoon_base::hex;
+use pontoon_config::value::Secret;
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
 use super::Call;
-use crate::base::hex;
-use crate::config::value::Secret;
 
 const DATE: HeaderName = HeaderName::from_static("x-amz-date");
 const TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");
 
 /// Who asks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Keys {
-    pub(crate) id: String,
-    pub(crate) secret: Secret,
+pub struct Keys {
+    pub id: String,
+    pub secret: Secret,
     /// Of keys that do not last; empty: none.
-    pub(crate) token: Secret,
+    pub token: Secret,
 }
 
 /// What a signature counts for.

@@ -11,13 +11,13 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use pontoon_http::splice::Socket;
+use pontoon_http::{Body, BodyError, Piece, Source as _};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::PollSender;
 
 use super::{Connection, REUSE_MAX, Receiving, SEND_ON_BYTES_MAX, SEND_ON_TIME_MAX, Talk};
-use crate::http::splice::Socket;
-use crate::http::{Body, BodyError, Piece, Source as _};
 
 /// Sends what is left of a request whose response is through.
 pub(super) async fn send_on<IO, G>(mut talk: Talk<IO>, give_back: Option<G>)
@@ -68,7 +68,7 @@ where
 {
     let left = receiving.left().exact();
     let (sender, frames) = mpsc::channel(1);
-    crate::upstream::spawn(async move {
+    crate::spawn(async move {
         let taken = sender.clone();
         let mut sender = PollSender::new(sender);
         tokio::select! {

@@ -5,11 +5,11 @@ use std::task::{Context, Poll};
 use ::http::request::Parts;
 use ::http::{Method, header};
 use http_body::Body as _;
+use pontoon_http::h1::{BodyEncoder, HEAD_WRITE, Wire, put_field, put_length};
+use pontoon_http::splice::Socket;
+use pontoon_http::{Body, Connection as Client, Spelled, forwarded};
 
 use super::Error;
-use crate::http::h1::{BodyEncoder, HEAD_WRITE, Wire, put_field, put_length};
-use crate::http::splice::Socket;
-use crate::http::{Body, Connection as Client, Spelled, forwarded};
 
 /// What of a request is still to be sent.
 pub(super) struct Sending {

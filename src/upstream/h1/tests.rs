@@ -6,10 +6,10 @@ use std::sync::Arc;
 use ::http::{Request, Uri};
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
+use pontoon_http::{Spelled, batch};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::*;
-use crate::http::{Spelled, batch};
 
 type Returned = Arc<Mutex<Option<Connection<DuplexStream>>>>;
 
@@ -295,8 +295,8 @@ async fn a_response_that_comes_early_is_not_lost() {
 
 #[tokio::test]
 async fn a_request_that_a_batch_leaves_is_sent_on() {
-    batch::tests::start().await;
-    let (near, mut far) = batch::tests::narrow_pair().await;
+    batch::testing::start().await;
+    let (near, mut far) = batch::testing::narrow_pair().await;
     let mut filled = 0;
     while let Ok(count) = socket2::SockRef::from(&near).send(&[0; 512]) {
         filled += count;
@@ -316,8 +316,8 @@ async fn a_request_that_a_batch_leaves_is_sent_on() {
 
 #[tokio::test]
 async fn a_post_that_a_batch_could_not_write_may_be_sent_again() {
-    batch::tests::start().await;
-    let (mut near, far) = batch::tests::narrow_pair().await;
+    batch::testing::start().await;
+    let (mut near, far) = batch::testing::narrow_pair().await;
     near.shutdown().await.unwrap();
     drop(far);
     let answer = Connection::new(near).send(&post("/"), extras("body"), drop).await;

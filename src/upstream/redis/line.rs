@@ -7,13 +7,13 @@ use tokio::time::timeout;
 
 use super::reply::{self, Reply, put_command};
 use super::{Error, KEEP_ALIVE, RedisOptions, introduction};
-use crate::upstream::{BuildError, ServerStream, StreamServer, StreamTransport};
+use crate::{BuildError, ServerStream, StreamServer, StreamTransport};
 
 /// Bytes of an answer.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// A connection to one server.
-pub(crate) struct Line {
+pub struct Line {
     address: String,
     stream: ServerStream,
     /// What has come and was not read.
@@ -23,7 +23,7 @@ pub(crate) struct Line {
 
 impl Line {
     /// Connects to `address` and says who asks. The endpoints of `options` do not matter here, nor do sizes of pools.
-    pub(crate) async fn connect(address: &str, options: &RedisOptions<'_>) -> Result<Self, Error> {
+    pub async fn connect(address: &str, options: &RedisOptions<'_>) -> Result<Self, Error> {
         let error = |reason: String| Error::transport(address, reason);
         let built = |built: BuildError| error(built.to_string());
         let (over_tls, tls) = (options.tls.is_some(), options.tls.clone().unwrap_or_default());
@@ -41,7 +41,7 @@ impl Line {
     }
 
     /// Sends a command, and gives its answer; one that says what is wrong is an error.
-    pub(crate) async fn ask(&mut self, command: &[&[u8]]) -> Result<Reply, Error> {
+    pub async fn ask(&mut self, command: &[&[u8]]) -> Result<Reply, Error> {
         let mut bytes = Vec::new();
         put_command(&mut bytes, command);
         self.send(&bytes).await?;
@@ -49,7 +49,7 @@ impl Line {
     }
 
     /// What comes next, whenever that is. What has been read stays where this is dropped.
-    pub(crate) async fn next(&mut self) -> Result<Reply, Error> {
+    pub async fn next(&mut self) -> Result<Reply, Error> {
         loop {
             let parsed = reply::parse(&self.buffer, ANSWER_BYTES_MAX);
             if let Some((reply, length)) = parsed.map_err(|error| self.error(error.to_string()))? {

@@ -17,16 +17,17 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-pub(crate) use self::line::Line;
+pub use self::line::Line;
 
 use self::node::Node;
 
-pub(crate) use self::reply::Reply;
+pub use self::reply::Reply;
+
+use pontoon_base::{cores, hex};
 
 use self::reply::put_command;
 use self::slot::Redirect;
 use super::{BuildError, Options, StreamTransport};
-use crate::base::{cores, hex};
 
 /// Redirects that one command follows.
 const REDIRECTS_MAX: usize = 4;
@@ -40,7 +41,7 @@ const KEEP_ALIVE: Duration = Duration::from_mins(5);
 /// Why there is no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("redis at {server}: {reason}")]
-pub(crate) struct Error {
+pub struct Error {
     server: String,
     reason: String,
     /// The reason is an error reply of the server.
@@ -59,31 +60,31 @@ impl Error {
     }
 
     /// What the server calls its reason to refuse, such as `NOPERM`; `None`: it has not answered.
-    pub(crate) fn code(&self) -> Option<&str> {
+    pub fn code(&self) -> Option<&str> {
         let code = self.reason.split(' ').next().filter(|_| self.is_reply)?;
         code.bytes().all(|letter| letter.is_ascii_uppercase()).then_some(code)
     }
 }
 
 /// What a client is built from.
-pub(crate) struct RedisOptions<'a> {
+pub struct RedisOptions<'a> {
     /// `host:port`; several are nodes of one cluster.
-    pub(crate) endpoints: &'a [String],
+    pub endpoints: &'a [String],
     /// Of these, what belongs to TLS counts; `None`: plaintext.
-    pub(crate) tls: Option<Options>,
+    pub tls: Option<Options>,
     /// Empty: none.
-    pub(crate) username: &'a str,
+    pub username: &'a str,
     /// Empty: none.
-    pub(crate) password: &'a str,
-    pub(crate) database: u32,
+    pub password: &'a str,
+    pub database: u32,
     /// Connections; 0: ten for each core.
-    pub(crate) pool_size: usize,
-    pub(crate) idle_min: usize,
+    pub pool_size: usize,
+    pub idle_min: usize,
     /// Connections; 0: as many as the pool has.
-    pub(crate) active_max: usize,
-    pub(crate) read_timeout: Duration,
-    pub(crate) write_timeout: Duration,
-    pub(crate) dial_timeout: Duration,
+    pub active_max: usize,
+    pub read_timeout: Duration,
+    pub write_timeout: Duration,
+    pub dial_timeout: Duration,
 }
 
 /// What all connections have in common.
@@ -99,13 +100,13 @@ struct Settings {
 }
 
 /// A script, and the name by which a server knows it once it has seen it.
-pub(crate) struct Script {
+pub struct Script {
     text: &'static str,
     name: String,
 }
 
 impl Script {
-    pub(crate) fn new(text: &'static str) -> Self {
+    pub fn new(text: &'static str) -> Self {
         use sha1::Digest as _;
 
         Self { text, name: hex::lower(&sha1::Sha1::digest(text)) }
@@ -113,7 +114,7 @@ impl Script {
 }
 
 /// A Redis server or cluster.
-pub(crate) struct Redis {
+pub struct Redis {
     settings: Arc<Settings>,
     endpoints: Vec<Arc<Node>>,
     /// The endpoint that is asked first where nothing is known of a key.
@@ -130,7 +131,7 @@ struct Learned {
 
 impl Redis {
     /// Builds a client. It connects when it is first asked.
-    pub(crate) fn build(options: &RedisOptions<'_>) -> Result<Self, BuildError> {
+    pub fn build(options: &RedisOptions<'_>) -> Result<Self, BuildError> {
         let per_core = |connections: usize| connections.div_ceil(cores::count().max(1));
         let pool = match options.pool_size {
             0 => CONNECTIONS_PER_CORE,
@@ -169,7 +170,7 @@ impl Redis {
     }
 
     /// Has the server of `key` run a script with that key.
-    pub(crate) async fn run(
+    pub async fn run(
         &self,
         script: &Script,
         key: &[u8],

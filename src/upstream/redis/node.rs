@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-
+use pontoon_base::cores;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
 use super::reply::{self, REPLY_BYTES_MAX, Reply};
 use super::{Error, Settings};
-use crate::base::cores;
-use crate::upstream::{ServerStream, StreamServer};
+use crate::{ServerStream, StreamServer};
 
 /// A connection that was idle for longer is closed, as the client that Traefik uses does.
 const IDLE_MAX: Duration = Duration::from_mins(30);
@@ -111,7 +110,7 @@ impl Node {
         if self.is_short(&state) && !state.filling {
             state.filling = true;
             let (node, cell) = (self.clone(), cell.clone());
-            crate::upstream::spawn(async move { node.fill(&cell).await });
+            crate::spawn(async move { node.fill(&cell).await });
         }
         found
     }

@@ -11,7 +11,7 @@ const DEPTH_MAX: usize = 4;
 
 /// What a server answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Reply {
+pub enum Reply {
     Simple(String),
     /// The command failed: a code in capitals and a text.
     Error(String),

@@ -1,8 +1,7 @@
 //! SPIFFE ids: `spiffe://TRUST-DOMAIN/PATH` (SPIFFE-ID §2), in options and in certificates (X509-SVID §2).
 
+use pontoon_tls::options;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
-
-use crate::tls::options;
 
 /// Longest id (SPIFFE-ID §2.3).
 const BYTES_MAX: usize = 2048;
@@ -10,7 +9,7 @@ const TRUST_DOMAIN_BYTES_MAX: usize = 255;
 
 /// A valid id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::upstream) struct Id {
+pub(crate) struct Id {
     text: String,
     /// Bytes of the trust domain.
     domain: usize,
@@ -62,7 +61,7 @@ pub(super) fn of_certificate(der: &[u8]) -> Option<Id> {
 
 /// Which servers are talked to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::upstream) enum Allowed {
+pub(crate) enum Allowed {
     Any,
     Member(String),
     OneOf(Vec<Id>),
@@ -70,7 +69,7 @@ pub(in crate::upstream) enum Allowed {
 
 impl Allowed {
     /// Ids win over a trust domain, as in Traefik.
-    pub(in crate::upstream) fn parse(options: &options::Spiffe) -> Result<Self, String> {
+    pub(crate) fn parse(options: &options::Spiffe) -> Result<Self, String> {
         if !options.ids.is_empty() {
             let parsed = options.ids.iter().map(|text| {
                 Id::parse(text)

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use ::http::{HeaderMap, Request, StatusCode};
 use bytes::{Bytes, BytesMut};
+use pontoon_http::grpc::{self, FrameError};
+use pontoon_tls::certificate::provider;
 use prost::Message as _;
 use rustls::RootCertStore;
 use rustls::sign::CertifiedKey;
@@ -21,8 +23,6 @@ use tokio::net::{TcpStream, UnixStream};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{Svid, id};
-use crate::http::grpc::{self, FrameError};
-use crate::tls::certificate::provider;
 
 /// Longest wait for the connection and for the first answer; later ones come when they come.
 const CONNECT_MAX: Duration = Duration::from_secs(10);

@@ -1,5 +1,5 @@
-//! `pontoon::fuzzing::client_hello` on any bytes.
+//! `pontoon_properties::client_hello` on any bytes.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon::fuzzing::client_hello(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_properties::client_hello(bytes));

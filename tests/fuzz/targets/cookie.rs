@@ -1,5 +1,5 @@
-//! `pontoon::fuzzing::cookie` on any bytes.
+//! `pontoon_properties::cookie` on any bytes.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon::fuzzing::cookie(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_properties::cookie(bytes));

@@ -1,5 +1,5 @@
-//! `pontoon::fuzzing::forwarded` on any bytes.
+//! `pontoon_properties::forwarded` on any bytes.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon::fuzzing::forwarded(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_properties::forwarded(bytes));

@@ -1,5 +1,5 @@
-//! `pontoon::fuzzing::http1_body` on any bytes.
+//! `pontoon_properties::http1_body` on any bytes.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon::fuzzing::http1_body(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_properties::http1_body(bytes));

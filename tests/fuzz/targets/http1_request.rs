@@ -1,5 +1,5 @@
-//! `pontoon::fuzzing::http1_request` on any bytes.
+//! `pontoon_properties::http1_request` on any bytes.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon::fuzzing::http1_request(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_properties::http1_request(bytes));

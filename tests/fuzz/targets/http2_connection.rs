@@ -1,5 +1,5 @@
-//! `pontoon::fuzzing::http2_connection` on any bytes.
+//! `pontoon_http::h2::fuzzing::connection` on any bytes.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon::fuzzing::http2_connection(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_properties::http2_connection(bytes));

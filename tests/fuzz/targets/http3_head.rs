@@ -1,5 +1,5 @@
-//! `pontoon::fuzzing::http3_head` on any bytes.
+//! `pontoon_http::h3::fuzzing::head` on any bytes.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon::fuzzing::http3_head(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_properties::http3_head(bytes));

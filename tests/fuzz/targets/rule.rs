@@ -1,5 +1,5 @@
-//! `pontoon::fuzzing::rule` on any bytes.
+//! `pontoon_properties::rule` on any bytes.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon::fuzzing::rule(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_properties::rule(bytes));

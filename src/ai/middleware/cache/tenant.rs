@@ -1,11 +1,11 @@
 //! Whose a cached answer is. All that could tell two users apart counts, unless it is known not to.
 
 use ::http::header::HOST;
+use pontoon_http::{Exchange, Request};
+use pontoon_middleware::source::plain_host;
 use sha2::{Digest as _, Sha256};
 
-use crate::ai::caller::Caller;
-use crate::http::{Exchange, Request};
-use crate::middleware::source::plain_host;
+use crate::caller::Caller;
 
 /// Headers that say nothing of who asks, or for what.
 const NEUTRAL: &str = "accept accept-encoding b3 baggage cache-control cdn-loop cf-connecting-ip cf-ray connection content-length content-type \
@@ -28,7 +28,7 @@ impl Digest {
     }
 
     pub(super) fn text(self) -> String {
-        crate::base::hex::lower(&self.0.finalize())
+        pontoon_base::hex::lower(&self.0.finalize())
     }
 }
 

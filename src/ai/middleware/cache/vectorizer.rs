@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use pontoon_ai::{Call, Failure, Format, json, translate};
+use pontoon_ai_formats::{Call, Failure, Format, json, translate};
+use pontoon_config::value::Secret;
+use pontoon_service::ai::Provider;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::ai::credentials;
-use crate::ai::middleware::client::{self, Error};
-use crate::ai::provider::{self, Endpoint, Operation};
-use crate::config::value::Secret;
-use crate::service::ai::Provider;
+use crate::credentials;
+use crate::middleware::client::{self, Error};
+use crate::provider::{self, Endpoint, Operation};
 
 const DIMENSIONS_MAX: usize = 8192;
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::key::{Key, Token};
-use crate::ai::middleware::client::{Client, Error};
+use crate::middleware::client::{Client, Error};
 
 /// A key that was withdrawn counts for so long.
 const KEPT: Duration = Duration::from_mins(5);

@@ -7,7 +7,7 @@ use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
-use pontoon_ai::json::{items, text};
+use pontoon_ai_formats::json::{items, text};
 use serde_json::Value;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer as _;

@@ -1,11 +1,11 @@
 //! Which messages of MCP pass, and what a client is shown in lists.
 
-use pontoon_ai::json::{self, Members, text};
+use pontoon_ai_formats::json::{self, Members, text};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use crate::ai::middleware::predicate::{Facts, Predicate};
+use crate::middleware::predicate::{Facts, Predicate};
 
 /// Lists of results: their member, the method that lists, and the one that uses an item.
 const LISTS: [[&str; 3]; 4] = [

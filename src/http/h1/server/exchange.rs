@@ -13,12 +13,12 @@ use super::{
     After, Connection, DISCARD_BYTES_MAX, DISCARD_TIME_MAX, Ended, HAND_ON_OPEN, HAND_ON_TIME_MAX,
     Service,
 };
-use crate::http::h1::encode::{BodyEncoder, HEAD_WRITE, put_field, put_length, put_status_line};
-use crate::http::h1::framing::{Decoder, Framing};
-use crate::http::h1::head::{RequestHead, parse_length};
-use crate::http::h1::incoming::{Fault, Incoming, Interim};
-use crate::http::splice::{self, Socket};
-use crate::http::{Body, Drain, Informational, Piece, Response, date, upgrade};
+use crate::h1::encode::{BodyEncoder, HEAD_WRITE, put_field, put_length, put_status_line};
+use crate::h1::framing::{Decoder, Framing};
+use crate::h1::head::{RequestHead, parse_length};
+use crate::h1::incoming::{Fault, Incoming, Interim};
+use crate::splice::{self, Socket};
+use crate::{Body, Drain, Informational, Piece, Response, date, upgrade};
 
 /// Room that is made to read a part of a body.
 const BODY_READ: usize = 16 * 1024;

@@ -5,13 +5,12 @@ use std::io::{Read as _, Write as _};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use http::{HeaderMap, HeaderValue, StatusCode};
+use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
-use http_body::Frame;
-
 use super::*;
-use crate::http::{Informational, OnUpgrade, batch};
+use crate::{Informational, OnUpgrade, batch};
 
 /// What the path says is done.
 struct Paths;
@@ -607,8 +606,8 @@ async fn clogged(
     settings: Settings,
 ) -> (tokio::net::TcpStream, usize, tokio::task::JoinHandle<Ended>) {
     const REQUESTS: usize = 60;
-    batch::tests::start().await;
-    let (near, mut far) = batch::tests::narrow_pair().await;
+    batch::testing::start().await;
+    let (near, mut far) = batch::testing::narrow_pair().await;
     far.set_nodelay(true).unwrap();
     let serving =
         tokio::spawn(serve(near, Bytes::new(), Arc::new(settings), Paths, Drain::default()));

@@ -4,13 +4,13 @@
 use ::http::{HeaderName, StatusCode};
 
 /// A table that the client has made smaller is told to be empty (RFC 7541, 4.2): we use none.
-pub(in crate::http::h2) const NO_TABLE: u8 = 0x20;
+pub(in crate::h2) const NO_TABLE: u8 = 0x20;
 
 /// The place of `:status` in the static table, with some other value.
 const STATUS: u8 = 8;
 
 /// Puts the status that begins each response.
-pub(in crate::http::h2) fn put_status(out: &mut Vec<u8>, status: StatusCode) {
+pub(in crate::h2) fn put_status(out: &mut Vec<u8>, status: StatusCode) {
     let index = match status.as_u16() {
         200 => 8,
         204 => 9,
@@ -28,7 +28,7 @@ pub(in crate::http::h2) fn put_status(out: &mut Vec<u8>, status: StatusCode) {
 }
 
 /// Puts a field.
-pub(in crate::http::h2) fn put_field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
+pub(in crate::h2) fn put_field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
     match place(name.as_str()) {
         0 => {
             out.push(0);

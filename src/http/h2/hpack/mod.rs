@@ -17,8 +17,8 @@ use bytes::{Bytes, BytesMut};
 
 pub(super) use self::encode::{NO_TABLE, put_field, put_status};
 
-use crate::http::huffman;
-use crate::http::validation::Name;
+use crate::huffman;
+use crate::validation::Name;
 
 /// What a field counts besides its name and its value (RFC 7541, 4.1).
 const FIELD_BYTES: usize = 32;

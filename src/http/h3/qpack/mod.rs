@@ -6,7 +6,7 @@ mod table;
 use std::borrow::Cow;
 
 use self::table::Found;
-use crate::http::huffman;
+use crate::huffman;
 
 /// What a field counts besides its name and its value (RFC 9114, 4.2.2).
 const FIELD_BYTES: u64 = 32;

@@ -11,17 +11,17 @@ use super::ObjectRef;
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct PolicySpec {
     pub(crate) target_refs: Vec<TargetRef>,
-    pub(crate) validation: Validation,
-    pub(crate) options: BTreeMap<String, String>,
+    pub validation: Validation,
+    pub options: BTreeMap<String, String>,
     #[serde(flatten)]
-    pub(crate) unknown: BTreeMap<String, Value>,
+    pub unknown: BTreeMap<String, Value>,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct TargetRef {
-    pub(crate) kind: String,
-    pub(crate) name: String,
+    pub kind: String,
+    pub name: String,
     /// Name of a port. Empty: all.
     pub(crate) section_name: String,
 }
@@ -30,15 +30,15 @@ pub(crate) struct TargetRef {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Validation {
     #[serde(rename = "caCertificateRefs")]
-    pub(crate) authorities: Vec<ObjectRef>,
+    pub authorities: Vec<ObjectRef>,
     /// `System` is the only one that there is.
     #[serde(rename = "wellKnownCACertificates")]
-    pub(crate) well_known: String,
+    pub well_known: String,
     pub(crate) hostname: String,
     /// Where there are some, the certificate must have one of them, and need not have `hostname`.
     pub(crate) subject_alt_names: Vec<AltName>,
     #[serde(flatten)]
-    pub(crate) unknown: BTreeMap<String, Value>,
+    pub unknown: BTreeMap<String, Value>,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
@@ -46,7 +46,7 @@ pub(crate) struct Validation {
 pub(crate) struct AltName {
     /// `Hostname` or `URI`.
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
     pub(crate) hostname: String,
-    pub(crate) uri: String,
+    pub uri: String,
 }

@@ -17,12 +17,12 @@ pub(crate) struct RouteSpec {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ParentRef {
-    pub(crate) group: Option<String>,
-    pub(crate) kind: Option<String>,
+    pub group: Option<String>,
+    pub kind: Option<String>,
     pub(crate) namespace: String,
-    pub(crate) name: String,
+    pub name: String,
     pub(crate) section_name: String,
-    pub(crate) port: u16,
+    pub port: u16,
 }
 
 #[derive(Debug, PartialEq, Default, Deserialize)]
@@ -43,7 +43,7 @@ pub(crate) struct SessionPersistence {
     pub(crate) session_name: String,
     /// `Cookie` where nothing stands.
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
     /// For cookies that outlive the browser.
     pub(crate) absolute_timeout: String,
     pub(crate) cookie_config: CookieConfig,
@@ -61,7 +61,7 @@ pub(crate) struct CookieConfig {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Timeouts {
     /// For the client to have its answer.
-    pub(crate) request: String,
+    pub request: String,
     /// For each try to get one from a backend.
     pub(crate) backend_request: String,
 }
@@ -78,27 +78,27 @@ pub(crate) struct Retry {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Match {
-    pub(crate) path: Option<Pattern>,
-    pub(crate) headers: Vec<Pattern>,
+    pub path: Option<Pattern>,
+    pub headers: Vec<Pattern>,
     pub(crate) query_params: Vec<Pattern>,
     /// A text for HTTP, service and method for gRPC.
-    pub(crate) method: Value,
+    pub method: Value,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Pattern {
     #[serde(rename = "type")]
-    pub(crate) kind: String,
-    pub(crate) name: String,
-    pub(crate) value: String,
+    pub kind: String,
+    pub name: String,
+    pub value: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Filter {
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
     pub(crate) request_header_modifier: HeaderFilter,
     pub(crate) response_header_modifier: HeaderFilter,
     pub(crate) request_redirect: RewriteFilter,
@@ -111,26 +111,26 @@ pub(crate) struct Filter {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct HeaderFilter {
-    pub(crate) set: Vec<Pattern>,
-    pub(crate) add: Vec<Pattern>,
-    pub(crate) remove: Vec<String>,
+    pub set: Vec<Pattern>,
+    pub add: Vec<Pattern>,
+    pub remove: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct RewriteFilter {
-    pub(crate) scheme: String,
+    pub scheme: String,
     pub(crate) hostname: String,
-    pub(crate) port: u16,
+    pub port: u16,
     pub(crate) status_code: Option<u16>,
-    pub(crate) path: Option<PathModifier>,
+    pub path: Option<PathModifier>,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct PathModifier {
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
     pub(crate) replace_full_path: String,
     pub(crate) replace_prefix_match: String,
 }
@@ -166,11 +166,11 @@ pub(crate) struct Cors {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackendRef {
-    pub(crate) group: String,
-    pub(crate) kind: String,
-    pub(crate) name: String,
+    pub group: String,
+    pub kind: String,
+    pub name: String,
     pub(crate) namespace: String,
-    pub(crate) port: u16,
+    pub port: u16,
     pub(crate) weight: Option<i64>,
     pub(crate) filters: Vec<Filter>,
 }

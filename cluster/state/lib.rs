@@ -1,0 +1,246 @@
+//! The pure state machine: what every peer does with the commands of the log, in order.
+//!
+//! No clock, no randomness, no I/O: equal commands give equal states on all peers.
+
+mod answers;
+pub mod command;
+mod documents;
+mod history;
+pub mod known_fault;
+pub mod level;
+pub mod map;
+mod sessions;
+pub mod value;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use self::answers::Known;
+
+pub use self::answers::{Answers, PeerAnswers, Remembered};
+
+use self::documents::Context;
+
+pub use self::documents::Store;
+
+pub use self::documents::{
+    Change, ChangeKind, Document, Documents, Entry, KeyChange, PEOPLE, is_internal,
+};
+
+pub use self::history::Compacted;
+
+pub use self::history::History;
+
+pub use self::sessions::{SESSIONS_MAX, Scope, Session, Sessions};
+
+use crate::command::{
+    Command, Idempotency, Operation, Outcome, Proposal, PutDocument, Refusal, Reply, Restore,
+};
+pub use crate::command::{LearnScope, LearnSessions, NewSession, Revision};
+use crate::known_fault::KnownFault;
+pub use crate::map::Map;
+pub use crate::value::Value;
+
+/// Longest idempotency key and author.
+const KEY_BYTES_MAX: usize = 256;
+/// Longest digest of a request.
+const REQUEST_BYTES_MAX: usize = 64;
+
+/// Where in the log a command stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Position {
+    pub index: u64,
+    pub term: u64,
+}
+
+/// All that the commands so far have made.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct State {
+    /// The newest stamp, in milliseconds since 1970. Rises with every command.
+    pub stamp_ms: u64,
+    pub store: Store,
+    pub history: History,
+    pub answers: Answers,
+    /// The newest term that has spoken for a provider.
+    pub fences: BTreeMap<String, u64>,
+    /// The feature level that all members have reached; 0 as 1. See [`crate::level`].
+    pub level: u32,
+    pub sessions: Sessions,
+}
+
+impl State {
+    /// That of a peer without others.
+    pub fn alone() -> Self {
+        let store = Store::alone();
+        Self { level: level::OWN, store, ..Self::default() }
+    }
+
+    pub fn level(&self) -> u32 {
+        self.level.max(1)
+    }
+
+    /// Carries out a command. None: it was sent twice, and its answer is no longer known.
+    pub fn apply(&mut self, position: Position, proposal: &Proposal) -> Option<Outcome> {
+        let wall_ms = proposal.wall_ms.filter(|_| self.level() >= level::APART);
+        let stamp_ms = proposal.stamp_ms.max(self.stamp_ms.saturating_add(1));
+        if let Some(passed_ms) = proposal.passed_ms.filter(|_| self.level() >= level::LEAPS) {
+            self.answers.skip((stamp_ms - self.stamp_ms).saturating_sub(passed_ms));
+        }
+        self.stamp_ms = stamp_ms;
+        self.answers.expire(self.stamp_ms);
+        match self.answers.look_up(&proposal.proposer) {
+            Known::Answered(outcome) => return Some(outcome),
+            Known::Forgotten => return None,
+            Known::New => {}
+        }
+        let outcome = self.once(position, &proposal.command, wall_ms);
+        self.answers.record(&proposal.proposer, &outcome);
+        Some(outcome)
+    }
+
+    /// Looks at the idempotency key first.
+    fn once(&mut self, position: Position, command: &Command, wall_ms: Option<u64>) -> Outcome {
+        let answer =
+            |reply| Outcome { reply, revision: Revision(position.index), term: position.term };
+        let refused =
+            |reason: &str, kind| answer(Reply::Refused { reason: reason.to_owned(), kind });
+        if command.author.len() > KEY_BYTES_MAX {
+            return refused("author is longer than 256 bytes", Refusal::Other);
+        }
+        let Some(idempotency) = &command.idempotency else {
+            return answer(self.execute(position, command, wall_ms));
+        };
+        let Idempotency { key, request } = idempotency;
+        if key.is_empty() || key.len() > KEY_BYTES_MAX || request.len() > REQUEST_BYTES_MAX {
+            return refused("idempotency key must have 1 to 256 bytes", Refusal::Key);
+        }
+        if let Some(before) = self.answered(&command.author, idempotency) {
+            return before;
+        }
+        let outcome = answer(self.execute(position, command, wall_ms));
+        // A conflict has changed nothing: who reads again may use the key for what is proposed then.
+        if !matches!(outcome.reply, Reply::Conflict { .. }) {
+            let remembered = Remembered {
+                stamp_ms: self.stamp_ms,
+                // A copy, so that it does not keep the whole command's memory.
+                request: Bytes::copy_from_slice(request),
+                outcome: outcome.clone(),
+            };
+            self.answers.remember((command.author.clone(), key.clone()), remembered);
+        }
+        outcome
+    }
+
+    /// What a request was answered when it came first. Another request with its key is refused.
+    pub fn answered(&self, author: &str, idempotency: &Idempotency) -> Option<Outcome> {
+        let Idempotency { key, request } = idempotency;
+        let before = self.answers.remembered(&(author.to_owned(), key.clone()))?;
+        let mut outcome = before.outcome.clone();
+        if before.request != *request {
+            let reason = "idempotency key was used with another request";
+            outcome.reply = Reply::Refused { reason: reason.to_owned(), kind: Refusal::Key };
+        }
+        Some(outcome)
+    }
+
+    fn execute(&mut self, position: Position, command: &Command, wall_ms: Option<u64>) -> Reply {
+        let author = command.author.as_str();
+        let revision = Revision(position.index);
+        // The stamps never fall, so that what expires does; people want to read when it was.
+        let stamp_ms = wall_ms.unwrap_or(self.stamp_ms);
+        let context = Context { revision, stamp_ms, author, bounded: true };
+        let (reply, change) = match &command.operation {
+            Operation::Put(put) => match self.pass_fence(&put.provider, put.fence) {
+                Ok(()) => self.store.put(put, context),
+                Err(reply) => (reply, None),
+            },
+            Operation::Patch(patch) => match self.pass_fence(&patch.provider, patch.fence) {
+                Ok(()) => self.store.patch(patch, context),
+                Err(reply) => (reply, None),
+            },
+            Operation::Restore(restore) => return self.restore(restore, context),
+            Operation::RaiseLevel(level) if *level > self.level() => {
+                self.level = *level;
+                return Reply::Stored { revision, created: false };
+            }
+            Operation::RaiseLevel(_) => return Reply::Unchanged,
+            Operation::Learn(learn) => return self.sessions.learn(learn, self.stamp_ms),
+        };
+        if let Some(change) = change.filter(|change| self.store.has_history(&change.provider)) {
+            self.history.push(change, self.level() >= level::APART);
+        }
+        reply
+    }
+
+    /// Refuses what was made in an older term than the newest that has spoken for the provider.
+    fn pass_fence(&mut self, provider: &str, fence: Option<u64>) -> Result<(), Reply> {
+        let Some(term) = fence else { return Ok(()) };
+        let newest = self.fences.get(provider).copied().unwrap_or(0);
+        if term < newest && !known_fault::has(KnownFault::NoFence) {
+            let reason =
+                format!("made in term {term}, but term {newest} has spoken for `{provider}`");
+            return Err(Reply::refused(reason));
+        }
+        // A provider without a document is not remembered: names come from outside.
+        if self.store.documents.contains_key(provider) || self.fences.len() < 256 {
+            self.fences.insert(provider.to_owned(), term);
+        }
+        Ok(())
+    }
+
+    /// Works on a copy, so that all documents are restored or none.
+    fn restore(&mut self, restore: &Restore, context: Context<'_>) -> Reply {
+        let mut documents = self.store.documents.iter();
+        let holds =
+            documents.any(|(name, document)| !is_internal(name) && !document.entries.is_empty());
+        if holds && !restore.force {
+            let reason = "the cluster holds documents; restore with force replaces them";
+            return Reply::refused(reason);
+        }
+        let mut store = self.store.clone();
+        let mut changes = Vec::new();
+        let kept: BTreeSet<&str> =
+            restore.documents.iter().map(|(provider, _)| provider.as_str()).collect();
+        let gone = self.store.documents.keys().filter(|provider| !kept.contains(provider.as_str()));
+        let cleared = gone.map(|provider| (provider.clone(), Vec::new()));
+        for (provider, entries) in cleared.chain(restore.documents.iter().cloned()) {
+            let put = PutDocument { provider, entries, ..PutDocument::default() };
+            let (reply, change) = store.put(&put, Context { bounded: false, ..context });
+            if let Reply::Refused { .. } | Reply::Conflict { .. } = reply {
+                return reply;
+            }
+            changes.extend(change);
+        }
+        if let Err(reply) = store.check_size() {
+            return reply;
+        }
+        let created = self.store.documents.is_empty();
+        self.store = store;
+        for change in changes.into_iter().filter(|change| self.store.has_history(&change.provider))
+        {
+            self.history.push(change, self.level() >= level::APART);
+        }
+        Reply::Stored { revision: context.revision, created }
+    }
+
+    /// The entries of a provider's document as of a revision.
+    pub fn document_at(
+        &self,
+        provider: &str,
+        revision: Revision,
+    ) -> Result<Map<Arc<str>, Entry>, Compacted> {
+        let document = self.store.documents.get(provider).map(Arc::as_ref);
+        self.history.document_at(provider, document, revision)
+    }
+}
+
+/// The documents of a state, as a backup holds them.
+pub fn exported(store: &Store) -> Vec<(String, Vec<(String, Value)>)> {
+    let entries = |document: &Document| {
+        let entries = document.entries.iter();
+        entries.map(|(key, entry)| (key.to_string(), entry.bytes.clone())).collect()
+    };
+    store.documents.iter().map(|(name, document)| (name.clone(), entries(document))).collect()
+}

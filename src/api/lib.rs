@@ -1,0 +1,401 @@
+//! The HTTP API: Traefik's read calls, our write calls, health.
+//!
+//! Every path is served by the one handler behind `api@internal`; encoded path segments are kept while matching.
+
+mod ai;
+pub mod calls;
+mod certificates;
+mod changes;
+mod condition;
+mod credentials;
+pub mod dashboard;
+mod diagnosis;
+mod document;
+mod elements;
+pub mod explain;
+mod failing;
+pub mod flow;
+mod idempotency;
+mod index;
+mod items;
+mod list;
+mod mask;
+mod members;
+mod overview;
+pub mod parts;
+pub mod ping;
+mod plugins;
+mod problem;
+mod read;
+mod resolvers;
+pub mod rest;
+mod route;
+mod servers;
+mod summary;
+pub mod support;
+mod tls_options;
+pub mod tokens;
+mod traffic;
+mod watch;
+mod write;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use http::{HeaderValue, Method, StatusCode, header};
+use percent_encoding::percent_decode_str;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::runtime;
+use tokio::sync::Semaphore;
+
+pub use document::OBJECT_KINDS;
+
+use pontoon_acme::state::State;
+use pontoon_ai::gateway::Gateway;
+use pontoon_base::task::run_blocking;
+use pontoon_compile::Report;
+use pontoon_control::documents::Store;
+use pontoon_control::follow::{InForce, View};
+use pontoon_control::traffic::{Everywhere, Rates};
+use pontoon_http::{Body, Handler, ProxyError, Request, Response};
+use pontoon_observe::traffic::Kind as Counted;
+use pontoon_plugins::Loader;
+use pontoon_provider::Providers;
+
+use flow::{Addresses, Flow};
+use index::Index;
+use items::{Item, Kind};
+use ping::Readiness;
+
+/// What the API tells of the startup configuration.
+pub struct Facts {
+    /// `api.basePath`, without a slash at its end.
+    pub base_path: String,
+    /// Entry points: name to options as JSON.
+    pub entry_points: Vec<(String, Value)>,
+    /// The whole, anonymised.
+    pub anonymous: Value,
+    /// `features` of the overview.
+    pub features: Value,
+    /// `providers` of the overview.
+    pub providers: Vec<&'static str>,
+    /// RFC 3339.
+    pub started: String,
+    pub dashboard_name: String,
+    pub disable_dashboard_ad: bool,
+    /// `api.dashboard`
+    pub dashboard: bool,
+}
+
+/// The running parts of this peer that the API tells of.
+#[derive(Clone)]
+pub struct ControlPlane {
+    pub plugins: Arc<Loader>,
+    pub gateway: Arc<Gateway>,
+    pub store: Store,
+    pub providers: Providers,
+    pub readiness: Readiness,
+    pub traffic: Arc<Everywhere>,
+}
+
+/// Traefik's calls that are worked on at once; others wait. Each takes a thread.
+const READS_MAX: usize = 4;
+
+/// Answers the API's calls.
+pub struct Api {
+    reads: Arc<Reads>,
+    places: Arc<Semaphore>,
+    /// The calls of docs/API.md.
+    more: Option<Arc<dyn Handler>>,
+}
+
+impl Api {
+    pub fn new(reads: Reads, more: Option<Arc<dyn Handler>>) -> Self {
+        Self { reads: Arc::new(reads), places: Arc::new(Semaphore::new(READS_MAX)), more }
+    }
+}
+
+/// Answers Traefik's calls.
+pub struct Reads {
+    facts: Facts,
+    view: View,
+    store: Store,
+    /// The control plane's threads.
+    control: runtime::Handle,
+    providers: Providers,
+    addresses: Addresses,
+    traffic: Arc<Everywhere>,
+    index: Index,
+}
+
+impl Reads {
+    pub fn new(
+        facts: Facts,
+        plane: &ControlPlane,
+        control: runtime::Handle,
+        addresses: Addresses,
+    ) -> Self {
+        Self {
+            facts,
+            view: plane.readiness.view.clone(),
+            store: plane.store.clone(),
+            control,
+            providers: plane.providers.clone(),
+            addresses,
+            traffic: plane.traffic.clone(),
+            index: Index::default(),
+        }
+    }
+
+    /// The traffic that a list is to be sorted by, if that is asked: other peers tell theirs.
+    async fn rates(self: &Arc<Self>, path: &str, query: &str) -> Option<Arc<Rates>> {
+        let kind = match path {
+            "api/http/routers" => Counted::Router,
+            "api/http/services" => Counted::Service,
+            _ => return None,
+        };
+        if list::Query::parse(query).get("sortBy") != Some("rate") {
+            return None;
+        }
+        let reads = self.clone();
+        self.control.spawn(async move { reads.traffic.busiest(kind).await }).await.ok()
+    }
+
+    /// A router, where it is written, and the way behind it; a service or a middleware.
+    fn detail(&self, now: &InForce, kind: Kind, one: Item<'_>) -> Value {
+        let mut shown = one.to_json();
+        if let (Some(fields), "router") = (shown.as_object_mut(), kind.word()) {
+            let place = kind.place(&self.providers, &now.compiled, one.name);
+            let source = place.map_or_else(|| json!({}), |place| json!(place));
+            fields.insert("source".to_owned(), source);
+            let flow = Flow::of_router(&now.compiled, &self.addresses, kind, one);
+            fields.insert("flow".to_owned(), json!(flow));
+        }
+        shown
+    }
+}
+
+#[async_trait]
+impl Handler for Api {
+    async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
+        let path = request.uri().path();
+        let facts = &self.reads.facts;
+        let base = facts.base_path.as_str();
+        if facts.dashboard && path == if base.is_empty() { "/" } else { base } {
+            let response = dashboard::redirect(&request, base);
+            return Ok(dashboard::only_get(&request, response));
+        }
+        let inside = path.strip_prefix(base).and_then(|inside| inside.strip_prefix('/'));
+        let Some(inside) = inside else {
+            return Err(ProxyError::NotFound);
+        };
+        if let Some(file) = inside.strip_prefix("dashboard/").filter(|_| facts.dashboard) {
+            let response = dashboard::file(file, request.headers())?;
+            return Ok(dashboard::only_get(&request, response));
+        }
+        let segments: Vec<&str> = inside.split('/').collect();
+        if let Some(more) = &self.more
+            && is_ours(&segments)
+        {
+            return more.handle(request).await;
+        }
+        let (inside, uri) = (inside.to_owned(), request.uri().clone());
+        let reads = self.reads.clone();
+        let rates = {
+            let _place = self.places.acquire().await;
+            reads.rates(&inside, uri.query().unwrap_or_default()).await
+        };
+        // There may be a hundred thousand objects: a core that proxies has no time for them.
+        let work = run_blocking(&self.reads.control, &self.places, move || {
+            let segments: Vec<&str> = inside.split('/').collect();
+            let query = list::Query::parse(uri.query().unwrap_or_default());
+            reads.read(&segments, &query, &reads.view.load(), rates.as_deref())
+        });
+        let answer = work.await.map_err(|error| ProxyError::Internal(error.to_string()))??;
+        // Of the paths that there are, only GET is routed.
+        if request.method() != Method::GET {
+            let mut refusal = Response::new(Body::Empty);
+            *refusal.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+            return Ok(refusal);
+        }
+        Ok(answer)
+    }
+}
+
+/// True for the calls that Traefik does not have.
+fn is_ours(segments: &[&str]) -> bool {
+    matches!(
+        segments,
+        [
+            "api",
+            "config"
+                | "cluster"
+                | "servers"
+                | "explain"
+                | "check"
+                | "ready"
+                | "plugins"
+                | "waf"
+                | "ai"
+                | "problems"
+                | "summary"
+                | "tokens"
+                | "traffic",
+            ..
+        ] | ["api", "certificates", "import" | "export"]
+            | ["api", "certificates", _, "renew"]
+    )
+}
+
+impl Reads {
+    fn read(
+        &self,
+        segments: &[&str],
+        query: &list::Query,
+        now: &InForce,
+        rates: Option<&Rates>,
+    ) -> Result<Response, ProxyError> {
+        let report = &now.compiled.report;
+        match segments {
+            // No name is empty.
+            ["api", .., ""] => Err(ProxyError::NotFound),
+            ["api", "version"] => {
+                let mut version = answer(StatusCode::OK, &self.version());
+                let kind = HeaderValue::from_static("application/json; charset=UTF-8");
+                version.headers_mut().insert(header::CONTENT_TYPE, kind);
+                Ok(version)
+            }
+            ["api", "support-dump"] => Ok(self.dump(report)),
+            ["api", "rawdata"] => Ok(answer(StatusCode::OK, &elements::rawdata(report))),
+            ["api", "overview"] => Ok(answer(StatusCode::OK, &overview::of(now, &self.facts))),
+            ["api", "entrypoints"] => {
+                let all =
+                    self.facts.entry_points.iter().map(|(name, options)| named(options, name));
+                Ok(list::page(all.collect(), query))
+            }
+            ["api", "entrypoints", id] => {
+                let id = decoded(id);
+                let found = self.facts.entry_points.iter().find(|(name, _)| *name == id);
+                Ok(match found {
+                    Some((name, options)) => answer(StatusCode::OK, &named(options, name)),
+                    None => missing("entry point", &id),
+                })
+            }
+            ["api", "tls", "options"] => {
+                Ok(list::page(tls_options::all(now, &self.providers), query))
+            }
+            ["api", "certificates"] => Ok(list::certificates(self.certificates(now), query)),
+            ["api", "certificates", id] => {
+                let id = decoded(id);
+                let found = certificates::find(self.certificates(now), &id);
+                Ok(found.map_or_else(
+                    || missing("certificate", &id),
+                    |one| answer(StatusCode::OK, &one),
+                ))
+            }
+            [
+                "api",
+                protocol @ ("http" | "tcp" | "udp"),
+                kind @ ("routers" | "services" | "middlewares"),
+            ] => {
+                let kind = Kind::of(protocol, kind).ok_or(ProxyError::NotFound)?;
+                let prepared = self.index.of(report, kind, &self.control);
+                Ok(list::objects(report, kind, &prepared, query, rates))
+            }
+            [
+                "api",
+                protocol @ ("http" | "tcp" | "udp"),
+                kind @ ("routers" | "services" | "middlewares"),
+                id,
+            ] => {
+                let kind = Kind::of(protocol, kind).ok_or(ProxyError::NotFound)?;
+                let id = decoded(id);
+                Ok(kind.find(report, &id).map_or_else(
+                    || missing(kind.word(), &id),
+                    |one| answer(StatusCode::OK, &self.detail(now, kind, one)),
+                ))
+            }
+            _ => Err(ProxyError::NotFound),
+        }
+    }
+
+    fn certificates(&self, now: &InForce) -> Vec<Value> {
+        let state = State::of(&self.store.documents());
+        certificates::with_orders(&now.compiled.listed_certificates, &state)
+    }
+
+    fn dump(&self, report: &Report) -> Response {
+        let version = json!({
+            "version": env!("CARGO_PKG_VERSION"),
+            "codename": "pontoon",
+            "startDate": self.facts.started,
+        });
+        let bytes = |value: &Value| serde_json::to_vec(value).unwrap_or_default();
+        let runtime = support::anonymous(&elements::rawdata(report));
+        let files = [
+            ("version.json", bytes(&version)),
+            ("static-config.json", bytes(&self.facts.anonymous)),
+            ("runtime-config.json", bytes(&runtime)),
+        ];
+        support::dump(&files, pontoon_base::clock::now().as_secs())
+    }
+
+    fn version(&self) -> Value {
+        let mut version = json!({
+            "Version": env!("CARGO_PKG_VERSION"),
+            "Codename": "pontoon",
+            "startDate": self.facts.started,
+        });
+        if let Some(fields) = version.as_object_mut() {
+            if self.facts.disable_dashboard_ad {
+                fields.insert("disableDashboardAd".to_owned(), json!(true));
+            }
+            if !self.facts.dashboard_name.is_empty() {
+                fields.insert("dashboardName".to_owned(), json!(self.facts.dashboard_name));
+            }
+        }
+        version
+    }
+}
+
+fn named(options: &Value, name: &str) -> Value {
+    let mut element = options.clone();
+    if let Some(fields) = element.as_object_mut() {
+        fields.insert("name".to_owned(), json!(name));
+    }
+    element
+}
+
+/// The name in a segment of the path. Escapes that are none have been refused at the entry point; what is not UTF-8 is
+/// the name of nothing.
+fn decoded(segment: &str) -> Cow<'_, str> {
+    percent_decode_str(segment).decode_utf8_lossy()
+}
+
+/// A JSON answer.
+pub fn answer(status: StatusCode, value: &impl Serialize) -> Response {
+    let mut bytes = serde_json::to_vec(value).unwrap_or_default();
+    bytes.push(b'\n');
+    let mut response = Response::new(Body::from(bytes::Bytes::from(bytes)));
+    *response.status_mut() = status;
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// An error of Traefik's calls: JSON that says it is text, as Go's `http.Error` makes it.
+fn refusal(status: StatusCode, message: &str) -> Response {
+    let mut response = answer(status, &json!({ "message": message }));
+    let headers = response.headers_mut();
+    let text = HeaderValue::from_static("text/plain; charset=utf-8");
+    headers.insert(header::CONTENT_TYPE, text);
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+fn missing(what: &str, id: &str) -> Response {
+    refusal(StatusCode::NOT_FOUND, &format!("{what} not found: {id}"))
+}

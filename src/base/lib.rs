@@ -1,0 +1,13 @@
+//! What all other crates build on: runtimes, tasks, time, and small helpers.
+
+pub mod backoff;
+pub mod clock;
+pub mod cores;
+pub mod hashed;
+pub mod hex;
+pub mod log_throttle;
+pub mod parent_domains;
+pub mod percent;
+pub mod task;
+pub mod timer;
+pub mod wildcard;

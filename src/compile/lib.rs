@@ -1,0 +1,52 @@
+//! Documents to plan: pure, incremental, one object's mistake disables that object alone.
+//!
+//! No I/O and no clock. An object whose options are unchanged is the *same* `Arc` in the next plan, so that its
+//! connections, health, counters and windows live on. What a compilation costs goes by what has changed since the
+//! last one, not by what there is: everything is in maps that share what is the same, and only objects that changed,
+//! or that hold one that did, are looked at. The result is that of compiling all of it anew.
+//!
+//! Differs: `rateLimit`, `inFlightReq` and `circuitBreaker` whose options are unchanged go on counting after a reload, where
+//! Traefik's start anew.
+
+mod advice;
+mod certificate_names;
+mod change;
+mod compilation;
+mod conflicts;
+mod digest;
+pub mod explain;
+mod hint;
+mod intern;
+mod layers;
+mod models;
+pub mod named_files;
+mod object_report;
+mod objects;
+mod report;
+mod routers;
+mod settings;
+pub mod source;
+mod streams;
+mod tables;
+#[doc(hidden)]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod tls;
+pub mod validation;
+mod wanted_certificates;
+mod withheld;
+
+pub use compilation::{Compiled, compile};
+
+pub use hint::HINTS_MAX;
+
+pub use object_report::{ObjectReport, RouterReport, ServiceReport, Status, StreamServiceReport};
+
+pub use report::Report;
+
+pub use settings::{Model, Settings};
+
+pub use source::{Source, Sources};
+
+pub use streams::Streams;

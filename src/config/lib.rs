@@ -1,0 +1,12 @@
+//! Configuration: leaf values, the tree that every source decodes to, and the tables of contents.
+
+// The code that `#[options]` generates names this crate, here as elsewhere.
+extern crate self as pontoon_config;
+
+pub mod decode;
+pub mod entry_key;
+pub mod node;
+pub mod quote;
+pub mod reason;
+pub mod text;
+pub mod value;

@@ -1,0 +1,122 @@
+//! What a request is: the types that pass from the entry point through middlewares and services to a server.
+
+pub mod accept_encoding;
+pub mod alias;
+pub mod batch;
+pub(crate) mod body;
+mod boxed_in_place;
+mod client_resources;
+mod connection;
+mod date;
+mod drain;
+mod edited;
+mod error;
+mod exchange;
+pub mod fields;
+pub mod forwarded;
+pub mod grpc;
+pub mod h1;
+pub mod h2;
+pub mod h3;
+mod huffman;
+mod informational;
+mod interim;
+pub mod path;
+pub mod pattern;
+mod request;
+mod request_timeouts;
+pub mod splice;
+pub mod trace_ids;
+pub mod upgrade;
+pub mod url;
+mod validation;
+mod variables;
+
+use std::borrow::Cow;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use ::http::uri::PathAndQuery;
+use async_trait::async_trait;
+
+pub use body::{Body, BodyError, Late, Piece, Source};
+
+pub use connection::{Connection, Noted, TlsSession};
+
+pub use date::{retry_after, text as date_text};
+
+pub use drain::{Closing, Drain};
+
+pub use edited::Edited;
+
+pub use error::{ConnectReason, NothingSent, ProxyError, Side, plain_text, reason};
+
+pub use exchange::{Exchange, Record, Translated};
+
+pub use informational::{Deadline, Deadlines, Informational};
+
+pub use request_timeouts::Limited;
+
+pub use boxed_in_place::{boxed, pinned};
+
+pub use request::Request;
+
+pub use upgrade::{OnUpgrade, UntilEnd, Upgraded, guarded};
+
+pub use variables::Template;
+
+/// Among a request's extensions: the client's address is not appended to `X-Forwarded-For`.
+#[derive(Debug, Clone, Copy)]
+pub struct KeepForwardedFor;
+
+/// Among a request's extensions: the client gets no interim responses of the server.
+#[derive(Debug, Clone, Copy)]
+pub struct SilentInterim;
+
+/// Among a request's extensions: the server that has its session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Pinned(pub u64);
+
+impl Pinned {
+    /// Equal on all peers and in all releases.
+    pub fn to(url: &str) -> Self {
+        Self(siphasher::sip::SipHasher24::new().hash(url.as_bytes()))
+    }
+}
+
+/// Among a request's extensions: a header's name as HTTP/1 servers get it, where it is not to be written as Go does.
+#[derive(Debug, Clone)]
+pub struct Spelled(pub Arc<str>);
+
+/// Among a request's extensions where its query has a `;` that routers and servers see as `&`.
+#[derive(Debug, Clone)]
+pub struct Semicolons {
+    /// The target as they see it.
+    pub seen: PathAndQuery,
+    /// The target with the query as the client wrote it.
+    pub written: PathAndQuery,
+}
+
+/// Among a response's extensions: why a middleware has answered itself. The message of its span, in Traefik's words.
+#[derive(Debug, Clone)]
+pub struct Reason(pub Cow<'static, str>);
+
+/// A response on its way to the client.
+pub type Response = ::http::Response<Body>;
+
+/// Answers a request: a service, or an internal endpoint such as `ping@internal`.
+#[async_trait]
+pub trait Handler: Send + Sync {
+    async fn handle(&self, request: Request) -> Result<Response, ProxyError>;
+
+    /// False where it hands requests straight to servers, whose heads can get the forwarded headers as text.
+    fn reads_forwarded(&self) -> bool {
+        true
+    }
+}
+
+/// What [`Handler::handle`] gives, for those who write it themselves: [`pinned`] costs less than `async_trait`'s box.
+pub type Answering<'f> = Pin<Box<dyn Future<Output = Result<Response, ProxyError>> + Send + 'f>>;
+
+/// A handler that others share.
+pub type SharedHandler = Arc<dyn Handler>;

@@ -1,0 +1,439 @@
+//! HTTP middlewares: one file each, and the registry that puts them under Traefik's names.
+
+mod add_prefix;
+pub mod basic_auth;
+mod buffering;
+mod chain;
+mod circuit_breaker;
+pub mod claimed;
+mod compress;
+pub mod condition;
+mod content_type;
+mod digest_auth;
+mod encoded_characters;
+mod errors;
+mod fixed_status;
+mod forward_auth;
+mod grpc_web;
+mod header_modifier;
+mod headers;
+mod in_flight_req;
+mod ip_allow_list;
+mod pass_tls_client_cert;
+pub mod plugin;
+mod rate_limit;
+pub mod recursion;
+mod redirect;
+mod redirect_regex;
+mod redirect_scheme;
+mod replace_path;
+mod replace_path_regex;
+mod response_timeout;
+mod retry;
+mod rewrite;
+pub mod router_span;
+mod secret;
+mod server_name;
+pub mod source;
+mod statuses;
+mod strip_prefix;
+mod strip_prefix_regex;
+mod tap;
+#[cfg(test)]
+mod testing;
+mod traced;
+mod url_rewrite;
+pub mod user_field;
+
+use std::any::Any;
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use ::http::StatusCode;
+use async_trait::async_trait;
+use pontoon_config::reason;
+use pontoon_config::value::is_default;
+use pontoon_http::{
+    Body, BodyError, Exchange, ProxyError, Reason, Request, Response, SharedHandler,
+};
+use pontoon_replica::limits::{Flights, Identity, Limits, Rate, Rates};
+use serde::{Deserialize, Serialize};
+
+pub use chain::{Chain, Next};
+
+use rate_limit::Scope;
+
+pub use traced::Link;
+
+/// Changes a request or its response, or answers itself. One instance serves all requests of the objects that use it.
+#[async_trait]
+pub trait Middleware: Send + Sync {
+    async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError>;
+
+    /// What [`Self::handle`] does, where that is no more than editing heads: a chain then needs no future for it.
+    fn edits(&self) -> Option<&dyn Edits> {
+        None
+    }
+
+    /// A value that middlewares in front of this one can read with [`Next::annotation`].
+    fn annotation(&self) -> Option<&dyn Any> {
+        None
+    }
+}
+
+/// Edits the heads of requests and of their responses, and their trailers, without an answer of its own.
+pub trait Edits: Send + Sync {
+    fn request(&self, request: &mut Request);
+
+    /// Errors have become responses already: they are edited, too.
+    fn response(&self, response: &mut Response, over_tls: bool);
+}
+
+/// A middleware that routers share.
+pub type Shared = Arc<dyn Middleware>;
+
+/// Options from which a middleware is built.
+pub trait Build {
+    /// Traefik's name of its spans; `None` for what makes them itself.
+    const SPAN: Option<&'static str>;
+    /// Each router, or service, that uses it has one of its own, with what that counts. As in Traefik.
+    const PER_USER: bool = false;
+
+    fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError>;
+}
+
+/// What a middleware may ask for while it is built.
+pub struct BuildContext<'a> {
+    /// Qualified name of the middleware, such as `auth@file`.
+    pub name: &'a str,
+    /// Who has it for himself, where its type keeps something for each user: a router or a service.
+    pub user: &'a str,
+    /// Looks up the objects that a middleware refers to.
+    pub lookup: &'a dyn Lookup,
+    /// Limits that hold over all peers.
+    pub limits: &'a Arc<Limits>,
+    /// What `plugin` can name.
+    pub plugins: &'a plugin::Registry,
+    /// What is wrong with a middleware that can be built all the same; see [`BuildContext::warn`].
+    pub warnings: &'a RefCell<Vec<String>>,
+}
+
+impl BuildContext<'_> {
+    /// Notes a mistake in the options of a middleware that is built: a guard that can let nobody in must refuse
+    /// everybody, since a router that is disabled leaves its requests to others. Shown with the middleware.
+    pub fn warn(&self, problem: impl Into<String>) {
+        self.warnings.borrow_mut().push(problem.into());
+    }
+
+    /// Token buckets that hold over `scope`, for a middleware with these options.
+    fn rates(&self, scope: Scope, options: &impl Serialize, rate: Rate) -> Arc<Rates> {
+        match scope {
+            Scope::Peer => Limits::own_rates(rate),
+            Scope::Cluster => self.known_as("rate", options, |who| self.limits.rates(who, rate)),
+        }
+    }
+
+    /// Limits on requests under way that hold over `scope`, for a middleware with these options.
+    fn flights(&self, scope: Scope, options: &impl Serialize, amount: u32) -> Arc<Flights> {
+        match scope {
+            Scope::Peer => Limits::own_flights(amount),
+            Scope::Cluster => {
+                self.known_as("flight", options, |who| self.limits.flights(who, amount))
+            }
+        }
+    }
+
+    /// Peers know a limit that they share by who has it, and by its options.
+    fn known_as<T>(
+        &self,
+        kind: &'static str,
+        options: &impl Serialize,
+        limit: impl FnOnce(&Identity<'_>) -> T,
+    ) -> T {
+        let options = serde_json::to_vec(options).unwrap_or_default();
+        limit(&Identity { kind, name: self.name, user: self.user, options: &options })
+    }
+}
+
+/// Finds other objects by the names that options hold; an unqualified name is looked up in the provider of the
+/// object that refers to it.
+pub trait Lookup {
+    /// The options of a middleware, which is not built for that.
+    fn middleware_options(&self, name: &str) -> Result<Arc<Options>, BuildError>;
+    /// A middleware, built.
+    fn middleware(&self, name: &str) -> Result<Shared, BuildError>;
+    /// A service, built. It refuses circles.
+    fn service(&self, name: &str) -> Result<SharedHandler, BuildError>;
+}
+
+/// Why a middleware cannot be built. The router that uses it is disabled.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BuildError {
+    /// An option has a value that cannot work.
+    #[error("option `{option}`: {problem}")]
+    Option { option: &'static str, problem: String },
+    /// Anything else, as Traefik words it.
+    #[error("{0}")]
+    Other(String),
+    #[error(
+        "invalid middleware \"{0}\" configuration: invalid middleware type or middleware does not exist"
+    )]
+    NoType(String),
+    /// A service or middleware that it refers to cannot be had.
+    #[error("{0}")]
+    Reference(reason::Reason),
+}
+
+impl From<BuildError> for reason::Reason {
+    fn from(error: BuildError) -> Self {
+        let text = error.to_string();
+        match error {
+            BuildError::Reference(reason) => reason,
+            BuildError::NoType(middleware) => Self::from(text).naming(&middleware),
+            BuildError::Option { .. } | BuildError::Other(_) => text.into(),
+        }
+    }
+}
+
+impl BuildError {
+    pub fn option(option: &'static str, problem: impl Into<String>) -> Self {
+        Self::Option { option, problem: problem.into() }
+    }
+}
+
+/// Expands the registry: `Options` (a `middlewares.NAME` entry, exactly one field of which is set), and its `build`.
+macro_rules! middlewares {
+    ($($key:literal => $field:ident: $options:ty,)*) => {
+        /// An entry of `http.middlewares`: exactly one type is set.
+        #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
+        #[serde(deny_unknown_fields)]
+        #[schemars(rename = "Middleware")]
+        pub struct Options {
+            $(
+                #[doc = concat!("Options of `", $key, "`.")]
+                #[serde(rename = $key, default, skip_serializing_if = "Option::is_none")]
+                pub $field: Option<$options>,
+            )*
+        }
+
+        impl Options {
+            /// Traefik's keys, in the order of the registry: none may be missing among the samples.
+            #[cfg(test)]
+            pub(crate) const NAMES: &[&str] = &[$($key),*];
+
+            /// The keys that are set.
+            pub fn kinds(&self) -> Vec<&'static str> {
+                let mut kinds = Vec::new();
+                $(if self.$field.is_some() { kinds.push($key); })*
+                kinds
+            }
+
+            /// See [`Build::SPAN`].
+            pub fn span_name(&self) -> Option<&'static str> {
+                $(if self.$field.is_some() { return <$options as Build>::SPAN; })*
+                None
+            }
+
+            /// See [`Build::PER_USER`].
+            pub fn is_per_user(&self) -> bool {
+                $((self.$field.is_some() && <$options as Build>::PER_USER))||*
+            }
+
+            /// Builds the one type that is set; refuses none or two, as Traefik does.
+            pub fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
+                match self.kinds().len() {
+                    0 => return Err(BuildError::NoType(context.name.to_owned())),
+                    1 => {}
+                    _ => return Err(BuildError::Other(
+                        "cannot create middleware: multi-types middleware not supported, consider declaring two \
+                         different pieces of middleware instead".to_owned()
+                    )),
+                }
+                $(if let Some(options) = &self.$field { return options.build(context); })*
+                Err(BuildError::Other("no middleware type is set".to_owned()))
+            }
+        }
+    };
+}
+
+middlewares! {
+    "addPrefix" => add_prefix: add_prefix::AddPrefix,
+    "basicAuth" => basic_auth: basic_auth::BasicAuth,
+    "buffering" => buffering: buffering::Buffering,
+    "chain" => chain: chain::ChainOptions,
+    "circuitBreaker" => circuit_breaker: circuit_breaker::CircuitBreaker,
+    "compress" => compress: compress::Compress,
+    "contentType" => content_type: content_type::ContentType,
+    "digestAuth" => digest_auth: digest_auth::DigestAuth,
+    "encodedCharacters" => encoded_characters: encoded_characters::EncodedCharacters,
+    "errors" => errors: errors::Errors,
+    "fixedStatus" => fixed_status: fixed_status::FixedStatus,
+    "forwardAuth" => forward_auth: forward_auth::ForwardAuth,
+    "grpcWeb" => grpc_web: grpc_web::GrpcWeb,
+    "headers" => headers: headers::Headers,
+    "inFlightReq" => in_flight_req: in_flight_req::InFlightReq,
+    "ipAllowList" => ip_allow_list: ip_allow_list::IpAllowList,
+    "ipWhiteList" => ip_white_list: ip_allow_list::IpWhiteList,
+    "passTLSClientCert" => pass_tls_client_cert: pass_tls_client_cert::PassTlsClientCert,
+    "plugin" => plugin: plugin::Plugin,
+    "rateLimit" => rate_limit: rate_limit::RateLimit,
+    "redirectRegex" => redirect_regex: redirect_regex::RedirectRegex,
+    "redirectScheme" => redirect_scheme: redirect_scheme::RedirectScheme,
+    "replacePath" => replace_path: replace_path::ReplacePath,
+    "replacePathRegex" => replace_path_regex: replace_path_regex::ReplacePathRegex,
+    "requestHeaderModifier" => request_header_modifier: header_modifier::RequestHeaderModifier,
+    "requestRedirect" => request_redirect: url_rewrite::RequestRedirect,
+    "responseHeaderModifier" => response_header_modifier: header_modifier::ResponseHeaderModifier,
+    "responseTimeout" => response_timeout: response_timeout::ResponseTimeout,
+    "retry" => retry: retry::Retry,
+    "serverName" => server_name: server_name::ServerName,
+    "stripPrefix" => strip_prefix: strip_prefix::StripPrefix,
+    "stripPrefixRegex" => strip_prefix_regex: strip_prefix_regex::StripPrefixRegex,
+    "tap" => tap: tap::Tap,
+    "urlRewrite" => url_rewrite: url_rewrite::UrlRewrite,
+}
+
+impl Options {
+    /// A `redirectScheme`, for the redirections of entry points.
+    pub fn redirect(scheme: String, port: String, permanent: bool) -> Self {
+        let redirect = redirect_scheme::RedirectScheme { scheme, port, permanent, status_code: 0 };
+        Self { redirect_scheme: Some(redirect), ..Self::default() }
+    }
+
+    /// A permanent `redirectRegex`, for the way to the dashboard.
+    pub fn redirect_regex(regex: String, replacement: String) -> Self {
+        let redirect =
+            redirect_regex::RedirectRegex { regex, replacement, permanent: true, status_code: 0 };
+        Self { redirect_regex: Some(redirect), ..Self::default() }
+    }
+
+    /// A `stripPrefix`, for the dashboard.
+    pub fn strip_prefix(prefixes: Vec<String>) -> Self {
+        let strip = strip_prefix::StripPrefix { prefixes, force_slash: None };
+        Self { strip_prefix: Some(strip), ..Self::default() }
+    }
+
+    /// The API's name of the type: the key in lower case; of a plugin, the plugin's own name.
+    pub fn type_name(&self) -> String {
+        if let Some((name, _)) = self.plugin.as_ref().and_then(|plugin| plugin.named().next()) {
+            return name.clone();
+        }
+        self.kinds().first().map(|kind| kind.to_ascii_lowercase()).unwrap_or_default()
+    }
+}
+
+/// A response's body has ended early, before the client has got anything of the response.
+pub fn broken_off(exchange: &Exchange, error: &BodyError) -> ProxyError {
+    let server = exchange.record().server_address.as_deref().unwrap_or("the service").to_owned();
+    ProxyError::Upstream { server, reason: error.to_string() }
+}
+
+/// An answer of our own: the status and its text, without a content type, as Traefik writes it.
+pub fn status_response(status: StatusCode) -> Response {
+    let mut response = Response::new(Body::from(status_text(status)));
+    *response.status_mut() = status;
+    response
+}
+
+/// `response` with the message that the middleware's span gets.
+pub fn because(reason: impl Into<Cow<'static, str>>, mut response: Response) -> Response {
+    response.extensions_mut().insert(Reason(reason.into()));
+    response
+}
+
+/// `x-auth-user` as Go writes it: `X-Auth-User`.
+fn canonical(name: &str) -> String {
+    let mut upper = true;
+    let letters = name.chars().map(|letter| {
+        let cased = if upper { letter.to_ascii_uppercase() } else { letter };
+        upper = letter == '-';
+        cased
+    });
+    letters.collect()
+}
+
+/// `text` as it can stand in a header. Go puts a blank for a line break; here, for every control character.
+pub fn in_a_header(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+pub(crate) fn status_text(status: StatusCode) -> &'static str {
+    pontoon_http::reason(status).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every type, with options of each kind: what the decoder and the API must agree on.
+    const ALL: &str = r#"[
+        {"addPrefix": {"prefix": "/a"}},
+        {"basicAuth": {"users": ["a:b"], "usersFile": "f", "realm": "r", "removeHeader": true, "headerField": "X"}},
+        {"buffering": {"maxRequestBodyBytes": 1, "memRequestBodyBytes": 2, "maxResponseBodyBytes": 3,
+            "memResponseBodyBytes": 4, "retryExpression": "Attempts() < 2"}},
+        {"chain": {"middlewares": ["a", "b"]}},
+        {"circuitBreaker": {"expression": "NetworkErrorRatio() > 0.5", "checkPeriod": "100ms",
+            "fallbackDuration": "10s", "recoveryDuration": "10s", "responseCode": 503}},
+        {"compress": {"encodings": ["gzip"], "defaultEncoding": "gzip"}},
+        {"contentType": {}},
+        {"digestAuth": {"users": ["a:b:c"], "realm": "traefik"}},
+        {"encodedCharacters": {"allowEncodedBackSlash": true}},
+        {"errors": {"status": ["500"], "statusRewrites": {"500": 200}, "service": "s", "query": "/{status}",
+            "errorRequestHeaders": []}},
+        {"fixedStatus": {"status": 500}},
+        {"forwardAuth": {"address": "http://a", "tls": {"ca": "x", "caOptional": true, "insecureSkipVerify": true},
+            "trustForwardHeader": false, "maxBodySize": -1, "authSigninURL": "http://b"}},
+        {"grpcWeb": {"allowOrigins": ["*"]}},
+        {"headers": {"customRequestHeaders": {"A": ""}, "stsSeconds": 0, "forceSTSHeader": true,
+            "browserXssFilter": true, "customBrowserXSSValue": "1", "contentTypeNosniff": true}},
+        {"inFlightReq": {"amount": 1, "sourceCriterion": {"requestHost": true}}},
+        {"ipAllowList": {"sourceRange": ["::1"], "ipStrategy": {"depth": 1, "excludedIPs": ["::2"], "ipv6Subnet": 64},
+            "rejectStatusCode": 404}},
+        {"ipWhiteList": {"sourceRange": ["::1"]}},
+        {"passTLSClientCert": {"pem": true, "info": {"notAfter": true, "subject": {"organizationalUnit": true},
+            "issuer": {"domainComponent": true}}}},
+        {"plugin": {"demo": {"anything": [1, true, "x"]}}},
+        {"rateLimit": {"average": 10, "period": "1m0s", "burst": 1, "redis": {"endpoints": ["a:1"], "password": "p",
+            "minIdleConns": 1, "readTimeout": "3s", "writeTimeout": "3s", "dialTimeout": "5s"}}},
+        {"redirectRegex": {"regex": "a", "replacement": "b", "permanent": true}},
+        {"redirectScheme": {"scheme": "https", "port": "443"}},
+        {"replacePath": {"path": "/a"}},
+        {"replacePathRegex": {"regex": "a", "replacement": "$1"}},
+        {"requestHeaderModifier": {"set": {"A": "b"}, "add": {"C": "d"}, "remove": ["E"]}},
+        {"requestRedirect": {"scheme": "https", "hostname": "a", "port": 1, "path": "/a", "pathPrefix": "/b",
+            "statusCode": 302}},
+        {"responseHeaderModifier": {"set": {"A": "b"}}},
+        {"responseTimeout": {"timeout": "1s"}},
+        {"retry": {"attempts": 3, "initialInterval": "10ms", "maxRequestBodyBytes": 2097152, "status": ["503"]}},
+        {"serverName": {"names": ["a"], "except": ["b"]}},
+        {"stripPrefix": {"prefixes": ["/a"], "forceSlash": false}},
+        {"stripPrefixRegex": {"regex": ["a"]}},
+        {"tap": {"request": {"service": "a", "timeout": "10s"}, "response": {"service": "b", "path": "/x",
+            "recordBody": true, "maxRecordBodySize": -1, "timeout": "0s", "requestHeaders": ["X-Id"]}}},
+        {"urlRewrite": {"hostname": "a", "path": "/a", "pathPrefix": "/b"}}
+    ]"#;
+
+    #[test]
+    fn every_type_decodes_and_is_shown_as_it_was_written() {
+        let written: serde_json::Value = serde_json::from_str(ALL).unwrap();
+        let decoded: Vec<Options> = serde_json::from_str(ALL).unwrap();
+        assert_eq!(serde_json::to_value(&decoded).unwrap(), written);
+        let kinds: Vec<_> = decoded.iter().flat_map(Options::kinds).collect();
+        assert_eq!(kinds, Options::NAMES);
+    }
+
+    #[test]
+    fn type_names_are_the_keys_in_lower_case() {
+        let named = |json: &str| serde_json::from_str::<Options>(json).unwrap().type_name();
+        assert_eq!(named(r#"{"ipAllowList": {}}"#), "ipallowlist");
+        assert_eq!(named(r#"{"plugin": {"demoPlugin": {}}}"#), "demoPlugin");
+    }
+
+    #[test]
+    fn secrets_do_not_show() {
+        let options: Vec<Options> = serde_json::from_str(ALL).unwrap();
+        let shown = format!("{options:?}");
+        assert!(!shown.contains("a:b") && !shown.contains("\"p\""), "{shown}");
+    }
+}

@@ -1,0 +1,158 @@
+//! What others see of us: the hook that the data plane calls; log, access log and metrics hang on it.
+
+mod access_log;
+mod delivery;
+pub mod errors;
+mod file;
+pub mod log;
+mod metrics;
+mod observers;
+pub mod options;
+mod otlp;
+mod outlet;
+mod protocol;
+mod records;
+#[cfg(test)]
+mod testing;
+pub mod trace;
+pub mod traffic;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::http::{HeaderMap, HeaderValue, Method, Uri, Version};
+use pontoon_config::value::IngressMetadata;
+use pontoon_http::Translated;
+
+pub use access_log::{is_access_log_format, subject_and_issuer};
+
+pub use metrics::{Certificate, Kind, Number, ServerUp, Source, family};
+
+pub use observers::{Error, Observers};
+
+pub use outlet::{Outlet, Reply};
+
+pub use protocol::{Protocol, grpc_status};
+
+/// Is told of connections and of requests that have ended. Called on the data plane's cores: it must not wait.
+pub trait Observer: Send + Sync {
+    /// A client has connected.
+    fn connection_opened(&self, entry_point: &Arc<str>);
+
+    /// A client's connection has ended.
+    fn connection_closed(&self, entry_point: &Arc<str>);
+
+    /// A request and its response have ended.
+    fn finished(&self, summary: &Summary<'_>);
+
+    /// True to be given the target of requests, their host and addresses: see [`Summary`].
+    fn wants_target(&self) -> bool;
+
+    /// True to be given the headers of requests and responses, which costs a copy of each.
+    fn wants_headers(&self) -> bool;
+
+    /// True to be told how long servers' bodies are.
+    fn wants_origin_size(&self) -> bool;
+}
+
+/// A request and its response, at their end.
+#[derive(Debug, Clone)]
+pub struct Summary<'a> {
+    pub entry_point: &'a Arc<str>,
+    /// `host:port` of the client, by the PROXY protocol where that is trusted.
+    pub client: std::net::SocketAddr,
+    /// Its IP as text.
+    pub client_ip: &'a HeaderValue,
+    /// Routers that were passed before `router`, outermost first, and what stands for a service of theirs.
+    pub above: &'a [(Arc<str>, Arc<str>)],
+    /// `name@provider`; `None` where no router has taken the request.
+    pub router: Option<&'a Arc<str>>,
+    /// `name@provider`
+    pub service: Option<&'a Arc<str>>,
+    /// What services have answered that the client did not get (errors, failover, retries): name, status, duration.
+    pub answered: &'a [(Arc<str>, u16, Duration)],
+    /// The service that `router` names, whichever balances behind it.
+    pub routed_to: Option<&'a Arc<str>>,
+    /// The server that was tried last, as configured.
+    pub server_url: Option<&'a Arc<str>>,
+    /// Its host and port.
+    pub server_address: Option<&'a Arc<str>>,
+    pub username: Option<&'a str>,
+    /// Tries after the first.
+    pub retry_attempts: u32,
+    /// 0 where no server has answered.
+    pub origin_status: u16,
+    /// From the hand-over to the server until the head of its response, or until the client went away before that.
+    pub origin_duration: Duration,
+    /// From then until the end of its body, or of the tunnel behind it.
+    pub origin_rest: Duration,
+    /// Of the body that the server, or the proxy in its place, has answered with. Only where the observer wants it.
+    pub origin_bytes: Option<u64>,
+    /// Of the server's response. Only where the observer wants headers.
+    pub origin_headers: Option<&'a HeaderMap>,
+    /// What the service has answered where it has seen gRPC and the client speaks gRPC-Web.
+    pub translated: Option<Translated>,
+    pub method: &'a Method,
+    /// The request target as it came, before any clean-up. Only where the observer wants it.
+    pub uri: Option<&'a Uri>,
+    pub version: Version,
+    /// `Host`, or HTTP/2's `:authority`. Only where the observer wants the target.
+    pub host: Option<&'a HeaderValue>,
+    /// `X-Forwarded-For` as servers see it before the proxy adds to it: empty of what is not believed.
+    /// Only where the observer wants the target.
+    pub forwarded_for: Option<&'a HeaderValue>,
+    /// What is spoken over HTTP.
+    pub protocol: Protocol,
+    /// Of the response's head or trailers.
+    pub grpc_status: Option<u16>,
+    /// As the server got them from the last middleware, else as the router did; without `Host`. Only where the observer
+    /// wants headers.
+    pub request_headers: Option<&'a HeaderMap>,
+    /// Only where the observer wants headers and there was a response.
+    pub response_headers: Option<&'a HeaderMap>,
+    /// What followed the response's body. Only where the observer wants headers.
+    pub response_trailers: Option<&'a HeaderMap>,
+    /// What the client got; 499 where it went away before that.
+    pub status: u16,
+    /// Of the request's body.
+    pub request_bytes: u64,
+    /// Of the response's body, as far as it was taken.
+    pub response_bytes: u64,
+    /// From the end of the request's head to the end of the response's body.
+    pub duration: Duration,
+    /// Present on TLS.
+    pub tls: Option<Tls<'a>>,
+    /// Present where the request belongs to a trace, recorded or not.
+    pub trace: Option<trace::Ids>,
+    /// What the router, or else the entry point, wants observed.
+    pub access_logs: bool,
+    pub metrics: bool,
+    /// What the router is made of, where that is an Ingress.
+    pub ingress: Option<&'a IngressMetadata>,
+    /// The router is an internal one such as `ping@internal`.
+    pub internal: bool,
+}
+
+impl Summary<'_> {
+    /// `RouterName`: all that were passed.
+    pub(crate) fn router_name(&self) -> Option<Cow<'_, str>> {
+        let router = self.router?;
+        if self.above.is_empty() {
+            return Some(Cow::Borrowed(router));
+        }
+        let above = self.above.iter().map(|(router, _)| &**router);
+        Some(Cow::Owned(above.chain([&**router]).collect::<Vec<_>>().join(" -> ")))
+    }
+}
+
+/// What a summary tells of TLS.
+#[derive(Debug, Clone)]
+pub struct Tls<'a> {
+    /// `1.2`, `1.3`
+    pub version: &'static str,
+    /// The IANA name.
+    pub cipher: &'static str,
+    /// The client's certificate, in DER.
+    pub client_certificate: Option<&'a [u8]>,
+}

@@ -1,0 +1,233 @@
+//! Providers: where dynamic configuration comes from. One file or folder each.
+
+pub mod file;
+pub mod http;
+pub mod kubernetes_options;
+pub mod rest;
+
+// What several kinds of providers stand on.
+#[cfg_attr(not(all(feature = "catalogs", feature = "stores")), allow(dead_code))]
+mod agent;
+#[cfg(feature = "catalogs")]
+mod catalog;
+#[cfg_attr(not(all(feature = "catalogs", feature = "stores")), allow(dead_code))]
+mod consul;
+#[cfg_attr(not(all(feature = "catalogs", feature = "docker")), allow(dead_code))]
+mod environment;
+mod follow;
+mod invalid_objects;
+#[cfg_attr(not(all(feature = "docker", feature = "catalogs")), allow(dead_code))]
+pub mod labels;
+#[cfg(feature = "catalogs")]
+mod listing;
+pub mod retry;
+pub mod source_errors;
+
+// Without its feature a provider has only its options, so that it can be said what is missing.
+#[cfg(feature = "docker")]
+pub mod docker;
+#[cfg(not(feature = "docker"))]
+#[path = "docker/options.rs"]
+pub mod docker;
+
+#[cfg(feature = "docker")]
+pub mod swarm;
+#[cfg(not(feature = "docker"))]
+#[path = "swarm/options.rs"]
+pub mod swarm;
+
+#[cfg(feature = "catalogs")]
+pub mod consul_catalog;
+#[cfg(not(feature = "catalogs"))]
+#[path = "consul_catalog/options.rs"]
+pub mod consul_catalog;
+
+#[cfg(feature = "catalogs")]
+pub mod ecs;
+#[cfg(not(feature = "catalogs"))]
+#[path = "ecs/options.rs"]
+pub mod ecs;
+
+#[cfg(feature = "catalogs")]
+pub mod nomad;
+#[cfg(not(feature = "catalogs"))]
+#[path = "nomad/options.rs"]
+pub mod nomad;
+
+#[cfg(feature = "stores")]
+pub mod kv;
+#[cfg(not(feature = "stores"))]
+#[path = "kv/options.rs"]
+pub mod kv;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use pontoon_state::{Document, Map, Value};
+use serde::Serialize;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// One provider's whole configuration as entries: key such as `http/routers/NAME`, value canonical JSON.
+pub type Entries = Map<Arc<str>, Value>;
+
+/// Why a provider cannot go on. It is logged; the others go on.
+#[derive(Debug, thiserror::Error)]
+pub enum ProviderError {
+    /// The source cannot be used at all, so that watching it is of no use.
+    #[error("{0}")]
+    Source(String),
+    /// Nobody takes updates any more.
+    #[error("the control loop has ended")]
+    Ended,
+}
+
+/// A source of dynamic configuration. The leader runs it, where all peers could see it. It sends whole configurations: comparing, throttling and publishing are not
+/// its business.
+#[async_trait]
+pub trait Provider: Send + Sync {
+    /// As in `NAME@provider`.
+    fn name(&self) -> &'static str;
+
+    /// True where each peer has a source of its own: it runs on all of them, and each has a document for it.
+    fn is_local(&self) -> bool {
+        false
+    }
+
+    /// Told before it runs for all peers of a cluster: what earlier leaders have published. As long as this peer cannot read a
+    /// part of the source, that part stays as it is in force.
+    async fn resume(&self, _in_force: &Arc<Document>) {}
+
+    /// Watches the source and sends what it says, until `stop` is cancelled.
+    async fn run(&self, updates: Updates, stop: CancellationToken) -> Result<(), ProviderError>;
+
+    /// A digest of what this peer sees of the source now; `None` where it sees nothing.
+    async fn digest(&self) -> Option<String>;
+
+    /// Returns when the digest may be another one, also on a peer where the provider does not run.
+    async fn changed(&self) {
+        std::future::pending::<()>().await;
+    }
+
+    /// Keeps what the document of this provider holds, too, as that, and not a second time.
+    async fn share(&self, _document: &Arc<Document>) {}
+
+    /// Where the entry of a key is written, as far as this peer knows. Blocks.
+    fn place(&self, _key: &str) -> Option<Place> {
+        None
+    }
+}
+
+/// A place in a file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Place {
+    pub file: String,
+    /// From 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub line: Option<u32>,
+}
+
+/// The providers of this peer, once there are any. Clones share them.
+#[derive(Clone, Default)]
+pub struct Providers(Arc<OnceLock<Vec<Arc<dyn Provider>>>>);
+
+impl Providers {
+    pub fn set(&self, all: &[Arc<dyn Provider>]) {
+        self.0.get_or_init(|| all.to_vec());
+    }
+
+    /// Where an object of a provider is written. Blocks.
+    pub fn place(&self, provider: &str, key: &str) -> Option<Place> {
+        let known = self.0.get()?.iter().find(|known| known.name() == provider)?;
+        known.place(key)
+    }
+}
+
+/// Takes whole configurations from a provider. Only the newest waits; what it replaces was never published.
+#[derive(Clone)]
+pub struct Updates {
+    newest: watch::Sender<Option<Entries>>,
+    stored: watch::Receiver<Option<Entries>>,
+}
+
+/// The control loop's side of [`Updates`].
+pub struct Intake {
+    pub newest: watch::Receiver<Option<Entries>>,
+    /// Is told what has been stored last.
+    pub stored: watch::Sender<Option<Entries>>,
+}
+
+impl Updates {
+    pub fn channel() -> (Self, Intake) {
+        let (sender, newest) = watch::channel(None);
+        let (stored, told) = watch::channel(None);
+        (Self { newest: sender, stored: told }, Intake { newest, stored })
+    }
+
+    pub fn send(&self, entries: Entries) -> Result<(), ProviderError> {
+        self.newest.send(Some(entries)).map_err(|_closed| ProviderError::Ended)
+    }
+
+    /// Waits until `entries`, which were sent, are stored. Never comes back where others have taken their place before.
+    pub async fn stored(&self, entries: &Entries) {
+        let are_these =
+            |stored: &Option<Entries>| stored.as_ref().is_some_and(|it| it.is_copy_of(entries));
+        if self.stored.clone().wait_for(are_these).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Updates, without those that say the same again.
+pub struct Sent {
+    updates: Updates,
+    last: Option<Entries>,
+    ended: bool,
+}
+
+impl Sent {
+    pub fn new(updates: Updates) -> Self {
+        Self { updates, last: None, ended: false }
+    }
+
+    /// Nobody takes updates any more.
+    pub fn has_ended(&self) -> bool {
+        self.ended
+    }
+
+    pub fn send(&mut self, entries: &Entries) {
+        if self.last.as_ref().is_none_or(|last| !last.is_copy_of(entries)) {
+            self.ended |= self.updates.send(entries.clone()).is_err();
+            self.last = Some(entries.clone());
+        }
+    }
+}
+
+/// One provider for each namespace, named after it; without any, one with the plain name.
+fn each_namespace<T>(
+    name: &'static str,
+    namespaces: &[String],
+    build: impl Fn(&'static str, &str) -> T,
+) -> Vec<T> {
+    if namespaces.is_empty() {
+        return vec![build(name, "")];
+    }
+    // Once for each, and as long as the program runs.
+    let named = |namespace: &String| build(format!("{name}-{namespace}").leak(), namespace);
+    namespaces.iter().map(named).collect()
+}
+
+/// The entries of a configuration; those that are the same as in `last` are its own.
+pub fn entries_after(last: &Entries, new: BTreeMap<String, Vec<u8>>) -> Entries {
+    let mut entries = last.clone();
+    for key in last.keys().filter(|key| !new.contains_key(&***key)) {
+        entries.remove(&**key);
+    }
+    for (key, bytes) in new {
+        if entries.get(key.as_str()).is_none_or(|known| **known != *bytes) {
+            entries.insert(key.into(), bytes.into());
+        }
+    }
+    entries
+}

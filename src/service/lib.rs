@@ -1,0 +1,287 @@
+//! Services: balancers, sticky sessions, health, and services made of services.
+//!
+//! Traefik v3: HTTP services. A service is built once per plan; what it knows of its servers (health, requests in
+//! flight, turns) is handed over from the service of the same name in the plan before.
+
+pub mod ai;
+pub mod balancer;
+mod buffer;
+mod connect_failover;
+pub mod cooldown;
+mod failover;
+pub mod health;
+mod highest_random_weight;
+mod learned;
+mod load_balancer;
+mod mirroring;
+mod options;
+pub mod state;
+mod sticky;
+#[cfg(test)]
+mod testing;
+mod weighted;
+mod wrapped;
+
+use std::any::Any;
+use std::sync::Arc;
+
+use pontoon_config::reason::{About, Reason};
+use pontoon_http::Handler;
+use pontoon_replica::sessions::Sessions;
+use pontoon_upstream as upstream;
+
+pub use options::Cookie;
+
+pub use options::{LoadBalancer, Options, SAME_SITES};
+
+pub use state::{ServerStatus, State};
+
+pub use sticky::Sticky;
+
+pub use sticky::cookie_name;
+
+pub use wrapped::{Behind, Endpoint};
+
+/// Answers requests, and tells how its servers are.
+pub trait Service: Handler {
+    /// True while requests have a chance.
+    fn up(&self) -> bool;
+
+    /// Whether [`Service::up`] means something: a service made of services can ask that of its parts. The error is
+    /// Traefik's reason.
+    fn reports_health(&self) -> Result<(), &'static str>;
+
+    /// How each server of its own is. Servers of other services are told by those.
+    fn server_statuses(&self) -> Vec<ServerStatus> {
+        Vec::new()
+    }
+
+    /// How many learned sessions each of its own servers has; `None` where none are learned.
+    fn session_counts(&self) -> Option<Vec<(Arc<str>, usize)>> {
+        None
+    }
+
+    /// Obeys what an operator decided about one of its own servers.
+    fn rule(&self, _server: &str, _state: State) {}
+
+    /// Active checks of its own servers, to be run while the service is in the plan.
+    fn checkers(&self) -> Vec<Arc<health::Checker>> {
+        Vec::new()
+    }
+
+    /// What of its options has no effect, where it works all the same.
+    fn warnings(&self) -> &[String] {
+        &[]
+    }
+
+    /// The service itself, for the one that replaces it. A wrapper gives what it wraps.
+    fn as_any(&self) -> &dyn Any;
+}
+
+/// Finds other objects by the names that options hold; an unqualified name is looked up in the provider of the service
+/// that refers to it.
+pub trait Lookup {
+    /// A service, built. It refuses circles.
+    fn service(&self, name: &str) -> Result<Arc<dyn Service>, BuildError>;
+    /// A transport, built.
+    fn transport(&self, name: &str) -> Result<Arc<upstream::Transport>, BuildError>;
+    /// What is known of sessions.
+    fn sessions(&self) -> Sessions;
+    /// What builds services of the type `ai`, if anything does.
+    fn ai(&self) -> Option<&dyn ai::Builder> {
+        None
+    }
+}
+
+/// Why a service cannot be built. The routers that use it are disabled. Texts are Traefik's where it has one.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BuildError {
+    #[error(
+        "cannot create service: multi-types service not supported, consider declaring two different pieces of \
+         service instead"
+    )]
+    MultipleTypes,
+    #[error("the service \"{0}\" does not have any type defined")]
+    NoType(String),
+    #[error("unsupported load-balancer strategy \"{0}\"")]
+    Strategy(String),
+    #[error("error parsing server URL {url}: {problem}")]
+    Server { url: String, problem: String },
+    #[error("error building proxy for server URL {url}: getting RoundTripper: {problem}")]
+    Transport { url: String, problem: Reason },
+    #[error("cannot register {child} as updater for {parent}: {reason}")]
+    Unwatched { child: String, parent: String, reason: &'static str },
+    #[error("percent must be between 0 and 100")]
+    Percent,
+    /// An option has a value that cannot work.
+    #[error("option `{option}`: {problem}")]
+    Option { option: &'static str, problem: String },
+    /// A service or transport that it refers to cannot be had.
+    #[error("{0}")]
+    Other(Reason),
+}
+
+impl BuildError {
+    pub fn option(option: &'static str, problem: impl Into<String>) -> Self {
+        Self::Option { option, problem: problem.into() }
+    }
+
+    /// Traefik asks for the transport when it comes to the first server.
+    fn of_transport(self, options: &LoadBalancer) -> Self {
+        match options.servers.first() {
+            Some(server) => Self::Transport { url: server.url.clone(), problem: self.into() },
+            None => self,
+        }
+    }
+}
+
+impl From<BuildError> for Reason {
+    fn from(error: BuildError) -> Self {
+        match &error {
+            BuildError::Transport { problem, .. } => problem.reworded(error.to_string()),
+            BuildError::Other(reason) => reason.clone(),
+            BuildError::Strategy(value) | BuildError::Server { url: value, .. } => {
+                Self::new(error.to_string(), About::Value(value.as_str().into()))
+            }
+            BuildError::MultipleTypes
+            | BuildError::NoType(_)
+            | BuildError::Unwatched { .. }
+            | BuildError::Percent
+            | BuildError::Option { .. } => error.to_string().into(),
+        }
+    }
+}
+
+/// Builds the service `name`, which is qualified. `previous` is the service that had the name in the plan before.
+/// `options.middlewares` are not its business.
+pub fn build(
+    options: &Options,
+    name: &str,
+    lookup: &dyn Lookup,
+    previous: Option<&Arc<dyn Service>>,
+) -> Result<Arc<dyn Service>, BuildError> {
+    if options.kinds().len() > 1 {
+        return Err(BuildError::MultipleTypes);
+    }
+    let previous = previous.map(|service| service.as_any());
+    if let Some(options) = &options.load_balancer {
+        let transport = match options.servers_transport.as_str() {
+            "" => lookup.transport("default@internal")?,
+            transport => {
+                lookup.transport(transport).map_err(|error| error.of_transport(options))?
+            }
+        };
+        let previous = previous.and_then(|service| service.downcast_ref());
+        let random = &mut |below| rand::random_range(0..below);
+        let built = load_balancer::LoadBalancer::new(options, name, &transport, previous, random)?;
+        return Ok(Arc::new(built.learning(options, &lookup.sessions())?));
+    }
+    if let Some(options) = &options.weighted {
+        let previous = previous.and_then(|service| service.downcast_ref());
+        return Ok(Arc::new(weighted::Weighted::new(options, name, lookup, previous)?));
+    }
+    if let Some(options) = &options.highest_random_weight {
+        let built = highest_random_weight::HighestRandomWeight::new(options, name, lookup)?;
+        return Ok(Arc::new(built));
+    }
+    if let Some(options) = &options.mirroring {
+        let previous = previous.and_then(|service| service.downcast_ref());
+        return Ok(Arc::new(mirroring::Mirroring::new(options, name, lookup, previous)?));
+    }
+    if let Some(options) = &options.failover {
+        return Ok(Arc::new(failover::Failover::new(options, name, lookup)?));
+    }
+    if let Some(options) = &options.ai {
+        let absent = || BuildError::option("ai", "this program has no AI gateway");
+        return lookup.ai().ok_or_else(absent)?.build(options, name, lookup);
+    }
+    Err(BuildError::NoType(name.to_owned()))
+}
+
+/// Looks `child` up for `parent`; with `watched`, it has to report whether it is up.
+fn child(
+    lookup: &dyn Lookup,
+    child: &str,
+    parent: &str,
+    watched: bool,
+) -> Result<Arc<dyn Service>, BuildError> {
+    let service = lookup.service(child)?;
+    match service.reports_health() {
+        Err(reason) if watched => Err(BuildError::Unwatched {
+            child: child.to_owned(),
+            parent: parent.to_owned(),
+            reason,
+        }),
+        Ok(()) | Err(_) => Ok(service),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::testing::Services;
+    use super::*;
+
+    fn error(options: Value) -> String {
+        let options: Options = serde_json::from_value(options).unwrap();
+        let services = Services::of(&[("bare", false), ("checked", true)]);
+        build(&options, "x@p", &services, None).map(|_| ()).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn mistakes_are_told_in_traefiks_words() {
+        assert_eq!(
+            error(json!({"loadBalancer": {}, "weighted": {}})),
+            "cannot create service: multi-types service not supported, consider declaring two different pieces of \
+             service instead"
+        );
+        assert_eq!(
+            error(json!({"middlewares": ["m"]})),
+            "the service \"x@p\" does not have any type defined"
+        );
+        assert_eq!(
+            error(json!({"loadBalancer": {"strategy": "roulette"}})),
+            "unsupported load-balancer strategy \"roulette\""
+        );
+        assert_eq!(
+            error(json!({"loadBalancer": {"serversTransport": "nowhere"}})),
+            "servers transport not found nowhere@p"
+        );
+        assert_eq!(
+            error(
+                json!({"loadBalancer": {"serversTransport": "nowhere", "servers": [{"url": "http://a"}]}})
+            ),
+            "error building proxy for server URL http://a: getting RoundTripper: servers transport not found nowhere@p"
+        );
+        assert_eq!(
+            error(json!({"weighted": {"services": [{"name": "nowhere"}]}})),
+            "building HTTP service \"nowhere\": the service \"nowhere@p\" does not exist"
+        );
+        let bad_url = error(json!({"loadBalancer": {"servers": [{"url": "10.0.0.1:80"}]}}));
+        assert!(bad_url.starts_with("error parsing server URL 10.0.0.1:80: "), "{bad_url}");
+        assert_eq!(
+            error(
+                json!({"mirroring": {"service": "bare", "mirrors": [{"name": "bare", "percent": 101}]}})
+            ),
+            "percent must be between 0 and 100"
+        );
+    }
+
+    #[test]
+    fn parts_without_a_health_check_are_refused_where_it_is_needed() {
+        let reason = "healthCheck not enabled in config for this weighted service";
+        for options in [
+            json!({"weighted": {"healthCheck": {}, "services": [{"name": "checked"}, {"name": "bare"}]}}),
+            json!({"highestRandomWeight": {"healthCheck": {}, "services": [{"name": "bare"}]}}),
+            json!({"mirroring": {"healthCheck": {}, "service": "bare"}}),
+            json!({"failover": {"service": "bare", "fallback": "checked"}}),
+            json!({"failover": {"healthCheck": {}, "service": "checked", "fallback": "bare"}}),
+        ] {
+            assert_eq!(
+                error(options),
+                format!("cannot register bare as updater for x@p: {reason}")
+            );
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Startup configuration: what is read once, from a file, flags or the environment.
+//!
+//! A table of contents: it puts the option types of all parts under Traefik's keys.
+
+mod arguments;
+mod check;
+mod cluster;
+pub mod flags;
+mod load;
+pub mod not_built;
+mod options;
+mod providers;
+mod settle;
+mod unsupported;
+
+use std::collections::BTreeMap;
+
+use pontoon_config::value::Duration;
+use pontoon_observe::options::{AccessLog, Log, Metrics, Tracing};
+use pontoon_options::options;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use check::unknown;
+
+pub use cluster::Cluster;
+
+pub use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
+
+pub use not_built::not_built;
+
+pub use options::{
+    Api, Core, Experimental, Global, Hub, Ocsp, Ping, Plugin, PluginSettings, ServersTransport,
+    Spiffe, TcpServersTransport, Waf,
+};
+
+pub use providers::{PRECEDENCE, Providers};
+
+/// The entry point that internal routers are on, unless said otherwise.
+const INTERNAL_ENTRY_POINT: &str = "traefik";
+/// How long a peer of a cluster goes on accepting when it is told to end, unless said otherwise: others take over, but
+/// balancers that ask each second, and want to hear it some times, have to notice first.
+const ACCEPT_GRACE: Duration = Duration::from_secs(5);
+
+/// The startup configuration.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Startup {
+    /// What concerns the whole program.
+    #[shown]
+    pub global: Global,
+    /// Syntax of rules. Deprecated.
+    pub core: Option<Core>,
+    /// How hosts of rules are resolved. Default: they are not.
+    pub host_resolver: Option<pontoon_entrypoint::host_resolver::Options>,
+    /// Identity from a SPIFFE workload API. Default: none.
+    pub spiffe: Option<Spiffe>,
+    /// OCSP stapling. Default: none.
+    pub ocsp: Option<Ocsp>,
+    /// Where to listen, by name. Default: `http` on port 80.
+    pub entry_points: BTreeMap<String, pontoon_entrypoint::Options>,
+    /// How HTTP servers are connected to where a service says nothing.
+    #[shown]
+    pub servers_transport: ServersTransport,
+    /// How TCP servers are connected to where a service says nothing.
+    #[shown]
+    pub tcp_servers_transport: TcpServersTransport,
+    /// Where dynamic configuration comes from.
+    #[shown]
+    pub providers: Providers,
+    /// Where certificates come from, by name.
+    pub certificates_resolvers: BTreeMap<String, pontoon_acme::options::Resolver>,
+    /// What the program says about itself. Default: errors, on standard output.
+    pub log: Option<Log>,
+    /// A line for each request. Default: none.
+    pub access_log: Option<AccessLog>,
+    /// Metrics. Default: none.
+    pub metrics: Option<Metrics>,
+    /// Traces. Default: none.
+    pub tracing: Option<Tracing>,
+    /// API and dashboard. Default: none.
+    pub api: Option<Api>,
+    /// `/ping`. Default: none.
+    pub ping: Option<Ping>,
+    /// What Traefik calls experimental.
+    pub experimental: Option<Experimental>,
+    /// Our own. The rule set of the firewall. Default: none.
+    pub waf: Option<Waf>,
+    /// Our own. Limits of the AI gateway, where Traefik Hub has them. The gateway needs no switch.
+    pub hub: Option<Hub>,
+    /// The other peers. Default: one peer alone.
+    pub cluster: Option<Cluster>,
+}
+
+impl Startup {
+    /// Adds what Traefik adds: an entry point where there is none, that of internal routers where one needs it, and
+    /// today's addresses of Let's Encrypt for its old ones. And what a cluster makes of options that are left open.
+    fn complete(&mut self) {
+        if self.entry_points.is_empty() {
+            self.entry_points.insert("http".to_owned(), listening_on(":80"));
+        }
+        if self.needs_internal_entry_point()
+            && !self.entry_points.contains_key(INTERNAL_ENTRY_POINT)
+        {
+            self.entry_points.insert(INTERNAL_ENTRY_POINT.to_owned(), listening_on(":8080"));
+        }
+        if self.cluster.as_ref().is_some_and(|cluster| !cluster.is_alone()) {
+            for entry_point in self.entry_points.values_mut() {
+                let life_cycle = &mut entry_point.transport.life_cycle;
+                life_cycle.request_accept_grace_timeout.get_or_insert(ACCEPT_GRACE);
+            }
+        }
+        for resolver in self.certificates_resolvers.values_mut() {
+            if let Some(acme) = &mut resolver.acme {
+                let host = match acme.ca_server.as_str() {
+                    "https://acme-v01.api.letsencrypt.org/directory" => "acme-v02",
+                    "https://acme-staging.api.letsencrypt.org/directory" => "acme-staging-v02",
+                    _ => continue,
+                };
+                acme.ca_server = format!("https://{host}.api.letsencrypt.org/directory");
+            }
+        }
+    }
+
+    /// True where an internal router is on the entry point `traefik`.
+    fn needs_internal_entry_point(&self) -> bool {
+        let on_it =
+            |entry_point: &str, manual: bool| entry_point == INTERNAL_ENTRY_POINT && !manual;
+        let prometheus = self.metrics.as_ref().and_then(|metrics| metrics.prometheus.as_ref());
+        self.api.as_ref().is_some_and(|api| api.insecure)
+            || self.ping.as_ref().is_some_and(|ping| on_it(&ping.entry_point, ping.manual_routing))
+            || prometheus.is_some_and(|p| on_it(&p.entry_point, p.manual_routing))
+            || self.providers.rest.as_ref().is_some_and(|rest| rest.insecure)
+    }
+}
+
+fn listening_on(address: &str) -> pontoon_entrypoint::Options {
+    pontoon_entrypoint::Options { address: address.to_owned(), ..Default::default() }
+}
+
+#[cfg(test)]
+mod configuration_tests;
+#[cfg(test)]
+mod tests;

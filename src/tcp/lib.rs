@@ -1,0 +1,81 @@
+//! Layer 4 over TCP: middlewares and services. Rules are in `router::tcp`, the choice of a route in
+//! `entrypoint::dispatch`.
+//!
+//! Traefik v3: TCP.
+
+pub mod middleware;
+pub mod options;
+mod proxy_protocol;
+pub mod service;
+mod transport;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+pub use pontoon_http::upgrade::Stream;
+
+use pontoon_tls::Acceptance;
+
+pub use middleware::{Admission, Middleware};
+
+pub use service::Service;
+
+pub use transport::Transport;
+
+/// What a `PostgreSQL` client sends first when it wants TLS.
+pub const POSTGRES_REQUEST: &[u8] = &[0, 0, 0, 8, 4, 0xd2, 0x16, 0x2f];
+/// The answer of a server that speaks TLS.
+pub const POSTGRES_ANSWER: u8 = b'S';
+
+/// A client's connection on its way to a server.
+pub struct Connection {
+    pub client: Box<dyn Stream>,
+    /// The client: the socket's peer, or what a PROXY header said.
+    pub remote: SocketAddr,
+    /// Where it has connected to.
+    pub local: SocketAddr,
+    /// The client has been told that TLS begins, as `PostgreSQL` does it, and the server has not been asked yet.
+    pub starttls: bool,
+}
+
+/// Why a client has got no server, or no longer has one.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("there is no server that could take the connection")]
+    NoServer,
+    #[error("connecting to server `{server}`: {source}")]
+    Connect { server: Arc<str>, source: io::Error },
+    #[error("server `{server}` does not begin TLS as PostgreSQL does")]
+    StartTls { server: Arc<str> },
+}
+
+/// Takes connections.
+#[async_trait]
+pub trait Handler: Send + Sync {
+    /// Holds on to the connection until both sides have ended.
+    async fn serve(&self, connection: Connection) -> Result<(), Error>;
+}
+
+/// What a TCP router does with TLS.
+#[derive(Clone)]
+pub enum Ending {
+    /// It takes connections without TLS.
+    Plain,
+    /// The server ends TLS.
+    PassedThrough,
+    /// We do. Without a configuration the connection is closed: the options cannot be used.
+    Ended(Arc<Acceptance>),
+}
+
+/// A TCP router that works.
+pub struct Route {
+    /// `name@provider`
+    pub name: Arc<str>,
+    pub ending: Ending,
+    pub middlewares: Box<[Arc<dyn Middleware>]>,
+    /// Absent where only the refusal of its names is left, since its TLS options cannot be used.
+    pub service: Option<Arc<dyn Service>>,
+}

@@ -1,0 +1,60 @@
+//! The client side of the proxy: connector, pool, transport options, exchange, tunnel.
+
+pub mod aws;
+mod connector;
+mod exchange;
+mod fetch;
+mod gzip;
+mod h1;
+mod h2;
+mod headers;
+pub mod hedged_connect;
+mod io_timeout;
+mod lookup;
+mod options;
+mod outgoing;
+mod outlet;
+mod pinned;
+mod pool;
+pub mod redis;
+pub mod relay;
+mod short_rsa_keys;
+mod spiffe;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod tls_records;
+mod transport;
+mod tunnel;
+mod write_coalescing;
+
+use std::future::Future;
+
+pub use connector::Stream as ServerStream;
+
+pub use exchange::Server;
+
+pub use fetch::{FetchError, OUR_NAME, Trailers};
+
+pub use options::{Certificate, ForwardingTimeouts, Options, PeerCertSan};
+
+pub use outgoing::{Outgoing, Over};
+
+pub use outlet::outlet;
+
+pub use hedged_connect::{Dial, race};
+
+pub use spiffe::Identity;
+
+pub use stream::{StreamServer, StreamTransport, host_and_port};
+
+pub use tls::{system_authorities, verifier_of_commands};
+
+pub use transport::{BuildError, Transport};
+
+/// Starts a task on the calling core. It belongs to a connection, and ends with it or with the core's runtime: it is
+/// in no group, since shutdown waits for clients' connections, not for servers'.
+fn spawn(task: impl Future<Output = ()> + Send + 'static) {
+    drop(tokio::runtime::Handle::current().spawn(task));
+}
