@@ -8,6 +8,7 @@ use ::http::{HeaderMap, Method, Request, Response};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
+use pontoon_base::backoff::Backoff;
 use pontoon_http::Body;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -20,8 +21,8 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(295);
 /// Enough for a page of 500 objects of the largest size that etcd stores by default.
 const BODY_BYTES_MAX: usize = 1 << 30;
 const RETRIES_MAX: u32 = 15;
-const FIRST_RETRY_DELAY: Duration = Duration::from_millis(5);
 const RETRY_DELAY_MAX: Duration = Duration::from_mins(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), RETRY_DELAY_MAX).with_jitter(0.5);
 
 /// Why a request has failed.
 #[derive(Debug, thiserror::Error)]
@@ -107,7 +108,7 @@ impl Client {
                 429 | 503 | 504 if retries < RETRIES_MAX => drop(body),
                 code => return Err(Error::Api(ApiStatus::parse(code, &read(body).await?))),
             }
-            sleep(retry_delay(retries, &head.headers, rand::random())).await;
+            sleep(retry_delay(BACKOFF.delay(retries), &head.headers)).await;
             retries += 1;
         }
     }
@@ -125,10 +126,9 @@ impl ApiStatus {
     }
 }
 
-/// Exponential backoff, up to doubled by `jitter` (0 to 1), and no less than `Retry-After`.
-fn retry_delay(retries: u32, headers: &HeaderMap, jitter: f64) -> Duration {
+/// `backoff`, or `Retry-After` if that is longer.
+fn retry_delay(backoff: Duration, headers: &HeaderMap) -> Duration {
     let requested = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-    let backoff = (FIRST_RETRY_DELAY * (1 << retries)).mul_f64(1.0 + jitter);
     backoff.max(Duration::from_secs(requested.unwrap_or(0))).min(RETRY_DELAY_MAX)
 }
 
@@ -188,9 +188,10 @@ mod tests {
     #[test]
     fn retries_back_off_and_respect_retry_after() {
         let after = |seconds: u32| HeaderMap::from_iter([(RETRY_AFTER, seconds.into())]);
-        assert_eq!(retry_delay(3, &HeaderMap::new(), 0.0), Duration::from_millis(40));
-        assert_eq!(retry_delay(3, &after(2), 0.5), Duration::from_secs(2));
-        assert_eq!(retry_delay(3, &after(u32::MAX), 0.5), RETRY_DELAY_MAX);
+        let backoff = Duration::from_millis(40);
+        assert_eq!(retry_delay(backoff, &HeaderMap::new()), backoff);
+        assert_eq!(retry_delay(backoff, &after(2)), Duration::from_secs(2));
+        assert_eq!(retry_delay(backoff, &after(u32::MAX)), RETRY_DELAY_MAX);
     }
 
     #[test]

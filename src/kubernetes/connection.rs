@@ -1,5 +1,6 @@
 //! Sends requests to the API server with the current credentials and certificate authorities.
 
+use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -113,10 +114,41 @@ impl Config {
             let pem = pem.map_err(|source| Error::Authorities { path: path.clone(), source })?;
             tls.root_cas = vec![FileOrContent(String::from_utf8_lossy(&pem).into_owned())];
         }
+        if tls.root_cas.is_empty()
+            && let Some(directories) = std::env::var_os("SSL_CERT_DIR")
+        {
+            let file = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
+            tls.root_cas = certificates_in(&directories, file);
+        }
         Ok(tls)
     }
 }
 
+/// The PEM certificates in `file` and in a list of directories, as OpenSSL's variables name them.
+fn certificates_in(directories: &OsStr, file: Option<PathBuf>) -> Vec<FileOrContent> {
+    let entries = std::env::split_paths(directories).flat_map(std::fs::read_dir).flatten();
+    let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).chain(file).collect();
+    // A stable order, so that a reload finds no change.
+    paths.sort();
+    let texts = paths.iter().filter(|path| path.is_file()).flat_map(std::fs::read_to_string);
+    texts.filter(|text| text.contains("-----BEGIN CERTIFICATE-----")).map(FileOrContent).collect()
+}
+
 fn server(url: &Uri, tls: &upstream::Options) -> Result<Server, BuildError> {
     Server::new(&url.to_string(), false, true, Transport::build(tls)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificate_directories_yield_their_certificates_and_nothing_else() {
+        let directory = tempfile::tempdir().unwrap();
+        let pem = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
+        std::fs::write(directory.path().join("ca.pem"), pem).unwrap();
+        std::fs::write(directory.path().join("README"), "text").unwrap();
+        let list = std::env::join_paths([directory.path(), "/absent".as_ref()]).unwrap();
+        assert_eq!(certificates_in(&list, None), [FileOrContent(pem.to_owned())]);
+    }
 }
