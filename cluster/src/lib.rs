@@ -47,6 +47,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
@@ -174,8 +175,10 @@ pub struct Cluster(Arc<Inner>);
 
 impl Cluster {
     /// Starts a peer. It does not wait for the others.
-    pub async fn start(options: Options) -> Result<Self, Error> {
-        start::start(options).await.map(|inner| Self(Arc::new(inner)))
+    ///
+    /// The future is boxed so that all of Raft is compiled here, and not again in each crate that awaits it.
+    pub fn start(options: Options) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(async { start::start(options).await.map(|inner| Self(Arc::new(inner))) })
     }
 
     /// Runs on the peer's own threads, so that a busy caller stalls no election.

@@ -1,6 +1,7 @@
 //! Settings and compiled configurations for tests, here and in other crates.
 //!
 //! It is compiled in every build, because a cargo feature would compile this crate and its dependents twice. The linker drops it.
+//! `#[inline]` leaves the code generation for decoding to the tests that use it.
 
 #![expect(clippy::unwrap_used, reason = "a helper of a test fails the test")]
 
@@ -51,6 +52,7 @@ pub fn settings() -> Settings {
     }
 }
 
+#[inline]
 pub fn source(configuration: &Value) -> Source {
     let configuration: Configuration = serde_json::from_value(configuration.clone()).unwrap();
     let entries = configuration.entries();
@@ -58,10 +60,12 @@ pub fn source(configuration: &Value) -> Source {
         .with(entries.iter().map(|(key, value)| (key.as_str(), Some(value.as_slice()))))
 }
 
+#[inline]
 pub(crate) fn sources(configuration: &Value) -> Sources {
     Sources::from([("file".into(), Arc::new(source(configuration)))])
 }
 
+#[inline]
 pub fn compiled(configuration: &Value) -> Compiled {
     compile(&sources(configuration), &settings(), &Compiled::default())
 }
