@@ -1,9 +1,8 @@
-//! The rules of ARCHITECTURE.md and docs/STYLE.md that a program can check: layers, homes of dependencies, sizes of
+//! The rules of docs/ARCHITECTURE.md and docs/STYLE.md that a program can check: layers, homes of dependencies, sizes of
 //! files, registries, and the map of folders.
 
 #![expect(clippy::string_slice, clippy::unwrap_used, reason = "a helper of a test fails the test")]
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -12,123 +11,39 @@ use walkdir::WalkDir;
 /// Lines that a file may have; tests in `tests.rs` files are not counted.
 const LINES_MAX: usize = 800;
 
-/// Which modules a module may name with `crate::`, from "Who may use whom". `config::value` and the like stand for
-/// row 1 and are open to all; option types look downwards, as the page says.
-const LAYERS: &[(&str, &[&str])] = &[
-    ("alive", &["systemd", "task"]),
-    ("clock", &[]),
-    ("cores", &[]),
-    ("hashed", &[]),
-    ("hex", &[]),
-    ("memory", &[]),
-    ("systemd", &["task"]),
-    ("task", &[]),
-    ("timer", &["cores", "task"]),
-    ("observe", &["config", "http", "cores", "clock", "task", "timer", "hex"]),
-    ("http", &["config", "clock", "cores", "task", "timer", "observe"]),
-    ("tls", &["config", "clock", "http", "hex"]),
-    ("replica", &["config", "clock", "cores", "hashed", "hex", "http", "tls"]),
-    ("upstream", &["config", "clock", "hex", "cores", "task", "timer", "http", "tls", "observe"]),
-    ("ai", &["config", "clock", "cores", "hex", "http", "observe", "replica", "timer", "upstream"]),
-    ("router", &["config", "hashed", "http"]),
+/// Crates of which only the listed ones may depend on these. Cargo rejects cycles and undeclared imports; this keeps the
+/// edges out that would compile, but that docs/ARCHITECTURE.md forbids.
+const USERS: &[(&[&str], &[&str])] = &[
+    // The core does not import features.
+    (&["ai", "ai-formats"], &["ai", "api"]),
+    (&["plugins", "waf", "wasm"], &["plugins", "api"]),
+    // A change to Raft does not rebuild the proxy.
+    (&["cluster"], &["control", "ai", "plugins", "api"]),
+    // Only the program needs the Kubernetes providers.
+    (&["kubernetes"], &[]),
+    // The data plane knows nothing of where its configuration comes from.
+    (&["provider", "acme"], &["kubernetes", "startup", "control", "api"]),
+    (&["compile"], &["control", "api"]),
+    // Routers, middlewares and services do not know each other.
+    (&["router"], &["dynamic", "plan", "entrypoint", "compile", "control", "ai", "api"]),
     (
-        "middleware",
+        &["middleware"],
         &[
-            "ai", "config", "clock", "hex", "cores", "task", "timer", "http", "tls", "observe",
-            "upstream", "replica",
-        ],
-    ),
-    (
-        "service",
-        &[
-            "ai", "config", "clock", "hex", "cores", "task", "timer", "http", "tls", "observe",
-            "upstream", "replica",
-        ],
-    ),
-    ("tcp", &["config", "http", "tls", "upstream", "task", "timer", "service"]),
-    ("udp", &["config", "task", "timer", "upstream", "service"]),
-    (
-        "plan",
-        &[
-            "ai",
-            "config",
-            "http",
-            "router",
-            "tls",
-            "service",
-            "middleware",
-            "tcp",
-            "udp",
-            "cores",
-            "observe",
-        ],
-    ),
-    (
-        "compile",
-        &[
-            "ai",
-            "config",
-            "http",
-            "router",
-            "tls",
-            "service",
-            "middleware",
-            "tcp",
-            "udp",
-            "upstream",
-            "plan",
-            "entrypoint",
-            "observe",
-            "clock",
-            "hex",
-            "replica",
-            "cores",
-        ],
-    ),
-    (
-        "entrypoint",
-        &[
-            "ai", "config", "plan", "http", "tls", "tcp", "udp", "router", "observe", "cores",
-            "task", "timer", "clock",
-        ],
-    ),
-    (
-        "provider",
-        &["ai", "config", "upstream", "task", "clock", "hex", "tls", "http", "middleware"],
-    ),
-    (
-        "acme",
-        &["config", "plan", "upstream", "replica", "router", "tls", "http", "task", "clock", "hex"],
-    ),
-    (
-        "control",
-        &[
-            "ai",
-            "cores",
-            "config",
-            "provider",
-            "acme",
+            "dynamic",
             "compile",
-            "entrypoint",
-            "plan",
-            "task",
-            "clock",
-            "observe",
-            "service",
-            "router",
-            "middleware",
-            "upstream",
-            "http",
-            "tls",
-            "tcp",
-            "replica",
-            "udp",
-            "hex",
+            "provider",
+            "kubernetes",
+            "startup",
+            "control",
+            "ai",
+            "plugins",
+            "api",
         ],
     ),
+    (&["service"], &["tcp", "udp", "dynamic", "compile", "control", "ai", "api"]),
 ];
 
-/// Crates that only their home may name (ARCHITECTURE.md).
+/// Crates that only their home may name (docs/ARCHITECTURE.md).
 const HOMES: &[(&str, &[&str])] = &[
     (
         "openraft",
@@ -141,7 +56,7 @@ const HOMES: &[(&str, &[&str])] = &[
         ],
     ),
     ("sled", &["cluster/src/store"]),
-    ("tonic", &["cluster/src/transport", "cluster/src/codec.rs", "cluster/build.rs"]),
+    ("tonic", &["cluster/src/transport", "cluster/src/codec.rs"]),
     ("hyper", &["src/http", "src/upstream", "src/entrypoint"]),
     ("hyper_util", &["src/http", "src/upstream", "src/entrypoint", "cluster/src/transport"]),
     ("quinn", &["src/http/h3", "src/entrypoint"]),
@@ -152,8 +67,6 @@ const HOMES: &[(&str, &[&str])] = &[
     ("instant_acme", &["src/acme"]),
     ("x509_ocsp", &["src/tls/ocsp.rs", "src/tls/ocsp"]),
     ("clap", &["src/cli", "jepsen-like/src/main.rs"]),
-    ("kube", &["src/provider/kubernetes"]),
-    ("tower", &["src/provider/kubernetes"]),
     ("opentelemetry_proto", &["src/observe"]),
     ("prost", &["src/observe", "src/upstream/spiffe", "src/provider/kv", "cluster"]),
     (
@@ -167,7 +80,7 @@ const HOMES: &[(&str, &[&str])] = &[
         ],
     ),
     ("tikv_jemalloc_sys", &["src/app/allocator.rs"]),
-    ("wasmtime", &["wasm"]),
+    ("wasmtime", &["src/plugins/host"]),
     ("brotli", &["src/middleware/compress"]),
     ("zstd", &["src/middleware/compress"]),
 ];
@@ -191,23 +104,11 @@ fn rust_files(folder: &str) -> Vec<(String, String)> {
 }
 
 fn sources() -> Vec<(String, String)> {
-    [
-        "src",
-        "src/ai/formats",
-        "cluster/src",
-        "jepsen-like/src",
-        "src/plugins/firewall/engine",
-        "src/plugins/host",
-    ]
-    .into_iter()
-    .flat_map(rust_files)
-    .collect()
-}
-
-/// The module of `src/` that a file belongs to.
-fn module(path: &str) -> &str {
-    let inside = path.strip_prefix("src/").unwrap_or(path);
-    inside.split('/').next().unwrap_or(inside).trim_end_matches(".rs")
+    ["src", "cluster/src", "cluster/state", "jepsen-like/src"]
+        .into_iter()
+        .flat_map(rust_files)
+        .filter(|(path, _)| !path.contains("/tests/") && !path.contains("/benches/"))
+        .collect()
 }
 
 /// The number of the line that has the byte `at`.
@@ -241,23 +142,23 @@ fn bracketed(code: &str) -> (Vec<&str>, &str) {
 }
 
 #[test]
-fn modules_use_only_rows_above_their_own() {
-    let known: BTreeSet<&str> = LAYERS.iter().map(|(name, _)| *name).collect();
-    let mut wrong = Vec::new();
-    for (path, text) in rust_files("src") {
-        let own = module(&path);
-        let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == own) else { continue };
-        for (at, mark) in text.match_indices("crate::") {
-            let rest = &text[at + mark.len()..];
-            let paths = if rest.starts_with('{') { bracketed(rest).0 } else { vec![rest] };
-            for used in paths.into_iter().map(first_word) {
-                if used != own && known.contains(used) && !allowed.contains(&used) {
-                    wrong.push(format!("{path}:{}: `{own}` uses `{used}`", line_of(&text, at)));
-                }
+fn crates_depend_only_on_what_the_architecture_allows() {
+    let manifests = WalkDir::new(root().join("src")).into_iter().map(|entry| entry.unwrap());
+    let (mut wrong, mut edges) = (Vec::new(), 0);
+    for manifest in manifests.filter(|entry| entry.file_name() == "Cargo.toml") {
+        let text = fs::read_to_string(manifest.path()).unwrap();
+        let name = text.split("name = \"pontoon-").nth(1).unwrap().split('"').next().unwrap();
+        for used in text.lines().filter_map(|line| line.strip_prefix("pontoon-")) {
+            let used = used.split(['.', ' ']).next().unwrap();
+            edges += 1;
+            if USERS.iter().any(|(crates, users)| crates.contains(&used) && !users.contains(&name))
+            {
+                wrong.push(format!("{}: `{name}` depends on `{used}`", manifest.path().display()));
             }
         }
     }
-    assert!(wrong.is_empty(), "layers of ARCHITECTURE.md:\n{}", wrong.join("\n"));
+    assert!(edges > 100, "{edges} dependencies were found");
+    assert!(wrong.is_empty(), "layers of docs/ARCHITECTURE.md:\n{}", wrong.join("\n"));
 }
 
 #[test]
@@ -337,7 +238,8 @@ fn every_middleware_and_matcher_is_registered() {
         let listed = fs::read_to_string(root().join(registry)).unwrap();
         for entry in fs::read_dir(root().join(folder)).unwrap() {
             let name = entry.unwrap().file_name().to_string_lossy().into_owned();
-            let Some(stem) = name.strip_suffix(".rs").filter(|stem| *stem != "mod") else {
+            let Some(stem) = name.strip_suffix(".rs").filter(|stem| !["mod", "lib"].contains(stem))
+            else {
                 continue;
             };
             assert!(
@@ -355,7 +257,7 @@ fn examples_for_contributors_are_lines_of_the_code() {
     let mut blocks = 0;
     for (before, block) in page.split("```").collect::<Vec<_>>().chunks(2).filter_map(|pair| {
         let [before, block] = pair else { return None };
-        Some((before, block.strip_prefix("rust\n").unwrap()))
+        (!block.starts_with("sh\n")).then(|| (before, block.strip_prefix("rust\n").unwrap()))
     }) {
         let path = before.rsplit("In `").next().unwrap().split('`').next().unwrap();
         let text = fs::read_to_string(root().join(path)).unwrap_or_else(|_| panic!("no {path}"));
@@ -370,14 +272,14 @@ fn examples_for_contributors_are_lines_of_the_code() {
 
 #[test]
 fn the_map_names_every_folder() {
-    let page = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).unwrap();
     for folder in ["src", "cluster/src", "jepsen-like/src"] {
         let Ok(entries) = fs::read_dir(root().join(folder)) else { continue };
         for entry in entries.filter_map(Result::ok).filter(|entry| entry.path().is_dir()) {
             let name = entry.file_name().to_string_lossy().into_owned();
             assert!(
                 page.contains(&format!("{name}/")),
-                "ARCHITECTURE.md does not name {folder}/{name}/"
+                "docs/ARCHITECTURE.md does not name {folder}/{name}/"
             );
         }
     }
@@ -419,11 +321,9 @@ fn nothing_waits_to_be_written() {
 
 #[test]
 fn replicated_state_knows_no_clock_chance_or_hash_order() {
-    let folder = root().join("cluster/src/state");
-    for (path, text) in rust_files("cluster/src")
-        .into_iter()
-        .filter(|(path, _)| root().join(path).starts_with(&folder))
-    {
+    let files = rust_files("cluster/state");
+    assert!(!files.is_empty());
+    for (path, text) in files {
         let code = text.split("#[cfg(test)]").next().unwrap_or_default();
         for banned in ["HashMap", "HashSet", "Instant", "SystemTime", "rand::", "f32", "f64"] {
             assert!(!code.contains(banned), "{path} uses `{banned}`");

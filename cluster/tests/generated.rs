@@ -22,7 +22,7 @@ fn generated_code_is_current() -> Result<(), Box<dyn Error>> {
     }
     assert!(
         fs::read_to_string(&committed)? == current,
-        "{GENERATED} is outdated: run `UPDATE=1 cargo test -p pontoon-cluster --test generated`"
+        "{GENERATED} is outdated: run `UPDATE=1 tests/run unit cluster`"
     );
     Ok(())
 }

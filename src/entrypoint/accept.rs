@@ -1,4 +1,4 @@
-//! Accepts connections, and spreads them evenly over the cores (ARCHITECTURE.md, "A request", step 1).
+//! Accepts connections, and spreads them evenly over the cores (docs/ARCHITECTURE.md, "A request", step 1).
 //!
 //! `SO_REUSEPORT` spreads by a hash, which is even for thousands of connections and not for the few long ones of a CDN. A
 //! core that holds a quarter more than the mean hands what it accepts to the one that holds least.

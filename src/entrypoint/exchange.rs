@@ -1,4 +1,4 @@
-//! The path of one request: clean-up, router, middlewares and service, and the response back (ARCHITECTURE.md,
+//! The path of one request: clean-up, router, middlewares and service, and the response back (docs/ARCHITECTURE.md,
 //! "A request", steps 5 to 9).
 
 use std::future::Future;

@@ -1,4 +1,4 @@
-//! Connections of clients: opened, and handed to HTTP (ARCHITECTURE.md, "A request", steps 2 to 4).
+//! Connections of clients: opened, and handed to HTTP (docs/ARCHITECTURE.md, "A request", steps 2 to 4).
 
 use std::future::{Future, poll_fn};
 use std::io;
