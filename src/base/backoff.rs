@@ -1,29 +1,34 @@
 //! Exponential backoff with jitter, for everything that retries.
 //!
-//! Jitter keeps clients that failed together from retrying together. It only shortens a delay, so a documented maximum holds.
+//! Jitter keeps clients that failed together from retrying together. By default it only lengthens a delay, and never beyond
+//! the maximum, so documented bounds hold.
 
 use std::time::Duration;
 
-/// The share of a delay that jitter may remove, unless a caller chooses another.
-const DEFAULT_JITTER: f64 = 0.25;
+/// How much jitter may change a delay, as a share of it from 0 to 1.
+#[derive(Debug, Clone, Copy)]
+pub enum Jitter {
+    Longer(f64),
+    /// 0.5 is "equal jitter", 1 is "full jitter".
+    Shorter(f64),
+}
 
 /// A delay that doubles with each retry, up to a maximum.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     initial: Duration,
     max: Duration,
-    jitter: f64,
+    jitter: Jitter,
     retries: u32,
 }
 
 impl Backoff {
     pub const fn new(initial: Duration, max: Duration) -> Self {
-        Self { initial, max, jitter: DEFAULT_JITTER, retries: 0 }
+        Self { initial, max, jitter: Jitter::Longer(0.25), retries: 0 }
     }
 
-    /// Lets jitter remove up to this share of a delay, from 0 to 1: 0.5 is "equal jitter", 1 is "full jitter".
     #[must_use]
-    pub const fn with_jitter(self, jitter: f64) -> Self {
+    pub const fn with_jitter(self, jitter: Jitter) -> Self {
         Self { jitter, ..self }
     }
 
@@ -52,7 +57,7 @@ impl Backoff {
 
     /// Applies jitter to a base delay.
     pub fn jittered(&self, delay: Duration) -> Duration {
-        self.shortened(delay, rand::random())
+        self.apply_jitter(delay, rand::random())
     }
 
     /// Starts again at the initial delay, after a success.
@@ -61,8 +66,13 @@ impl Backoff {
     }
 
     /// `random` is between 0 and 1.
-    fn shortened(&self, delay: Duration, random: f64) -> Duration {
-        delay.saturating_sub(delay.mul_f64(self.jitter * random))
+    fn apply_jitter(&self, delay: Duration, random: f64) -> Duration {
+        match self.jitter {
+            Jitter::Longer(share) => {
+                delay.saturating_add(delay.mul_f64(share * random)).min(self.max)
+            }
+            Jitter::Shorter(share) => delay.saturating_sub(delay.mul_f64(share * random)),
+        }
     }
 }
 
@@ -83,11 +93,17 @@ mod tests {
     }
 
     #[test]
-    fn jitter_only_shortens_a_delay() {
-        let backoff = Backoff::new(SECOND, SECOND);
-        assert_eq!(backoff.shortened(SECOND, 0.0), SECOND);
-        assert_eq!(backoff.shortened(SECOND, 1.0), SECOND * 3 / 4);
-        assert!((SECOND * 3 / 4..=SECOND).contains(&backoff.delay(9)));
-        assert_eq!(backoff.with_jitter(1.0).shortened(SECOND, 1.0), Duration::ZERO);
+    fn jitter_stays_between_the_base_delay_and_the_maximum() {
+        let backoff = Backoff::new(SECOND, SECOND * 2);
+        assert_eq!(backoff.apply_jitter(SECOND, 0.0), SECOND);
+        assert_eq!(backoff.apply_jitter(SECOND, 1.0), SECOND * 5 / 4);
+        assert_eq!(backoff.delay(9), SECOND * 2);
+    }
+
+    #[test]
+    fn full_jitter_may_remove_the_whole_delay() {
+        let backoff = Backoff::new(SECOND, SECOND).with_jitter(Jitter::Shorter(1.0));
+        assert_eq!(backoff.apply_jitter(SECOND, 0.0), SECOND);
+        assert_eq!(backoff.apply_jitter(SECOND, 1.0), Duration::ZERO);
     }
 }

@@ -8,7 +8,7 @@ use ::http::{HeaderMap, Method, Request, Response};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use pontoon_base::backoff::Backoff;
+use pontoon_base::backoff::{Backoff, Jitter};
 use pontoon_http::Body;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -22,7 +22,8 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(295);
 const BODY_BYTES_MAX: usize = 1 << 30;
 const RETRIES_MAX: u32 = 15;
 const RETRY_DELAY_MAX: Duration = Duration::from_mins(5);
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), RETRY_DELAY_MAX).with_jitter(0.5);
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(10), RETRY_DELAY_MAX).with_jitter(Jitter::Shorter(0.5));
 
 /// Why a request has failed.
 #[derive(Debug, thiserror::Error)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use pontoon_base::backoff::Backoff;
+use pontoon_base::backoff::{Backoff, Jitter};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -185,7 +185,7 @@ impl<T: Send + 'static> Batches<T> {
 
     /// Tries again where that may help, unless the program ends.
     async fn deliver(&mut self, message: &[u8], stop: &CancellationToken) -> Result<(), String> {
-        let backoff = Backoff::new(PAUSE, PAUSE_MAX).with_jitter(0.5);
+        let backoff = Backoff::new(PAUSE, PAUSE_MAX).with_jitter(Jitter::Shorter(0.5));
         for number in 1..=TRIES {
             let mut again = Again::Never;
             let sent = async {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
-use pontoon_base::backoff::Backoff;
+use pontoon_base::backoff::{Backoff, Jitter};
 use pontoon_base::clock;
 use pontoon_config::value::ClientTls;
 use time::OffsetDateTime;
@@ -28,7 +28,7 @@ use sign::{Scope, sign_call};
 const TRIES: u32 = 3;
 /// With full jitter, and the limit of AWS's own clients.
 const BACKOFF: Backoff =
-    Backoff::new(Duration::from_secs(1), Duration::from_secs(20)).with_jitter(1.0);
+    Backoff::new(Duration::from_secs(1), Duration::from_secs(20)).with_jitter(Jitter::Shorter(1.0));
 /// Longest wait for an answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: usize = 64 << 20;
