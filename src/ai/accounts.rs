@@ -1,7 +1,7 @@
 //! Limits on amounts that are known only afterwards: a request reserves an estimate, and settles it.
 //!
 //! It reserves from what its peer has on lease. A peer that wants more writes that into its ledger, shows the ledger to a majority, and
-//! keeps what fits beside all that they know (`control::ai::budgets`). Of two peers that do so at once, one at least hears of the
+//! keeps what fits beside all that they know (`peers::budgets`). Of two peers that do so at once, one at least hears of the
 //! other, so leases never add up to more than is left. No leader takes part.
 
 use std::collections::HashMap;

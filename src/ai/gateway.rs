@@ -6,7 +6,7 @@ use super::keys::Keys;
 use super::statistics::Statistics;
 use super::targets::Targets;
 
-/// All of it is empty until something uses it. `control::ai` keeps it in line with the other peers.
+/// All of it is empty until something uses it. `peers` keeps it in line with the other peers.
 #[derive(Default)]
 pub struct Gateway {
     pub budgets: Budgets,
