@@ -830,7 +830,7 @@ def main():
 
 
 def print_overview(res, ref):
-    """The table of docs/PERFORMANCE.md: CPU as a ratio to `ref`, memory as it is."""
+    """The table of docs/internals/PERFORMANCE.md: CPU as a ratio to `ref`, memory as it is."""
     names = list(next(iter(res.values())))
     print("| workload | " + " | ".join(names) + " |\n|---|" + "---:|" * len(names))
     for wl, by in res.items():
