@@ -1,5 +1,5 @@
 //! What the machine runs out of, and what others do not do: few open files, little memory, ten thousand idle clients, names that
-//! resolve wrongly. docs/guides/SERVICE.md, "When something runs out", says what happens.
+//! resolve wrongly. docs/guides/SERVICE.md, "Resource exhaustion", says what happens.
 
 use std::net::Ipv4Addr;
 

@@ -1,19 +1,19 @@
-//! The files in README.md, as they stand there: only places and ports are the test's own.
+//! The configurations in README.md and the cluster guide, with only paths and ports replaced.
 
 use super::peers::{json, peer_addresses, run, text, token};
 use crate::support::running::{Running, echo, eventually, get};
 
 const README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
+const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/CLUSTER.md");
 /// What people have in their startup file already.
 const ENTRY_POINTS: &str = "
 entryPoints: {web: {address: '127.0.0.1:0'}, traefik: {address: '127.0.0.1:0'}}
 ";
 
-/// The block of YAML that has this line.
-fn block(line: &str) -> String {
-    let readme = std::fs::read_to_string(README).unwrap();
-    let mut blocks =
-        readme.split("```yaml\n").skip(1).map(|rest| rest.split("```").next().unwrap());
+/// The first YAML block of `page` that has this line.
+fn block(page: &str, line: &str) -> String {
+    let page = std::fs::read_to_string(page).unwrap();
+    let mut blocks = page.split("```yaml\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     blocks.find(|block| block.lines().any(|it| it == line)).expect("the block is there").to_owned()
 }
 
@@ -24,7 +24,7 @@ async fn the_file_for_three_peers_has_all_that_its_commands_need() {
     std::fs::write(place("secret"), text(&run(&["cluster", "secret"]).await)).unwrap();
     let (token, line) = token("ann", "write").await;
     std::fs::write(place("tokens"), line).unwrap();
-    let mut startup = ENTRY_POINTS.to_owned() + &block("cluster:");
+    let mut startup = ENTRY_POINTS.to_owned() + &block(GUIDE, "cluster:");
     for (number, address) in (1..).zip(peer_addresses(3)) {
         startup = startup.replace(&format!("10.0.0.{number}:7300"), &address);
     }
@@ -58,7 +58,7 @@ async fn the_file_for_three_peers_has_all_that_its_commands_need() {
 #[tokio::test]
 async fn the_smallest_file_serves_its_host_and_the_dashboard() {
     let (_backend, server) = echo("shop", "http").await;
-    let startup = block("entryPoints:")
+    let startup = block(README, "entryPoints:")
         .replace("entryPoints:", "entryPoints:\n  traefik: {address: '127.0.0.1:0'}")
         .replace("\":80\"", "127.0.0.1:0")
         .replace("shop.example", "localhost")
