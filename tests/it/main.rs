@@ -38,6 +38,7 @@ mod http2_abuse;
 mod http3;
 mod large_bodies;
 mod layers;
+mod manual;
 mod middlewares_auth;
 mod middlewares_content;
 mod middlewares_fields;
