@@ -1,22 +1,23 @@
 //! Providers: where dynamic configuration comes from. One file or folder each.
 
+#![cfg_attr(
+    not(all(feature = "catalogs", feature = "docker", feature = "stores")),
+    allow(dead_code, unreachable_pub, reason = "some parts are for what this build leaves out")
+)]
+
 pub mod file;
 pub mod http;
 pub mod kubernetes_options;
 pub mod rest;
 
 // What several kinds of providers stand on.
-#[cfg_attr(not(all(feature = "catalogs", feature = "stores")), allow(dead_code))]
 mod agent;
 #[cfg(feature = "catalogs")]
 mod catalog;
-#[cfg_attr(not(all(feature = "catalogs", feature = "stores")), allow(dead_code))]
 mod consul;
-#[cfg_attr(not(all(feature = "catalogs", feature = "docker")), allow(dead_code))]
 mod environment;
 mod follow;
 mod invalid_objects;
-#[cfg_attr(not(all(feature = "docker", feature = "catalogs")), allow(dead_code))]
 pub mod labels;
 #[cfg(feature = "catalogs")]
 mod listing;
