@@ -11,7 +11,7 @@ use ::http::header::CONTENT_TYPE;
 use ::http::{HeaderValue, Method, Request, Uri};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use pontoon_base::backoff::{Backoff, Jitter};
+use pontoon_base::backoff::Backoff;
 use pontoon_base::clock;
 use pontoon_tls::Pair;
 use pontoon_tls::ocsp::{Error, Good, Question};
@@ -35,8 +35,6 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 const WAIT_MIN: Duration = Duration::from_mins(1);
 /// Longest time between two questions about a certificate without a response, as Traefik's timer.
 const WAIT_MAX: Duration = Duration::from_hours(1);
-/// The delays are minutes long, so a little jitter spreads the peers enough.
-const BACKOFF: Backoff = Backoff::new(WAIT_MIN, WAIT_MAX).with_jitter(Jitter::Longer(0.03));
 
 /// Digest of a leaf.
 type Key = [u8; 32];
@@ -198,7 +196,7 @@ impl Stapler {
                 known.present();
             }
             Outcome::Failed => {
-                known.due = now + BACKOFF.delay(known.failures);
+                known.due = now + Backoff::new(WAIT_MIN, WAIT_MAX).base_delay(known.failures);
                 known.failures = known.failures.saturating_add(1);
             }
         }
