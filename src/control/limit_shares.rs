@@ -1,47 +1,61 @@
 //! The leader's side of limits that all peers share: who may use which part of a busy source's limit.
 //!
-//! All time is the leader's own, as durations since it began to lead. What it must never do is to let shares add up to
-//! more than the whole. So it goes by the most that each peer may have at this moment, or will have before what is granted
-//! now ends: what the peer said, what it was granted since (the answer may have been lost), and what it falls back to
-//! when leases end.
+//! Shares must never add up to more than the whole. So the leader goes by the most that each peer may have at this moment, or
+//! will have before what is granted now ends: what the peer said, what it was granted and has not acknowledged (the answer may
+//! be lost or on its way), and what it falls back to when leases end. It never guesses that a peer is dead.
+//!
+//! Each answer carries a *mark*, the leader's time, and a question acknowledges the last mark. Two rules make a change of leader
+//! safe without any knowledge of elections:
+//!
+//! - A leader grants only what ends within `promise` of a mark that a majority of voters has acknowledged. Those voters had not
+//!   elected its successor by then.
+//! - A new leader grants nothing until every peer has acknowledged one of its marks, or that time has passed.
 
+mod demand;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pontoon_cluster::known_fault::{self, KnownFault};
-use pontoon_replica::limits::message::{Claim, Grant, Grants, LeaseOf, Question};
-use pontoon_replica::limits::{SPARE, Timing};
+use pontoon_replica::limits::message::{Claim, Grant, Grants, LeaseOf, Outlook, Question};
+use pontoon_replica::limits::{Protocol, SPARE, Terms, YIELD_AFTER};
+
+use self::demand::Demand;
 
 /// Busy sources that have leases; the others are shared evenly.
 const SOURCES_MAX: usize = 4096;
 /// A source without requests for so long is shared evenly again.
 const IDLE: Duration = Duration::from_secs(2);
-/// Over which time demand is averaged, in seconds.
-const MEMORY: f64 = 0.2;
 /// Shares that differ by less are the same.
 const SAME: f64 = 1e-4;
+
+/// A member of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Member {
+    pub(crate) name: String,
+    pub(crate) votes: bool,
+}
 
 /// What a peer may have of a source.
 #[derive(Debug, Clone, Copy)]
 struct Held {
     part: f64,
-    /// When it ends at the latest, where it is more than the even share.
-    more_until: Duration,
+    /// When the leader heard or granted it. Where it is more than the even share, it ends at the latest `more` later.
+    at: Duration,
     /// When it ends at the earliest, where it is less.
     less_until: Duration,
 }
 
 /// One peer's part in one source.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 struct Part {
     /// As it said last; `None` if it did not name the source: the even share.
     said: Option<Held>,
-    /// As it was answered to that.
-    granted: Option<Held>,
-    demand: f64,
+    /// What it may have besides: grants that it has not acknowledged. None is older than `more`.
+    pending: Vec<Held>,
+    demand: Demand,
     /// When it last said anything of it.
     at: Duration,
 }
@@ -55,6 +69,8 @@ struct Source {
     used: Duration,
     /// It makes room for a busier one.
     retires: bool,
+    /// Peers give up their share of it while they have no leader.
+    yields: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -63,58 +79,46 @@ struct Peer {
     sequence: u64,
     /// Its last question; `None`: none since this peer leads.
     heard: Option<Duration>,
-    /// Since then nobody listens at its port: the process has ended.
-    gone: Option<Duration>,
+    /// Its first question after a start or a silence.
+    arrived: Duration,
+    /// The newest mark that it has acknowledged.
+    acknowledged: Option<Duration>,
+    /// It has this leader's fingerprint, so its claims tell what it holds.
+    is_understood: bool,
     /// The even share as it sees it.
     even: f64,
 }
 
-/// Gives shares away, for one term.
+/// Gives shares away, for one term and one set of members. Times are durations since any fixed moment.
 #[derive(Debug)]
 pub(crate) struct Shares {
-    timing: Timing,
+    terms: Terms,
     fingerprint: u64,
-    /// Names of all peers, in order.
-    names: Vec<String>,
+    members: Vec<Member>,
+    /// In the order of `members`.
     peers: Vec<Peer>,
-    sources: HashMap<LeaseOf, Source>,
+    sources: BTreeMap<LeaseOf, Source>,
     /// When this began: what is older was somebody else's.
     since: Duration,
+    /// The last mark. No two answers have the same.
+    mark: Duration,
 }
 
 impl Shares {
     /// Begins at `since`, with what nobody knows of yet.
     pub(crate) fn new(
-        timing: Timing,
+        terms: Terms,
         fingerprint: u64,
-        names: Vec<String>,
+        members: Vec<Member>,
         since: Duration,
     ) -> Self {
-        let even = 1.0 / names.len().max(1) as f64;
-        let peers = vec![Peer { even, ..Peer::default() }; names.len()];
-        Self { timing, fingerprint, names, peers, sources: HashMap::new(), since }
+        let even = 1.0 / members.len().max(1) as f64;
+        let peers = vec![Peer { even, ..Peer::default() }; members.len()];
+        Self { terms, fingerprint, members, peers, sources: BTreeMap::new(), since, mark: since }
     }
 
-    pub(crate) fn names(&self) -> &[String] {
-        &self.names
-    }
-
-    /// Peers that have not asked for a while.
-    pub(crate) fn silent(&self, now: Duration) -> Vec<String> {
-        let limit = self.timing.answer;
-        let silent = |peer: &Peer| peer.heard.is_none_or(|heard| now > heard + limit);
-        let all = self.names.iter().zip(&self.peers);
-        all.filter(|(_, peer)| silent(peer)).map(|(name, _)| name.clone()).collect()
-    }
-
-    /// The process of a peer had ended at `now`. A new one begins with little, so that its share can be used.
-    pub(crate) fn gone(&mut self, name: &str, now: Duration) {
-        let peer = self.names.iter().position(|one| one == name);
-        if let Some(peer) = peer.and_then(|index| self.peers.get_mut(index))
-            && peer.heard.is_none_or(|heard| heard < now)
-        {
-            peer.gone = Some(now);
-        }
+    pub(crate) fn is_for(&self, protocol: Protocol, members: &[Member]) -> bool {
+        self.terms.protocol == protocol && self.members == members
     }
 
     /// Answers a peer's question; `None` if it is nobody's, or overtaken by a later one.
@@ -125,40 +129,87 @@ impl Shares {
         this_term: bool,
         now: Duration,
     ) -> Option<Grants> {
-        let index = self.names.iter().position(|one| one == name)?;
+        let index = self.members.iter().position(|member| member.name == name)?;
         let peer = self.peers.get_mut(index)?;
-        if peer.boot == question.boot && question.sequence <= peer.sequence {
+        let is_same_process = peer.boot == question.boot;
+        // A peer that has not applied the new feature level yet would take a provisional answer for a grant.
+        let is_behind =
+            question.protocol == Protocol::Sequential && self.terms.protocol == Protocol::Pipelined;
+        if is_behind || (is_same_process && question.sequence <= peer.sequence) {
             return None;
         }
-        let rest = peer.gone.map(|gone| gone + self.timing.less);
-        peer.even = 1.0 / f64::from(question.members.max(1));
-        (peer.boot, peer.sequence) = (question.boot, question.sequence);
-        (peer.heard, peer.gone) = (Some(now), None);
-        let mark = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
-        let understood = question.fingerprint == self.fingerprint;
-        self.forget(index, rest);
-        if !understood {
-            return Some(Grants { mark, grants: Vec::new() });
+        let acknowledged = Some(Duration::from_nanos(question.mark))
+            .filter(|mark| this_term && *mark > self.since && *mark <= self.mark);
+        let now = now.max(self.mark + Duration::from_nanos(1));
+        self.mark = now;
+        if !is_same_process || peer.heard.is_none_or(|heard| now > heard + self.terms.more) {
+            peer.arrived = now;
         }
-        let renewed = Duration::from_nanos(question.mark);
-        let renewed = (this_term && renewed >= self.since && renewed <= now).then_some(renewed);
-        self.hear(index, &question.claims, renewed, now);
-        let grants = self.grant(index, now);
-        Some(Grants { mark, grants })
+        peer.even = 1.0 / f64::from(question.members.max(1));
+        (peer.boot, peer.sequence, peer.heard) = (question.boot, question.sequence, Some(now));
+        peer.acknowledged = peer.acknowledged.max(acknowledged);
+        peer.is_understood = question.fingerprint == self.fingerprint;
+        let peer = *peer;
+        if !is_same_process {
+            // The question may be a late one of the process before, so it does not replace what was said.
+            self.set_aside(index, now);
+        }
+        if peer.is_understood {
+            self.hear(index, &question.claims, acknowledged, now);
+        }
+        self.set_aside(index, now);
+        // A peer that takes no grants falls back to the even share, which must not be lent any more by then.
+        let is_awaited = !peer.is_understood && now < peer.arrived + self.terms.promise;
+        let is_provisional = is_awaited || !self.is_confirmed(now) || !self.knows_all(now);
+        let grants =
+            if peer.is_understood && !is_provisional { self.grant(index, now) } else { Vec::new() };
+        let outlook = (question.protocol == Protocol::Pipelined)
+            .then(|| Outlook { is_provisional, lag: self.lag(now) });
+        Some(Grants { mark: u64::try_from(now.as_nanos()).unwrap_or(u64::MAX), grants, outlook })
     }
 
-    /// What a peer said before does not count any more. `rest`: until when it has little of everything, where its process
-    /// was gone.
-    fn forget(&mut self, index: usize, rest: Option<Duration>) {
-        let even = self.even();
+    /// Whether a grant of now ends before a successor stops waiting for it.
+    fn is_confirmed(&self, now: Duration) -> bool {
+        let Terms { more, promise, .. } = self.terms;
+        let voters = || self.members.iter().zip(&self.peers).filter(|(member, _)| member.votes);
+        let confirms =
+            |peer: &Peer| peer.acknowledged.is_some_and(|mark| now + more <= mark + promise);
+        2 * voters().filter(|(_, peer)| confirms(peer)).count() > voters().count()
+    }
+
+    /// Whether no lease of an earlier leader is unknown.
+    fn knows_all(&self, now: Duration) -> bool {
+        now >= self.since + self.terms.takeover
+            || self.peers.iter().all(|peer| peer.is_understood && peer.acknowledged.is_some())
+    }
+
+    /// See [`Outlook::lag`].
+    fn lag(&self, now: Duration) -> Duration {
+        let lag = |peer: &Peer| {
+            let heard = peer.heard.filter(|heard| now <= *heard + self.terms.more)?;
+            heard.checked_sub(peer.acknowledged?)
+        };
+        self.peers.iter().filter_map(lag).max().unwrap_or_default().min(self.terms.more)
+    }
+
+    /// What a peer said before `now` is no promise any more, but it may still hold that much until it expires.
+    fn set_aside(&mut self, index: usize, now: Duration) {
+        let (even, more) = (self.even(), self.terms.more);
         for source in self.sources.values_mut() {
             let Some(part) = source.parts.get_mut(index) else { continue };
-            let little = |until| Held { part: even * SPARE, more_until: until, less_until: until };
-            (part.said, part.granted) = (rest.map(little), None);
+            let said = part.said.take_if(|said| said.at < now);
+            part.pending.extend(said.filter(|said| said.part > even + SAME));
+            part.pending.retain(|held| now < held.at + more);
         }
     }
 
-    fn hear(&mut self, index: usize, claims: &[Claim], renewed: Option<Duration>, now: Duration) {
+    fn hear(
+        &mut self,
+        index: usize,
+        claims: &[Claim],
+        acknowledged: Option<Duration>,
+        now: Duration,
+    ) {
         let peers = self.peers.len();
         let mut refused: Vec<f64> = Vec::new();
         let (known, mut new): (Vec<&Claim>, Vec<&Claim>) =
@@ -177,18 +228,20 @@ impl Shares {
                 pool: 0.0,
                 used: now,
                 retires: false,
+                yields: claim.yields,
             });
+            let total = source.demand();
             let Some(part) = source.parts.get_mut(index) else { continue };
-            let renewed = renewed.filter(|_| claim.fresh);
-            let (more, less, answer) = (self.timing.more, self.timing.less, self.timing.answer);
-            part.said = Some(Held {
-                part: claim.part.into(),
-                more_until: now + more,
-                less_until: renewed.map_or(now, |at| (at + less).saturating_sub(answer)),
-            });
+            let renewed = acknowledged.filter(|_| claim.fresh);
+            let less_until = renewed.map_or(now, |mark| mark + self.terms.promise);
+            part.said = Some(Held { part: claim.part.into(), at: now, less_until });
+            part.pending.retain(|held| Some(held.at) > acknowledged);
             let demand = f64::from(claim.demand);
-            let past = now.saturating_sub(part.at).as_secs_f64();
-            part.demand += (demand - part.demand) * (past / MEMORY).min(1.0);
+            let mut past = now.saturating_sub(part.at);
+            if part.at.is_zero() || past > self.terms.more {
+                (part.demand, past) = (Demand::default(), self.terms.interval);
+            }
+            part.demand.update(demand, past.as_secs_f64(), total);
             part.at = now;
             source.pool += f64::from(claim.returned);
             if demand > 0.0 {
@@ -204,9 +257,8 @@ impl Shares {
             return;
         }
         refused.sort_by(|one, other| other.total_cmp(one));
-        let demand = |source: &Source| source.parts.iter().map(|part| part.demand).sum::<f64>();
         let mut least: Vec<(f64, LeaseOf)> =
-            self.sources.iter().map(|(of, source)| (demand(source), *of)).collect();
+            self.sources.iter().map(|(of, source)| (source.demand(), *of)).collect();
         least.sort_by(|one, other| one.0.total_cmp(&other.0));
         for ((least, of), wanted) in least.into_iter().zip(refused) {
             if least * 2.0 >= wanted {
@@ -224,15 +276,15 @@ impl Shares {
 
     /// What a peer gets of each busy source.
     fn grant(&mut self, index: usize, now: Duration) -> Vec<Grant> {
-        let (even, timing) = (self.even(), self.timing);
-        let view = View { peers: &self.peers, timing, since: self.since, even, now };
+        let (even, terms) = (self.even(), self.terms);
+        let view = View { peers: &self.peers, terms, since: self.since, even, now };
         let mut grants = Vec::new();
         self.sources.retain(|of, source| {
             let target = source.target(index, &view);
             let (mut own, mut others, mut uneven) = (1.0, 0.0, false);
             for (peer, part) in source.parts.iter().enumerate() {
-                let held = view.most(peer, part);
-                uneven |= (held - even).abs() >= SAME;
+                let held = view.most(peer, part, source.yields);
+                uneven |= (held - view.fallback(peer, source.yields)).abs() >= SAME;
                 if peer == index {
                     own = held;
                 } else {
@@ -244,8 +296,10 @@ impl Shares {
             }
             let said = source.parts.get(index).and_then(|part| part.said);
             let has = said.map_or(even, |said| said.part);
-            // What others may have is not ours to give; the even share, or less, stays whoever has it.
-            let mut part = target.min((1.0 - others).max(has.min(even)));
+            // What others may have is not ours to give; the even share, or less, stays whoever has it. A peer that does not
+            // name the source may be new or have yielded.
+            let keeps = said.map_or(even * SPARE, |said| said.part.min(even));
+            let mut part = target.min((1.0 - others).max(keeps));
             if known_fault::has(KnownFault::DoubleLease) {
                 part = (2.0 * part).min(1.0);
             }
@@ -253,11 +307,8 @@ impl Shares {
             let gift = source.pool.min(part - has).max(0.0);
             source.pool -= gift;
             if let Some(own) = source.parts.get_mut(index) {
-                own.granted = Some(Held {
-                    part,
-                    more_until: now + timing.more,
-                    less_until: (now + timing.less).saturating_sub(timing.answer),
-                });
+                own.pending.retain(|held| held.part > part);
+                own.pending.push(Held { part, at: now, less_until: now + terms.promise });
             }
             if said.is_some() || (part - even).abs() >= SAME {
                 grants.push(grant(*of, part, gift));
@@ -274,6 +325,10 @@ fn grant(of: LeaseOf, part: f64, gift: f64) -> Grant {
 }
 
 impl Source {
+    fn demand(&self) -> f64 {
+        self.parts.iter().map(|part| part.demand.get()).sum()
+    }
+
     fn is_idle(&self, now: Duration) -> bool {
         self.retires || now > self.used + IDLE
     }
@@ -281,8 +336,8 @@ impl Source {
     /// What a peer should have: by demand, and a little where there is none.
     fn target(&self, index: usize, view: &View<'_>) -> f64 {
         let demand = |part: &Part| {
-            let lately = view.now <= part.at + view.timing.more;
-            if lately { part.demand } else { 0.0 }
+            let lately = view.now <= part.at + view.terms.more;
+            if lately { part.demand.get() } else { 0.0 }
         };
         let all: f64 = self.parts.iter().map(demand).sum();
         if self.is_idle(view.now) || all <= 0.0 {
@@ -297,7 +352,7 @@ impl Source {
 /// What all sources go by for one answer.
 struct View<'a> {
     peers: &'a [Peer],
-    timing: Timing,
+    terms: Terms,
     since: Duration,
     even: f64,
     now: Duration,
@@ -305,33 +360,26 @@ struct View<'a> {
 
 impl View<'_> {
     /// The most that a peer may have until what is granted now has ended.
-    fn most(&self, index: usize, part: &Part) -> f64 {
-        let Some(peer) = self.peers.get(index) else { return 1.0 };
-        let even = peer.even.max(self.even);
-        if let Some(gone) = peer.gone {
-            let little = self.lasts(gone + self.timing.less);
-            return if little { self.even * SPARE } else { even };
-        }
-        if peer.heard.is_none() {
-            // It may have leases of the leader before.
-            let ended = self.since + self.timing.confirmed + self.timing.more;
-            return if self.now < ended { 1.0 } else { even };
-        }
-        let one = |held: Held| {
-            if held.part > even {
-                if self.now < held.more_until { held.part } else { even }
-            } else if self.lasts(held.less_until) {
-                held.part
+    fn most(&self, index: usize, part: &Part, yields: bool) -> f64 {
+        let fallback = self.fallback(index, yields);
+        let one = |held: &Held| {
+            let holds = if held.part > fallback {
+                self.now < held.at + self.terms.more
             } else {
-                even
-            }
+                self.now + self.terms.more <= held.less_until
+            };
+            if holds { held.part } else { fallback }
         };
-        let said = part.said.map_or(even, one);
-        part.granted.map_or(said, |granted| said.max(one(granted)))
+        part.pending.iter().map(one).fold(part.said.as_ref().map_or(fallback, one), f64::max)
     }
 
-    /// Whether something that lasts until then outlives a grant of now.
-    fn lasts(&self, until: Duration) -> bool {
-        self.now + self.timing.more <= until
+    /// What a peer has without a lease.
+    fn fallback(&self, index: usize, yields: bool) -> f64 {
+        let Some(peer) = self.peers.get(index) else { return 1.0 };
+        // An earlier leader may have answered it for a while.
+        let earlier = self.since + self.terms.takeover.saturating_sub(self.terms.more);
+        let answered = peer.heard.map_or(earlier, |heard| heard.max(earlier));
+        let has_yielded = yields && self.now >= answered + YIELD_AFTER;
+        peer.even.max(self.even) * if has_yielded { SPARE } else { 1.0 }
     }
 }

@@ -2,29 +2,38 @@
 //!
 //! No request waits for it. What is lost on the way costs a part of a limit for a moment, and never lets more pass.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
-use pontoon_cluster::{Cluster, Question, SecretError};
+use pontoon_cluster::{Cluster, Question, Role, SecretError};
 use pontoon_replica::limits::message::{self, Grants};
-use pontoon_replica::limits::{Limits, Timing};
+use pontoon_replica::limits::{INTERVAL_MAX, Limits, Protocol, Terms, Timing};
 use pontoon_startup as startup;
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until, timeout};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
-use super::limit_shares::Shares;
+use super::limit_shares::{Member, Shares};
 
 /// What the question is about.
 const TOPIC: &str = "limits";
-/// How often the leader is asked while nothing is limited over all peers: it keeps who is reachable.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the leader looks whether the process of a silent peer has ended.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Questions that wait for their answer at once.
+const IN_FLIGHT_MAX: usize = 32;
+/// Least time between two questions, for each one that is in flight.
+const PACE: Duration = Duration::from_millis(4);
+
+/// What the exchange of one process needs to know.
+#[derive(Debug, Clone, Copy)]
+pub struct Settings {
+    pub timing: Timing,
+    /// How many members to assume until the log says.
+    pub peers: u32,
+    /// Random, and different at each start.
+    pub seed: u64,
+}
 
 /// Starts the exchange, and gives what limiters count by.
 pub fn start(
@@ -34,22 +43,30 @@ pub fn start(
 ) -> Result<Arc<Limits>, SecretError> {
     let interval = options.sync_interval.positive().unwrap_or(Duration::from_millis(50));
     let timing = Timing::new(interval, options.election_timeout.into());
-    let key = cluster.derived_key("limits")?;
+    let settings = Settings { timing, peers: expected(cluster, options), seed: rand::random() };
+    start_with(cluster, settings, tasks)
+}
+
+/// As [`start`], without a startup configuration or any randomness of its own: a simulation can replay it.
+pub fn start_with(
+    cluster: &Cluster,
+    Settings { timing, peers, seed }: Settings,
+    tasks: &Group,
+) -> Result<Arc<Limits>, SecretError> {
     let limits =
-        Limits::shared(timing, &key, rand::random(), expected(cluster, options), Instant::now());
+        Limits::shared(timing, &cluster.derived_key("limits")?, seed, peers, Instant::now());
     let desk = Arc::new(Desk {
+        limits: limits.clone(),
         timing,
         began: Instant::now(),
-        members: Mutex::default(),
+        offset: Duration::from_nanos(seed >> 2),
+        cluster: Mutex::new((Protocol::Sequential, Vec::new())),
         shares: Mutex::default(),
     });
-    let (answering, of) = (desk.clone(), limits.clone());
-    let answerer = move |question: &Question<'_>| answering.answer(question, of.fingerprint());
-    cluster.answer(TOPIC, Arc::new(answerer));
-    let asking =
-        Asking { cluster: cluster.clone(), limits: limits.clone(), desk: desk.clone(), timing };
-    tasks.spawn(asking.run(tasks.stop_token()));
-    tasks.spawn(look(desk, limits.clone(), tasks.stop_token()));
+    let asking = Asking { cluster: cluster.clone(), desk: desk.clone() };
+    asking.look();
+    cluster.answer(TOPIC, Arc::new(move |question| desk.answer(question)));
+    tasks.spawn_until_stopped(asking.run());
     Ok(limits)
 }
 
@@ -64,46 +81,64 @@ fn expected(cluster: &Cluster, options: &startup::Cluster) -> u32 {
 /// Asks for shares.
 struct Asking {
     cluster: Cluster,
-    limits: Arc<Limits>,
     desk: Arc<Desk>,
-    timing: Timing,
 }
 
 impl Asking {
-    async fn run(self, stop: CancellationToken) {
-        let asking = async {
-            let mut asked = Instant::now();
-            loop {
-                let soon = self.limits.in_use() || self.limits.is_new();
-                let due = asked + if soon { self.timing.interval } else { IDLE_INTERVAL };
-                tokio::select! {
-                    () = sleep_until(due) => {}
-                    () = self.limits.wanted() => sleep_until(asked + self.timing.interval / 5).await,
+    /// Questions leave at a fixed pace, so that a long round trip does not delay the renewal of a lease.
+    async fn run(self) {
+        let limits = &self.desk.limits;
+        let mut in_flight = FuturesUnordered::new();
+        let (mut asked, mut terms, mut is_urgent) = (Instant::now(), self.look(), false);
+        loop {
+            let pause = if is_urgent {
+                terms.interval / 5
+            } else if limits.in_use() || limits.is_new() {
+                terms.interval
+            } else {
+                // The leader needs acknowledgements to stay confirmed.
+                INTERVAL_MAX.max(terms.interval)
+            };
+            let room = match terms.protocol {
+                Protocol::Sequential => 1,
+                Protocol::Pipelined => IN_FLIGHT_MAX,
+            };
+            // The more are in flight, the slower the pace: they spread over the round trip, and do not leave in one bunch.
+            let pause = pause.max(PACE * u32::try_from(in_flight.len()).unwrap_or(0));
+            tokio::select! {
+                biased;
+                Some(()) = in_flight.next() => {}
+                () = sleep_until(asked + pause), if in_flight.len() < room => {
+                    (asked, terms, is_urgent) = (Instant::now(), self.look(), false);
+                    let question = limits.question(asked);
+                    in_flight.extend(question.map(|question| self.ask(question, asked, terms)));
                 }
-                if Instant::now() > due + self.timing.confirmed / 2 {
-                    // This process was stopped. Who leads may have changed, and the cluster's threads must notice first.
-                    tokio::time::sleep(self.timing.confirmed / 2).await;
-                }
-                asked = Instant::now();
-                self.ask(asked).await;
+                () = limits.wanted(), if !is_urgent => is_urgent = true,
             }
-        };
-        stop.run_until_cancelled(asking).await;
+        }
     }
 
-    async fn ask(&self, sent: Instant) {
-        let peers = self.cluster.status().peers;
-        if let Ok(members @ 1..) = u32::try_from(peers.len()) {
-            self.limits.set_members(members);
+    /// Takes over the members and the feature level of the cluster.
+    fn look(&self) -> Terms {
+        let (status, limits) = (self.cluster.status(), &self.desk.limits);
+        if let Ok(members @ 1..) = u32::try_from(status.peers.len()) {
+            limits.set_members(members);
         }
-        *self.desk.members.lock() =
-            peers.into_iter().map(|peer| (peer.name, peer.address)).collect();
-        let Some(question) = self.limits.question(sent) else { return };
-        let asked = self.cluster.ask_leader(TOPIC, question.encode(), self.timing.answer).await;
-        match asked {
+        let protocol = Protocol::of_level(self.cluster.level());
+        limits.set_protocol(protocol);
+        let members = status.peers.into_iter();
+        let members =
+            members.map(|peer| Member { name: peer.name, votes: peer.role == Role::Voter });
+        *self.desk.cluster.lock() = (protocol, members.collect());
+        self.desk.timing.terms(protocol)
+    }
+
+    /// An answer counts for as long as a lease in it would last.
+    async fn ask(&self, question: message::Question, sent: Instant, terms: Terms) {
+        match self.cluster.ask_leader(TOPIC, question.encode(), terms.more).await {
             Ok(answer) => {
                 if let Some(grants) = Grants::decode(&answer.bytes) {
-                    self.limits.follow(answer.term, &grants, sent, Instant::now());
+                    self.desk.limits.follow(answer.term, &grants, sent, Instant::now());
                 }
             }
             Err(error) => debug!(%error, "no shares of limits"),
@@ -113,70 +148,32 @@ impl Asking {
 
 /// Gives shares, while this peer leads.
 struct Desk {
+    limits: Arc<Limits>,
     timing: Timing,
     began: Instant,
-    /// Name and address of each peer.
-    members: Mutex<Vec<(String, String)>>,
+    /// Added to all times, so that a leader that restarts within its term does not take old marks for its own.
+    offset: Duration,
+    cluster: Mutex<(Protocol, Vec<Member>)>,
     /// Of one term.
     shares: Mutex<Option<(u64, Shares)>>,
 }
 
 impl Desk {
-    fn answer(&self, asked: &Question<'_>, fingerprint: u64) -> Option<Vec<u8>> {
+    fn answer(&self, asked: &Question<'_>) -> Option<Vec<u8>> {
         let question = message::Question::decode(asked.bytes)?;
-        let names: Vec<String> = self.members.lock().iter().map(|(name, _)| name.clone()).collect();
         let mut shares = self.shares.lock();
-        let now = self.began.elapsed();
+        let (protocol, members) = self.cluster.lock().clone();
+        let now = self.offset + self.began.elapsed();
         let stands = shares
             .as_ref()
-            .is_some_and(|(term, known)| *term == asked.term && known.names() == names);
+            .is_some_and(|(term, known)| *term == asked.term && known.is_for(protocol, &members));
         if !stands {
-            *shares = Some((asked.term, Shares::new(self.timing, fingerprint, names, now)));
+            let (terms, fingerprint) =
+                (self.timing.terms(protocol), self.limits.fingerprint(protocol));
+            *shares = Some((asked.term, Shares::new(terms, fingerprint, members, now)));
         }
         let (term, shares) = shares.as_mut()?;
         let this_term = question.term == *term;
         Some(shares.answer(asked.peer, &question, this_term, now)?.encode())
     }
-
-    /// Addresses of peers that do not ask, while this one is asked.
-    fn silent(&self) -> Vec<(String, String)> {
-        let now = self.began.elapsed();
-        let shares = self.shares.lock();
-        let Some((_, shares)) = shares.as_ref() else { return Vec::new() };
-        let silent = shares.silent(now);
-        if silent.len() == shares.names().len() {
-            return Vec::new();
-        }
-        let members = self.members.lock();
-        members.iter().filter(|(name, _)| silent.contains(name)).cloned().collect()
-    }
-
-    fn gone(&self, name: &str, at: Instant) {
-        if let Some((_, shares)) = self.shares.lock().as_mut() {
-            shares.gone(name, at.saturating_duration_since(self.began));
-        }
-    }
-}
-
-/// Finds out which silent peers have ended, so that their shares can be used: where nobody listens at the peer port, the
-/// system refuses at once. A machine that is gone, or cut off, keeps its share.
-async fn look(desk: Arc<Desk>, limits: Arc<Limits>, stop: CancellationToken) {
-    let looking = async {
-        loop {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            if !limits.in_use() {
-                continue;
-            }
-            for (name, address) in desk.silent() {
-                let at = Instant::now();
-                let connected = timeout(desk.timing.answer, TcpStream::connect(&address)).await;
-                if let Ok(Err(error)) = connected
-                    && error.kind() == io::ErrorKind::ConnectionRefused
-                {
-                    desk.gone(&name, at);
-                }
-            }
-        }
-    };
-    stop.run_until_cancelled(looking).await;
 }

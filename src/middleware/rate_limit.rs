@@ -44,12 +44,13 @@ pub struct RateLimit {
     pub redis: Option<Redis>,
     /// Our own. `peer`: each peer has buckets of its own, as Traefik. `cluster`: all peers together admit at most `burst +
     /// average × window + slack` in any window, where `slack` is one request for each peer. Each has a share of the limit, which follows demand within some tenths of a second, and a source that was idle
-    /// finds `burst / peers` at each; requests above that wait for the rest of the burst, half a second at most. A peer
+    /// finds `burst / peers` at each; requests above that wait for the rest of the burst, half a second or five round trips at most. A peer
     /// that starts again has forgotten what it admitted, at most `burst / peers`.
     /// Default: `cluster` where a cluster is configured, else `peer`.
     pub scope: Option<Scope>,
     /// Our own. What a peer does with scope `cluster` that has reached no leader with a quorum for some seconds. `share`: it admits
-    /// `average / peers`, so that the sum holds. `allow`: everything. `deny`: nothing. Default: share.
+    /// `average / peers`, so that the sum holds. `allow`: everything. `deny`: nothing. With these two, the other peers use the
+    /// share of a peer that is down. Default: share.
     pub on_no_quorum: OnNoQuorum,
 }
 
@@ -127,7 +128,11 @@ impl RateLimit {
             Scope::Peer => OnNoQuorum::Share,
             Scope::Cluster => self.on_no_quorum,
         };
-        Store::Memory(context.rates(scope, self, self.rate()), without_quorum)
+        let rates = context.rates(scope, self, self.rate());
+        if without_quorum != OnNoQuorum::Share {
+            rates.yield_without_quorum();
+        }
+        Store::Memory(rates, without_quorum)
     }
 
     fn rate(&self) -> Rate {

@@ -115,6 +115,7 @@ impl Entry for Flight {
             part: part.max(used) as f32,
             demand: demand as f32,
             returned: 0.0,
+            yields: false,
             fresh: leased && self.share.is_of(moment.followed),
         })
     }

@@ -1,7 +1,18 @@
 //! What peers and their leader say about shares. Sources are hashes; nobody's address is in it.
 
+use std::time::Duration;
+
+use super::Protocol;
+
 /// Most claims of one question: those of the most active sources.
 const CLAIMS_MAX: usize = 8192;
+/// The last byte of a question of [`Protocol::Pipelined`].
+const PIPELINED: u8 = 2;
+/// Bits of a claim's last byte.
+const FRESH: u8 = 1;
+const YIELDS: u8 = 2;
+/// Length of an [`Outlook`], which ends an answer.
+const OUTLOOK_BYTES: usize = 3;
 
 /// Which source of which limiter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -22,11 +33,14 @@ pub struct Claim {
     pub returned: f32,
     /// The share is a lease of the last answer.
     pub fresh: bool,
+    /// Peers give up their share of this limiter while they have no leader. Only [`Protocol::Pipelined`] tells it.
+    pub yields: bool,
 }
 
 /// What a peer tells the leader.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Question {
+    pub protocol: Protocol,
     /// Differs between peers that do not understand each other's shares.
     pub fingerprint: u64,
     /// Differs between starts of a peer.
@@ -56,6 +70,17 @@ pub struct Grants {
     /// When, by the leader's clock. It is only ever shown to the same leader again.
     pub mark: u64,
     pub grants: Vec<Grant>,
+    /// Present in [`Protocol::Pipelined`].
+    pub outlook: Option<Outlook>,
+}
+
+/// What a peer can expect of its leader.
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
+pub struct Outlook {
+    /// The leader does not know yet who holds what: the answer grants nothing, not even the even share.
+    pub is_provisional: bool,
+    /// How long its farthest peer takes to acknowledge an answer.
+    pub lag: Duration,
 }
 
 /// Keeps as many claims as a question may have.
@@ -99,7 +124,8 @@ impl LeaseOf {
 
 impl Question {
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(44 + self.claims.len() * 29);
+        let mut bytes = Vec::with_capacity(45 + self.claims.len() * 29);
+        let is_pipelined = self.protocol == Protocol::Pipelined;
         for number in [self.fingerprint, self.boot, self.sequence, self.term, self.mark] {
             bytes.extend(number.to_le_bytes());
         }
@@ -109,14 +135,17 @@ impl Question {
             for number in [claim.part, claim.demand, claim.returned] {
                 bytes.extend(number.to_le_bytes());
             }
-            bytes.push(claim.fresh.into());
+            let yields = claim.yields && is_pipelined;
+            bytes.push(u8::from(claim.fresh) * FRESH + u8::from(yields) * YIELDS);
         }
+        bytes.extend(is_pipelined.then_some(PIPELINED));
         bytes
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
         let mut question = Self {
+            protocol: Protocol::Sequential,
             fingerprint: reader.long()?,
             boot: reader.long()?,
             sequence: reader.long()?,
@@ -126,37 +155,47 @@ impl Question {
             claims: Vec::new(),
         };
         while !reader.0.is_empty() {
+            if reader.0 == [PIPELINED] {
+                question.protocol = Protocol::Pipelined;
+                return Some(question);
+            }
             if question.claims.len() == CLAIMS_MAX {
                 return None;
             }
-            question.claims.push(Claim {
-                of: reader.of()?,
-                part: reader.number()?,
-                demand: reader.number()?,
-                returned: reader.number()?,
-                fresh: reader.take()? == [1],
-            });
+            let (of, part, demand) = (reader.of()?, reader.number()?, reader.number()?);
+            let (returned, [flags]) = (reader.number()?, reader.take()?);
+            let (fresh, yields) = (flags & FRESH != 0, flags & YIELDS != 0);
+            question.claims.push(Claim { of, part, demand, returned, fresh, yields });
         }
-        Some(question)
+        question.claims.iter().all(|claim| !claim.yields).then_some(question)
     }
 }
 
 impl Grants {
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(8 + self.grants.len() * 24);
+        let mut bytes = Vec::with_capacity(8 + self.grants.len() * 24 + OUTLOOK_BYTES);
         bytes.extend(self.mark.to_le_bytes());
         for grant in &self.grants {
             grant.of.write(&mut bytes);
             bytes.extend(grant.part.to_le_bytes());
             bytes.extend(grant.gift.to_le_bytes());
         }
+        if let Some(Outlook { is_provisional, lag }) = self.outlook {
+            bytes.push(is_provisional.into());
+            bytes.extend(u16::try_from(lag.as_millis()).unwrap_or(u16::MAX).to_le_bytes());
+        }
         bytes
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
-        let mut grants = Self { mark: reader.long()?, grants: Vec::new() };
+        let mut grants = Self { mark: reader.long()?, ..Self::default() };
         while !reader.0.is_empty() {
+            if let Ok([provisional, lag @ ..]) = <[u8; OUTLOOK_BYTES]>::try_from(reader.0) {
+                let lag = Duration::from_millis(u16::from_le_bytes(lag).into());
+                grants.outlook = Some(Outlook { is_provisional: provisional != 0, lag });
+                break;
+            }
             let (of, part, gift) = (reader.of()?, reader.number()?, reader.number()?);
             grants.grants.push(Grant { of, part, gift });
         }
@@ -183,6 +222,30 @@ mod tests {
     }
 
     #[test]
+    fn sequential_messages_have_the_layout_of_level_3() {
+        let of = LeaseOf { limiter: 1, source: 2 };
+        let claim = Claim { of, part: 0.5, demand: 1.0, returned: 0.0, fresh: true, yields: true };
+        let mut question = Question {
+            protocol: Protocol::Sequential,
+            fingerprint: 1,
+            boot: 2,
+            sequence: 3,
+            term: 4,
+            mark: 5,
+            members: 3,
+            claims: vec![claim],
+        };
+        assert_eq!((question.encode().len(), question.encode().pop()), (44 + 29, Some(1)));
+        question.protocol = Protocol::Pipelined;
+        assert_eq!(Question::decode(&question.encode()), Some(question));
+        let grant = Grant { of, part: 0.5, gift: 0.0 };
+        let mut grants = Grants { mark: 1, grants: vec![grant], outlook: None };
+        assert_eq!(grants.encode().len(), 8 + 24);
+        grants.outlook = Some(Outlook { is_provisional: true, lag: Duration::from_millis(300) });
+        assert_eq!(Grants::decode(&grants.encode()), Some(grants));
+    }
+
+    #[test]
     fn the_most_active_sources_are_told_first() {
         let claim = |number: u16| Claim {
             of: LeaseOf { limiter: 1, source: number.into() },
@@ -190,6 +253,7 @@ mod tests {
             demand: number.into(),
             returned: 0.0,
             fresh: false,
+            yields: false,
         };
         let mut claims: Vec<Claim> = (0..10_000).map(claim).collect();
         keep_most_active(&mut claims);

@@ -4,6 +4,9 @@
 //! gives leases on other shares, so that nearly all of a limit is where its requests are. A lease on more than the even
 //! share ends early, one on less ends late, and nobody gets more before the others are known to have less. So the
 //! shares never add up to more than the whole, whatever is lost on the way (`control::limit_shares` is the leader's side).
+//!
+//! A peer that is silent may still be serving, so its even share stays reserved. The exception is a limiter that *yields*: its
+//! peers give up their share when they lose the leader, which can then lend it to the others.
 
 mod flights;
 pub mod message;
@@ -13,10 +16,11 @@ mod table;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod timing;
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -36,6 +40,7 @@ pub use self::rates::{Rate, Rates};
 use self::share::{Rules, Share};
 
 pub use self::tally::Tally;
+pub use self::timing::{INTERVAL_MAX, Protocol, Terms, Timing, YIELD_AFTER};
 
 use pontoon_base::cores::is_sweep_due;
 
@@ -57,33 +62,6 @@ pub enum OnNoQuorum {
     Deny,
 }
 
-/// How long what peers say to each other counts. All peers must have the same.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Timing {
-    /// Between two questions to the leader.
-    pub interval: Duration,
-    /// Longest wait for its answer; a later one does not count.
-    pub answer: Duration,
-    /// For which a lease on more than the even share counts, from its question on.
-    pub more: Duration,
-    /// For which a lease on less than that counts.
-    pub less: Duration,
-    /// For how long a leader may go on after the last word of a quorum.
-    pub confirmed: Duration,
-    /// A peer that has no answer for so long is without quorum.
-    pub patience: Duration,
-}
-
-impl Timing {
-    pub fn new(interval: Duration, election: Duration) -> Self {
-        let answer = (4 * interval).max(Duration::from_millis(200));
-        let more = answer * 5 / 2;
-        let less = 3 * more;
-        let patience = (6 * election).max(less);
-        Self { interval, answer, more, less, confirmed: election, patience }
-    }
-}
-
 /// Which limiter: its name, who uses it, and its options. Peers must agree on all of them.
 pub struct Identity<'a> {
     pub kind: &'static str,
@@ -100,20 +78,32 @@ struct Followed {
     mark: u64,
     /// When its question was sent, in seconds since the start.
     sent: f64,
+    /// See [`message::Outlook::lag`].
+    lag: Duration,
 }
 
 /// What sources are counted by, where a cluster is configured.
 struct Shared {
     timing: Timing,
+    is_pipelined: AtomicBool,
     /// Of this start of the program.
     boot: u64,
     members: AtomicU32,
     /// Bits of [`Followed::sent`]: 0 until there is a first one.
     heard: AtomicU64,
+    /// Bits of the time at which the last question was sent whose answer was not provisional.
+    granted: AtomicU64,
     followed: Mutex<Followed>,
     sequence: AtomicU64,
     claimed: Mutex<f64>,
     wanted: Notify,
+}
+
+impl Shared {
+    fn terms(&self) -> Terms {
+        let is_pipelined = self.is_pipelined.load(Ordering::Relaxed);
+        self.timing.terms(if is_pipelined { Protocol::Pipelined } else { Protocol::Sequential })
+    }
 }
 
 /// All limits of this peer. Limiters of the same identity share what they count.
@@ -179,9 +169,11 @@ impl Limits {
         let keys = [halves.next().unwrap_or_default(), halves.next().unwrap_or_default()];
         let shared = Shared {
             timing,
+            is_pipelined: AtomicBool::new(true),
             boot,
             members: AtomicU32::new(members.max(1)),
             heard: AtomicU64::new(0),
+            granted: AtomicU64::new(0),
             followed: Mutex::default(),
             sequence: AtomicU64::new(0),
             claimed: Mutex::default(),
@@ -236,23 +228,29 @@ impl Limits {
         let Some(shared) = &self.shared else { return true };
         let heard = f64::from_bits(shared.heard.load(Ordering::Relaxed));
         shared.members.load(Ordering::Relaxed) == 1
-            || self.seconds(now) < heard + shared.timing.patience.as_secs_f64()
+            || self.seconds(now) < heard + shared.timing.patience().as_secs_f64()
     }
 
-    /// The time between two exchanges, where others may have something to give. A peer that has just started is among those who
-    /// may hope: its first answer is on its way.
-    fn lends(&self, now: Instant) -> Option<Duration> {
+    /// The time between two questions and the leader's lag, where others may have something to give. A peer that has just
+    /// started may hope too: its first answer is on its way.
+    fn lends(&self, now: Instant) -> Option<(Duration, Duration)> {
         let shared = self.shared.as_ref()?;
         let has_others = shared.members.load(Ordering::Relaxed) > 1;
-        (has_others && self.has_quorum(now)).then_some(shared.timing.interval)
+        (has_others && self.has_quorum(now))
+            .then(|| (shared.terms().interval, shared.followed.lock().lag))
     }
 
     /// Peers that differ in it cannot understand each other's shares.
-    pub fn fingerprint(&self) -> u64 {
+    pub fn fingerprint(&self, protocol: Protocol) -> u64 {
         let Some(Shared { timing, .. }) = &self.shared else { return 0 };
-        let interval = timing.interval.as_nanos().to_le_bytes();
-        let confirmed = timing.confirmed.as_nanos().to_le_bytes();
-        self.hash(&[b"shares 1".as_slice(), &interval, &confirmed])
+        match protocol {
+            Protocol::Pipelined => self.hash(&[b"shares 2"]),
+            Protocol::Sequential => {
+                let interval = timing.sync_interval.as_nanos().to_le_bytes();
+                let election = timing.election.as_nanos().to_le_bytes();
+                self.hash(&[b"shares 1".as_slice(), &interval, &election])
+            }
+        }
     }
 
     /// Seconds since the start.
@@ -263,17 +261,28 @@ impl Limits {
     /// What shares go by at this moment.
     fn rules(&self) -> Rules {
         let Some(shared) = &self.shared else { return Rules::ALONE };
-        let members = shared.members.load(Ordering::Relaxed);
-        Rules {
-            even: 1.0 / f64::from(members),
-            more: shared.timing.more.as_secs_f64(),
-            less: shared.timing.less.as_secs_f64(),
-            first: if self.is_new() {
-                // The others may have given our share away while we were gone.
-                Share::lease(SPARE / f64::from(members), 0.0)
-            } else {
-                Share::EVEN
-            },
+        let even = 1.0 / f64::from(shared.members.load(Ordering::Relaxed));
+        let first = if self.is_new() {
+            // The process before this one may have lent its share.
+            let less = shared.terms().less.max(shared.timing.terms(Protocol::Pipelined).less);
+            Share::of_new_process(SPARE * even, less.as_secs_f32())
+        } else {
+            Share::EVEN
+        };
+        Rules { even, first }
+    }
+
+    /// What the shares of a limiter that yields go by: the leader lends the share of a peer that it does not hear.
+    fn yielding_rules(&self, now: f64) -> Rules {
+        let rules = self.rules();
+        let Some(shared) = self.shared.as_ref().filter(|_| rules.even < 1.0) else { return rules };
+        let granted = f64::from_bits(shared.granted.load(Ordering::Relaxed));
+        if granted <= 0.0 {
+            Rules { first: Share::of_new_process(SPARE * rules.even, f32::INFINITY), ..rules }
+        } else if now >= granted + YIELD_AFTER.as_secs_f64() {
+            Rules { even: SPARE * rules.even, ..rules }
+        } else {
+            rules
         }
     }
 
@@ -326,10 +335,18 @@ impl Limits {
         }
     }
 
-    /// True while there are others, and none of them has been heard yet.
+    /// The cluster speaks this protocol now.
+    pub fn set_protocol(&self, protocol: Protocol) {
+        if let Some(shared) = &self.shared {
+            shared.is_pipelined.store(protocol == Protocol::Pipelined, Ordering::Relaxed);
+        }
+    }
+
+    /// True while there are others, and no leader has told this process its shares.
     pub fn is_new(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| {
-            shared.members.load(Ordering::Relaxed) > 1 && shared.heard.load(Ordering::Relaxed) == 0
+            shared.members.load(Ordering::Relaxed) > 1
+                && shared.granted.load(Ordering::Relaxed) == 0
         })
     }
 
@@ -346,10 +363,10 @@ impl Limits {
             now - std::mem::replace(&mut *claimed, now)
         };
         let moment = table::Moment { now, past: past.max(1e-3), followed: followed.sent };
-        let rules = self.rules();
+        let (rules, protocol) = (self.rules(), shared.terms().protocol);
         let mut claims = Vec::new();
         for (limiter, rates) in self.rates.all() {
-            rates.claims(&moment, &rules, |source, claim| {
+            rates.claims(&moment, |source, claim| {
                 claims.push(Claim { of: LeaseOf { limiter, source }, ..claim });
             });
         }
@@ -360,7 +377,8 @@ impl Limits {
         }
         message::keep_most_active(&mut claims);
         Some(Question {
-            fingerprint: self.fingerprint(),
+            protocol,
+            fingerprint: self.fingerprint(protocol),
             boot: shared.boot,
             sequence: shared.sequence.fetch_add(1, Ordering::Relaxed) + 1,
             term: followed.term,
@@ -370,23 +388,29 @@ impl Limits {
         })
     }
 
-    /// Follows the answer to a question that was sent at `sent`, unless it came too late or from a leader of the past.
+    /// Follows the answer to a question that was sent at `sent`, unless that of a later question or leader has come before.
     pub fn follow(&self, term: u64, grants: &Grants, sent: Instant, now: Instant) {
         let Some(shared) = &self.shared else { return };
-        let late = now.saturating_duration_since(sent) > shared.timing.answer;
+        // Never 0, which stands for none.
+        let (sent, now) = (self.seconds(sent).max(1e-9), self.seconds(now));
+        let outlook = grants.outlook.unwrap_or_default();
         let mut followed = shared.followed.lock();
-        if late || term < followed.term {
+        if sent < followed.sent || term < followed.term {
             return;
         }
-        // Never 0, which stands for none.
-        let sent = self.seconds(sent).max(1e-9);
-        *followed = Followed { term, mark: grants.mark, sent };
+        *followed = Followed { term, mark: grants.mark, sent, lag: outlook.lag };
         drop(followed);
-        let (now, rules) = (self.seconds(now), self.rules());
+        shared.heard.store(sent.to_bits(), Ordering::Relaxed);
+        let (terms, rules) = (shared.terms(), self.rules());
+        // A leader of the other protocol knows nothing of what is leased in this one.
+        let is_foreign = grants.outlook.is_some() != (terms.protocol == Protocol::Pipelined);
+        if outlook.is_provisional || is_foreign {
+            return;
+        }
         let tables: HashMap<u64, Arc<Rates>> = self.rates.all().into_iter().collect();
         let flights: HashMap<u64, Arc<Flights>> = self.flights.all().into_iter().collect();
         for grant in &grants.grants {
-            let share = Share::lease(f64::from(grant.part), sent);
+            let share = Share::lease(grant.part, sent, now, &terms);
             let lease =
                 table::Lease { source: grant.of.source, share, gift: f64::from(grant.gift) };
             if let Some(rates) = tables.get(&grant.of.limiter) {
@@ -395,6 +419,6 @@ impl Limits {
                 flights.lease(&lease, now, &rules);
             }
         }
-        shared.heard.store(sent.to_bits(), Ordering::Relaxed);
+        shared.granted.store(sent.to_bits(), Ordering::Relaxed);
     }
 }

@@ -1,6 +1,7 @@
 //! Token buckets that all peers share: each peer fills and drains its part of them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -13,6 +14,10 @@ use super::{Limits, SPARE};
 /// Exchanges with the leader in which a burst comes together, at most: it hears who is busy, the others give back, and what they
 /// gave is handed on. That takes four where nobody is slow.
 const LOAN_INTERVALS: u32 = 10;
+/// Lags of the leader in which a burst comes together, for peers that are far apart.
+const LOAN_LAGS: u32 = 4;
+/// The demand of a bucket that has no requests and is not full: it keeps its lease while it refills, unless others have requests.
+const REFILLING: f64 = 1e-3;
 
 /// How fast tokens come and how many there are, over all peers.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -37,18 +42,34 @@ pub struct Rates {
     limits: Arc<Limits>,
     rate: Rate,
     table: Table<Bucket>,
+    yields: AtomicBool,
 }
 
 impl Rates {
     pub(super) fn new(limits: Arc<Limits>, rate: Rate) -> Self {
-        Self { limits, rate, table: Table::new() }
+        Self { limits, rate, table: Table::new(), yields: AtomicBool::new(false) }
+    }
+
+    /// Gives up this peer's share whenever it has no leader, so that the others can use the share of a dead peer. All peers
+    /// must do so for this limiter, before its first request.
+    pub fn yield_without_quorum(&self) {
+        self.yields.store(true, Ordering::Relaxed);
+    }
+
+    fn rules(&self, now: f64) -> Rules {
+        if self.yields.load(Ordering::Relaxed) {
+            self.limits.yielding_rules(now)
+        } else {
+            self.limits.rules()
+        }
     }
 
     /// Takes a token of the bucket of `source` at `now`. Tells how long to wait for it; as an error where that is too
     /// long, and the token stays.
     pub fn take(&self, source: &[u8], now: Instant) -> Result<Duration, Duration> {
         let source = self.limits.source(source);
-        let (now, rules) = (self.limits.seconds(now), self.limits.rules());
+        let now = self.limits.seconds(now);
+        let rules = self.rules(now);
         let Some(mut shard) = self.table.shard(source) else { return Ok(Duration::ZERO) };
         let bucket = shard.entry(source, &self.rate, now, &rules);
         let taken = bucket.take(&self.rate, now, &rules);
@@ -67,18 +88,22 @@ impl Rates {
     /// After how long a refused request of `source` may ask again: it has only just become busy, and what other peers have of
     /// its burst is on its way. `None` where nothing is to be hoped for.
     pub fn hope(&self, source: &[u8], now: Instant) -> Option<Duration> {
-        let interval = self.limits.lends(now)?;
+        let (interval, lag) = self.limits.lends(now)?;
         let source = self.limits.source(source);
         let mut shard = self.table.shard(source)?;
         let bucket = shard.get(source).filter(|bucket| bucket.listed)?;
-        let (now, rules) = (self.limits.seconds(now), self.limits.rules());
-        let has_all = bucket.share.part(now, &rules) > 1.0 - SPARE;
-        let until = bucket.listed_at + (LOAN_INTERVALS * interval).as_secs_f64();
+        let now = self.limits.seconds(now);
+        let has_all = bucket.share.part(now, &self.rules(now)) > 1.0 - SPARE;
+        let until =
+            bucket.listed_at + (LOAN_INTERVALS * interval).max(LOAN_LAGS * lag).as_secs_f64();
         (now < until && !has_all).then_some(interval / 2)
     }
 
-    pub(super) fn claims(&self, moment: &Moment, rules: &Rules, each: impl FnMut(u64, Claim)) {
-        self.table.claims(&self.rate, moment, rules, each);
+    pub(super) fn claims(&self, moment: &Moment, mut each: impl FnMut(u64, Claim)) {
+        let yields = self.yields.load(Ordering::Relaxed);
+        self.table.claims(&self.rate, moment, &self.rules(moment.now), |source, claim| {
+            each(source, Claim { yields, ..claim });
+        });
     }
 
     pub(super) fn lease(&self, lease: &Lease, now: f64, rules: &Rules) {
@@ -182,12 +207,15 @@ impl Entry for Bucket {
         if !leased && self.asked == 0 && self.tokens > rate.full(part) / 2.0 {
             return None;
         }
-        let demand = f64::from(std::mem::take(&mut self.asked)) / moment.past;
+        let is_refilling = leased && part > rules.even && self.tokens < rate.full(part);
+        let least = if is_refilling { REFILLING } else { 0.0 };
+        let demand = (f64::from(std::mem::take(&mut self.asked)) / moment.past).max(least);
         Some(Claim {
             of: LeaseOf::default(),
             part: part as f32,
             demand: demand as f32,
             returned: std::mem::take(&mut self.returned),
+            yields: false,
             fresh: leased && self.share.is_of(moment.followed),
         })
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::message::Grant;
+use super::message::{Grant, Outlook};
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -26,9 +26,13 @@ fn admitted(rates: &Rates, source: &[u8], now: Instant) -> usize {
     (0..1000).take_while(|_| rates.take(source, now) == Ok(Duration::ZERO)).count()
 }
 
+fn answer(grants: Vec<Grant>) -> Grants {
+    Grants { mark: 1, grants, outlook: Some(Outlook::default()) }
+}
+
 /// As if the leader had nothing to say.
 fn heard(limits: &Limits, at: Instant) {
-    limits.follow(1, &Grants::default(), at, at);
+    limits.follow(1, &answer(Vec::new()), at, at);
 }
 
 #[test]
@@ -59,6 +63,9 @@ fn a_new_process_has_little_until_the_leader_has_answered() {
     let limits = limits(3);
     let (rates, start) = (rates(&limits, 1.0, 30.0), limits.started);
     assert_eq!(admitted(&rates, b"ann", start), 1);
+    let outlook = Some(Outlook { is_provisional: true, ..Outlook::default() });
+    limits.follow(1, &Grants { outlook, ..Grants::default() }, start, start);
+    assert_eq!(admitted(&rates, b"cy", start), 1, "a provisional answer grants nothing");
     heard(&limits, start);
     assert_eq!(admitted(&rates, b"bob", start), 10);
     assert_eq!(admitted(&rates, b"ann", start), 9, "the rest of it");
@@ -72,27 +79,37 @@ fn limits_after_a_while() -> usize {
 }
 
 #[test]
-fn leases_end_by_themselves_and_late_answers_do_not_count() {
+fn leases_end_by_themselves_and_overtaken_answers_do_not_count() {
     let limits = limits(2);
     let (rates, start) = (rates(&limits, 1e-3, 128.0), limits.started);
     heard(&limits, start);
     assert_eq!(admitted(&rates, b"ann", start), 64);
     let claims = limits.question(start + SECOND).unwrap().claims;
     let [claim] = claims.as_slice() else { panic!("{claims:?}") };
-    let grant = |part, gift| {
-        let grants = vec![Grant { of: claim.of, part, gift }];
-        Grants { mark: 1, grants }
-    };
-    let sent = start + 2 * SECOND;
-    limits.follow(1, &grant(0.875, 0.375), sent, sent + SECOND);
-    assert_eq!(admitted(&rates, b"ann", sent), 64, "too late");
-    limits.follow(1, &grant(0.875, 0.375), sent, sent);
-    assert_eq!(admitted(&rates, b"ann", sent), 48, "the gift");
-    assert_eq!(admitted(&rates, b"ann", sent + timing().more / 2), 112);
+    let grant = |part, gift| answer(vec![Grant { of: claim.of, part, gift }]);
+    let (sent, now) = (start + 2 * SECOND, start + 5 * SECOND / 2);
+    heard(&limits, sent);
+    limits.follow(1, &grant(0.875, 0.375), sent - SECOND / 10, now);
+    assert_eq!(admitted(&rates, b"ann", now), 64, "overtaken");
+    limits.follow(1, &grant(0.875, 0.375), sent, now);
+    assert_eq!(admitted(&rates, b"ann", now), 48, "the gift of a late answer");
+    assert_eq!(admitted(&rates, b"ann", now + SECOND / 4), 112);
     let later = sent + 10 * SECOND;
     assert_eq!(admitted(&rates, b"ann", later), 64, "the lease has ended");
     limits.follow(0, &grant(0.875, 0.375), later, later);
     assert_eq!(admitted(&rates, b"ann", later), 0, "a leader of the past");
+}
+
+#[test]
+fn a_limiter_that_yields_has_its_share_only_with_a_leader() {
+    let limits = limits(2);
+    let (rates, start) = (rates(&limits, 1.0, 64.0), limits.started);
+    rates.yield_without_quorum();
+    let later = start + 100 * SECOND;
+    assert_eq!(admitted(&rates, b"ann", later), 2);
+    heard(&limits, later);
+    assert_eq!(admitted(&rates, b"bob", later + 4 * SECOND), 32);
+    assert_eq!(admitted(&rates, b"cy", later + YIELD_AFTER), 2);
 }
 
 #[test]
@@ -105,7 +122,7 @@ fn what_a_smaller_share_takes_away_is_given_back_once() {
         limits.question(start).unwrap().claims[0].of
     };
     let full = start + 1000 * SECOND;
-    let grants = Grants { mark: 1, grants: vec![Grant { of, part: 0.1, gift: 0.0 }] };
+    let grants = answer(vec![Grant { of, part: 0.1, gift: 0.0 }]);
     limits.follow(1, &grants, full, full);
     let claim = limits.question(full).unwrap().claims[0];
     assert!((claim.returned - 0.4).abs() < 1e-6 && claim.fresh, "{claim:?}");
@@ -159,7 +176,7 @@ fn places_of_all_peers_follow_their_share() {
     assert_eq!(turns.len(), 5);
     let claim = limits.question(start).unwrap().claims[0];
     assert!((claim.part - 0.5).abs() < 1e-6 && claim.demand > 9.0, "{claim:?}");
-    let grants = |part| Grants { mark: 1, grants: vec![Grant { of: claim.of, part, gift: 0.0 }] };
+    let grants = |part| answer(vec![Grant { of: claim.of, part, gift: 0.0 }]);
     limits.follow(1, &grants(0.8), start, start);
     turns.extend((0..10).filter_map(|_| flights.turn(b"ann", start)));
     assert_eq!(turns.len(), 8);

@@ -10,6 +10,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::peers::{ALL, Peers, json};
+use super::relays::Relays;
 use crate::support::running::{eventually, get};
 
 const AVERAGE: f64 = 200.0;
@@ -33,6 +34,12 @@ async fn limited(peers: &Peers, name: &str, middleware: &str, service: &str) {
     );
     let answer = peers.put(0, &format!("http/routers/{name}?wait=all"), &router).await;
     assert_eq!(json(&answer)["applied"], true, "{}", answer.text());
+}
+
+fn rate_limit(on_no_quorum: &str) -> String {
+    format!(
+        r#"{{"rateLimit":{{"average":{AVERAGE},"burst":{BURST},"onNoQuorum":"{on_no_quorum}","sourceCriterion":{{"requestHost":true}}}}}}"#
+    )
 }
 
 /// Sends so many requests in each tick on one connection, until it is time or the peer is gone.
@@ -91,10 +98,7 @@ fn most_at_once(passed: &[Passed]) -> f64 {
 #[tokio::test]
 async fn a_rate_limit_holds_over_all_peers_while_their_leader_dies() {
     let mut peers = Peers::serving("metrics: {prometheus: {}}\n").await;
-    let middleware = format!(
-        r#"{{"rateLimit":{{"average":{AVERAGE},"burst":{BURST},"sourceCriterion":{{"requestHost":true}}}}}}"#
-    );
-    limited(&peers, "limited", &middleware, "ping@internal").await;
+    limited(&peers, "limited", &rate_limit("share"), "ping@internal").await;
     let start = Instant::now();
     let end = start + Duration::from_secs(7);
     let mut driving = JoinSet::new();
@@ -116,6 +120,32 @@ async fn a_rate_limit_holds_over_all_peers_while_their_leader_dies() {
     for name in ["admitted", "denied"] {
         let series = format!("pontoon_ratelimit_{name}_total{{middleware=\"limited@cluster\"}}");
         assert!(metrics.contains(&series), "{series}");
+    }
+}
+
+/// The leader took "connection refused" for the end of a process, and lent the share of a peer that went on serving.
+#[tokio::test]
+async fn a_rate_limit_holds_while_a_firewall_rejects_a_peer_that_serves() {
+    for (mode, least) in [("share", 0.5), ("deny", 0.5)] {
+        let (peers, relays) = Relays::start("").await;
+        limited(&peers, "limited", &rate_limit(mode), "ping@internal").await;
+        let leader = peers.wait_leader(&ALL).await;
+        let apart = (leader + 1) % 3;
+        relays.reject(&peers, apart);
+        let end = Instant::now() + Duration::from_secs(9);
+        let (near, far) = tokio::join!(
+            drive(peers.web(leader), "/limited", 4, end),
+            drive(peers.web(apart), "/limited", 2, end)
+        );
+        let most = most_at_once(&[near.as_slice(), &far].concat());
+        assert!(most <= BURST + 3.5, "{mode}: {most} at once");
+        // By then a peer with `deny` has given up its share.
+        let late = |passed: &[Passed]| {
+            let late = passed.iter().filter(|one| one.sent + Duration::from_secs(2) >= end);
+            late.count() as f64 / (2.0 * AVERAGE)
+        };
+        assert!(late(&near) > least, "{mode}: {} of the limit at the leader", late(&near));
+        assert_eq!(late(&far) > 0.2, mode == "share", "{mode}: {} apart", late(&far));
     }
 }
 

@@ -15,6 +15,7 @@ mod plugins;
 mod readme;
 mod real_peers;
 mod recovery;
+mod relays;
 mod released;
 mod rolling;
 mod sealed;

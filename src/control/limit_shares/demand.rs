@@ -1,0 +1,41 @@
+//! Estimates how many requests of a source a peer has.
+//!
+//! While a share moves, neither its old nor its new holder can use it, so shares must not follow chance. The estimate is a long
+//! average that starts again when a short one differs from it by more than chance explains.
+
+/// The short average covers the time in which all peers together have so many requests.
+const SHORT_REQUESTS: f64 = 30.0;
+/// Bounds of that time, in seconds.
+const SHORT_MIN: f64 = 0.2;
+const SHORT_MAX: f64 = 1.0;
+/// The long average covers at most so many times as much.
+const LONG_FACTOR: f64 = 20.0;
+/// Standard deviations of the short average that count as a change.
+const DEVIATIONS: f64 = 4.0;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Demand {
+    short: f64,
+    long: f64,
+    /// Seconds that the long average covers.
+    covered: f64,
+}
+
+impl Demand {
+    pub(super) fn get(self) -> f64 {
+        self.long
+    }
+
+    /// The peer had `rate` in the last `seconds`; all peers together have `total`.
+    pub(super) fn update(&mut self, rate: f64, seconds: f64, total: f64) {
+        let short = (SHORT_REQUESTS / total.max(1e-9)).clamp(SHORT_MIN, SHORT_MAX);
+        self.covered = (self.covered + seconds).clamp(1e-9, LONG_FACTOR * short);
+        self.short += (rate - self.short) * (seconds / short.min(self.covered)).min(1.0);
+        self.long += (rate - self.long) * (seconds / self.covered).min(1.0);
+        // That of an exponential average over a Poisson process.
+        let variance = self.long / (2.0 * short);
+        if (self.short - self.long).powi(2) > DEVIATIONS * DEVIATIONS * variance {
+            (self.long, self.covered) = (self.short, short);
+        }
+    }
+}
