@@ -16,15 +16,18 @@ pub enum KnownFault {
     NoFence,
     /// The leader gives each share of a limit twice.
     DoubleLease,
+    /// Leases of a quota with `onNoQuorum: deny` are kept in memory only, so a restarted peer has forgotten them.
+    ForgetfulQuota,
 }
 
 #[cfg(feature = "known-faults")]
-const NAMES: [(&str, KnownFault); 5] = [
+const NAMES: [(&str, KnownFault); 6] = [
     ("ack-before-sync", KnownFault::AckBeforeSync),
     ("stale-read", KnownFault::StaleRead),
     ("local-expiry", KnownFault::LocalExpiry),
     ("no-fence", KnownFault::NoFence),
     ("double-lease", KnownFault::DoubleLease),
+    ("forgetful-quota", KnownFault::ForgetfulQuota),
 ];
 
 /// Whether this process has a fault.

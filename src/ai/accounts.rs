@@ -3,6 +3,8 @@
 //! It reserves from what its peer has on lease. A peer that wants more writes that into its ledger, shows the ledger to a majority, and
 //! keeps what fits beside all that they know (`peers::budgets`). Of two peers that do so at once, one at least hears of the
 //! other, so leases never add up to more than is left. No leader takes part.
+//!
+//! That majority may restart and forget. With `onNoQuorum: deny` a lease therefore also has to be in the log (`peers::leases`).
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -21,6 +23,8 @@ use super::ledger::{Budget, Ledger};
 const ACCOUNTS_MAX: usize = 100_000;
 /// Longest wait of a request for a lease.
 const LEASE_WAIT: Duration = Duration::from_secs(4);
+/// Longest wait for a lease that goes through the log, which may need an election first.
+const LOGGED_LEASE_WAIT: Duration = Duration::from_secs(10);
 /// Longest wait for what other requests have reserved: most give much of it back.
 const RESERVED_WAIT: Duration = Duration::from_secs(20);
 /// Peers that want the last of a budget at once may all step back; each tries so often.
@@ -28,8 +32,9 @@ const TRIES: u32 = 5;
 /// A lease that nobody draws on goes back after this time; one that is in use is told again.
 const LEASE_IDLE: Duration = Duration::from_secs(2);
 
+/// Why nothing is reserved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     /// More than the whole limit.
     TooLarge,
     /// There is enough again after this time.
@@ -48,12 +53,42 @@ pub struct Link {
     pub(crate) is_isolated: AtomicBool,
     pub wanted: Notify,
     busy: Mutex<Vec<Weak<Account>>>,
+    has_log: AtomicBool,
+    /// The state of [`Self::random`].
+    chance: AtomicU64,
 }
 
-#[derive(Default)]
+impl Link {
+    /// Leases of accounts with `onNoQuorum: deny` go through the log from now on.
+    pub(crate) fn use_log(&self) {
+        self.has_log.store(true, Relaxed);
+    }
+
+    /// The next number of this process's seeded sequence (`SplitMix64`).
+    pub(crate) fn random(&self) -> u64 {
+        let number = self.chance.fetch_add(0x9e37_79b9_7f4a_7c15, Relaxed);
+        let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        number ^ (number >> 31)
+    }
+}
+
 pub struct Budgets {
     pub link: Arc<Link>,
     accounts: Mutex<HashMap<Arc<str>, Arc<Account>>>,
+}
+
+impl Default for Budgets {
+    fn default() -> Self {
+        Self::new(rand::random())
+    }
+}
+
+/// What a round takes to the other peers.
+pub(crate) struct Claim {
+    pub(crate) statement: Statement,
+    /// It counts only once it is in the log, too.
+    pub(crate) needs_log: bool,
 }
 
 /// A ledger on its way to another peer.
@@ -66,6 +101,12 @@ pub struct Statement {
 }
 
 impl Budgets {
+    /// `seed` is different at each start: rows are named by it.
+    pub(crate) fn new(seed: u64) -> Self {
+        let link = Arc::new(Link { chance: seed.into(), ..Link::default() });
+        Self { link, accounts: Mutex::default() }
+    }
+
     /// The account of this name, which all peers know it by; `None` while there are too many.
     pub fn account(&self, name: &str, budget: Budget) -> Option<Arc<Account>> {
         let mut accounts = self.accounts.lock();
@@ -94,7 +135,11 @@ impl Budgets {
         let listed = std::mem::take(&mut *self.link.busy.lock());
         let stays = |account: &Arc<Account>| {
             let mut state = account.state();
-            state.is_listed = state.is_untold || state.wanted > 0 || state.held() > 0;
+            state.is_listed = state.is_untold
+                || state.wanted > 0
+                || state.held() > 0
+                || state.is_claiming
+                || state.is_log_outdated();
             state.is_listed
         };
         let busy: Vec<_> = listed.iter().filter_map(Weak::upgrade).filter(stays).collect();
@@ -113,7 +158,7 @@ impl Budgets {
         state.is_unsaved |= state.ledger.merge(ledger);
         if recalls && state.credit > 0 {
             state.credit = 0;
-            state.write(0);
+            state.write(0, &self.link);
         }
         Some(Statement { account: name, ledger: state.ledger.clone(), recalls: false })
     }
@@ -171,6 +216,30 @@ struct State {
     is_untold: bool,
     is_unsaved: bool,
     is_listed: bool,
+    /// A round has its claim.
+    is_claiming: bool,
+    /// The claim of that round is not in the log yet, and has to be.
+    awaits_log: bool,
+    /// Present while its leases go through the log.
+    log: Option<Logged>,
+}
+
+/// What the log has of this peer's row.
+struct Logged {
+    /// See [`Ledger::ceiling`]; `None` from the start of a write until it is known to be committed.
+    ceiling: Option<(i64, bool)>,
+    /// That of the last write.
+    staged: Option<(i64, bool)>,
+    /// When the last committed claim was made.
+    renewed: Option<Instant>,
+}
+
+impl Logged {
+    const NEW: Self = Self { ceiling: Some((0, false)), staged: None, renewed: None };
+
+    fn is_older_than(&self, age_ms: u64) -> bool {
+        self.renewed.is_none_or(|at| at.elapsed() >= Duration::from_millis(age_ms))
+    }
 }
 
 impl State {
@@ -193,6 +262,9 @@ impl State {
             is_untold: false,
             is_unsaved: false,
             is_listed: false,
+            is_claiming: false,
+            awaits_log: false,
+            log: None,
         }
     }
 
@@ -204,12 +276,31 @@ impl State {
         self.ledger.left_for(self.row).saturating_sub(self.held())
     }
 
-    fn write(&mut self, spent: i64) {
+    /// True where the row's lease has grown, was given back, or is halfway through its term.
+    fn is_log_outdated(&self) -> bool {
+        let ceiling @ (_, holds) = self.ledger.ceiling(self.row);
+        self.log.as_ref().is_some_and(|log| {
+            log.ceiling != Some(ceiling)
+                || (holds && log.is_older_than(self.ledger.budget.term_ms() / 2))
+        })
+    }
+
+    /// Drops the credit that the log does not cover, where it has to.
+    fn require_log(&mut self, is_required: bool) {
+        if !is_required {
+            self.log = None;
+        } else if self.log.get_or_insert(Logged::NEW).is_older_than(self.ledger.budget.term_ms()) {
+            self.credit = 0;
+        }
+    }
+
+    fn write(&mut self, spent: i64, link: &Link) {
         // Others forget an old row, and would count all of it again.
         if !self.ledger.is_current(self.row) {
-            self.row = rand::random();
+            self.row = link.random();
         }
         self.ledger.write(self.row, spent, self.held());
+        self.ledger.set_logged(self.row, self.log.is_some());
         (self.is_untold, self.is_unsaved) = (true, true);
     }
 }
@@ -274,7 +365,7 @@ impl Account {
                 Err(Refusal::Reserved)
                     if since.get_or_insert_with(Instant::now).elapsed() < RESERVED_WAIT =>
                 {
-                    let pause = Duration::from_millis(rand::random_range(20..200));
+                    let pause = Duration::from_millis(20 + self.link.random() % 180);
                     sleep(pause).await;
                 }
                 leased => {
@@ -301,12 +392,15 @@ impl Account {
             if let Some(amount) = self.draw(limit, amount, policy, tries)? {
                 return Ok(amount);
             }
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + LEASE_WAIT);
-            timeout_at(deadline, leased).await.map_err(|_elapsed| Refusal::NoQuorum)?;
+            let wait = if self.uses_log() { LOGGED_LEASE_WAIT } else { LEASE_WAIT };
+            let until = *deadline.get_or_insert_with(|| Instant::now() + wait);
+            timeout_at(until, leased).await.map_err(|_elapsed| Refusal::NoQuorum)?;
             let is_short = self.state().is_short;
             tries += u32::from(is_short);
+            // The others have answered, however far away they are: the next try has its own time.
+            deadline = deadline.filter(|_| !is_short);
             if is_short && tries < TRIES {
-                let jitter = Duration::from_millis(rand::random_range(0..20));
+                let jitter = Duration::from_millis(self.link.random() % 20);
                 sleep(jitter).await;
             }
         }
@@ -322,8 +416,10 @@ impl Account {
     ) -> Result<Option<u64>, Refusal> {
         let (state, least) = (&mut *self.state(), *amount.start());
         state.ledger.budget.limit = limit;
+        state.require_log(policy == OnNoQuorum::Deny && self.link.has_log.load(Relaxed));
         let (others, unspent) =
             (self.link.others.load(Relaxed), limit.saturating_sub(state.ledger.used()));
+        let is_alone = others == 0 && state.log.is_none();
         let is_isolated = others > 0 && self.link.is_isolated.load(Relaxed);
         if least > limit {
             return Err(Refusal::TooLarge);
@@ -333,7 +429,7 @@ impl Account {
         }
         let (most, period) =
             (unspent.min(*amount.end()), Duration::from_millis(state.ledger.budget.period_ms));
-        if others == 0 || (is_isolated && policy == OnNoQuorum::Allow) {
+        if is_alone || (is_isolated && policy == OnNoQuorum::Allow) {
             state.credit = most.min(state.credit + state.free());
         } else if is_isolated
             && policy == OnNoQuorum::Share
@@ -351,7 +447,7 @@ impl Account {
         } else {
             least.max(most.min(unspent.saturating_sub(abandoned)) / 2)
         };
-        let is_all = others == 0 || is_isolated || tries >= TRIES;
+        let is_all = is_alone || is_isolated || tries >= TRIES;
         if state.credit >= most || (state.credit >= enough && (is_all || tries >= 2)) {
             let drawn = state.credit.min(most);
             state.credit -= drawn;
@@ -372,16 +468,27 @@ impl Account {
         if is_isolated { Err(Refusal::NoQuorum) } else { Ok(None) }
     }
 
-    /// What to show the others, with a claim where more is wanted; `None` where they know all.
-    pub(crate) fn claim(&self) -> Option<Statement> {
+    /// Gives back what it has on lease and does not use.
+    pub(crate) fn release(&self) {
+        let mut state = self.state();
+        state.is_untold |= state.credit > 0;
+        (state.credit, state.drawn, state.wanted) = (0, 0, 0);
+    }
+
+    /// What to show the others, with a claim where more is wanted; `None` where they know all, or a round is under way.
+    pub(crate) fn claim(&self) -> Option<Claim> {
         let state = &mut *self.state();
+        if state.is_claiming {
+            return None;
+        }
         if state.drawn_at.elapsed() > LEASE_IDLE && state.shared_at.is_none() {
             state.is_untold |= state.credit > 0;
             (state.credit, state.drawn) = (0, 0);
         }
         let wanted = std::mem::take(&mut state.wanted);
         let runs_low = wanted > 0 || state.credit < state.drawn;
-        if !runs_low && !state.is_untold && state.told_at.elapsed() < LEASE_IDLE {
+        let is_known = !state.is_untold && !state.is_log_outdated();
+        if !runs_low && is_known && state.told_at.elapsed() < LEASE_IDLE {
             return None;
         }
         let free = state.free();
@@ -395,18 +502,61 @@ impl Account {
             state.claimed =
                 state.needed.min(free) + stock.min(stock_max.saturating_sub(state.credit));
         }
-        state.write(0);
-        (state.is_untold, state.told_at) = (false, state.at);
-        Some(Statement {
-            account: self.name.clone(),
-            ledger: state.ledger.clone(),
-            recalls: state.needed > free,
-        })
+        state.write(0, &self.link);
+        (state.is_untold, state.told_at, state.is_claiming) = (false, state.at, true);
+        state.awaits_log = state.log.is_some() && (state.claimed > 0 || state.is_log_outdated());
+        let (account, ledger) = (self.name.clone(), state.ledger.clone());
+        let statement = Statement { account, ledger, recalls: state.needed > free };
+        Some(Claim { statement, needs_log: state.awaits_log })
+    }
+
+    pub(crate) fn uses_log(&self) -> bool {
+        self.state.lock().log.is_some()
+    }
+
+    /// True where its claim has to be in the log, and is not.
+    pub(crate) fn awaits_log(&self) -> bool {
+        self.state.lock().awaits_log
+    }
+
+    pub(crate) fn is_all_logged(&self) -> bool {
+        self.state().ledger.is_all_logged()
+    }
+
+    /// Takes in a ledger from the log.
+    pub(crate) fn load(&self, ledger: Ledger) {
+        let mut state = self.state();
+        state.is_unsaved |= state.ledger.merge(ledger);
+    }
+
+    /// True until [`Self::stage`] has been called.
+    pub(crate) fn is_first_staging(&self) -> bool {
+        self.state.lock().log.as_ref().is_none_or(|log| log.staged.is_none())
+    }
+
+    /// The ledger to write to the log.
+    pub(crate) fn stage(&self) -> Ledger {
+        let state = &mut *self.state();
+        if let Some(log) = &mut state.log {
+            (log.ceiling, log.staged) = (None, Some(state.ledger.ceiling(state.row)));
+        }
+        state.ledger.for_log()
+    }
+
+    /// What was staged is committed, and all that the log has before it is loaded.
+    pub(crate) fn commit(&self) {
+        let state = &mut *self.state();
+        if let Some(log) = &mut state.log {
+            (log.ceiling, log.renewed) = (log.staged, Some(state.told_at));
+        }
+        state.awaits_log = false;
     }
 
     /// The answers to [`Self::claim`] are merged: what still fits is on lease now.
-    pub(crate) fn conclude(&self, has_quorum: bool) {
+    pub(crate) fn conclude(&self, has_majority: bool) {
         let mut state = self.state();
+        let has_quorum = !std::mem::take(&mut state.awaits_log) && has_majority;
+        state.is_claiming = false;
         let claimed = std::mem::take(&mut state.claimed);
         let granted = if has_quorum { claimed.min(state.free()) } else { 0 };
         state.credit += granted;
@@ -417,7 +567,7 @@ impl Account {
             state.credit = granted;
         }
         if granted < claimed || ends_share || !has_quorum {
-            state.write(0);
+            state.write(0, &self.link);
         }
         // All who wait wake up, and say again what they want.
         state.wanted = 0;
@@ -450,12 +600,12 @@ impl Reservation {
         if self.amount == 0 && self.spent == self.settled {
             return;
         }
-        let (state, is_alone) =
-            (&mut *self.account.state(), self.account.link.others.load(Relaxed) == 0);
+        let (state, link) = (&mut *self.account.state(), &self.account.link);
+        let is_alone = link.others.load(Relaxed) == 0 && state.log.is_none();
         state.reserved -= self.amount;
         state.credit =
             if is_alone { 0 } else { (state.credit + self.amount()).saturating_sub(self.spent) };
-        state.write(self.spent.checked_signed_diff(self.settled).unwrap_or(i64::MAX));
+        state.write(self.spent.checked_signed_diff(self.settled).unwrap_or(i64::MAX), link);
         if !is_alone {
             self.account.tell(state, self.spent > self.amount());
         }
@@ -476,6 +626,16 @@ mod tests {
     use super::*;
 
     const BUDGET: Budget = Budget { limit: 900, period_ms: 3_600_000, refills: false };
+
+    impl Account {
+        pub(crate) fn grow_older(&self, time: Duration) {
+            let State { at, drawn_at, told_at, shared_at, log, .. } = &mut *self.state.lock();
+            let renewed = log.as_mut().and_then(|log| log.renewed.as_mut());
+            for moment in [at, drawn_at, told_at].into_iter().chain(shared_at).chain(renewed) {
+                *moment -= time;
+            }
+        }
+    }
 
     fn peer() -> (Budgets, Arc<Account>) {
         let budgets = Budgets::default();
@@ -514,7 +674,7 @@ mod tests {
                     spent += amount;
                     drop(Reservation { account: account.clone(), amount, spent: amount, settled: 0 });
                 } else {
-                    asked[who] = account.claim();
+                    asked[who] = account.claim().map(|claim| claim.statement);
                 }
                 let leased: u64 = peers.iter().map(|(_, account)| account.state().credit).sum();
                 prop_assert!(spent + leased <= BUDGET.limit, "{spent} + {leased}");

@@ -1,5 +1,7 @@
 //! What the AI gateway of one peer knows beyond any plan.
 
+use std::sync::Arc;
+
 use super::accounts::Budgets;
 use super::cache::Cache;
 use super::keys::Keys;
@@ -9,7 +11,7 @@ use super::targets::Targets;
 /// All of it is empty until something uses it. `peers` keeps it in line with the other peers.
 #[derive(Default)]
 pub struct Gateway {
-    pub budgets: Budgets,
+    pub budgets: Arc<Budgets>,
     pub cache: Cache,
     pub keys: arc_swap::ArcSwap<Keys>,
     pub statistics: Statistics,

@@ -9,7 +9,12 @@ use serde::{Deserialize, Serialize};
 
 /// A window slides in so many steps; what is spent counts up to one of them too long.
 const SLOTS: u64 = 60;
+/// Steps of a ledger in the log, where space is short.
+const LOGGED_SLOTS: u64 = 12;
+/// Beyond so many rows the oldest are forgotten, unless their leases are in the log.
 const ROWS_MAX: usize = 64;
+/// A lease in the log may be drawn on for one step of the window, and at least so long, before it is written again.
+const TERM_MS_MIN: u64 = 10_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Budget {
@@ -17,6 +22,13 @@ pub struct Budget {
     pub(crate) period_ms: u64,
     /// A token bucket that fills within the period; otherwise a sliding window.
     pub(crate) refills: bool,
+}
+
+impl Budget {
+    /// How long a lease in the log may be drawn on.
+    pub(crate) fn term_ms(&self) -> u64 {
+        (self.period_ms / SLOTS).max(TERM_MS_MIN)
+    }
 }
 
 /// What one peer says of itself.
@@ -28,6 +40,16 @@ struct Row {
     /// Leased, and maybe spent since.
     held: u64,
     age_ms: u64,
+    /// Its leases are in the log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    logged: bool,
+}
+
+impl Row {
+    /// What a peer held when it died counts as spent, for one period from the last moment at which it may have been.
+    fn lifetime_ms(&self, budget: &Budget) -> u64 {
+        budget.period_ms.saturating_add(if self.logged { budget.term_ms() } else { 0 })
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -63,7 +85,7 @@ impl Ledger {
         });
         self.rows.retain(|_, row| {
             row.age_ms = row.age_ms.saturating_add(elapsed_ms);
-            row.age_ms / 2 < period_ms
+            row.age_ms / 2 < row.lifetime_ms(&self.budget)
         });
     }
 
@@ -71,9 +93,44 @@ impl Ledger {
         self.slots.iter().fold(0, |sum, (_, amount)| sum.saturating_add(*amount))
     }
 
-    /// What a peer held when it died counts for one period, as if it were spent.
     fn current(&self) -> impl Iterator<Item = (&u64, &Row)> {
-        self.rows.iter().filter(|(_, row)| row.age_ms < self.budget.period_ms)
+        self.rows.iter().filter(|(_, row)| row.age_ms < row.lifetime_ms(&self.budget))
+    }
+
+    pub(crate) fn rows(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Until nothing in it counts any more.
+    pub(crate) fn lifetime(&self) -> Duration {
+        let rows = self.current().map(|(_, row)| row.lifetime_ms(&self.budget) - row.age_ms);
+        self.wait_for(u64::MAX).max(Duration::from_millis(rows.max().unwrap_or(0)))
+    }
+
+    /// The most that a row may have spent by the end of its lease, and whether it has a lease.
+    pub(super) fn ceiling(&self, own: u64) -> (i64, bool) {
+        let row = self.rows.get(&own).copied().unwrap_or_default();
+        (row.spent.saturating_add_unsigned(row.held), row.held > 0)
+    }
+
+    pub(super) fn set_logged(&mut self, own: u64, logged: bool) {
+        self.rows.entry(own).or_default().logged = logged;
+    }
+
+    /// True where the log has all leases on it.
+    pub(super) fn is_all_logged(&self) -> bool {
+        self.current().next().is_some() && self.current().all(|(_, row)| row.logged)
+    }
+
+    /// With fewer slots. An amount only ever moves to a younger one, where it counts for longer.
+    pub(super) fn for_log(&self) -> Self {
+        let step = (self.budget.period_ms / LOGGED_SLOTS).max(1);
+        let groups = self.slots.chunk_by(|older, younger| older.0 / step == younger.0 / step);
+        let slots = groups.filter_map(|group| {
+            let amount = group.iter().fold(0_u64, |sum, (_, amount)| sum.saturating_add(*amount));
+            Some((group.last()?.0, amount))
+        });
+        Self { is_confirmed: true, slots: slots.collect(), ..self.clone() }
     }
 
     pub(super) fn is_current(&self, row: u64) -> bool {
@@ -122,6 +179,7 @@ impl Ledger {
             spent: row.spent.saturating_add(spent),
             held,
             age_ms: 0,
+            logged: row.logged,
         };
         self.pour(spent);
     }
@@ -165,8 +223,13 @@ impl Ledger {
         if (!other.is_confirmed, other.used()) < (!self.is_confirmed, self.used()) {
             (self.slots, self.is_confirmed) = (other.slots, other.is_confirmed);
         }
+        let budget = self.budget;
+        let is_dispensable = |(_, row): &(&u64, &Row)| {
+            !row.logged || (row.spent, row.held) == (0, 0) || row.age_ms >= row.lifetime_ms(&budget)
+        };
         while self.rows.len() > ROWS_MAX
-            && let Some((&oldest, _)) = self.rows.iter().max_by_key(|(_, row)| row.age_ms)
+            && let Some((&oldest, _)) =
+                self.rows.iter().filter(is_dispensable).max_by_key(|(_, row)| row.age_ms)
         {
             self.rows.remove(&oldest);
         }
@@ -232,6 +295,35 @@ mod tests {
         live.merge(restored.clone());
         restored.merge(live.clone());
         assert_eq!((live.used(), restored.used()), (500, 500));
+    }
+
+    #[test]
+    fn leases_in_the_log_are_not_forgotten_for_being_many() {
+        let mut all = ledger(false);
+        for row in 0..200 {
+            let mut one = ledger(false);
+            one.write(row, 1, 2);
+            one.set_logged(row, true);
+            all.merge(one);
+        }
+        assert_eq!(all.left_for(200), 0);
+    }
+
+    #[test]
+    fn a_ledger_in_the_log_is_shorter_and_gives_nothing_back_sooner() {
+        let mut exact = ledger(false);
+        for _ in 0..50 {
+            exact.advance(1100);
+            exact.write(1, 10, 0);
+        }
+        let mut logged = exact.for_log();
+        assert!(logged.slots.len() <= 13 && exact.slots.len() == 50);
+        while !logged.lifetime().is_zero() {
+            assert!((exact.used()..=exact.used() + 50).contains(&logged.used()));
+            exact.advance(700);
+            logged.advance(700);
+        }
+        assert!(logged.is_empty());
     }
 
     proptest! {

@@ -1,113 +1,229 @@
 //! Shows the ledgers of this peer to the others, and takes its leases once a majority has seen them.
+//!
+//! Several rounds are in flight, so that a claim waits for one round trip and not for the rounds before it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Status};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::{info, warn};
 
-use crate::accounts::{Account, Statement};
-use crate::gateway::Gateway;
+use super::leases::Leases;
+use crate::accounts::{Account, Budgets, Claim, Statement};
 
 /// Of questions to other peers. It never changes: releases differ.
-pub(super) const TOPIC: &str = "ai-budgets";
-/// Between two exchanges while nobody waits for one.
+const TOPIC: &str = "ai-budgets";
+/// Between two exchanges while nobody waits for one, and after one that failed.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// How often the peers are counted while no budget is in use.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the rest is waited for once a majority has answered: they may have something to give back.
-const STRAGGLERS: Duration = Duration::from_millis(20);
 /// Without a majority for so long, `onNoQuorum` counts.
 const PATIENCE: Duration = Duration::from_millis(2500);
-/// Ledgers of one question, which has a megabyte at most.
+/// An answer counts until then.
+const ANSWER_TIMEOUT: Duration = PATIENCE;
+/// How long the rest is waited for once a majority has answered: they may have something to give back.
+const STRAGGLERS: Duration = Duration::from_millis(20);
+/// How long a peer that stops tries to give its leases back.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Ledgers of one question, which has a megabyte at most, and their rows.
 const BATCH: usize = 100;
-const BATCHES_AT_ONCE: usize = 8;
+const BATCH_ROWS: usize = 4000;
+/// Claims of one round.
+const ROUND_CLAIMS_MAX: usize = 400;
+/// Rounds in flight of accounts that use the log, and as many of the others: those must not wait for an election.
+const ROUNDS_MAX: usize = 4;
 
-pub(super) fn answer(gateway: &Gateway, statements: Vec<Statement>) -> Vec<Statement> {
-    statements.into_iter().filter_map(|statement| gateway.budgets.merge(statement)).collect()
+pub(super) fn start(budgets: &Arc<Budgets>, cluster: &Cluster, leases: Arc<Leases>, tasks: &Group) {
+    let answering = budgets.clone();
+    cluster.answer_others(
+        TOPIC,
+        Arc::new(move |question| serde_json::to_vec(&merge(&answering, question.bytes)?).ok()),
+    );
+    let exchange = Exchange { budgets: budgets.clone(), cluster: cluster.clone(), leases };
+    exchange.count_peers();
+    let stop = tasks.stop_token();
+    tasks.spawn(async move { exchange.run(stop.cancelled_owned()).await });
 }
 
-pub(super) fn count_peers(gateway: &Gateway, status: &Status) {
-    // Who knows no members yet has others to wait for.
-    gateway
-        .budgets
-        .link
-        .others
-        .store(status.peers.len().checked_sub(1).unwrap_or(2) as u64, Relaxed);
+/// Takes in what another peer has said, and gives what is known here.
+fn merge(budgets: &Budgets, bytes: &[u8]) -> Option<Vec<Statement>> {
+    let statements: Vec<Statement> = serde_json::from_slice(bytes).ok()?;
+    Some(statements.into_iter().filter_map(|statement| budgets.merge(statement)).collect())
 }
 
-pub(super) async fn run(gateway: Arc<Gateway>, cluster: Cluster) {
-    let (link, mut failing_since) = (&gateway.budgets.link, None);
-    loop {
-        let (status, busy) = (cluster.status(), gateway.budgets.busy());
-        count_peers(&gateway, &status);
-        let (began, mut has_quorum) = (Instant::now(), None);
-        for accounts in busy.chunks(BATCH * BATCHES_AT_ONCE) {
-            let batches: Vec<_> = accounts
-                .chunks(BATCH)
-                .map(|batch| exchange(&gateway, &cluster, &status, batch))
-                .collect();
-            has_quorum = futures_util::future::join_all(batches)
-                .await
-                .into_iter()
-                .fold(has_quorum, Ord::max);
+/// Claims that are made together.
+struct Round {
+    uses_log: bool,
+    began: Instant,
+    claims: Vec<(Arc<Account>, Claim)>,
+}
+
+/// What the loop knows of its rounds.
+#[derive(Default)]
+struct Progress {
+    /// In flight: without the log, and with it.
+    plain: usize,
+    logged: usize,
+    /// Claims wait for a round to end.
+    has_backlog: bool,
+    /// When the last round began that reached a majority, and the first one since that did not.
+    succeeded: Option<Instant>,
+    failing_since: Option<Instant>,
+}
+
+impl Progress {
+    fn in_flight(&mut self, uses_log: bool) -> &mut usize {
+        if uses_log { &mut self.logged } else { &mut self.plain }
+    }
+}
+
+struct Exchange {
+    budgets: Arc<Budgets>,
+    cluster: Cluster,
+    leases: Arc<Leases>,
+}
+
+impl Exchange {
+    async fn run(&self, stop: impl Future<Output = ()>) {
+        let (mut rounds, mut progress) = (FuturesUnordered::new(), Progress::default());
+        let (mut due, mut stop) = (Instant::now(), std::pin::pin!(stop));
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut stop => break,
+                Some((round, has_majority)) = rounds.next() => {
+                    self.conclude(round, has_majority, &mut progress);
+                    if !progress.has_backlog {
+                        continue;
+                    }
+                }
+                () = self.budgets.link.wanted.notified() => {}
+                () = sleep_until(due) => {}
+            }
+            let (status, busy) = (self.count_peers(), self.budgets.busy());
+            due = Instant::now() + if busy.is_empty() { IDLE_INTERVAL } else { INTERVAL };
+            let begun = self.begin(busy, &mut progress);
+            rounds.extend(begun.into_iter().map(|round| self.exchange(round, status.clone())));
         }
-        let pause = if busy.is_empty() { IDLE_INTERVAL } else { INTERVAL };
-        drop(busy);
-        failing_since = has_quorum.map_or(failing_since, |has_quorum| {
-            (!has_quorum).then(|| failing_since.unwrap_or(began))
-        });
-        let is_isolated = failing_since.is_some_and(|since| since.elapsed() > PATIENCE);
-        match (link.is_isolated.swap(is_isolated, Relaxed), is_isolated) {
+        let closing = async {
+            while let Some((round, has_majority)) = rounds.next().await {
+                self.conclude(round, has_majority, &mut progress);
+            }
+            let (status, busy) = (self.count_peers(), self.budgets.busy());
+            for account in &busy {
+                account.release();
+            }
+            let begun = self.begin(busy, &mut progress);
+            join_all(begun.into_iter().map(|round| self.exchange(round, status.clone()))).await;
+        };
+        drop(timeout(CLOSING_TIMEOUT, closing).await);
+    }
+
+    fn count_peers(&self) -> Arc<Status> {
+        let status = self.cluster.status();
+        // Who knows no members yet has others to wait for.
+        let others = status.peers.len().checked_sub(1).unwrap_or(2);
+        self.budgets.link.others.store(others as u64, Relaxed);
+        Arc::new(status)
+    }
+
+    /// As many rounds as there is room for.
+    fn begin(&self, mut busy: Vec<Arc<Account>>, progress: &mut Progress) -> Vec<Round> {
+        // With a backlog, no account is always last.
+        let first = self.budgets.link.random().checked_rem(busy.len() as u64).unwrap_or(0);
+        busy.rotate_left(usize::try_from(first).unwrap_or(0));
+        let (logged, plain): (Vec<_>, Vec<_>) = busy.into_iter().partition(|it| it.uses_log());
+        let mut rounds = Vec::new();
+        progress.has_backlog = false;
+        for (uses_log, accounts) in [(false, plain), (true, logged)] {
+            let mut accounts = accounts.into_iter();
+            while *progress.in_flight(uses_log) < ROUNDS_MAX {
+                let claims = accounts.by_ref().filter_map(|it| it.claim().map(|claim| (it, claim)));
+                let claims: Vec<_> = claims.take(ROUND_CLAIMS_MAX).collect();
+                if claims.is_empty() {
+                    break;
+                }
+                *progress.in_flight(uses_log) += 1;
+                rounds.push(Round { uses_log, began: Instant::now(), claims });
+            }
+            progress.has_backlog |= accounts.next().is_some();
+        }
+        rounds
+    }
+
+    /// Whether a majority has seen the claims. Then those go to the log that have to: a claim that was written without
+    /// a majority could be committed after a crash, and count as spent.
+    async fn exchange(&self, round: Round, status: Arc<Status>) -> (Round, bool) {
+        let unlogged = round.claims.iter().filter(|(_, claim)| claim.needs_log);
+        let unlogged: Vec<&Account> = unlogged.map(|(account, _)| &**account).collect();
+        let has_majority = self.show(&round, &status).await;
+        if has_majority {
+            self.leases.write(&unlogged, &status.name).await;
+        }
+        if !has_majority || unlogged.iter().any(|account| account.awaits_log()) {
+            sleep_until(round.began + INTERVAL).await;
+        }
+        (round, has_majority)
+    }
+
+    async fn show(&self, round: &Round, status: &Status) -> bool {
+        let statements: Vec<_> = round.claims.iter().map(|(_, claim)| &claim.statement).collect();
+        let rows = statements.iter().map(|statement| statement.ledger.rows()).max();
+        let size = (BATCH_ROWS / rows.unwrap_or(0).max(1)).clamp(1, BATCH);
+        let batches = statements.chunks(size).map(|batch| self.ask(batch, status));
+        join_all(batches).await.into_iter().all(|has_majority| has_majority)
+    }
+
+    /// Whether a majority has answered.
+    async fn ask(&self, statements: &[&Statement], status: &Status) -> bool {
+        let question = serde_json::to_vec(statements).unwrap_or_default();
+        let mut missing = status.peers.len().checked_sub(1).unwrap_or(2).div_ceil(2);
+        let others: Vec<_> = status.peers.iter().filter(|peer| peer.name != status.name).collect();
+        let has_enough = others.iter().filter(|peer| peer.reachable).count() >= missing;
+        let mut answers: FuturesUnordered<_> = others
+            .iter()
+            .filter(|peer| peer.reachable || !has_enough)
+            .map(|it| {
+                self.cluster.ask_peer(it.name.clone(), TOPIC, question.clone(), ANSWER_TIMEOUT)
+            })
+            .collect();
+        let mut deadline = Instant::now() + ANSWER_TIMEOUT;
+        while let Ok(Some(told)) = timeout_at(deadline, answers.next()).await {
+            if told.and_then(|told| merge(&self.budgets, &told)).is_none() {
+                continue;
+            }
+            missing = missing.saturating_sub(1);
+            if missing == 0 {
+                deadline = deadline.min(Instant::now() + STRAGGLERS);
+            }
+        }
+        missing == 0
+    }
+
+    /// Notes whether this peer is isolated, and then wakes the requests that wait for the round.
+    fn conclude(&self, round: Round, has_majority: bool, progress: &mut Progress) {
+        *progress.in_flight(round.uses_log) -= 1;
+        if has_majority {
+            progress.succeeded = progress.succeeded.max(Some(round.began));
+            progress.failing_since.take_if(|since| *since <= round.began);
+        } else if progress.succeeded.is_none_or(|succeeded| succeeded < round.began) {
+            let since = progress.failing_since.get_or_insert(round.began);
+            *since = round.began.min(*since);
+        }
+        let is_isolated = progress.failing_since.is_some_and(|since| since.elapsed() >= PATIENCE);
+        match (self.budgets.link.is_isolated.swap(is_isolated, Relaxed), is_isolated) {
             (false, true) => warn!("no majority answers: AI budgets go by onNoQuorum"),
             (true, false) => info!("AI budgets are shared again"),
             _ => {}
         }
-        if failing_since.is_some() {
-            sleep(INTERVAL).await;
-        } else {
-            drop(timeout(pause, link.wanted.notified()).await);
+        for (account, _) in round.claims {
+            account.conclude(has_majority);
         }
     }
-}
-
-/// Whether a majority has answered; `None` where there was nothing to ask.
-async fn exchange(
-    gateway: &Gateway,
-    cluster: &Cluster,
-    status: &Status,
-    accounts: &[Arc<Account>],
-) -> Option<bool> {
-    let (accounts, statements): (Vec<_>, Vec<_>) =
-        accounts.iter().filter_map(|account| Some((account, account.claim()?))).unzip();
-    if accounts.is_empty() {
-        return None;
-    }
-    let question = serde_json::to_vec(&statements).unwrap_or_default();
-    let mut missing = gateway.budgets.link.others.load(Relaxed).div_ceil(2);
-    let others: Vec<_> = status.peers.iter().filter(|peer| peer.name != status.name).collect();
-    let has_enough = others.iter().filter(|peer| peer.reachable).count() as u64 >= missing;
-    let mut answers: FuturesUnordered<_> = others
-        .iter()
-        .filter(|peer| peer.reachable || !has_enough)
-        .map(|peer| cluster.ask_peer(peer.name.clone(), TOPIC, question.clone(), ANSWER_TIMEOUT))
-        .collect();
-    let mut deadline = Instant::now() + ANSWER_TIMEOUT;
-    while let Ok(Some(told)) = timeout_at(deadline, answers.next()).await {
-        let Some(told) = told.and_then(|told| serde_json::from_slice(&told).ok()) else { continue };
-        answer(gateway, told);
-        missing = missing.saturating_sub(1);
-        if missing == 0 {
-            deadline = deadline.min(Instant::now() + STRAGGLERS);
-        }
-    }
-    for account in accounts {
-        account.conclude(missing == 0);
-    }
-    Some(missing == 0)
 }

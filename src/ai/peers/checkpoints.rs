@@ -1,19 +1,21 @@
 //! Budgets outlive a restart of all peers: the leader writes ledgers that have changed into the log.
+//!
+//! Budgets with `onNoQuorum: deny` need no checkpoint: their leases are in the log (`leases`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_base::clock;
 use pontoon_base::log_throttle;
+use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Expected, PatchDocument, Reply, Revision};
 use pontoon_control::documents::Store;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::accounts::Statement;
-use crate::gateway::Gateway;
+use super::clock::WallClock;
+use crate::accounts::{Budgets, Statement};
 use crate::ledger::Ledger;
 
 /// By the names of accounts.
@@ -31,8 +33,22 @@ struct Checkpoint {
     ledger: Ledger,
 }
 
+/// Takes in the checkpoints that this peer has, and goes on in `tasks`.
+pub(super) fn start(budgets: &Arc<Budgets>, cluster: &Cluster, clock: &WallClock, tasks: &Group) {
+    let store = Store::from(cluster.clone());
+    tasks.spawn_until_stopped(write(budgets.clone(), cluster.clone(), clock.clone()));
+    let mut applied = store.watch();
+    let mut known = restore(budgets, &store, clock, Revision(0));
+    let (budgets, clock) = (budgets.clone(), clock.clone());
+    tasks.spawn_until_stopped(async move {
+        while applied.changed().await.is_ok() {
+            known = restore(&budgets, &store, &clock, known);
+        }
+    });
+}
+
 /// Merges what was written after `known`, and gives the revision that is known now.
-pub(super) fn restore(gateway: &Gateway, store: &Store, known: Revision) -> Revision {
+fn restore(budgets: &Budgets, store: &Store, clock: &WallClock, known: Revision) -> Revision {
     let Some(document) = store.document(DOCUMENT).filter(|document| document.revision != known)
     else {
         return known;
@@ -40,15 +56,16 @@ pub(super) fn restore(gateway: &Gateway, store: &Store, known: Revision) -> Revi
     for (name, entry) in document.entries.iter().filter(|(_, entry)| entry.revision > known) {
         if let Ok(Checkpoint { seconds, mut ledger }) = serde_json::from_slice(&entry.bytes) {
             ledger.is_confirmed = false;
-            ledger.advance(clock::coarse_seconds().saturating_sub(seconds).saturating_mul(1000));
-            gateway.budgets.merge(Statement { account: name.clone(), ledger, recalls: false });
+            ledger.advance(clock().as_secs().saturating_sub(seconds).saturating_mul(1000));
+            budgets.merge(Statement { account: name.clone(), ledger, recalls: false });
         }
     }
     document.revision
 }
 
-pub(super) async fn run(gateway: Arc<Gateway>, store: Store, cluster: Cluster) {
+async fn write(budgets: Arc<Budgets>, cluster: Cluster, clock: WallClock) {
     let (leadership, mut unwritten) = (cluster.leadership(), BTreeMap::new());
+    let store = Store::from(cluster);
     loop {
         sleep(INTERVAL).await;
         let (leads, term) = (leadership.borrow().me, leadership.borrow().term);
@@ -56,10 +73,10 @@ pub(super) async fn run(gateway: Arc<Gateway>, store: Store, cluster: Cluster) {
             unwritten.clear();
             continue;
         }
-        let accounts: BTreeMap<_, _> = gateway
-            .budgets
+        let accounts: BTreeMap<_, _> = budgets
             .all()
             .into_iter()
+            .filter(|account| !account.is_all_logged())
             .map(|account| (account.name.clone(), account))
             .collect();
         let entries = &store.document(DOCUMENT).unwrap_or_default().entries.clone();
@@ -70,7 +87,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, store: Store, cluster: Cluster) {
                 && let Some(ledger) =
                     account.unsaved().filter(|ledger| ledger.budget.period_ms > PERIOD_MS_MIN)
             {
-                let checkpoint = Checkpoint { seconds: clock::coarse_seconds(), ledger };
+                let checkpoint = Checkpoint { seconds: clock().as_secs(), ledger };
                 unwritten
                     .insert(name.to_string(), serde_json::to_vec(&checkpoint).unwrap_or_default());
             }

@@ -2,6 +2,9 @@
 
 mod budgets;
 mod checkpoints;
+mod clock;
+mod leases;
+mod quotas;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +19,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
+pub use self::clock::WallClock;
+pub use self::quotas::{Quota, Quotas};
+pub use crate::accounts::Refusal;
 use crate::gateway::Gateway;
 use crate::keys::KeyOptions;
 use crate::statistics::Summary;
@@ -46,12 +52,7 @@ pub fn start(gateway: &Arc<Gateway>, startup: &Startup, store: &Store, tasks: &G
             Relaxed,
         );
     }
-    let mut follower = Follower {
-        gateway: gateway.clone(),
-        store: store.clone(),
-        keys: None,
-        checkpoints: Revision(0),
-    };
+    let mut follower = Follower { gateway: gateway.clone(), store: store.clone(), keys: None };
     follower.catch_up();
     tasks.spawn_until_stopped(follower.run());
     tasks.spawn_until_stopped(sweep(gateway.clone()));
@@ -60,16 +61,13 @@ pub fn start(gateway: &Arc<Gateway>, startup: &Startup, store: &Store, tasks: &G
     answer(cluster, gateway, cache::TOPIC, |gateway, question| {
         gateway.cache.shard.lock().answer(question)
     });
-    answer(cluster, gateway, budgets::TOPIC, budgets::answer);
     answer(cluster, gateway, SUMMARY, |gateway, ()| gateway.statistics.summary());
     answer(cluster, gateway, RESTS, |gateway, rests: BTreeMap<Arc<str>, Duration>| {
         for (id, time) in rests {
             gateway.targets.rest(id, time);
         }
     });
-    budgets::count_peers(gateway, &cluster.status());
-    tasks.spawn_until_stopped(budgets::run(gateway.clone(), cluster.clone()));
-    tasks.spawn_until_stopped(checkpoints::run(gateway.clone(), store.clone(), cluster.clone()));
+    quotas::start(&gateway.budgets, cluster, Arc::new(pontoon_base::clock::now), tasks);
     tasks.spawn_until_stopped(tell_rests(gateway.clone(), cluster.clone()));
 }
 
@@ -120,9 +118,8 @@ pub async fn summary(gateway: &Gateway, store: &Store) -> Summary {
 struct Follower {
     gateway: Arc<Gateway>,
     store: Store,
-    /// Revisions of the documents that are in force.
+    /// Revision of the document that is in force.
     keys: Option<Revision>,
-    checkpoints: Revision,
 }
 
 impl Follower {
@@ -141,7 +138,6 @@ impl Follower {
                 keys(&self.store).iter().filter_map(|key| key.build(KEY_OWNER).ok()).collect(),
             ));
         }
-        self.checkpoints = checkpoints::restore(&self.gateway, &self.store, self.checkpoints);
     }
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod news;
 pub(crate) mod peers;
 #[cfg(feature = "wasm")]
 mod plugins;
+mod quotas;
 mod readme;
 mod real_peers;
 mod recovery;

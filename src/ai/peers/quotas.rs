@@ -1,0 +1,64 @@
+//! Starts all that keeps budgets in line with the other peers. It has no clock or randomness of its own: a simulation can replay it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_base::task::Group;
+use pontoon_cluster::Cluster;
+use pontoon_cluster::known_fault::{self, KnownFault};
+use pontoon_replica::limits::OnNoQuorum;
+use tokio::sync::watch;
+
+use super::clock::{self, WallClock};
+use super::leases::Leases;
+use super::{budgets, checkpoints};
+use crate::accounts::{Budgets, Refusal};
+use crate::ledger::Budget;
+
+/// A sliding window of one source.
+#[derive(Debug, Clone, Copy)]
+pub struct Quota<'a> {
+    /// The name by which all peers know it.
+    pub account: &'a str,
+    pub limit: u64,
+    pub period: Duration,
+    pub on_no_quorum: OnNoQuorum,
+}
+
+/// The budgets of one peer, without the rest of the gateway.
+#[derive(Clone)]
+pub struct Quotas(Arc<Budgets>);
+
+impl Quotas {
+    /// `seed` is random, and different at each start.
+    pub fn start(cluster: &Cluster, clock: WallClock, seed: u64, tasks: &Group) -> Self {
+        let budgets = Arc::new(Budgets::new(seed));
+        start(&budgets, cluster, clock, tasks);
+        Self(budgets)
+    }
+
+    /// Reserves `tokens` as a request does, and spends them all.
+    pub async fn spend(&self, quota: &Quota<'_>, tokens: u64) -> Result<(), Refusal> {
+        let period_ms = u64::try_from(quota.period.as_millis()).unwrap_or(u64::MAX);
+        let budget = Budget { limit: quota.limit, period_ms, refills: false };
+        let account = self.0.account(quota.account, budget).ok_or(Refusal::NoQuorum)?;
+        let mut reservation =
+            account.reserve(quota.limit, tokens..=tokens, quota.on_no_quorum).await?;
+        reservation.spent = tokens;
+        Ok(())
+    }
+}
+
+pub(super) fn start(budgets: &Arc<Budgets>, cluster: &Cluster, clock: WallClock, tasks: &Group) {
+    if !known_fault::has(KnownFault::ForgetfulQuota) {
+        budgets.link.use_log();
+    }
+    let (reading, time) = watch::channel(None);
+    let leases = Arc::new(Leases::new(cluster.clone(), budgets.clone(), time));
+    checkpoints::start(budgets, cluster, &clock, tasks);
+    budgets::start(budgets, cluster, leases.clone(), tasks);
+    clock::answer(cluster, clock.clone());
+    tasks.spawn_until_stopped(clock::run(cluster.clone(), clock, reading));
+    tasks.spawn_until_stopped(leases.clone().follow());
+    tasks.spawn_until_stopped(leases.sweep());
+}
