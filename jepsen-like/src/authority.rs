@@ -2,6 +2,7 @@
 
 mod serial;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use self::serial::Serial;
+use self::serial::{Orders, Serial};
 use crate::http::{self, Request};
 
 /// Longest wait until both programs listen, and for an answer of the DNS server.
@@ -39,6 +40,7 @@ pub(crate) struct Authority {
     directory: String,
     /// Where the DNS server is told of names.
     names: String,
+    orders: Orders,
     pebble: Child,
     _names: Child,
     _serial: JoinSet<()>,
@@ -115,8 +117,17 @@ impl Authority {
         }
         let directory = format!("https://{}/dir", listener.local_addr()?);
         let mut serial = JoinSet::new();
-        serial.spawn(Serial::new(folder.path(), api)?.run(listener));
-        Ok(Arc::new(Self { folder, directory, names, pebble, _names: dns_server, _serial: serial }))
+        let orders = Orders::default();
+        serial.spawn(Serial::new(folder.path(), api, orders.clone())?.run(listener));
+        Ok(Arc::new(Self {
+            folder,
+            directory,
+            names,
+            orders,
+            pebble,
+            _names: dns_server,
+            _serial: serial,
+        }))
     }
 
     /// The lines of a startup configuration that let a peer ask this authority, as resolver `pebble`.
@@ -146,10 +157,21 @@ impl Authority {
         Ok(())
     }
 
-    /// How many certificates it has issued: each has a line in its log.
-    pub(crate) fn issued(&self) -> anyhow::Result<usize> {
+    /// The serial numbers that it has issued for each name, oldest first: each has a line in its log.
+    pub(crate) fn issued(&self) -> anyhow::Result<BTreeMap<String, Vec<u64>>> {
         let log: PathBuf = self.folder.path().join("pebble.log");
         let text = std::fs::read_to_string(&log).context("reading pebble's log")?;
-        Ok(text.lines().filter(|line| line.contains("Issued certificate serial")).count())
+        let (orders, mut issued) = (self.orders.lock(), BTreeMap::<_, Vec<_>>::new());
+        for (_, rest) in
+            text.lines().filter_map(|line| line.split_once("Issued certificate serial "))
+        {
+            let found = rest.split_once(" for order ").and_then(|(serial, order)| {
+                Some((orders.get(order)?.clone(), u64::from_str_radix(serial, 16).ok()?))
+            });
+            let (name, serial) =
+                found.with_context(|| format!("pebble has issued the unknown {rest}"))?;
+            issued.entry(name).or_default().push(serial);
+        }
+        Ok(issued)
     }
 }

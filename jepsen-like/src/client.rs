@@ -17,6 +17,8 @@ use crate::peers::Address;
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Longest wait for the status of a peer that may stand still.
 const STATUS_MAX: Duration = Duration::from_millis(500);
+/// Longest wait for a readiness check, as a load balancer would allow.
+const LOOK_MAX: Duration = Duration::from_secs(2);
 /// How long an object of the set-up is put again while there is no quorum, and the pause between.
 const PUT_MAX: Duration = Duration::from_mins(1);
 const PUT_PAUSE: Duration = Duration::from_millis(200);
@@ -138,6 +140,28 @@ impl Client {
         )
     }
 
+    /// Writes a router of this peer's own, which is no register; gives the revision if that is acknowledged.
+    pub(crate) async fn probe(&self, peer: usize, value: u64) -> Option<u64> {
+        let target = format!("/api/config/http/routers/probe-{peer}");
+        let body = router(&format!("probe-{peer}.test"), value).to_string();
+        match written(self.call(peer, Call::new("PUT", &target, &body)).await, value) {
+            Outcome::Ok { revision, .. } => Some(revision),
+            Outcome::Fail { .. } | Outcome::Unknown { .. } | Outcome::Wrong { .. } => None,
+        }
+    }
+
+    /// The status code of `/ready`, and then the peer's status. Revisions only rise, so a status that is stale was
+    /// already stale when `/ready` responded.
+    pub(crate) async fn look(&self, peer: usize) -> (Option<u16>, Option<Status>) {
+        let ready = self.call_within(LOOK_MAX, peer, Call::new("GET", "/ready", "")).await;
+        (ready.ok().map(|ready| ready.status), self.status_within(LOOK_MAX, peer).await)
+    }
+
+    async fn status_within(&self, limit: Duration, peer: usize) -> Option<Status> {
+        let response = self.call_within(limit, peer, Call::new("GET", "/api/cluster", "")).await;
+        status(&serde_json::from_slice(&response.ok()?.body).ok()?)
+    }
+
     /// A linearizable read.
     pub(crate) async fn read(&self, peer: usize, number: usize) -> Outcome {
         let target = format!("/api/config/http/routers/{}", register(number));
@@ -194,11 +218,7 @@ impl Client {
     pub(crate) async fn leader(&self) -> Option<usize> {
         let mut newest = None;
         for peer in 0..self.peers.len() {
-            let call = Call::new("GET", "/api/cluster", "");
-            let answer = self.call_within(STATUS_MAX, peer, call).await;
-            let value: Option<Value> =
-                answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
-            let Some(status) = value.as_ref().and_then(status) else { continue };
+            let Some(status) = self.status_within(STATUS_MAX, peer).await else { continue };
             let position = |name: &String| self.peers.iter().position(|peer| peer.name == *name);
             let leader = status.leader.as_ref().and_then(position);
             newest = newest.max(leader.map(|leader| (status.term, leader)));

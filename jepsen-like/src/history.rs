@@ -12,8 +12,17 @@ use tokio::time::Instant;
 pub(crate) struct Moment(pub(crate) u64);
 
 impl Moment {
+    #[cfg(test)]
+    pub(crate) fn second(second: u64) -> Self {
+        Self(second * 1_000_000)
+    }
+
     pub(crate) fn before(self, time: Duration) -> Self {
         Self(self.0.saturating_sub(u64::try_from(time.as_micros()).unwrap_or(u64::MAX)))
+    }
+
+    pub(crate) fn after(self, time: Duration) -> Self {
+        Self(self.0.saturating_add(u64::try_from(time.as_micros()).unwrap_or(u64::MAX)))
     }
 
     /// The time from `earlier` to this moment.
@@ -25,6 +34,47 @@ impl Moment {
 impl fmt::Display for Moment {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{:.3}s", Duration::from_micros(self.0).as_secs_f64())
+    }
+}
+
+/// A stretch of a run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Span {
+    pub(crate) from: Moment,
+    pub(crate) to: Moment,
+}
+
+impl Span {
+    pub(crate) fn length(self) -> Duration {
+        self.to.since(self.from)
+    }
+
+    pub(crate) fn contains(self, moment: Moment) -> bool {
+        self.from <= moment && moment <= self.to
+    }
+
+    /// How much of this is covered by `others`, which do not overlap each other.
+    pub(crate) fn covered(self, others: &[Self]) -> Duration {
+        others.iter().map(|other| self.to.min(other.to).since(self.from.max(other.from))).sum()
+    }
+
+    /// The parts into which the ascending `moments` cut it.
+    pub(crate) fn gaps(self, moments: impl Iterator<Item = Moment>) -> Vec<Self> {
+        let mut from = self.from;
+        let ends = moments.filter(|moment| self.contains(*moment)).chain([self.to]);
+        ends.map(|to| Self { from: std::mem::replace(&mut from, to), to }).collect()
+    }
+
+    /// In whole seconds.
+    #[cfg(test)]
+    pub(crate) fn of(from: u64, to: u64) -> Self {
+        Self { from: Moment::second(from), to: Moment::second(to) }
+    }
+}
+
+impl fmt::Display for Span {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} to {}", self.from, self.to)
     }
 }
 

@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::checker::agreement::End;
 use crate::checker::changes::Merged;
-use crate::history::{Loss, Moment, Operation, Outage, Outcome};
-use crate::peers::PEERS;
+use crate::client::Status;
+use crate::history::{Loss, Moment, Operation, Outage, Outcome, Span};
+use crate::nemesis::lasting::{Harm, Lasting};
 use crate::schedule::Plan;
 use crate::workload::guards::Guard;
 
@@ -27,10 +28,52 @@ pub(crate) struct Trouble {
     pub(crate) peers: Vec<usize>,
     /// The leader alone was killed while all others were up.
     pub(crate) leader_alone: bool,
-    /// Whoever led had a clock that was far ahead: sessions may have ended by then, as CLUSTER.md says.
-    pub(crate) ends_sessions: bool,
     /// For people.
     pub(crate) text: String,
+}
+
+/// A phase without faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Calm {
+    /// It begins after the peers were given time to recover.
+    pub(crate) span: Span,
+    /// Within that time a write succeeded, and every peer became ready and applied it.
+    pub(crate) recovered: bool,
+}
+
+/// A liveness round: a fault that lasts on a minority, and what the peers did meanwhile.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Round {
+    pub(crate) fault: Lasting,
+    pub(crate) span: Span,
+    /// Peers without a fault.
+    pub(crate) majority: Vec<usize>,
+    /// Peers that are down or exchange messages with no other peer. They cannot know whether a quorum exists.
+    pub(crate) unreachable: Vec<usize>,
+    /// In the order of their ends.
+    pub(crate) writes: Vec<Probe>,
+    /// From just before the fault until the peers have recovered from it.
+    pub(crate) looks: Vec<Look>,
+    /// As [`Calm::recovered`], after the fault.
+    pub(crate) recovered: bool,
+}
+
+/// A write of a liveness round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    pub(crate) peer: usize,
+    pub(crate) span: Span,
+    /// `None` unless it was acknowledged.
+    pub(crate) revision: Option<u64>,
+}
+
+/// What a peer said on `/ready`, and then on `/api/cluster`; `None` where it did not respond.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Look {
+    pub(crate) peer: usize,
+    pub(crate) at: Moment,
+    pub(crate) ready: Option<u16>,
+    pub(crate) status: Option<Status>,
 }
 
 /// An element put into the set.
@@ -73,6 +116,24 @@ pub(crate) struct Passed {
     pub(crate) end: Moment,
 }
 
+/// A load below the limit, in a calm phase.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) span: Span,
+    pub(crate) sent: usize,
+    pub(crate) passed: usize,
+}
+
+/// A session that began while faults were injected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Learned {
+    pub(crate) session: usize,
+    /// The only peer that it used during `span`.
+    pub(crate) peer: usize,
+    /// From its first request until every peer had it.
+    pub(crate) span: Span,
+}
+
 /// Which server a session came to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Visit {
@@ -92,13 +153,49 @@ pub(crate) struct Seen {
     pub(crate) version: u64,
 }
 
-/// The names that wanted a certificate, and what came of it.
+/// The names that wanted a certificate, and what came of it. Certificates are known by their serial numbers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Certificates {
-    /// What each peer showed for a name at the end: a number that stands for the certificate.
-    pub(crate) names: Vec<(String, Vec<Option<u64>>)>,
-    /// How many the authority has issued.
-    pub(crate) issued: usize,
+    pub(crate) names: BTreeMap<String, Name>,
+    pub(crate) deadlines: Vec<Deadline>,
+}
+
+/// A name that wants a certificate.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Name {
+    /// Requests for a renewal that were acknowledged, and those with an unknown outcome.
+    pub(crate) renewals: usize,
+    pub(crate) renewals_unknown: usize,
+    /// What the authority has issued for it, oldest first.
+    pub(crate) issued: Vec<u64>,
+    /// What peers served, where that differed from what the same peer served before.
+    pub(crate) served: Vec<Served>,
+}
+
+impl Name {
+    /// What a peer served last.
+    pub(crate) fn at(&self, peer: usize) -> Option<&Served> {
+        self.served.iter().rfind(|served| served.peer == peer)
+    }
+}
+
+/// A certificate that a peer served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Served {
+    pub(crate) peer: usize,
+    /// The last handshake that showed this.
+    pub(crate) span: Span,
+    /// `None`: not a certificate of the authority for this name.
+    pub(crate) serial: Option<u64>,
+}
+
+/// A wait for peers to serve a certificate, at a time when nothing should keep them from it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Deadline {
+    pub(crate) name: String,
+    pub(crate) span: Span,
+    /// Peers that did not serve the newest certificate when the wait ended.
+    pub(crate) late: Vec<usize>,
 }
 
 /// A peer that joined, and went.
@@ -158,8 +255,8 @@ pub(crate) enum Delivery {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Guarded {
     /// Harmless requests that were served, and forbidden ones that were refused, by peer.
-    pub(crate) served: [u64; PEERS],
-    pub(crate) refused: [u64; PEERS],
+    pub(crate) served: Vec<u64>,
+    pub(crate) refused: Vec<u64>,
     pub(crate) losses: Vec<Loss>,
     /// What reached the server and should not have.
     pub(crate) breaches: Vec<(Moment, String)>,
@@ -186,6 +283,12 @@ enum Record {
     Stay(Stay),
     Completion(Completion),
     Guarded(Guard, Guarded),
+    Stall(Span),
+    Calm(Calm),
+    Round(Round),
+    Offer(Offer),
+    Learned(Learned),
+    BeforeRestart(End),
     End(End),
 }
 
@@ -211,6 +314,14 @@ pub(crate) struct History {
     /// In the order of their ends.
     pub(crate) completions: Vec<Completion>,
     pub(crate) guarded: BTreeMap<Guard, Guarded>,
+    /// When this program did not run.
+    pub(crate) stalls: Vec<Span>,
+    pub(crate) calms: Vec<Calm>,
+    pub(crate) rounds: Vec<Round>,
+    pub(crate) offers: Vec<Offer>,
+    pub(crate) learned: Vec<Learned>,
+    /// What the peers agreed on after the load, before all were restarted.
+    pub(crate) before_restart: Vec<End>,
     pub(crate) ends: Vec<End>,
 }
 
@@ -221,6 +332,16 @@ impl History {
         let troubles = self.troubles.iter().map(|trouble| trouble.to);
         let passed = self.passed.iter().map(|passed| passed.end);
         operations.chain(troubles).chain(passed).max().unwrap_or_default()
+    }
+
+    /// When a peer could not respond: its outages, and the liveness rounds for all of which it was paused.
+    pub(crate) fn absences(&self) -> Vec<Outage> {
+        let paused = self.rounds.iter().filter(|round| round.fault.harm == Harm::Pause);
+        let pauses = paused.flat_map(|round| {
+            let (from, to) = (round.span.from, Some(round.span.to));
+            round.unreachable.iter().map(move |&peer| Outage { peer, from, to, graceful: false })
+        });
+        self.outages.iter().copied().chain(pauses).collect()
     }
 
     fn add(&mut self, record: Record) {
@@ -242,6 +363,12 @@ impl History {
             Record::Stay(one) => self.stays.push(one),
             Record::Completion(one) => self.completions.push(one),
             Record::Guarded(guard, seen) => drop(self.guarded.insert(guard, seen)),
+            Record::Stall(one) => self.stalls.push(one),
+            Record::Calm(one) => self.calms.push(one),
+            Record::Round(one) => self.rounds.push(one),
+            Record::Offer(one) => self.offers.push(one),
+            Record::Learned(one) => self.learned.push(one),
+            Record::BeforeRestart(one) => self.before_restart.push(one),
             Record::End(one) => self.ends.push(one),
         }
     }
@@ -264,6 +391,12 @@ impl History {
             .chain(self.stays.into_iter().map(Record::Stay))
             .chain(self.completions.into_iter().map(Record::Completion))
             .chain(self.guarded.into_iter().map(|(guard, seen)| Record::Guarded(guard, seen)))
+            .chain(self.stalls.into_iter().map(Record::Stall))
+            .chain(self.calms.into_iter().map(Record::Calm))
+            .chain(self.rounds.into_iter().map(Record::Round))
+            .chain(self.offers.into_iter().map(Record::Offer))
+            .chain(self.learned.into_iter().map(Record::Learned))
+            .chain(self.before_restart.into_iter().map(Record::BeforeRestart))
             .chain(self.ends.into_iter().map(Record::End))
     }
 
@@ -300,7 +433,7 @@ pub(crate) struct Journal(Mutex<History>);
 
 impl Journal {
     pub(crate) fn new(plan: Plan) -> Self {
-        Self(Mutex::new(History { plan, answered: vec![0; PEERS], ..History::default() }))
+        Self(Mutex::new(History { answered: vec![0; plan.peers], plan, ..History::default() }))
     }
 
     /// For a moment, to add to it or to look at it.
@@ -319,6 +452,7 @@ impl Journal {
             (history.told.len(), "changes watched"),
             (history.passed.len(), "requests within the limit"),
             (history.visits.len(), "visits of sessions"),
+            (history.learned.len(), "sessions learned"),
             (history.seen.len(), "versions of the provider"),
             (history.certificates.names.len(), "names with certificates"),
             (history.stays.len(), "guests"),

@@ -1,12 +1,14 @@
 //! `pontoon-jepsen`: starts real peers, breaks them under load, and checks what Pontoon promises (README.md).
 
 mod authority;
+mod calm;
 mod checker;
 mod client;
 mod history;
 mod http;
 mod interrupt;
 mod journal;
+mod liveness;
 mod model;
 mod nemesis;
 mod network;
@@ -17,20 +19,23 @@ mod report;
 mod run;
 mod schedule;
 mod server;
+mod stalls;
 mod workload;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Parser, Subcommand};
 
 use journal::History;
+use nemesis::lasting::{HARMS, Lasting};
 use nemesis::{KINDS, Kind};
-use schedule::{Length, Plan};
+use random::Random;
+use schedule::{Distance, Length, Plan};
 use workload::{WORKLOADS, Workload};
 
-/// Starts three real peers of Pontoon, puts them under load, breaks them, and checks what they promised.
+/// Starts real peers of Pontoon, puts them under load, breaks them, and checks what they promised.
 ///
 /// The proxy is the program `pontoon` beside this one, or the one that `PONTOON_BIN` names. The exit code is 1 if a promise
 /// did not hold.
@@ -82,6 +87,31 @@ struct RunArguments {
     /// Workloads, with commas between [default: all]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = workload)]
     workloads: Vec<Workload>,
+    /// Faults that last on a minority at the end, one round each, as NAME:leader or NAME:follower with commas between
+    /// [default: one that the seed chooses]
+    #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
+    liveness: Vec<Lasting>,
+    /// How long each of them lasts
+    #[arg(long, value_name = "NUMBER", default_value_t = 60, value_parser = clap::value_parser!(u64).range(15..=600))]
+    liveness_seconds: u64,
+    /// Leaves out the liveness rounds
+    #[arg(long, conflicts_with_all = ["liveness", "liveness_seconds"])]
+    no_liveness: bool,
+    /// Every workload, fault and liveness round; fails if this machine lacks anything for them
+    #[arg(long, conflicts_with_all = ["faults", "workloads", "liveness", "no_liveness"])]
+    all: bool,
+    /// Peers of the cluster: 3 or 5
+    #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = peers)]
+    peers: usize,
+    /// Round trip between any two peers, in milliseconds
+    #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=300))]
+    round_trip: u32,
+    /// Only two peers are that far apart; the seed gives each other pair a quarter of it or more
+    #[arg(long, requires = "round_trip")]
+    uneven: bool,
+    /// Bandwidth of each direction of each link, in kbit/s [default: no limit]
+    #[arg(long, value_name = "KBITS", value_parser = clap::value_parser!(u32).range(64..=1_000_000))]
+    bandwidth: Option<u32>,
     /// Where history and report are put [default: pontoon-jepsen-SEED in the folder for temporary files]
     #[arg(long, value_name = "FOLDER")]
     folder: Option<PathBuf>,
@@ -97,6 +127,14 @@ fn workload(name: &str) -> Result<Workload, String> {
     known.ok_or_else(|| "there is no such workload; `list` names all".to_owned())
 }
 
+fn peers(number: &str) -> Result<usize, &'static str> {
+    number
+        .parse()
+        .ok()
+        .filter(|peers| [3, peers::PEERS_MAX].contains(peers))
+        .ok_or("expected 3 or 5")
+}
+
 /// A seed for a run that is not told one.
 #[expect(clippy::disallowed_methods, reason = "any number will do")]
 fn new_seed() -> u64 {
@@ -110,21 +148,54 @@ impl RunArguments {
     fn plan(self) -> anyhow::Result<(Plan, Option<PathBuf>)> {
         let faults = if self.faults.is_empty() {
             let all = KINDS.iter().map(|(kind, ..)| *kind);
-            all.filter(|kind| kind.lacks().is_none()).collect()
+            all.filter(|kind| self.all || available(kind.name(), kind.lacks())).collect()
         } else {
             self.faults
         };
         let workloads = if self.workloads.is_empty() {
             let all = WORKLOADS.iter().map(|(workload, ..)| *workload);
-            all.filter(|workload| workload.lacks().is_none()).collect()
+            all.filter(|workload| self.all || available(workload.name(), workload.lacks()))
+                .collect()
         } else {
             self.workloads
         };
         let steps = usize::try_from(self.steps)?;
         let length = self.minutes.map_or(Length::Steps(steps), Length::Minutes);
         let seed = self.seed.unwrap_or_else(new_seed);
-        Ok((Plan { seed, length, faults, workloads }, self.folder))
+        let (peers, liveness_seconds) = (self.peers, self.liveness_seconds);
+        let liveness = if self.all {
+            Lasting::all(peers)
+        } else if self.liveness.is_empty() && !self.no_liveness {
+            let mut possible = Lasting::all(peers);
+            possible.retain(|fault| fault.harm.kind().lacks().is_none());
+            possible
+                .get(Random::of(seed, 5200).below(possible.len()))
+                .copied()
+                .into_iter()
+                .collect()
+        } else {
+            self.liveness
+        };
+        for fault in &liveness {
+            ensure!(fault.fits(peers), "the liveness fault `{fault}` needs `--peers 5`");
+        }
+        let distance = Distance {
+            round_trip_ms: self.round_trip,
+            uneven: self.uneven,
+            kilobits_per_second: self.bandwidth.unwrap_or(0),
+        };
+        let plan =
+            Plan { seed, peers, distance, length, faults, workloads, liveness, liveness_seconds };
+        Ok((plan, self.folder))
     }
+}
+
+/// Whether the machine lacks nothing for a default; says so if it is left out.
+fn available(name: &str, lacks: Option<&str>) -> bool {
+    if let Some(lacks) = lacks {
+        output::line(&format!("`{name}` is left out: it needs {lacks}"));
+    }
+    lacks.is_none()
 }
 
 fn list() {
@@ -138,6 +209,11 @@ fn list() {
         let lacks = kind.lacks().map(|lacks| format!(" (not here: needs {lacks})"));
         output::line(&format!("  {name:<13} {what}{}", lacks.unwrap_or_default()));
     }
+    output::line("liveness faults");
+    for (harm, name, what) in HARMS {
+        let lacks = harm.kind().lacks().map(|lacks| format!(" (not here: needs {lacks})"));
+        output::line(&format!("  {name:<13} {what}{}", lacks.unwrap_or_default()));
+    }
     output::line("checkers");
     for (name, what) in checker::CHECKERS {
         output::line(&format!("  {name:<13} {what}"));
@@ -145,7 +221,7 @@ fn list() {
 }
 
 fn start(plan: Plan, folder: Option<PathBuf>) -> anyhow::Result<bool> {
-    for kind in &plan.faults {
+    for kind in plan.kinds() {
         if let Some(lacks) = kind.lacks() {
             bail!("the fault `{}` needs {lacks}", kind.name());
         }
@@ -194,7 +270,7 @@ mod tests {
         let words = ["pontoon-jepsen", "run"].into_iter().chain(text.split_whitespace());
         let parsed = Arguments::try_parse_from(words).map_err(|error| error.to_string())?;
         let Command::Run(arguments) = parsed.command else { panic!("another command") };
-        Ok(arguments.plan().unwrap().0)
+        Ok(arguments.plan().map_err(|error| error.to_string())?.0)
     }
 
     #[test]
@@ -208,6 +284,14 @@ mod tests {
         let plan = parse("--minutes 2").unwrap();
         assert_eq!((plan.length, plan.workloads.len() > 8), (Length::Minutes(2), true));
         assert!(plan.faults.contains(&Kind::Partition));
+        assert_eq!((plan.peers, plan.liveness.len(), plan.liveness_seconds), (3, 1, 60));
+        let plan = parse("--all --peers 5 --round-trip 300 --uneven --bandwidth 2000").unwrap();
+        let counts = (plan.faults.len(), plan.workloads.len(), plan.liveness.len());
+        assert_eq!(counts, (KINDS.len(), WORKLOADS.len(), 2 * HARMS.len()));
+        assert_eq!(
+            plan.distance,
+            Distance { round_trip_ms: 300, uneven: true, kilobits_per_second: 2000 }
+        );
     }
 
     #[test]
@@ -218,6 +302,11 @@ mod tests {
             ("--steps 1 --minutes 1", "cannot be used with"),
             ("--minutes 999", "240"),
             ("--faults rain", "`list` names all"),
+            ("--peers 4", "3 or 5"),
+            ("--liveness kill", "NAME:leader"),
+            ("--liveness bridge:leader", "--peers 5"),
+            ("--liveness-seconds 5", "15"),
+            ("--all --faults kill", "cannot be used with"),
         ] {
             let error = parse(text).unwrap_err();
             assert!(error.contains(why), "{text}: {error}");

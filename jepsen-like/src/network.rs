@@ -2,7 +2,8 @@
 //! So each direction of each link can be cut, delayed and slowed down, without root and without the peers' knowledge.
 //!
 //! A cut link is one whose packets are lost: what was sent waits, as it would wait to be sent again, connections stay open,
-//! and new ones hang. Nothing is refused, and nothing is ever lost from the middle of a connection.
+//! and new ones hang. Nothing is ever lost from the middle of a connection. A refused link is one behind a firewall that
+//! rejects: open connections end, and new ones fail at once.
 
 mod owner;
 
@@ -15,10 +16,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::peers::PEERS;
+use crate::peers::PEERS_MAX;
 use crate::random::Random;
 
 /// What is read at once.
@@ -32,12 +33,14 @@ const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) cut: Option<Cut>,
+    /// Connections that are opened in this direction end at once.
+    pub(crate) refused: bool,
     pub(crate) delay: Duration,
     /// Added to the delay, at random.
     pub(crate) jitter: Duration,
     /// Of a hundred pieces, so many are lost and sent again, which is how programs see losses with TCP.
     pub(crate) lost_percent: usize,
-    /// 0: no limit.
+    /// For all connections together; 0: no limit.
     pub(crate) bytes_per_second: u32,
 }
 
@@ -72,26 +75,36 @@ impl Cut {
 }
 
 /// Each direction, by who sends and who receives.
-pub(crate) type Links = [[Link; PEERS]; PEERS];
+pub(crate) type Links = [[Link; PEERS_MAX]; PEERS_MAX];
 
-type Processes = Arc<Mutex<[Option<u32>; PEERS]>>;
+type Processes = Arc<Mutex<[Option<u32>; PEERS_MAX]>>;
+/// Until when each direction is busy with what it was given.
+type Busy = Arc<Mutex<[[Option<Instant>; PEERS_MAX]; PEERS_MAX]>>;
 type Connections = Arc<Mutex<JoinSet<()>>>;
 
 /// The relays of all peers.
 pub(crate) struct Network {
     links: watch::Sender<Links>,
+    /// The links while there is no fault.
+    healthy: Links,
+    busy: Busy,
+    /// The addresses of each running peer: its relay's and its own.
+    routes: [Option<(String, String)>; PEERS_MAX],
     processes: Processes,
-    relays: [JoinSet<()>; PEERS],
+    relays: [JoinSet<()>; PEERS_MAX],
     /// They outlive the relay that took them, as connections outlive a listener.
     connections: Connections,
     seed: u64,
 }
 
 impl Network {
-    pub(crate) fn new(seed: u64) -> Self {
-        let (links, _) = watch::channel(Links::default());
+    pub(crate) fn new(seed: u64, healthy: &Links) -> Self {
+        let (links, _) = watch::channel(*healthy);
         Self {
             links,
+            healthy: *healthy,
+            busy: Arc::default(),
+            routes: Default::default(),
             processes: Arc::default(),
             relays: Default::default(),
             connections: Arc::default(),
@@ -104,6 +117,41 @@ impl Network {
         self.links.send_modify(change);
     }
 
+    /// Changes each link for which `chosen(from, to)` is true.
+    pub(crate) fn change_where(
+        &self,
+        chosen: impl Fn(usize, usize) -> bool,
+        change: impl Fn(&mut Link),
+    ) {
+        self.change(|links| {
+            for (from, row) in links.iter_mut().enumerate() {
+                let links = row.iter_mut().enumerate();
+                links.filter(|(to, _)| chosen(from, *to)).for_each(|(_, link)| change(link));
+            }
+        });
+    }
+
+    /// Connections to a peer are refused although it runs, exactly as if it did not; open ones end.
+    pub(crate) async fn refuse(&mut self, peer: usize) {
+        self.change_where(|_, to| to == peer, |link| link.refused = true);
+        if let Some(relays) = self.relays.get_mut(peer) {
+            relays.shutdown().await;
+        }
+    }
+
+    /// Ends all faults of links.
+    pub(crate) async fn mend(&mut self) -> anyhow::Result<()> {
+        self.links.send_replace(self.healthy);
+        for (to, route) in self.routes.clone().into_iter().enumerate() {
+            if let Some((relay, address)) = route
+                && self.relays.get(to).is_some_and(JoinSet::is_empty)
+            {
+                self.listen(to, &relay, &address).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// From now on `relay` leads to `address`, where peer `to` listens, or will listen soon.
     pub(crate) async fn open(
         &mut self,
@@ -112,6 +160,13 @@ impl Network {
         address: &str,
     ) -> anyhow::Result<()> {
         self.close(to).await;
+        if let Some(route) = self.routes.get_mut(to) {
+            *route = Some((relay.to_owned(), address.to_owned()));
+        }
+        self.listen(to, relay, address).await
+    }
+
+    async fn listen(&mut self, to: usize, relay: &str, address: &str) -> anyhow::Result<()> {
         let listener = TcpListener::bind(relay)
             .await
             .with_context(|| format!("listening at {relay} for peer {}", to + 1))?;
@@ -119,6 +174,7 @@ impl Network {
             to,
             address: address.to_owned(),
             links: self.links.subscribe(),
+            busy: self.busy.clone(),
             processes: self.processes.clone(),
             connections: self.connections.clone(),
             random: Random::of(self.seed, 5000 + u64::try_from(to).unwrap_or(0)),
@@ -142,6 +198,9 @@ impl Network {
         if let Some(relays) = self.relays.get_mut(to) {
             relays.shutdown().await;
         }
+        if let Some(route) = self.routes.get_mut(to) {
+            *route = None;
+        }
         self.runs(to, None);
     }
 }
@@ -151,6 +210,7 @@ struct Relay {
     to: usize,
     address: String,
     links: watch::Receiver<Links>,
+    busy: Busy,
     processes: Processes,
     connections: Connections,
     random: Random,
@@ -166,8 +226,11 @@ impl Relay {
             };
             let processes = *self.processes.lock();
             // Nobody's connection: its process has ended, or it is this program that looks.
-            let from = stream.local_addr().ok().and_then(|own| owner::of(client, own, &processes));
-            let way = Way { from, to: self.to, links: self.links.clone() };
+            let own = stream.local_addr();
+            // Reading the system's table takes tens of milliseconds, for which all other links would stand still.
+            let owner = spawn_blocking(move || owner::of(client, own.ok()?, &processes));
+            let from = owner.await.ok().flatten();
+            let way = Way { from, to: self.to, links: self.links.clone(), busy: self.busy.clone() };
             let random = Random::new(self.random.next());
             let mut connections = self.connections.lock();
             while connections.try_join_next().is_some() {}
@@ -182,6 +245,7 @@ struct Way {
     from: Option<usize>,
     to: usize,
     links: watch::Receiver<Links>,
+    busy: Busy,
 }
 
 impl Way {
@@ -190,6 +254,29 @@ impl Way {
         let (from, to) = if back { (self.to, from) } else { (from, self.to) };
         let links = self.links.borrow_and_update();
         links.get(from).and_then(|row| row.get(to)).copied().unwrap_or_default()
+    }
+
+    /// Takes the link for as long as `bytes` need, after what other connections have given it.
+    async fn transmit(&mut self, back: bool, bytes: usize) {
+        let speed = self.link(back).bytes_per_second;
+        let Some(from) = self.from.filter(|_| speed > 0) else { return };
+        let (from, to) = if back { (self.to, from) } else { (from, self.to) };
+        let time = Duration::from_secs_f64(bytes as f64 / f64::from(speed));
+        let done = {
+            let (mut busy, now) = (self.busy.lock(), Instant::now());
+            let Some(until) = busy.get_mut(from).and_then(|row| row.get_mut(to)) else { return };
+            *until.insert(until.map_or(now, |until| until.max(now)) + time)
+        };
+        sleep_until(done).await;
+    }
+
+    /// Waits until the link is refused.
+    async fn refusal(&mut self) {
+        while !self.link(false).refused {
+            if self.links.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
     }
 
     /// Waits while the link is cut.
@@ -215,7 +302,7 @@ impl Way {
 }
 
 /// Carries a connection until one side has ended it, or both have no more to say.
-async fn carry(client: TcpStream, address: String, way: Way, mut random: Random) {
+async fn carry(client: TcpStream, address: String, mut way: Way, mut random: Random) {
     // Where nobody listens yet the client's connection ends, which is the closest to a refusal that is left.
     let Ok(server) = TcpStream::connect(&address).await else { return };
     if client.set_nodelay(true).and(server.set_nodelay(true)).is_err() {
@@ -225,9 +312,13 @@ async fn carry(client: TcpStream, address: String, way: Way, mut random: Random)
     let (from_server, to_server) = server.into_split();
     let (one, other) = (Random::new(random.next()), Random::new(random.next()));
     let there = pass(from_client, to_server, way.clone(), false, one);
-    let back = pass(from_server, to_client, way, true, other);
-    // An error on either side ends both.
-    let _ended = tokio::try_join!(there, back);
+    let back = pass(from_server, to_client, way.clone(), true, other);
+    tokio::select! {
+        biased;
+        () = way.refusal() => {}
+        // An error on either side ends both.
+        _ended = async { tokio::try_join!(there, back) } => {}
+    }
 }
 
 /// Passes on what one side sends, as the link allows.
@@ -276,10 +367,7 @@ async fn deliver(
     while let Some((arrives, piece)) = waiting.recv().await {
         sleep_until(arrives).await;
         way.passable(back).await;
-        let speed = way.link(back).bytes_per_second;
-        if speed > 0 {
-            sleep(Duration::from_secs_f64(piece.len() as f64 / f64::from(speed))).await;
-        }
+        way.transmit(back, piece.len()).await;
         to.write_all(&piece).await?;
     }
     // That one side has no more to say is lost with the packets, too.
@@ -307,7 +395,7 @@ mod tests {
         let held = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let relay = held.local_addr().unwrap().to_string();
         drop(held);
-        let mut network = Network::new(1);
+        let mut network = Network::new(1, &Links::default());
         network.open(1, &relay, &address).await.unwrap();
         network.runs(0, Some(std::process::id()));
         (network, relay)
@@ -369,6 +457,35 @@ mod tests {
         network.close(1).await;
         let error = TcpStream::connect(&relay).await.unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn a_refused_peer_loses_its_connections_until_the_link_is_mended() {
+        let mut tasks = JoinSet::new();
+        let (mut network, relay) = echo(&mut tasks).await;
+        let mut stream = TcpStream::connect(&relay).await.unwrap();
+        assert!(said(&mut stream, PATIENCE).await);
+        network.refuse(1).await;
+        assert_eq!(stream.read(&mut [0]).await.unwrap_or(0), 0);
+        let error = TcpStream::connect(&relay).await.unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
+        network.mend().await.unwrap();
+        assert!(said(&mut TcpStream::connect(&relay).await.unwrap(), PATIENCE).await);
+    }
+
+    #[tokio::test]
+    async fn connections_share_the_bandwidth_of_their_link() {
+        let mut tasks = JoinSet::new();
+        let (network, relay) = echo(&mut tasks).await;
+        network.change(|links| links[0][1].bytes_per_second = 50);
+        let mut one = TcpStream::connect(&relay).await.unwrap();
+        let mut other = TcpStream::connect(&relay).await.unwrap();
+        let start = Instant::now();
+        assert_eq!(
+            tokio::join!(said(&mut one, PATIENCE), said(&mut other, PATIENCE)),
+            (true, true)
+        );
+        assert!(start.elapsed() >= Duration::from_millis(200));
     }
 
     #[test]

@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::history::{Clock, Moment, Outage};
 use crate::nemesis::outside::Outside;
 use crate::nemesis::{clock, damage, disk, packets};
-use crate::network::Network;
+use crate::network::{Links, Network};
 
-/// Peers of a cluster.
-pub(crate) const PEERS: usize = 3;
+/// The largest cluster, without the guest.
+pub(crate) const PEERS_MAX: usize = 5;
 /// Longest wait until a peer listens.
 pub(crate) const START_MAX: Duration = Duration::from_mins(1);
 /// Longest time that a peer takes to finish what it does when it is asked to end.
@@ -66,6 +66,8 @@ impl Peer {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Surroundings {
     pub(crate) seed: u64,
+    /// The links while there is no fault.
+    pub(crate) links: Links,
     /// What else stands in the startup configuration of each: providers, resolvers.
     pub(crate) more: String,
     pub(crate) outside: Outside,
@@ -75,7 +77,7 @@ pub(crate) struct Surroundings {
     pub(crate) disks: bool,
 }
 
-/// Three peers of one cluster, and the folder that they live in.
+/// The peers of one cluster, and the folder that they live in.
 pub(crate) struct Peers {
     all: Vec<Peer>,
     program: PathBuf,
@@ -125,14 +127,14 @@ fn token(printed: &str) -> Option<(String, String)> {
 
 /// Free addresses for each peer, and for one that comes and goes. Each run has a part of 127.0.0.0/8 of its own, since from 127.0.0.1 any client's
 /// connection could take a port while its peer is down.
-pub(crate) fn addresses() -> anyhow::Result<Vec<Address>> {
+pub(crate) fn addresses(peers: usize) -> anyhow::Result<Vec<Address>> {
     let run = std::process::id();
     let (high, low) = (1 + run / 250 % 250, 1 + run % 250);
     let listen = |number: usize, port: u16| {
         let host = format!("127.{high}.{low}.{number}");
         TcpListener::bind((host.as_str(), port)).with_context(|| format!("taking a port on {host}"))
     };
-    let numbers = 1..=PEERS + 1;
+    let numbers = 1..=peers + 1;
     // Held until all are known, so that no two are the same.
     let mut held = Vec::new();
     let secure = loop {
@@ -232,13 +234,12 @@ impl Peers {
         let (token, line) = token(&tokens).context("`pontoon token` prints no token")?;
         std::fs::write(folder.path().join("tokens"), line + "\n")?;
 
-        let addresses = addresses.get(..PEERS).context("too few addresses")?;
         let initial_peers: Vec<String> = addresses
             .iter()
             .map(|address| format!("    {}: {}\n", address.name, address.relay))
             .collect();
         let members = format!("  initialPeers:\n{}", initial_peers.concat());
-        let (network, outages) = (Network::new(surroundings.seed), Vec::new());
+        let (network, outages) = (Network::new(surroundings.seed, &surroundings.links), Vec::new());
         let mut peers =
             Self { all: Vec::new(), program, folder, token, clock, outages, network, surroundings };
         for address in addresses {
@@ -248,7 +249,7 @@ impl Peers {
             }
             peers.all.push(Peer { address: address.clone(), home, child: None });
         }
-        for index in 0..PEERS {
+        for index in 0..addresses.len() {
             let from = clock.now();
             peers.outages.push(Outage { peer: index, from, to: None, graceful: false });
             peers.spawn(index).await?;
@@ -275,6 +276,14 @@ impl Peers {
         Ok(Guest { address, home, program: self.program.clone() })
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(crate) fn all_up(&self) -> bool {
+        (0..self.count()).all(|peer| self.up(peer))
+    }
+
     pub(crate) fn addresses(&self) -> Vec<Address> {
         self.all.iter().map(|peer| peer.address.clone()).collect()
     }
@@ -292,8 +301,8 @@ impl Peers {
         &self.outages
     }
 
-    pub(crate) fn network(&self) -> &Network {
-        &self.network
+    pub(crate) fn network(&mut self) -> &mut Network {
+        &mut self.network
     }
 
     pub(crate) fn outside(&self) -> &Outside {
@@ -463,7 +472,9 @@ impl Peers {
         let deadline = Instant::now() + START_MAX;
         loop {
             self.look()?;
-            let Some(index) = (0..PEERS).find(|&index| !self.up(index)) else { return Ok(()) };
+            let Some(index) = (0..self.count()).find(|&index| !self.up(index)) else {
+                return Ok(());
+            };
             if Instant::now() > deadline {
                 let log = self.all.get(index).map(|peer| last_lines(&peer.home, LOG_LINES));
                 bail!(
@@ -536,7 +547,7 @@ mod tests {
 
     #[test]
     fn peers_have_addresses_of_their_own() {
-        let addresses = addresses().unwrap();
+        let addresses = addresses(PEERS_MAX).unwrap();
         let mut all: Vec<&String> = addresses
             .iter()
             .flat_map(|address| {
@@ -545,7 +556,7 @@ mod tests {
             .collect();
         all.sort();
         all.dedup();
-        assert_eq!(all.len(), 5 * (PEERS + 1));
+        assert_eq!(all.len(), 5 * (PEERS_MAX + 1));
         assert!(!all.iter().any(|address| address.starts_with("127.0.0.1:")));
     }
 }

@@ -3,7 +3,6 @@
 use crate::history::{Moment, Outcome};
 use crate::journal::History;
 use crate::nemesis::KINDS;
-use crate::peers::PEERS;
 
 /// Width of the timeline, and of the names before it.
 const WIDTH: f64 = 1200.0;
@@ -57,8 +56,9 @@ pub(crate) fn page(history: &History, wrong: &[String], figures: &[String]) -> S
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
          <title>pontoon-jepsen, seed {seed}: {verdict}</title><style>{STYLE}</style>\n\
-         <h1>Seed {seed}: <span class=\"{class}\">{verdict}</span></h1>\n<p>{length}, {end}; faults: {faults}</p>\n",
+         <h1>Seed {seed}: <span class=\"{class}\">{verdict}</span></h1>\n<p>{peers} peers, {length}, {end}; faults: {faults}</p>\n",
         seed = plan.seed,
+        peers = plan.peers,
         length = escape(&format!("{:?}", plan.length)),
         end = history.end(),
         faults = escape(&faults.join(", ")),
@@ -125,7 +125,7 @@ fn timeline(history: &History) -> String {
     let works = works(history);
     let end = history.end().0.max(1);
     let place = |moment: Moment| NAMES + (moment.0.min(end) as f64 / end as f64) * (WIDTH - NAMES);
-    let height = PEERS as f64 * PEER_ROW + works.len() as f64 * WORK_ROW + 20.0;
+    let height = history.plan.peers as f64 * PEER_ROW + works.len() as f64 * WORK_ROW + 20.0;
     let mut svg = format!("<svg viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\">\n");
     let bar = |from: Moment, to: Moment, (top, high): (f64, f64), class: &str, title: &str| {
         let (left, right) = (place(from), place(to));
@@ -135,7 +135,7 @@ fn timeline(history: &History) -> String {
             escape(title)
         )
     };
-    for peer in 0..PEERS {
+    for peer in 0..history.plan.peers {
         let top = peer as f64 * PEER_ROW + 4.0;
         svg.push_str(&name(&format!("peer {}", peer + 1), top + 14.0));
         for outage in history.outages.iter().filter(|outage| outage.peer == peer) {
@@ -148,7 +148,7 @@ fn timeline(history: &History) -> String {
             svg.push_str(&bar(from, to, (top, 9.0), &trouble.fault, &title));
         }
     }
-    let mut top = PEERS as f64 * PEER_ROW + 8.0;
+    let mut top = history.plan.peers as f64 * PEER_ROW + 8.0;
     for (what, done) in &works {
         svg.push_str(&name(what, top + WORK_ROW / 2.0));
         svg.push_str(&slices(done, end, top));
@@ -228,7 +228,6 @@ mod tests {
             fault: "kill".to_owned(),
             peers: vec![0],
             leader_alone: false,
-            ends_sessions: false,
             text: evil.to_owned(),
         });
         let page = page(&history, &[evil.to_owned()], &[evil.to_owned()]);

@@ -19,26 +19,26 @@ use crate::interrupt::Interrupt;
 use crate::journal::{History, Journal, Trouble};
 use crate::nemesis::outside::Outside;
 use crate::nemesis::{Begun, Kind, Mend, clock};
-use crate::output;
-use crate::peers::{self, Address, PEERS, Peers, Surroundings};
+use crate::peers::{self, Address, Peers, Surroundings};
 use crate::random::Random;
-use crate::report;
 use crate::schedule::{Length, Plan, Step};
-use crate::server;
 use crate::workload::guards::{self, Guard};
 use crate::workload::{
     Setting, Workload, budgets, certificates, changes, documents, limits as limited, members,
     provider, sessions, sets, traffic, watch,
 };
+use crate::{calm, liveness, output, report, server, stalls};
 
 /// Longest wait until all peers agree, once nothing changes any more.
 const AGREE_MAX: Duration = Duration::from_mins(1);
 /// Pause between two looks at that.
 const AGREE_LOOK: Duration = Duration::from_millis(100);
-/// The load goes on for so long before the first and after the last fault.
-const CALM: Duration = Duration::from_secs(1);
-/// Violations that are printed.
-const SHOWN_MAX: usize = 20;
+/// The load goes on for so long before the first fault.
+const LEAD_IN: Duration = Duration::from_secs(1);
+/// A calm phase follows so many steps, and the last one.
+const CALM_EVERY: usize = 30;
+/// Violations that are printed for each checker.
+const SHOWN_MAX: usize = 10;
 
 /// The users at work.
 struct Load {
@@ -76,27 +76,24 @@ impl Load {
                     }
                 }
                 Workload::Traffic => {
-                    for user in 0..PEERS * traffic::USERS_PER_PEER {
-                        let (peer, number) = (user % PEERS, user / PEERS);
+                    for user in 0..plan.peers * traffic::USERS_PER_PEER {
+                        let (peer, number) = (user % plan.peers, user / plan.peers);
                         tasks.spawn(traffic::User::new(peer, number, setting.clone()).run());
                     }
                 }
                 Workload::Limits => {
-                    for peer in 0..PEERS {
+                    for peer in 0..plan.peers {
                         tasks.spawn(limited::run(peer, setting.clone()));
                     }
                 }
-                Workload::Sessions => {
-                    tasks.spawn(sessions::run(setting.clone()));
-                    tasks.spawn(sessions::change(servers.to_vec(), setting.clone()));
-                }
+                Workload::Sessions => sessions::start(servers, &mut tasks, setting),
                 Workload::Budgets => budgets::start(&mut tasks, setting),
                 Workload::Plugin => guards::start(Guard::Plugin, &mut tasks, setting),
                 Workload::Firewall => guards::start(Guard::Firewall, &mut tasks, setting),
                 // Those that need more than a setting are started by `work`.
                 Workload::Certificates | Workload::Members => {}
                 Workload::Provider => {
-                    for peer in 0..PEERS {
+                    for peer in 0..plan.peers {
                         tasks.spawn(provider::run(peer, setting.clone()));
                     }
                 }
@@ -148,13 +145,15 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
     std::fs::create_dir_all(folder)
         .with_context(|| format!("making the folder {}", folder.display()))?;
     let faults: Vec<&str> = plan.faults.iter().map(|kind| kind.name()).collect();
-    let text = format!("{:?}, faults: {}", plan.length, faults.join(", "));
+    let text = format!("{} peers, {:?}, faults: {}", plan.peers, plan.length, faults.join(", "));
     output::line(&format!("seed {}, {text}, {}", plan.seed, program.display()));
     let clock = Clock::start();
     let (mut servers, journal) = (JoinSet::new(), Arc::new(Journal::new(plan.clone())));
     let interrupt = Interrupt::watch(&mut servers);
+    servers.spawn(stalls::record(clock, journal.clone()));
     let stop = CancellationToken::new();
-    let addresses = peers::addresses()?;
+    let mut addresses = peers::addresses(plan.peers)?;
+    let guest = addresses.pop();
     let authority = authority(&plan, &addresses).await?;
     let outside = Outside {
         half: Arc::default(),
@@ -169,11 +168,15 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
     if plan.has(Workload::Plugin) {
         more += &guards::startup(folder)?;
     }
+    if plan.has(Workload::Sessions) {
+        more += sessions::STARTUP;
+    }
     let surroundings = Surroundings {
         seed: plan.seed,
+        links: plan.distance.links(plan.seed),
         more,
         outside,
-        clocks: plan.faults.contains(&Kind::Clock).then(clock::library).flatten(),
+        clocks: plan.kinds().any(|kind| kind == Kind::Clock).then(clock::library).flatten(),
         disks: plan.faults.iter().any(|kind| matches!(kind, Kind::Full | Kind::Power)),
     };
     let mut peers = Peers::start(program, clock, &addresses, surroundings).await?;
@@ -185,8 +188,9 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         stop,
         enough: interrupt.enough,
         absence: Arc::default(),
+        quiet: Arc::default(),
     };
-    let others = Others { servers, authority, guest: addresses.last().cloned() };
+    let others = Others { servers, authority, guest };
     let work = work(&plan, &mut peers, &setting, others);
     let worked = interrupt.at_once.run_until_cancelled(work).await;
     let result = worked.unwrap_or_else(|| Err(anyhow!("interrupted")));
@@ -228,11 +232,14 @@ async fn authority(plan: &Plan, addresses: &[Address]) -> anyhow::Result<Option<
 
 /// Prints the verdict.
 pub(crate) fn tell(history: &History, wrong: &[String]) {
-    for text in wrong.iter().take(SHOWN_MAX) {
-        output::line(&format!("VIOLATION {text}"));
-    }
-    if wrong.len() > SHOWN_MAX {
-        output::line(&format!("… and {} more", wrong.len() - SHOWN_MAX));
+    let checker = |text: &String| text.split(':').next().map(ToOwned::to_owned);
+    for own in wrong.chunk_by(|one, other| checker(one) == checker(other)) {
+        for text in own.iter().take(SHOWN_MAX) {
+            output::line(&format!("VIOLATION {text}"));
+        }
+        if own.len() > SHOWN_MAX {
+            output::line(&format!("… and {} more", own.len() - SHOWN_MAX));
+        }
     }
     for text in figures(history) {
         output::line(&text);
@@ -265,28 +272,38 @@ async fn work(
     let homes = sessions::servers(servers).await?;
     let revision = client.status(0).await?.revision;
     set_up(plan, setting, &homes, servers).await?;
-    output::progress(clock.now(), "three peers follow one leader; the load begins");
+    output::progress(clock.now(), "all peers follow one leader; the load begins");
     let mut load = Load::start(plan, setting, &homes, revision);
     if let Some(authority) = &others.authority {
         load.tasks.spawn(certificates::run(authority.clone(), setting.clone()));
+        load.tasks.spawn(certificates::watch(setting.clone()));
     }
     if plan.has(Workload::Members)
         && let Some(guest) = others.guest
     {
         load.tasks.spawn(members::run(peers.guest(guest)?, setting.clone()));
     }
-    peers.pause(CALM).await?;
-    nemesis(plan, peers, setting).await?;
+    let authority = others.authority.as_deref();
+    peers.pause(LEAD_IN).await?;
+    nemesis(plan, peers, setting, authority).await?;
     peers.wait_up().await?;
-    peers.pause(CALM).await?;
+    let _quiet = setting.quiet.write().await;
+    calm::run(peers, setting, authority).await?;
+    if let Some(authority) = authority {
+        output::progress(clock.now(), "waiting for certificate orders that a fault has delayed");
+        certificates::await_orders(authority, setting).await?;
+    }
+    liveness::run(peers, setting, authority).await?;
     load.end().await?;
+    let before_restart = agreed(peers, client).await?;
+    journal.open().before_restart = before_restart;
     if plan.has(Workload::Budgets) {
         budgets::spend_calmly(peers, setting).await?;
     }
 
     output::progress(clock.now(), "the load has ended; all peers are killed and started again");
-    peers.kill(&(0..PEERS).collect::<Vec<_>>()).await?;
-    for peer in 0..PEERS {
+    peers.kill(&(0..plan.peers).collect::<Vec<_>>()).await?;
+    for peer in 0..plan.peers {
         peers.spawn(peer).await?;
     }
     peers.wait_up().await?;
@@ -297,7 +314,7 @@ async fn work(
     if plan.has(Workload::Budgets) {
         budgets::spend_rest(setting).await?;
     }
-    if let Some(authority) = &others.authority {
+    if let Some(authority) = authority {
         certificates::last_look(authority, setting).await?;
     }
     output::progress(clock.now(), &journal.progress());
@@ -318,7 +335,7 @@ async fn set_up(
     client.put(1, "http/routers/traffic", &client::router(traffic::HOST, 1)).await?;
     let mut user = documents::User::new(documents::CLIENTS, setting.clone());
     for register in 0..documents::REGISTERS {
-        let operation = user.write(register % PEERS, register, Condition::Absent, true).await;
+        let operation = user.write(register % plan.peers, register, Condition::Absent, true).await;
         if !matches!(operation.outcome, Outcome::Ok { .. }) {
             bail!("the first write to a register failed: {operation}");
         }
@@ -342,7 +359,7 @@ async fn set_up(
 
 async fn wait_leader(client: &Client) -> anyhow::Result<()> {
     let deadline = Instant::now() + AGREE_MAX;
-    for peer in 0..PEERS {
+    for peer in 0..client.peers.len() {
         loop {
             let status = client.status(peer).await;
             if status.as_ref().is_ok_and(|status| status.leader.is_some()) {
@@ -358,10 +375,15 @@ async fn wait_leader(client: &Client) -> anyhow::Result<()> {
 }
 
 /// Carries out the schedule until the length is reached.
-async fn nemesis(plan: &Plan, peers: &mut Peers, setting: &Setting) -> anyhow::Result<()> {
+async fn nemesis(
+    plan: &Plan,
+    peers: &mut Peers,
+    setting: &Setting,
+    authority: Option<&Authority>,
+) -> anyhow::Result<()> {
     let mut random = Random::new(plan.seed);
     let begin = Instant::now();
-    for number in 1.. {
+    for number in 1_usize.. {
         let goes_on = match plan.length {
             Length::Steps(steps) => number <= steps,
             Length::Minutes(minutes) => begin.elapsed() < Duration::from_mins(minutes),
@@ -369,7 +391,12 @@ async fn nemesis(plan: &Plan, peers: &mut Peers, setting: &Setting) -> anyhow::R
         if !goes_on || plan.faults.is_empty() || setting.enough.is_cancelled() {
             break;
         }
-        let step = Step::next(&mut random, &plan.faults);
+        if number > 1 && (number - 1).is_multiple_of(CALM_EVERY) {
+            peers.wait_up().await?;
+            let _quiet = setting.quiet.write().await;
+            calm::run(peers, setting, authority).await?;
+        }
+        let step = Step::next(&mut random, &plan.faults, plan.peers);
         carry_out(&step, number, peers, setting).await?;
     }
     Ok(())
@@ -390,8 +417,7 @@ async fn carry_out(
     let leader = setting.client.leader().await;
     let mut lasting = Vec::new();
     for fault in &step.faults {
-        let (from, calm) =
-            (clock.now(), lasting.is_empty() && (0..PEERS).all(|peer| peers.up(peer)));
+        let (from, calm) = (clock.now(), lasting.is_empty() && peers.all_up());
         let Begun { peers: about, text, mend } = fault.begin(peers, &setting.client).await?;
         output::progress(clock.now(), &format!("{number}: {text}"));
         let leader_alone = fault.kind() == Kind::Kill
@@ -399,25 +425,11 @@ async fn carry_out(
             && step.faults.len() == 1
             && leader.is_some_and(|leader| about == [leader]);
         let fault = fault.kind().name().to_owned();
-        let trouble = Trouble {
-            from,
-            to: from,
-            fault,
-            peers: about,
-            leader_alone,
-            ends_sessions: false,
-            text,
-        };
+        let trouble = Trouble { from, to: from, fault, peers: about, leader_alone, text };
         lasting.push((trouble, mend));
     }
     peers.pause(step.lasts).await?;
     for (mut trouble, mend) in lasting {
-        if let Mend::Clock { far, .. } = mend {
-            let leads = setting.client.leader().await;
-            let led = leader.is_some() && trouble.peers.iter().any(|peer| Some(*peer) == leader);
-            trouble.ends_sessions =
-                far || !led && leads.is_none_or(|leads| trouble.peers == [leads]);
-        }
         let forgets = matches!(mend, Mend::PutBack(_));
         let _absent = if forgets { Some(setting.absence.lock().await) } else { None };
         mend.carry_out(peers).await?;
@@ -437,7 +449,7 @@ async fn agreed(peers: &mut Peers, client: &Client) -> anyhow::Result<Vec<End>> 
     loop {
         peers.look()?;
         let mut ends = Vec::new();
-        for peer in 0..PEERS {
+        for peer in 0..peers.count() {
             let status = client.status(peer).await?;
             ends.push(End { status, document: client.document(peer).await? });
         }
@@ -452,7 +464,7 @@ async fn agreed(peers: &mut Peers, client: &Client) -> anyhow::Result<Vec<End>> 
 async fn last_reads(plan: &Plan, setting: &Setting) -> anyhow::Result<()> {
     let mut user = documents::User::new(documents::CLIENTS + 1, setting.clone());
     for register in 0..documents::REGISTERS {
-        for peer in 0..PEERS {
+        for peer in 0..plan.peers {
             let operation = user.read(peer, register).await;
             if operation.seen().is_none() {
                 bail!("a register cannot be read at the end: {operation}");
@@ -460,7 +472,7 @@ async fn last_reads(plan: &Plan, setting: &Setting) -> anyhow::Result<()> {
             setting.journal.open().operations.push(operation);
         }
     }
-    for peer in 0..PEERS {
+    for peer in 0..plan.peers {
         if plan.has(Workload::Sets) && !sets::read(peer, setting).await {
             bail!("the set cannot be read at the end through peer {}", peer + 1);
         }
@@ -479,24 +491,37 @@ fn figures(history: &History) -> Vec<String> {
         let (_, found) = history.changes.check(&history.operations);
         figures.push(format!("{found} acknowledged writes were looked up in the history"));
     }
-    if !history.losses.is_empty() {
-        let lost = history.losses.len();
-        figures.push(format!("{lost} requests were not answered, at peers that were down"));
-        let unknown =
-            history.losses.iter().filter(|loss| checker::traffic::stood_still(loss)).count();
-        if unknown > 0 {
-            figures.push(format!(
-                "{unknown} of them do not count: this machine stood still meanwhile"
-            ));
-        }
-    }
-    if let Some(fullest) = limits::fullest(&history.passed, &history.outages, checker::LIMIT) {
+    if let Some(fullest) =
+        limits::fullest(&history.passed, &history.outages, checker::limit(history))
+    {
         let above = fullest.above;
         figures.push(format!("rate limit: at most {above:.1} more than the average in any window"));
     }
+    if let Some(offer) =
+        history.offers.iter().min_by_key(|offer| 1000 * offer.passed / offer.sent.max(1))
+    {
+        figures.push(format!(
+            "rate limit: {} of {} requests below it passed in the worst calm phase",
+            offer.passed, offer.sent
+        ));
+    }
     figures.extend(checker::budgets::figure(history));
+    for round in &history.rounds {
+        figures.push(format!("{}: {}", round.fault, checker::liveness::summary(round)));
+    }
+    for (name, tally) in checker::tallies(history) {
+        figures
+            .push(format!("{name}: {} of {} judgements were excused", tally.excused, tally.judged));
+    }
+    if !history.stalls.is_empty() {
+        let stalled: Duration = history.stalls.iter().map(|stall| stall.length()).sum();
+        figures.push(format!(
+            "this program stood still {} times, for {stalled:.1?} in all",
+            history.stalls.len()
+        ));
+    }
     for (guard, seen) in &history.guarded {
-        let [served, refused] = [seen.served, seen.refused].map(|all| all.iter().sum::<u64>());
+        let [served, refused] = [&seen.served, &seen.refused].map(|all| all.iter().sum::<u64>());
         figures.push(format!("{}: {served} requests served, {refused} refused", guard.name()));
     }
     figures.extend(failover(history));

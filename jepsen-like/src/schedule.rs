@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::nemesis::lasting::Lasting;
 use crate::nemesis::{Fault, Kind};
+use crate::network::Links;
 use crate::random::Random;
 use crate::workload::Workload;
 
@@ -22,22 +24,68 @@ pub(crate) enum Length {
     Minutes(u64),
 }
 
+/// What lies between the peers while there is no fault.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Distance {
+    pub(crate) round_trip_ms: u32,
+    /// Only the first two peers are that far apart; the seed gives each other pair a quarter of it or more.
+    pub(crate) uneven: bool,
+    /// Of each direction of each link; 0: no limit.
+    pub(crate) kilobits_per_second: u32,
+}
+
+impl Distance {
+    pub(crate) fn links(self, seed: u64) -> Links {
+        let one_way = Duration::from_millis(self.round_trip_ms.into()) / 2;
+        let mut links = Links::default();
+        for (from, row) in (0_u64..).zip(&mut links) {
+            for (to, link) in (0_u64..).zip(row) {
+                let mut random = Random::of(seed, 5100 + 10 * from.min(to) + from.max(to));
+                let nearer = self.uneven && from + to > 1;
+                link.delay =
+                    if nearer { one_way / 4 + random.up_to(one_way * 3 / 4) } else { one_way };
+                link.bytes_per_second = self.kilobits_per_second.saturating_mul(125);
+            }
+        }
+        links
+    }
+}
+
 /// All that decides what a run does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
+    pub(crate) peers: usize,
+    pub(crate) distance: Distance,
     pub(crate) length: Length,
     pub(crate) faults: Vec<Kind>,
     pub(crate) workloads: Vec<Workload>,
+    /// The faults of the liveness rounds, and how long each lasts.
+    pub(crate) liveness: Vec<Lasting>,
+    pub(crate) liveness_seconds: u64,
 }
 
 impl Default for Plan {
     fn default() -> Self {
-        Self { seed: 0, length: Length::Steps(0), faults: Vec::new(), workloads: Vec::new() }
+        Self {
+            seed: 0,
+            peers: 3,
+            distance: Distance::default(),
+            length: Length::Steps(0),
+            faults: Vec::new(),
+            workloads: Vec::new(),
+            liveness: Vec::new(),
+            liveness_seconds: 0,
+        }
     }
 }
 
 impl Plan {
+    /// The kinds of all its faults, also those of the liveness rounds.
+    pub(crate) fn kinds(&self) -> impl Iterator<Item = Kind> {
+        self.faults.iter().copied().chain(self.liveness.iter().map(|fault| fault.harm.kind()))
+    }
+
     pub(crate) fn has(&self, workload: Workload) -> bool {
         self.workloads.contains(&workload)
     }
@@ -56,13 +104,13 @@ pub(crate) struct Step {
 
 impl Step {
     /// The next step of a schedule.
-    pub(crate) fn next(random: &mut Random, kinds: &[Kind]) -> Self {
+    pub(crate) fn next(random: &mut Random, kinds: &[Kind], peers: usize) -> Self {
         let mut faults: Vec<Fault> = Vec::new();
         let several = random.percent(30);
         for _ in 0..=usize::from(several) {
             let kind = kinds.get(random.below(kinds.len())).copied();
             // Drawn in any case, so that a schedule does not depend on what is left out.
-            let fault = kind.map(|kind| Fault::choose(kind, random));
+            let fault = kind.map(|kind| Fault::choose(kind, random, peers));
             faults.extend(fault.filter(|new| !faults.iter().any(|old| old.excludes(new))));
         }
         let haste = random.percent(20);
@@ -79,7 +127,19 @@ mod tests {
 
     fn schedule(seed: u64, kinds: &[Kind]) -> Vec<Step> {
         let mut random = Random::new(seed);
-        (0..300).map(|_| Step::next(&mut random, kinds)).collect()
+        (0..300).map(|_| Step::next(&mut random, kinds, 3)).collect()
+    }
+
+    #[test]
+    fn uneven_links_are_symmetric_and_one_has_the_whole_round_trip() {
+        let distance = Distance { round_trip_ms: 300, uneven: true, kilobits_per_second: 2000 };
+        let links = distance.links(1);
+        assert_eq!(links[0][1].delay + links[1][0].delay, Duration::from_millis(300));
+        assert_eq!(links[0][1].bytes_per_second, 250_000);
+        assert_eq!(links[1][2], links[2][1]);
+        assert!(links[1][2].delay < links[0][1].delay && links[1][2] != links[0][2]);
+        let even = Distance { uneven: false, ..distance }.links(1);
+        assert_eq!(even[3][4], links[0][1]);
     }
 
     #[test]
@@ -104,7 +164,7 @@ mod tests {
             assert!(has(1) && has(2) == (*kind != Kind::Copy), "{kind:?}");
         }
         let kills = schedule(1, &[Kind::Kill]);
-        for wanted in ["Leader", "One", "AllBut", "All"] {
+        for wanted in ["Leader", "One", "Minority", "AllBut", "All"] {
             let named = |step: &&Step| format!("{:?}", step.faults).contains(wanted);
             assert!(kills.iter().any(|step| named(&step)), "{wanted}");
         }

@@ -1,5 +1,6 @@
 //! Passes one request at a time on to pebble: 2.4.0 deadlocks for good when it makes orders while an authorization is read.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use anyhow::ensure;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use serde_json::Value;
 use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader,
 };
@@ -22,7 +24,11 @@ const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 /// Of a connection; longer than peers wait for an answer.
 const TIME_MAX: Duration = Duration::from_mins(1);
 
+/// The first name of each order, by the order's id.
+pub(super) type Orders = Arc<parking_lot::Mutex<BTreeMap<String, String>>>;
+
 pub(super) struct Serial {
+    orders: Orders,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     /// Its address; held for a request and its answer.
@@ -31,7 +37,7 @@ pub(super) struct Serial {
 
 impl Serial {
     /// With the certificates that pebble has in `folder`.
-    pub(super) fn new(folder: &Path, pebble: String) -> anyhow::Result<Self> {
+    pub(super) fn new(folder: &Path, pebble: String, orders: Orders) -> anyhow::Result<Self> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let certificate = |name| CertificateDer::from_pem_file(folder.join(name));
         let key = PrivateKeyDer::from_pem_file(folder.join("api.key"))?;
@@ -46,7 +52,7 @@ impl Serial {
             .with_root_certificates(roots)
             .with_no_client_auth();
         let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
-        Ok(Self { acceptor, connector, pebble: Mutex::new(pebble) })
+        Ok(Self { orders, acceptor, connector, pebble: Mutex::new(pebble) })
     }
 
     pub(super) async fn run(self, listener: TcpListener) {
@@ -74,9 +80,18 @@ impl Serial {
             pebble.write_all(&request).await?;
             pebble.take(MESSAGE_BYTES_MAX).read_to_end(&mut answer).await?;
         }
+        self.orders.lock().extend(order(&answer));
         peer.write_all(&answer).await?;
         Ok(peer.shutdown().await?)
     }
+}
+
+/// The id and the first name of the order in a response (RFC 8555, 7.1.3), if it has one.
+fn order(response: &[u8]) -> Option<(String, String)> {
+    let (_, body) = str::from_utf8(response).ok()?.split_once("\r\n\r\n")?;
+    let order: Value = serde_json::from_str(body).ok()?;
+    let id = order.get("finalize")?.as_str()?.rsplit('/').next()?;
+    Some((id.to_owned(), order.pointer("/identifiers/0/value")?.as_str()?.to_owned()))
 }
 
 /// Reads a request and makes it the last of its connection: its answer then ends with that.

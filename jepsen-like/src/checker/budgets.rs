@@ -7,7 +7,6 @@ mod tests;
 use std::collections::BTreeMap;
 
 use crate::journal::{Completion, Delivery, History};
-use crate::peers::PEERS;
 use crate::workload::budgets::LIMIT;
 use lapse::Lapse;
 
@@ -86,8 +85,9 @@ pub(crate) fn check(history: &History) -> Vec<String> {
             wrong.push(format!("team {team} was refused after {tokens} of {LIMIT} tokens"));
         }
     }
+    let absences = history.absences();
     for one in &history.completions {
-        let mut outages = history.outages.iter().filter(|outage| outage.peer == one.peer);
+        let mut outages = absences.iter().filter(|outage| outage.peer == one.peer);
         if let Delivery::Wrong(reason) = &one.delivery {
             wrong.push(format!("{one}: {reason}"));
         } else if one.delivery == Delivery::Lost
@@ -99,7 +99,7 @@ pub(crate) fn check(history: &History) -> Vec<String> {
     if !quotas.values().any(|quota| quota.spent().is_some() && quota.tokens() >= TOKENS_MIN) {
         wrong.push("no quota was used up: the run shows nothing".to_owned());
     }
-    for peer in 0..PEERS {
+    for peer in 0..history.plan.peers {
         for (stream, kind) in [(false, "whole"), (true, "streamed")] {
             let mut delivered = history.completions.iter().filter(|one| one.tokens() > 0);
             if !delivered.any(|one| one.peer == peer && one.stream == stream) {

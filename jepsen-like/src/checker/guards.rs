@@ -1,15 +1,20 @@
 //! `plugin` and `firewall`: no request gets around the middleware, whatever is broken; a peer that is up answers each one rightly.
 
 use super::traffic;
-use crate::history::Outage;
+use crate::history::{Outage, Span};
 use crate::journal::Guarded;
 use crate::workload::guards::Guard;
 
 /// What is wrong: what reached the server and should not, and what `traffic` would say of these requests.
-pub(crate) fn check(guard: Guard, seen: &Guarded, outages: &[Outage]) -> Vec<String> {
+pub(crate) fn check(
+    guard: Guard,
+    seen: &Guarded,
+    outages: &[Outage],
+    stalls: &[Span],
+) -> Vec<String> {
     let mut wrong: Vec<String> =
         seen.breaches.iter().map(|(at, what)| format!("[{at}] the server got {what}")).collect();
-    wrong.extend(traffic::check(&seen.served, &seen.losses, outages));
+    wrong.extend(traffic::check(&seen.served, &seen.losses, outages, stalls));
     if guard == Guard::Firewall && seen.refused.contains(&0) {
         wrong.push("a peer has refused no request: the run shows nothing".to_owned());
     }
@@ -24,15 +29,15 @@ mod tests {
     const DOWN: [Outage; 1] = [Outage { peer: 0, from: Moment(0), to: None, graceful: false }];
 
     fn good() -> Guarded {
-        Guarded { served: [1; 3], refused: [1; 3], ..Guarded::default() }
+        Guarded { served: vec![1; 3], refused: vec![1; 3], ..Guarded::default() }
     }
 
     #[test]
     fn no_outage_excuses_a_breach() {
         let seen = Guarded { breaches: vec![(Moment(1), "`/1`".to_owned())], ..good() };
         for guard in [Guard::Plugin, Guard::Firewall] {
-            assert!(check(guard, &good(), &DOWN).is_empty());
-            assert_eq!(check(guard, &seen, &DOWN), ["[0.000s] the server got `/1`"]);
+            assert!(check(guard, &good(), &DOWN, &[]).is_empty());
+            assert_eq!(check(guard, &seen, &DOWN, &[]), ["[0.000s] the server got `/1`"]);
         }
     }
 
@@ -41,13 +46,19 @@ mod tests {
         let reason = "answered 403".to_owned();
         let loss = Loss { peer: 0, start: Moment(1), sent: None, end: Moment(2), reason };
         let seen = Guarded { losses: vec![loss], ..good() };
-        assert_eq!(check(Guard::Firewall, &seen, &[]).len(), 1);
-        assert_eq!(check(Guard::Firewall, &seen, &DOWN).len(), 0);
+        assert_eq!(check(Guard::Firewall, &seen, &[], &[]).len(), 1);
+        assert_eq!(check(Guard::Firewall, &seen, &DOWN, &[]).len(), 0);
     }
 
     #[test]
     fn a_peer_that_served_or_refused_nothing_is_found() {
-        assert_eq!(check(Guard::Plugin, &Guarded { served: [1, 0, 1], ..good() }, &[]).len(), 1);
-        assert_eq!(check(Guard::Firewall, &Guarded { refused: [1, 0, 1], ..good() }, &[]).len(), 1);
+        assert_eq!(
+            check(Guard::Plugin, &Guarded { served: vec![1, 0, 1], ..good() }, &[], &[]).len(),
+            1
+        );
+        assert_eq!(
+            check(Guard::Firewall, &Guarded { refused: vec![1, 0, 1], ..good() }, &[], &[]).len(),
+            1
+        );
     }
 }

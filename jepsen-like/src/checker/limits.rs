@@ -1,9 +1,19 @@
-//! `limits`: in no window, whichever its length, more requests pass than the limit of all peers allows.
+//! `limits`: in no window, whichever its length, more requests pass than the limit of all peers allows; a load below
+//! the limit passes.
 
 use std::ops::Range;
+use std::time::Duration;
 
-use crate::history::{Moment, Outage};
-use crate::journal::Passed;
+use super::excuses::Tally;
+use crate::history::{Moment, Outage, Span};
+use crate::journal::{Offer, Passed};
+
+/// Of a hundred requests of a load below the limit, so many pass.
+const PASSED_PERCENT_MIN: usize = 95;
+/// Fewer requests than this show nothing.
+const OFFERED_MIN: usize = 100;
+/// How long peers need to lease their shares again after a stall.
+const RENEWAL: Duration = Duration::from_secs(1);
 
 /// A rate limit over all peers, and what CLUSTER.md says that it may be exceeded by.
 #[derive(Debug, Clone, Copy)]
@@ -87,6 +97,39 @@ pub(crate) fn check(passed: &[Passed], outages: &[Outage], limit: Limit) -> Vec<
         "[{} to {}] {:.1} requests more than the average passed, of {bound:.1} that may; by peer: {by_peer:?}",
         fullest.from, fullest.to, fullest.above
     )]
+}
+
+/// What is wrong with the loads below the limit. Shares are leased through the relays, so a stall excuses a shortfall.
+pub(crate) fn check_offers(offers: &[Offer], stalls: &[Span]) -> Vec<String> {
+    let wrong = offers.iter().filter(|offer| falls_short(offer) && !stalled(offer, stalls));
+    let text = |Offer { span, sent, passed }: &Offer| {
+        format!("[{span}] only {passed} of {sent} requests below the limit passed")
+    };
+    let mut wrong: Vec<String> = wrong.map(text).collect();
+    if offers.iter().all(|offer| offer.sent < OFFERED_MIN) {
+        wrong.push("no load below the limit was offered: the run shows nothing".to_owned());
+    }
+    wrong
+}
+
+/// The loads below the limit, and those that fell short during a stall.
+pub(crate) fn tally(offers: &[Offer], stalls: &[Span]) -> Tally {
+    let excused =
+        offers.iter().filter(|offer| falls_short(offer) && stalled(offer, stalls)).count();
+    Tally { judged: offers.len(), excused }
+}
+
+fn falls_short(offer: &Offer) -> bool {
+    offer.passed * 100 < offer.sent * PASSED_PERCENT_MIN
+}
+
+/// Whether the requests during stalls, and while leases were renewed after them, explain the shortfall.
+fn stalled(offer: &Offer, stalls: &[Span]) -> bool {
+    let covered =
+        |stall: &Span| offer.span.covered(&[Span { to: stall.to.after(RENEWAL), ..*stall }]);
+    let share = stalls.iter().map(covered).sum::<Duration>().div_duration_f64(offer.span.length());
+    (offer.passed as f64 + share * offer.sent as f64) * 100.0
+        >= (offer.sent * PASSED_PERCENT_MIN) as f64
 }
 
 /// Values of windows by their beginning: adds to all before a place, and finds the largest of them (a segment tree).
@@ -213,6 +256,17 @@ mod tests {
         // Requests that took long may have passed at other times.
         let slow: Vec<Passed> = (0..6).map(|number| passed(500, 501 + number * 100)).collect();
         assert_eq!(check(&slow, &[], LIMIT), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_load_below_the_limit_passes() {
+        let offer = |passed| [Offer { span: Span::of(10, 20), sent: 400, passed }];
+        assert_eq!(check_offers(&offer(380), &[]), Vec::<String>::new());
+        assert!(check_offers(&offer(379), &[Span::of(1, 9)])[0].contains("only 379 of 400"));
+        assert_eq!(check_offers(&offer(379), &[Span::of(11, 12)]), Vec::<String>::new());
+        assert_eq!(tally(&offer(379), &[Span::of(11, 12)]), Tally { judged: 1, excused: 1 });
+        assert_eq!(check_offers(&offer(299), &[Span::of(11, 12)]).len(), 1);
+        assert!(check_offers(&[], &[])[0].contains("shows nothing"));
     }
 
     #[test]

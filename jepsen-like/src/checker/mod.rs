@@ -7,9 +7,11 @@ pub(crate) mod agreement;
 pub(crate) mod budgets;
 pub(crate) mod certificates;
 pub(crate) mod changes;
+pub(crate) mod excuses;
 pub(crate) mod guards;
 pub(crate) mod limits;
 pub(crate) mod linearizable;
+pub(crate) mod liveness;
 pub(crate) mod members;
 pub(crate) mod provider;
 pub(crate) mod registers;
@@ -19,8 +21,8 @@ pub(crate) mod traffic;
 pub(crate) mod watch;
 
 use crate::journal::History;
-use crate::peers::PEERS;
 use crate::workload::{self, Workload};
+use excuses::Tally;
 
 /// Name and what it says.
 pub(crate) const CHECKERS: &[(&str, &str)] = &[
@@ -30,27 +32,37 @@ pub(crate) const CHECKERS: &[(&str, &str)] = &[
     ("sets", "no acknowledged element is lost, and none is there by half"),
     ("watch", "each change is told once and in order, across connections and peers"),
     ("traffic", "no proxied request is lost at a peer that is not down, no byte of it differs"),
-    ("limits", "no window has more requests than burst, average and slack allow (P7)"),
-    ("sessions", "no session leaves its server (P8)"),
-    ("provider", "nothing that an old leader polled comes after its successor's"),
-    ("certificates", "each name has one certificate, issued once, which every peer serves"),
+    ("limits", "no window has more than burst and average allow; 95 % of a load below that passes"),
+    ("sessions", "no session leaves its server"),
+    ("provider", "the version never goes back, and rises again after each fault"),
+    ("certificates", "each order and renewal is issued once, and every peer serves it promptly"),
     ("members", "who joins gets a vote, who is to go is gone"),
     ("budgets", "no team gets more than its quota and 2 %, or far less; no text is doubled"),
     ("plugin", "each request is served, and none without the plugin's mark"),
     ("firewall", "no forbidden request reaches the server, each harmless one does"),
-    ("agreement", "all peers end with equal documents and equal plans"),
+    (
+        "liveness",
+        "a majority takes writes under a stable leader; other peers are current or not ready",
+    ),
+    ("agreement", "all peers have equal documents and plans, before and after they are restarted"),
+    ("excuses", "no checker excuses most of its judgements"),
 ];
 
 /// The limit that the workload `limits` has put in force.
-pub(crate) const LIMIT: limits::Limit = limits::Limit {
-    average: workload::limits::AVERAGE as f64,
-    burst: workload::limits::BURST as f64,
-    peers: PEERS,
-};
+pub(crate) fn limit(history: &History) -> limits::Limit {
+    limits::Limit {
+        average: workload::limits::AVERAGE.into(),
+        burst: workload::limits::BURST.into(),
+        peers: history.plan.peers,
+    }
+}
 
 /// What all checkers say of a run, each about what it did; with the checker's name before it.
 pub(crate) fn judge(history: &History) -> Vec<String> {
-    let History { operations, outages, .. } = history;
+    let History { operations, outages, stalls, .. } = history;
+    let absences = history.absences();
+    // Some things are only known at the end, which a run that broke off has not reached.
+    let ended = !history.ends.is_empty();
     let mut wrong = Vec::new();
     let mut say = |name: &str, found: Vec<String>| {
         wrong.extend(found.into_iter().map(|text| format!("{name}: {text}")));
@@ -70,20 +82,23 @@ pub(crate) fn judge(history: &History) -> Vec<String> {
         say("watch", watch::check(&history.told, operations, workload::watch::WATCHERS));
     }
     if has(Workload::Traffic) {
-        say("traffic", traffic::check(&history.answered, &history.losses, outages));
+        say("traffic", traffic::check(&history.answered, &history.losses, &absences, stalls));
     }
     if has(Workload::Limits) {
-        say("limits", limits::check(&history.passed, outages, LIMIT));
+        say("limits", limits::check(&history.passed, outages, limit(history)));
+    }
+    if has(Workload::Limits) && ended {
+        say("limits", limits::check_offers(&history.offers, stalls));
     }
     if has(Workload::Sessions) {
-        say("sessions", sessions::check(&history.visits, &history.troubles));
+        say("sessions", sessions::check(history));
     }
     if has(Workload::Provider) {
         say("provider", provider::check(&history.seen, outages));
+        say("provider", provider::check_progress(history));
     }
-    // Peers are asked for them at the end, which a run that broke off has not reached.
-    if has(Workload::Certificates) && !history.ends.is_empty() {
-        say("certificates", certificates::check(&history.certificates));
+    if has(Workload::Certificates) && ended {
+        say("certificates", certificates::check(history));
     }
     if has(Workload::Members) {
         say("members", members::check(&history.stays));
@@ -93,8 +108,28 @@ pub(crate) fn judge(history: &History) -> Vec<String> {
     }
     for guard in history.plan.workloads.iter().filter_map(|workload| workload.guard()) {
         let seen = history.guarded.get(&guard).cloned().unwrap_or_default();
-        say(guard.name(), guards::check(guard, &seen, outages));
+        say(guard.name(), guards::check(guard, &seen, &absences, stalls));
     }
+    say("liveness", liveness::check(history));
+    say("agreement before the restart", agreement::check(&history.before_restart));
     say("agreement", agreement::check(&history.ends));
+    say("excuses", excuses::check(history, &tallies(history)));
     wrong
+}
+
+/// How much each checker that has excuses has judged and excused.
+pub(crate) fn tallies(history: &History) -> Vec<(&'static str, Tally)> {
+    let (absences, stalls) = (history.absences(), &history.stalls);
+    let mut tallies = vec![
+        ("traffic", traffic::tally(&history.answered, &history.losses, &absences, stalls)),
+        ("limits", limits::tally(&history.offers, stalls)),
+        ("sessions", sessions::tally(history)),
+        ("liveness", liveness::tally(history)),
+    ];
+    for (guard, seen) in &history.guarded {
+        let answered = [seen.served.as_slice(), &seen.refused].concat();
+        tallies.push((guard.name(), traffic::tally(&answered, &seen.losses, &absences, stalls)));
+    }
+    tallies.retain(|(_, tally)| tally.judged > 0);
+    tallies
 }

@@ -1,9 +1,15 @@
-//! `provider`: what the leader publishes never goes back, on any peer, from when it starts until it ends.
+//! `provider`: what the leader publishes never goes back, on any peer, from when it starts until it ends, and it moves on
+//! at each peer that is part of a healthy majority.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use crate::history::Outage;
-use crate::journal::Seen;
+use super::liveness;
+use crate::history::{Outage, Span};
+use crate::journal::{History, Seen};
+
+/// Longest time without a new version; the source has ten a second.
+const GAP_MAX: Duration = Duration::from_secs(10);
 
 /// What is wrong.
 pub(crate) fn check(seen: &[Seen], outages: &[Outage]) -> Vec<String> {
@@ -31,13 +37,49 @@ pub(crate) fn check(seen: &[Seen], outages: &[Outage]) -> Vec<String> {
     wrong
 }
 
+/// Where the version did not rise: in calm phases, and at the majority of a liveness round after the failover.
+pub(crate) fn check_progress(history: &History) -> Vec<String> {
+    let calms = history.calms.iter().map(|calm| (calm.span, (0..history.plan.peers).collect()));
+    let rounds =
+        history.rounds.iter().map(|round| (liveness::steady(round), round.majority.clone()));
+    let mut wrong = Vec::new();
+    for (span, peers) in calms.chain(rounds) {
+        for peer in peers {
+            let rises = history.seen.iter().filter(|seen| seen.peer == peer).map(|seen| seen.end);
+            let too_long = |gap: &Span| *gap == span || gap.length() > GAP_MAX;
+            if let Some(gap) = span.gaps(rises).into_iter().find(too_long) {
+                wrong.push(format!("[{gap}] the version did not rise at peer {}", peer + 1));
+            }
+        }
+    }
+    wrong
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::history::Moment;
+    use crate::journal::Calm;
 
     fn seen(peer: usize, at: u64, version: u64) -> Seen {
         Seen { peer, start: Moment(at), end: Moment(at + 1), version }
+    }
+
+    #[test]
+    fn the_version_rises_at_every_peer_in_a_calm_phase() {
+        let found = |to, last: &[u64]| {
+            let rise = |peer, second: u64| seen(peer, second * 1_000_000, second);
+            let others = (0..40).flat_map(|second| [rise(0, second), rise(1, second)]);
+            let seen = others.chain(last.iter().map(|second| rise(2, *second))).collect();
+            let calms = vec![Calm { span: Span::of(10, to), recovered: true }];
+            check_progress(&History { seen, calms, ..History::default() })
+        };
+        assert_eq!(found(20, &[15]), Vec::<String>::new());
+        assert_eq!(
+            found(20, &[9, 21]),
+            ["[10.000s to 20.000s] the version did not rise at peer 3"]
+        );
+        assert!(found(30, &[15])[0].contains("15.000s to 30.000s"));
     }
 
     #[test]

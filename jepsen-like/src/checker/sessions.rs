@@ -1,23 +1,33 @@
-//! `sessions`: whoever comes again, through whichever peer, comes to the server of the first time.
+//! `sessions`: whoever comes again, through whichever peer, comes to the server of the first time. No clock is an excuse.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use crate::journal::{Trouble, Visit};
+use super::excuses::Tally;
+use crate::history::{Moment, Outage};
+use crate::journal::{History, Learned, Trouble, Visit};
+use crate::nemesis::Kind;
+use crate::workload::sessions::{PASSING_NAME, SESSIONS};
 
-/// What is wrong: for each session the first visit that went elsewhere. Where all sessions may have ended, it begins anew.
-pub(crate) fn check(visits: &[Visit], troubles: &[Trouble]) -> Vec<String> {
-    let mut homes: BTreeMap<usize, (&Visit, bool)> = BTreeMap::new();
-    let mut wrong = Vec::new();
-    let ended = |visit: &Visit, first: &Visit| {
-        let between = |trouble: &&Trouble| trouble.from <= visit.end && first.start <= trouble.to;
-        troubles.iter().filter(|trouble| trouble.ends_sessions).any(|trouble| between(&trouble))
-    };
-    for visit in visits {
-        if homes.get(&visit.session).is_some_and(|(first, _)| ended(visit, first)) {
-            homes.remove(&visit.session);
+/// A peer that dies so soon after it has learned a session may come back without it.
+const DURABLE_AFTER: Duration = Duration::from_secs(1);
+/// It has so long to learn it again.
+const RELEARN_MAX: Duration = Duration::from_secs(30);
+
+/// What is wrong: for each session the first visit that went elsewhere.
+pub(crate) fn check(history: &History) -> Vec<String> {
+    let mut homes: BTreeMap<usize, &Visit> = BTreeMap::new();
+    let (mut wrong, mut moved, mut returned) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    for visit in judged(history) {
+        let first = *homes.entry(visit.session).or_insert(visit);
+        // Its server is removed now and then, and the session has to move.
+        if first.server.starts_with(PASSING_NAME) {
+            continue;
         }
-        let (first, moved) = homes.entry(visit.session).or_insert((visit, false));
-        if first.server != visit.server && !std::mem::replace(moved, true) {
+        if first.peer != visit.peer {
+            returned.insert(visit.session);
+        }
+        if first.server != visit.server && moved.insert(visit.session) {
             wrong.push(format!(
                 "[{} to {}, peer {}] session {} of {} came to {}",
                 visit.start,
@@ -29,34 +39,122 @@ pub(crate) fn check(visits: &[Visit], troubles: &[Trouble]) -> Vec<String> {
             ));
         }
     }
-    if homes.len() >= visits.len() {
-        wrong.push("no session came again: the run shows nothing".to_owned());
+    if returned.range(..SESSIONS).next().is_none() {
+        wrong.push("no session came again through another peer: the run shows nothing".to_owned());
+    }
+    if returned.range(SESSIONS..).next().is_none() {
+        wrong.push(
+            "no session that began during the run came again through another peer".to_owned(),
+        );
     }
     wrong
+}
+
+/// All visits, and those that a restart of their peer has excused.
+pub(crate) fn tally(history: &History) -> Tally {
+    Tally { judged: history.visits.len(), excused: history.visits.len() - judged(history).count() }
+}
+
+fn judged(history: &History) -> impl Iterator<Item = &Visit> {
+    let learned: BTreeMap<usize, &Learned> =
+        history.learned.iter().map(|one| (one.session, one)).collect();
+    history.visits.iter().filter(move |visit| {
+        let Some(learned) = learned.get(&visit.session) else {
+            // The last one may never have been shared.
+            return visit.session < SESSIONS;
+        };
+        !may_be_unknown(learned, visit, history)
+    })
+}
+
+/// Whether the peer of a visit may have lost the session with its process, or with its data.
+fn may_be_unknown(learned: &Learned, visit: &Visit, history: &History) -> bool {
+    let mut outages = history.outages.iter().filter(|outage| outage.peer == visit.peer);
+    if visit.start <= learned.span.to {
+        return outages.any(|outage| outage.touches(learned.span.from, learned.span.to));
+    }
+    let durable = learned.span.to.after(DURABLE_AFTER);
+    let lost = |from: Moment, to: Moment| {
+        from <= durable && learned.span.from <= to && visit.start <= to.after(RELEARN_MAX)
+    };
+    let restarted = |outage: &Outage| lost(outage.from, outage.to.unwrap_or(visit.start));
+    let put_back = |trouble: &Trouble| {
+        trouble.fault == Kind::Copy.name()
+            && trouble.peers == [visit.peer]
+            && lost(trouble.from, trouble.to)
+    };
+    outages.any(restarted) || history.troubles.iter().any(put_back)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Moment;
+    use crate::history::Span;
 
-    fn visit(session: usize, server: &str) -> Visit {
-        let (start, end) = (Moment(1), Moment(2));
-        Visit { session, peer: 0, start, end, server: server.to_owned() }
+    const NEW: usize = SESSIONS;
+
+    fn visit(session: usize, peer: usize, second: u64, server: &str) -> Visit {
+        let (start, end) = (Moment::second(second), Moment::second(second));
+        Visit { session, peer, start, end, server: server.to_owned() }
+    }
+
+    /// Session 1 is there from the start, and the new one is learned at peer 0 from second 10 to 14. Both are at `a`.
+    fn history(more: Visit) -> History {
+        let mut visits = vec![visit(1, 0, 1, "a"), visit(1, 1, 2, "a"), visit(NEW, 0, 10, "a")];
+        visits.extend([visit(NEW, 2, 15, "a"), visit(NEW, 0, 90, "a"), more]);
+        visits.sort_by_key(|visit| visit.start);
+        let learned = vec![Learned { session: NEW, peer: 0, span: Span::of(10, 14) }];
+        History { visits, learned, ..History::default() }
+    }
+
+    fn restarted(peer: usize, second: u64, more: Visit) -> History {
+        let (from, to) = (Moment::second(second), Some(Moment::second(second + 1)));
+        History { outages: vec![Outage { peer, from, to, graceful: false }], ..history(more) }
     }
 
     #[test]
     fn sessions_stay_where_they_are() {
-        let good = [visit(1, "a"), visit(2, "b"), visit(1, "a")];
-        assert_eq!(check(&good, &[]), Vec::<String>::new());
-        let moved = [visit(1, "a"), visit(2, "b"), visit(1, "b"), visit(1, "b")];
-        let wrong = check(&moved, &[]);
-        assert_eq!(wrong.len(), 1, "{wrong:?}");
-        assert!(wrong[0].contains("session 1 of a came to b"), "{wrong:?}");
-        assert_eq!(check(&[visit(1, "a")], &[]).len(), 1);
-        let mut leap = Trouble { ends_sessions: true, ..Trouble::default() };
-        assert_eq!(check(&moved, &[leap.clone()]).len(), 1, "before the first visit");
-        leap.to = Moment(2);
-        assert_eq!(check(&moved, &[leap]), Vec::<String>::new());
+        assert_eq!(check(&history(visit(1, 2, 30, "a"))), Vec::<String>::new());
+        for moved in [visit(1, 2, 30, "b"), visit(NEW, 0, 12, "b"), visit(NEW, 1, 30, "passing-4")]
+        {
+            let wrong = check(&history(moved));
+            assert!(wrong.len() == 1 && wrong[0].contains("of a came to"), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_clock_excuses_nothing() {
+        let leap = Trouble {
+            to: Moment::second(40),
+            fault: "clock".to_owned(),
+            peers: vec![2],
+            ..Trouble::default()
+        };
+        assert_eq!(
+            check(&History { troubles: vec![leap], ..history(visit(1, 2, 30, "b")) }).len(),
+            1
+        );
+    }
+
+    #[test]
+    fn a_restart_excuses_only_new_sessions_at_that_peer_and_not_for_long() {
+        let found = |peer, second, more| check(&restarted(peer, second, more)).len();
+        assert_eq!(found(0, 11, visit(NEW, 0, 13, "b")), 0);
+        assert_eq!(found(1, 11, visit(NEW, 0, 13, "b")), 1);
+        assert_eq!(found(1, 15, visit(NEW, 1, 20, "b")), 0);
+        assert_eq!(found(1, 15, visit(NEW, 1, 47, "b")), 1);
+        assert_eq!(found(1, 16, visit(NEW, 1, 20, "b")), 1);
+        assert_eq!(found(1, 15, visit(1, 1, 20, "b")), 1);
+        assert_eq!(
+            tally(&restarted(1, 15, visit(NEW, 1, 20, "b"))),
+            Tally { judged: 6, excused: 1 }
+        );
+    }
+
+    #[test]
+    fn a_run_without_returning_sessions_shows_nothing() {
+        assert_eq!(check(&History::default()).len(), 2);
+        let never_shared = History { learned: Vec::new(), ..history(visit(1, 2, 30, "a")) };
+        assert!(check(&never_shared)[0].contains("began during the run"));
     }
 }

@@ -21,10 +21,9 @@ const LEAP: i32 = 350_000;
 /// What happens to a clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// Seconds: up to half an hour, which is less than sessions last. A follower's clock jumps forward four times as
-    /// far: nothing may hang on it.
+    /// Seconds: up to half an hour back, or two hours ahead, which is longer than sessions last.
     Jump(i32),
-    /// Seconds: months to twenty years, as of a machine whose battery is empty. Learned sessions may end for that.
+    /// Seconds: months to twenty years, as of a machine whose battery is empty.
     Leap(i32),
     /// It runs at so many tenths of its speed, and one more.
     Drift(usize),
@@ -35,7 +34,7 @@ impl Change {
         let (kind, by, speed) = (random.below(100), random.below(1800), random.below(30));
         let by = i32::try_from(by).unwrap_or(0) + 1;
         match kind {
-            0..40 => Self::Jump(by),
+            0..40 => Self::Jump(4 * by),
             40..80 => Self::Jump(-by),
             // Ahead three times of four: what is behind was always harmless.
             80..90 => Self::Leap(if by % 4 == 0 { -by } else { by } * LEAP),
@@ -71,18 +70,8 @@ pub(super) fn set(peers: &Peers, peer: usize, text: &str) -> anyhow::Result<()> 
     write.with_context(|| format!("writing {}", file.display()))
 }
 
-pub(super) fn begin(
-    peer: usize,
-    change: Change,
-    peers: &Peers,
-    leads: bool,
-) -> anyhow::Result<Begun> {
+pub(super) fn begin(peer: usize, change: Change, peers: &Peers) -> anyhow::Result<Begun> {
     let name = peers.name(peer);
-    let change = match change {
-        Change::Jump(by) if by > 0 && !leads => Change::Jump(4 * by),
-        other => other,
-    };
-    let far = matches!(change, Change::Leap(_));
     let (file, text) = match change {
         Change::Jump(by) => (format!("{by:+}"), format!("the clock of {name} jumps by {by} s")),
         Change::Leap(by) => {
@@ -95,5 +84,5 @@ pub(super) fn begin(
         }
     };
     set(peers, peer, &file)?;
-    Ok(Begun { peers: vec![peer], text, mend: Mend::Clock { peer, far } })
+    Ok(Begun { peers: vec![peer], text, mend: Mend::Clock(peer) })
 }

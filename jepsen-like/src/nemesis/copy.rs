@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Begun, Mend, damage};
 use crate::client::{Client, Status};
-use crate::peers::{PEERS, Peers};
+use crate::peers::Peers;
 
 /// Longest wait until others have the same.
 const AGREE_MAX: Duration = Duration::from_mins(1);
@@ -66,12 +66,12 @@ impl Old {
         let data = peers.data(self.peer);
         peers.wait_up().await?;
         peers.kill(&[self.peer]).await?;
-        let others: Vec<usize> = (0..PEERS).filter(|&peer| peer != self.peer).collect();
+        let others: Vec<usize> = (0..peers.count()).filter(|&peer| peer != self.peer).collect();
         self.agree(&others, peers).await?;
         damage::clear(&data).context("clearing a store")?;
         damage::copy(self.data.path(), &data).context("putting a store back")?;
         peers.spawn(self.peer).await?;
         peers.wait_up().await?;
-        self.agree(&(0..PEERS).collect::<Vec<_>>(), peers).await
+        self.agree(&(0..peers.count()).collect::<Vec<_>>(), peers).await
     }
 }

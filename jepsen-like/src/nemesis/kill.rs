@@ -3,8 +3,8 @@
 //! SIGKILL ends a process between any two instructions, but the kernel still writes what it was given. `power` is the fault
 //! where it does not.
 
-use super::{Begun, Mend, names};
-use crate::peers::{PEERS, Peers};
+use super::{Begun, Mend, minority, names};
+use crate::peers::Peers;
 use crate::random::Random;
 
 /// Who is killed.
@@ -15,28 +15,32 @@ pub(crate) enum Victims {
         or: usize,
     },
     One(usize),
+    /// As many as may fail, from this one on.
+    Minority(usize),
     /// All but one, so that there is no quorum.
     AllBut(usize),
     All,
 }
 
 impl Victims {
-    pub(crate) fn choose(random: &mut Random) -> Self {
-        let (kind, peer) = (random.below(100), random.below(PEERS));
+    pub(crate) fn choose(random: &mut Random, peers: usize) -> Self {
+        let (kind, peer) = (random.below(100), random.below(peers));
         match kind {
             0..40 => Self::Leader { or: peer },
-            40..80 => Self::One(peer),
+            40..60 => Self::One(peer),
+            60..80 => Self::Minority(peer),
             80..92 => Self::AllBut(peer),
             _ => Self::All,
         }
     }
 
-    pub(super) fn chosen(self, leader: Option<usize>) -> Vec<usize> {
+    pub(super) fn chosen(self, leader: Option<usize>, peers: usize) -> Vec<usize> {
         match self {
             Self::Leader { or } => vec![leader.unwrap_or(or)],
             Self::One(peer) => vec![peer],
-            Self::AllBut(spared) => (0..PEERS).filter(|&peer| peer != spared).collect(),
-            Self::All => (0..PEERS).collect(),
+            Self::Minority(first) => minority(first, peers),
+            Self::AllBut(spared) => (0..peers).filter(|&peer| peer != spared).collect(),
+            Self::All => (0..peers).collect(),
         }
     }
 }
@@ -46,9 +50,9 @@ pub(super) async fn begin(
     peers: &mut Peers,
     leader: Option<usize>,
 ) -> anyhow::Result<Begun> {
-    let victims = victims.chosen(leader);
+    let victims = victims.chosen(leader, peers.count());
     peers.look()?;
-    let others_up = (0..PEERS).all(|peer| peers.up(peer));
+    let others_up = peers.all_up();
     peers.kill(&victims).await?;
     let leads = leader.is_some_and(|leader| victims.contains(&leader));
     let text = format!(

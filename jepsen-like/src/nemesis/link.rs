@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Begun, Mend};
 use crate::network::Link;
-use crate::peers::{PEERS, Peers};
+use crate::peers::Peers;
 use crate::random::Random;
 
 /// What the links are like.
@@ -34,21 +34,18 @@ impl Trouble {
     }
 }
 
-pub(super) fn begin(trouble: Trouble, peers: &Peers) -> Begun {
-    let plain = Link::default();
-    let (link, text) = match trouble {
-        Trouble::Delay(most) => {
-            let link = Link { delay: most / 2, jitter: most / 2, ..plain };
-            (link, format!("all links are slow by up to {} ms", most.as_millis()))
-        }
-        Trouble::Loss(percent) => {
-            (Link { lost_percent: percent, ..plain }, format!("all links lose {percent} %"))
-        }
-        Trouble::Narrow(bytes) => {
-            let text = format!("all links carry {} KiB a second", bytes >> 10);
-            (Link { bytes_per_second: bytes, ..plain }, text)
-        }
+/// The trouble comes on top of the distance between the peers.
+pub(super) fn begin(trouble: Trouble, peers: &mut Peers) -> Begun {
+    let worsen = |link: &mut Link| match trouble {
+        Trouble::Delay(most) => (link.delay, link.jitter) = (link.delay + most / 2, most / 2),
+        Trouble::Loss(percent) => link.lost_percent = percent,
+        Trouble::Narrow(bytes) => link.bytes_per_second = bytes,
     };
-    peers.network().change(|links| *links = [[link; PEERS]; PEERS]);
-    Begun { peers: (0..PEERS).collect(), text, mend: Mend::Links }
+    peers.network().change_where(|_, _| true, worsen);
+    let text = match trouble {
+        Trouble::Delay(most) => format!("all links are slow by up to {} ms", most.as_millis()),
+        Trouble::Loss(percent) => format!("all links lose {percent} %"),
+        Trouble::Narrow(bytes) => format!("all links carry {} KiB a second", bytes >> 10),
+    };
+    Begun { peers: (0..peers.count()).collect(), text, mend: Mend::Links }
 }

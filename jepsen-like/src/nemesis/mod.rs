@@ -7,6 +7,7 @@ pub(crate) mod copy;
 pub(crate) mod damage;
 pub(crate) mod disk;
 pub(crate) mod kill;
+pub(crate) mod lasting;
 pub(crate) mod link;
 pub(crate) mod outside;
 pub(crate) mod packets;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
-use crate::peers::{PEERS, Peers};
+use crate::peers::Peers;
 use crate::random::Random;
 
 /// Kinds of faults.
@@ -44,13 +45,13 @@ pub(crate) enum Kind {
 
 /// Name and what it does.
 pub(crate) const KINDS: &[(Kind, &str, &str)] = &[
-    (Kind::Kill, "kill", "kill -9 of one, two or all peers, then a restart"),
+    (Kind::Kill, "kill", "kill -9 of a minority, a majority or all peers, then a restart"),
     (Kind::Restart, "restart", "SIGTERM, which lets a peer finish what it does, then a restart"),
     (Kind::Pause, "pause", "SIGSTOP and SIGCONT: a peer that does not know that time has passed"),
     (
         Kind::Partition,
         "partition",
-        "one peer cut off, one link cut, one direction only, or flapping",
+        "a minority cut off, one link cut, one direction only, flapping, or refused",
     ),
     (Kind::Link, "link", "delays, losses or little bandwidth between peers"),
     (Kind::Packets, "packets", "real packets between peers are lost"),
@@ -68,7 +69,7 @@ pub(crate) const KINDS: &[(Kind, &str, &str)] = &[
         "copy",
         "a peer is put back from a copy of its data, when the others have all of it",
     ),
-    (Kind::Power, "power", "one, two or all peers lose what they had not synced, then a restart"),
+    (Kind::Power, "power", "some or all peers lose what they had not synced, then a restart"),
 ];
 
 impl Kind {
@@ -135,8 +136,8 @@ pub(crate) enum Target {
 }
 
 impl Target {
-    pub(crate) fn choose(random: &mut Random) -> Self {
-        let peer = random.below(PEERS);
+    pub(crate) fn choose(random: &mut Random, peers: usize) -> Self {
+        let peer = random.below(peers);
         if random.percent(50) { Self::Leader { or: peer } } else { Self::One(peer) }
     }
 
@@ -167,11 +168,7 @@ pub(crate) enum Mend {
     /// All packets arrive.
     Packets,
     /// Its clock is right again.
-    Clock {
-        peer: usize,
-        /// It was so far off that sessions may have ended.
-        far: bool,
-    },
+    Clock(usize),
     /// Its disk syncs as before: the tracer ends.
     Sync(tokio::process::Child),
     /// There is room on its disk.
@@ -183,21 +180,25 @@ pub(crate) enum Mend {
 }
 
 impl Fault {
-    pub(crate) fn choose(kind: Kind, random: &mut Random) -> Self {
+    pub(crate) fn choose(kind: Kind, random: &mut Random, peers: usize) -> Self {
         match kind {
-            Kind::Kill => Self::Kill(kill::Victims::choose(random)),
-            Kind::Restart => Self::Restart(Target::choose(random)),
-            Kind::Pause => Self::Pause(Target::choose(random)),
-            Kind::Partition => Self::Partition(partition::Shape::choose(random)),
+            Kind::Kill => Self::Kill(kill::Victims::choose(random, peers)),
+            Kind::Restart => Self::Restart(Target::choose(random, peers)),
+            Kind::Pause => Self::Pause(Target::choose(random, peers)),
+            Kind::Partition => Self::Partition(partition::Shape::choose(random, peers)),
             Kind::Link => Self::Link(link::Trouble::choose(random)),
             Kind::Packets => Self::Packets(packets::share(random)),
-            Kind::Clock => Self::Clock(Target::choose(random), clock::Change::choose(random)),
-            Kind::Sync => Self::Sync(Target::choose(random), disk::delay(random)),
-            Kind::Full => Self::Full(Target::choose(random)),
+            Kind::Clock => {
+                Self::Clock(Target::choose(random, peers), clock::Change::choose(random))
+            }
+            Kind::Sync => Self::Sync(Target::choose(random, peers), disk::delay(random)),
+            Kind::Full => Self::Full(Target::choose(random, peers)),
             Kind::Outside => Self::Outside,
-            Kind::Damage => Self::Damage(Target::choose(random), damage::How::choose(random)),
-            Kind::Power => Self::Power(kill::Victims::choose(random)),
-            Kind::Copy => Self::Copy(Target::choose(random)),
+            Kind::Damage => {
+                Self::Damage(Target::choose(random, peers), damage::How::choose(random))
+            }
+            Kind::Power => Self::Power(kill::Victims::choose(random, peers)),
+            Kind::Copy => Self::Copy(Target::choose(random, peers)),
         }
     }
 
@@ -263,15 +264,10 @@ impl Fault {
             Self::Kill(victims) => kill::begin(*victims, peers, leader).await,
             Self::Restart(target) => restart::begin(target.chosen(leader), peers).await,
             Self::Pause(target) => pause::begin(target.chosen(leader), peers).await,
-            Self::Partition(shape) => Ok(partition::begin(*shape, peers, leader)),
+            Self::Partition(shape) => Ok(partition::begin(*shape, peers, leader).await),
             Self::Link(trouble) => Ok(link::begin(*trouble, peers)),
             Self::Packets(lost) => packets::begin(*lost, peers).await,
-            Self::Clock(target, change) => {
-                let peer = target.chosen(leader);
-                // Where nobody is known to lead, anybody may.
-                let leads = leader.is_none_or(|leader| leader == peer);
-                clock::begin(peer, *change, peers, leads)
-            }
+            Self::Clock(target, change) => clock::begin(target.chosen(leader), *change, peers),
             Self::Sync(target, delay) => disk::slow(target.chosen(leader), *delay, peers),
             Self::Full(target) => disk::fill(target.chosen(leader), peers).await,
             Self::Outside => outside::begin(peers).await,
@@ -291,9 +287,9 @@ impl Mend {
                 }
             }
             Self::Continue(peer) => peers.signal(peer, "CONT").await?,
-            Self::Links => peers.network().change(|links| *links = Default::default()),
+            Self::Links => peers.network().mend().await?,
             Self::Packets => packets::end().await?,
-            Self::Clock { peer, .. } => clock::set(peers, peer, clock::RIGHT)?,
+            Self::Clock(peer) => clock::set(peers, peer, clock::RIGHT)?,
             Self::Sync(tracer) => disk::untrace(tracer).await?,
             Self::Room(peer) => disk::make_room(peer, peers)?,
             Self::PutBack(old) => old.put_back(peers).await?,
@@ -301,6 +297,11 @@ impl Mend {
         }
         Ok(())
     }
+}
+
+/// The largest minority of `peers`, from `first` on.
+pub(crate) fn minority(first: usize, peers: usize) -> Vec<usize> {
+    (first..first + (peers - 1) / 2).map(|peer| peer % peers).collect()
 }
 
 /// Names of peers, for people.

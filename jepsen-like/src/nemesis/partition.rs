@@ -1,82 +1,126 @@
-//! `partition`: links between peers are cut, in both directions or in one.
+//! `partition`: links between peers are cut, in both directions or in one, or refused.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Begun, Mend, Target};
-use crate::network::{Cut, Links};
-use crate::peers::{PEERS, Peers};
+use super::{Begun, Mend, Target, minority, names};
+use crate::network::Cut;
+use crate::peers::Peers;
 use crate::random::Random;
 
 /// What is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// One peer from all others: with three peers, also halves.
-    Alone(Target),
+    /// One peer from all others.
+    Peer(Target, Barrier),
+    /// The largest minority, from this peer on, from the majority.
+    Halves(Target),
     /// One link: all peers reach a majority, and two do not reach each other.
     Ring(usize),
-    /// One peer hears the others, and they do not hear it.
-    Mute(Target),
-    /// One peer is heard, and hears nobody.
-    Deaf(Target),
-    /// As [`Shape::Alone`], again and again, in turns of so long.
-    Flapping(Target, Duration),
+}
+
+/// What stands between some peers and all others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Barrier {
+    /// Nothing passes.
+    Closed,
+    /// They hear the others, and are not heard.
+    Mute,
+    /// They are heard, and hear nobody.
+    Deaf,
+    /// Closed and open in turns of so long.
+    Flapping(Duration),
+    /// A firewall rejects connections to and from them.
+    Rejecting,
+    /// A firewall rejects connections to them.
+    RejectingInbound,
 }
 
 impl Shape {
-    pub(crate) fn choose(random: &mut Random) -> Self {
-        let (kind, target, peer) = (random.below(100), Target::choose(random), random.below(PEERS));
+    pub(crate) fn choose(random: &mut Random, peers: usize) -> Self {
+        let (kind, target) = (random.below(100), Target::choose(random, peers));
+        let peer = random.below(peers);
         let turn = Duration::from_millis(50) + random.up_to(Duration::from_millis(700));
         match kind {
-            0..40 => Self::Alone(target),
+            0..15 => Self::Peer(target, Barrier::Closed),
+            15..25 => Self::Halves(target),
+            25..35 => Self::Peer(target, Barrier::Rejecting),
+            35..40 => Self::Peer(target, Barrier::RejectingInbound),
             40..55 => Self::Ring(peer),
-            55..70 => Self::Mute(target),
-            70..85 => Self::Deaf(target),
-            _ => Self::Flapping(target, turn),
+            55..70 => Self::Peer(target, Barrier::Mute),
+            70..85 => Self::Peer(target, Barrier::Deaf),
+            _ => Self::Peer(target, Barrier::Flapping(turn)),
         }
     }
 }
 
-/// Cuts what one peer sends, what it receives, or both.
-fn cut_off(links: &mut Links, peer: usize, sends: bool, receives: bool, cut: Cut) {
-    for (from, row) in links.iter_mut().enumerate() {
-        for (to, link) in row.iter_mut().enumerate() {
-            if (sends && from == peer) || (receives && to == peer) {
-                link.cut = Some(cut);
+impl Barrier {
+    /// Whether it cuts a direction whose sender, or whose receiver, is behind it.
+    fn cuts(self, sender: bool, receiver: bool) -> bool {
+        match self {
+            Self::Closed | Self::Flapping(_) => sender || receiver,
+            Self::Mute => sender,
+            Self::Deaf => receiver,
+            Self::Rejecting | Self::RejectingInbound => false,
+        }
+    }
+
+    /// Puts it around each of `victims`; says what that means for them.
+    pub(super) async fn raise(self, victims: &[usize], peers: &mut Peers) -> &'static str {
+        let (network, behind) = (peers.network(), |peer| victims.contains(&peer));
+        let flaps = if let Self::Flapping(turn) = self { Some(turn) } else { None };
+        let cut = Some(Cut { since: Instant::now(), flaps });
+        network.change_where(|from, to| self.cuts(behind(from), behind(to)), |link| link.cut = cut);
+        if self == Self::Rejecting {
+            network.change_where(|from, _| behind(from), |link| link.refused = true);
+        }
+        if matches!(self, Self::Rejecting | Self::RejectingInbound) {
+            for &peer in victims {
+                network.refuse(peer).await;
             }
         }
+        match self {
+            Self::Closed => "cut off",
+            Self::Mute => "not heard by the others",
+            Self::Deaf => "not hearing the others",
+            Self::Flapping(_) => "cut off again and again",
+            Self::Rejecting => "all peer connections refused",
+            Self::RejectingInbound => "inbound peer connections refused",
+        }
     }
 }
 
-pub(super) fn begin(shape: Shape, peers: &Peers, leader: Option<usize>) -> Begun {
-    let mut cut = Cut { since: Instant::now(), flaps: None };
-    let (peer, (sends, receives), what) = match shape {
-        Shape::Alone(target) => (target.chosen(leader), (true, true), "is cut off"),
-        Shape::Mute(target) => (target.chosen(leader), (true, false), "is not heard by the others"),
-        Shape::Deaf(target) => (target.chosen(leader), (false, true), "does not hear the others"),
-        Shape::Flapping(target, turn) => {
-            cut.flaps = Some(turn);
-            (target.chosen(leader), (true, true), "is cut off, again and again")
+/// Cuts both directions of each link for which `chosen` is true in either.
+pub(crate) fn sever(peers: &mut Peers, chosen: impl Fn(usize, usize) -> bool) {
+    let cut = Some(Cut { since: Instant::now(), flaps: None });
+    peers
+        .network()
+        .change_where(|from, to| chosen(from, to) || chosen(to, from), |link| link.cut = cut);
+}
+
+pub(super) async fn begin(shape: Shape, peers: &mut Peers, leader: Option<usize>) -> Begun {
+    let (victims, what) = match shape {
+        Shape::Peer(target, barrier) => {
+            let victims = vec![target.chosen(leader)];
+            let what = barrier.raise(&victims, peers).await;
+            (victims, what)
+        }
+        Shape::Halves(target) => {
+            let victims = minority(target.chosen(leader), peers.count());
+            sever(peers, |from, to| victims.contains(&from) && !victims.contains(&to));
+            (victims, "cut off from the majority")
         }
         Shape::Ring(first) => {
-            let second = (first + 1) % PEERS;
-            peers.network().change(|links| {
-                for (from, to) in [(first, second), (second, first)] {
-                    if let Some(link) = links.get_mut(from).and_then(|row| row.get_mut(to)) {
-                        link.cut = Some(cut);
-                    }
-                }
-            });
-            let (first_name, second_name) = (peers.name(first), peers.name(second));
-            let text = format!("{first_name} and {second_name} do not reach each other");
-            return Begun { peers: vec![first, second], text, mend: Mend::Links };
+            let second = (first + 1) % peers.count();
+            sever(peers, |from, to| (from, to) == (first, second));
+            (vec![first, second], "not reaching each other")
         }
     };
-    peers.network().change(|links| cut_off(links, peer, sends, receives, cut));
-    let leads = if leader == Some(peer) { " (the leader)" } else { "" };
-    let text = format!("{}{leads} {what}", peers.name(peer));
-    Begun { peers: vec![peer], text, mend: Mend::Links }
+    let leads = leader.is_some_and(|leader| victims.contains(&leader));
+    let leads = if leads { " (with the leader)" } else { "" };
+    let text = format!("{}{leads}: {what}", names(peers, &victims));
+    Begun { peers: victims, text, mend: Mend::Links }
 }
 
 #[cfg(test)]
@@ -84,21 +128,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_is_cut_off_in_the_directions_that_are_meant() {
-        let cut = Cut { since: Instant::now(), flaps: None };
-        for (ways, expected) in
-            [((true, true), 4), ((true, false), 2), ((false, true), 2), ((false, false), 0)]
-        {
-            let mut links = Links::default();
-            let (sends, receives) = ways;
-            cut_off(&mut links, 1, sends, receives, cut);
-            let between = |from: usize, to: usize| from != to && links[from][to].cut.is_some();
-            let count = (0..PEERS)
-                .flat_map(|from| (0..PEERS).map(move |to| (from, to)))
-                .filter(|&(from, to)| between(from, to))
-                .count();
-            assert_eq!(count, expected, "{ways:?}");
-            assert!(!between(0, 2) && !between(2, 0));
+    fn a_barrier_cuts_the_directions_that_are_meant() {
+        for (barrier, sent, received) in [
+            (Barrier::Closed, true, true),
+            (Barrier::Mute, true, false),
+            (Barrier::Deaf, false, true),
+            (Barrier::Rejecting, false, false),
+        ] {
+            assert_eq!((barrier.cuts(true, false), barrier.cuts(false, true)), (sent, received));
+            assert!(!barrier.cuts(false, false));
         }
     }
 }

@@ -35,7 +35,7 @@ pub(super) async fn begin(
     peers: &mut Peers,
     leader: Option<usize>,
 ) -> anyhow::Result<Begun> {
-    let victims = victims.chosen(leader);
+    let victims = victims.chosen(leader, peers.count());
     peers.look()?;
     // They must not say what they think of a disk that is gone.
     for &peer in &victims {

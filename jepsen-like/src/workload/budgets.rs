@@ -13,7 +13,7 @@ use super::Setting;
 use crate::http::{Request, Response, once};
 use crate::journal::{Completion, Delivery};
 use crate::model::{self, Question};
-use crate::peers::{PEERS, Peers};
+use crate::peers::Peers;
 use crate::random::Random;
 use crate::server;
 
@@ -49,7 +49,7 @@ pub(crate) async fn set_up(servers: &mut JoinSet<()>, setting: &Setting) -> anyh
 /// Starts a user of each peer.
 pub(crate) fn start(tasks: &mut JoinSet<()>, setting: &Setting) {
     let newest = Arc::new(AtomicUsize::new(CALM_TEAM + 1));
-    for peer in 0..PEERS {
+    for peer in 0..setting.peers() {
         tasks.spawn(run(peer, newest.clone(), setting.clone()));
     }
 }
@@ -78,8 +78,8 @@ async fn run(peer: usize, newest: Arc<AtomicUsize>, setting: Setting) {
 /// a checkpoint. The faults of a schedule follow each other too closely for either.
 pub(crate) async fn spend_calmly(peers: &mut Peers, setting: &Setting) -> anyhow::Result<()> {
     let deadline = Instant::now() + SPEND_MAX;
-    for victim in 0..PEERS {
-        for turn in 0..2 * PEERS {
+    for victim in 0..setting.peers() {
+        for turn in 0..2 * setting.peers() {
             while !matches!(take_turn(turn, deadline, setting).await?, Delivery::Tokens(_)) {}
         }
         peers.pause(CATCH_UP).await?;
@@ -95,7 +95,7 @@ pub(crate) async fn spend_calmly(peers: &mut Peers, setting: &Setting) -> anyhow
 pub(crate) async fn spend_rest(setting: &Setting) -> anyhow::Result<()> {
     let deadline = Instant::now() + SPEND_MAX;
     let (mut turn, mut refusals) = (0, 0);
-    while refusals < PEERS {
+    while refusals < setting.peers() {
         let last = take_turn(turn, deadline, setting).await?;
         refusals =
             if matches!(last, Delivery::Spent | Delivery::Reserved) { refusals + 1 } else { 0 };
@@ -106,7 +106,7 @@ pub(crate) async fn spend_rest(setting: &Setting) -> anyhow::Result<()> {
 
 async fn take_turn(turn: usize, deadline: Instant, setting: &Setting) -> anyhow::Result<Delivery> {
     let question = Question { tokens: 150, max_tokens: Some(150), stream: turn.is_multiple_of(2) };
-    let last = ask(turn % PEERS, CALM_TEAM, question, setting).await;
+    let last = ask(turn % setting.peers(), CALM_TEAM, question, setting).await;
     ensure!(Instant::now() < deadline, "a quota is not spent after {SPEND_MAX:?}: {last:?}");
     sleep(SPEND_PAUSE).await;
     Ok(last)

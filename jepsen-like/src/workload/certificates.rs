@@ -1,8 +1,9 @@
-//! `certificates`: names that want a certificate, one after the other. The leader orders them, and every peer serves them.
+//! `certificates`: names that want a certificate, one after the other, and renewals. The leader orders them, and every peer serves them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{bail, ensure};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -14,45 +15,215 @@ use tokio_rustls::TlsConnector;
 
 use super::Setting;
 use crate::authority::Authority;
-use crate::client;
-use crate::journal::Certificates;
-use crate::peers::{Address, PEERS};
+use crate::client::{self, Call};
+use crate::history::Span;
+use crate::journal::{Deadline, Name, Served};
+use crate::peers::Address;
+use crate::random::Random;
 
 /// The pause before each name is longer than the one before it by so much: twenty names in a minute, 240 in two hours.
 const PACE: Duration = Duration::from_millis(250);
+/// An older name is renewed once in so many new ones.
+const RENEW_EVERY: u32 = 3;
 /// Pause before a router is put again, and how often it is.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 const AGAIN_MAX: usize = 300;
 /// Longest wait for a handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// Longest wait for the last certificates after the load: whatever failed is tried again after a minute, then after two.
-const LAST_MAX: Duration = Duration::from_mins(6);
-/// Pause between two looks at that.
-const LOOK: Duration = Duration::from_secs(1);
+/// Longest wait for orders that a fault has hit: they are retried after one minute, then after two, then after four.
+const BACKOFF_MAX: Duration = Duration::from_mins(8);
+/// Longest wait for a certificate while a healthy majority orders it.
+const PROMPT_MAX: Duration = Duration::from_secs(30);
+/// Pause between two looks at a peer.
+const LOOK: Duration = Duration::from_millis(200);
 /// What stands in each certificate that pebble has issued.
 const ISSUER: &[u8] = b"Pebble Intermediate CA";
 
-/// Adds names until told to stop.
+/// Adds and renews names until told to stop.
 pub(crate) async fn run(authority: Arc<Authority>, setting: Setting) {
     for number in 0_u32.. {
-        let pause = sleep(PACE * number);
-        if setting.stop.run_until_cancelled(pause).await.is_none() {
-            break;
+        let _stopped = setting.stop.run_until_cancelled(sleep(PACE * number)).await;
+        let Some(_churn) = setting.churn().await else { break };
+        let mut peers: Vec<usize> = (0..setting.peers()).collect();
+        let first = usize::try_from(number).unwrap_or(0) % setting.peers();
+        peers.rotate_left(first);
+        if number.is_multiple_of(RENEW_EVERY) {
+            // Each name once, so that two renewals never merge into one order.
+            let renewable = |name: &Name| {
+                name.renewals + name.renewals_unknown == 0
+                    && name.at(first).is_some_and(|served| served.serial.is_some())
+            };
+            let names = setting.journal.open().certificates.names.clone();
+            if let Some((name, _)) = names.iter().find(|(_, name)| renewable(name)) {
+                renew(name, first, &setting).await;
+            }
         }
-        let name = format!("name-{number}.test");
-        let mut hosts: Vec<String> = setting.client.peers.iter().map(Address::host).collect();
-        let first = usize::try_from(number).unwrap_or(0) % PEERS;
-        hosts.rotate_left(first);
-        let located = authority.locate(&name, &hosts).await;
-        if located.is_ok() && wanted(&name, number, &setting).await {
-            setting.journal.open().certificates.names.push((name, Vec::new()));
+        // A name that is not acknowledged is not demanded either.
+        drop(add(&format!("name-{number}.test"), &peers, &authority, &setting).await);
+    }
+}
+
+/// Looks at any name at any peer, until told to stop.
+pub(crate) async fn watch(setting: Setting) {
+    let mut random = Random::of(setting.seed, 7000);
+    while setting.stop.run_until_cancelled(sleep(LOOK)).await.is_some() {
+        let name = {
+            let names = &setting.journal.open().certificates.names;
+            names.keys().nth(random.below(names.len())).cloned()
+        };
+        if let Some(name) = name {
+            look(&name, random.below(setting.peers()), &setting).await;
         }
     }
 }
 
-/// Puts the router that wants a certificate for `name`, until that is acknowledged.
-async fn wanted(name: &str, number: u32, setting: &Setting) -> bool {
-    let target = format!("/api/config/http/routers/certificate-{number}");
+/// In a calm phase: a new name and its renewal are served promptly, and every peer serves what has been issued so far.
+pub(crate) async fn calm(authority: &Authority, setting: &Setting) -> anyhow::Result<()> {
+    let peers: Vec<usize> = (0..setting.peers()).collect();
+    let name = order_promptly(&peers, authority, setting).await?;
+    renew(&name, 0, setting).await;
+    served_promptly(&name, expected(&name, setting), &peers, authority, setting).await?;
+    for (name, issued) in authority.issued()? {
+        let current = |known: &Name| {
+            peers.iter().all(|&peer| {
+                known.at(peer).and_then(|served| served.serial).as_ref() == issued.last()
+            })
+        };
+        if setting.journal.open().certificates.names.get(&name).is_some_and(|known| !current(known))
+        {
+            served_promptly(&name, 1, &peers, authority, setting).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds a name that resolves to `peers`, and waits until they serve it; gives the name.
+pub(crate) async fn order_promptly(
+    peers: &[usize],
+    authority: &Authority,
+    setting: &Setting,
+) -> anyhow::Result<String> {
+    let name = format!("prompt-{}.test", setting.clock.now().0);
+    // A majority that takes no write is the business of `liveness`.
+    if let Ok(added) = timeout(PROMPT_MAX, add(&name, peers, authority, setting)).await {
+        added?;
+        served_promptly(&name, 1, peers, authority, setting).await?;
+    }
+    Ok(name)
+}
+
+/// Waits until the authority has issued all that was acknowledged, as long as the backoff of a failed order may last.
+pub(crate) async fn await_orders(authority: &Authority, setting: &Setting) -> anyhow::Result<()> {
+    let deadline = Instant::now() + BACKOFF_MAX;
+    loop {
+        let issued = authority.issued()?;
+        let done =
+            |(name, known): (&String, &Name)| issued.get(name).map_or(0, Vec::len) > known.renewals;
+        if setting.journal.open().certificates.names.iter().all(done) || Instant::now() > deadline {
+            return Ok(());
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// Notes what each peer serves for each name at the end, and what the authority has issued.
+pub(crate) async fn last_look(authority: &Authority, setting: &Setting) -> anyhow::Result<()> {
+    let names: Vec<String> = setting.journal.open().certificates.names.keys().cloned().collect();
+    for name in &names {
+        for peer in 0..setting.peers() {
+            ensure!(
+                look(name, peer, setting).await.is_some(),
+                "peer {} completes no handshake for {name}",
+                peer + 1
+            );
+        }
+    }
+    let mut issued = authority.issued()?;
+    for (name, known) in &mut setting.journal.open().certificates.names {
+        known.issued = issued.remove(name).unwrap_or_default();
+    }
+    Ok(())
+}
+
+/// How many certificates a name must get.
+fn expected(name: &str, setting: &Setting) -> usize {
+    1 + setting.journal.open().certificates.names.get(name).map_or(0, |known| known.renewals)
+}
+
+/// Waits until a name has had `count` certificates and `peers` serve the newest, and records who was late.
+async fn served_promptly(
+    name: &str,
+    count: usize,
+    peers: &[usize],
+    authority: &Authority,
+    setting: &Setting,
+) -> anyhow::Result<()> {
+    let from = setting.clock.now();
+    let mut late = peers.to_vec();
+    while let Some(&peer) = late.last()
+        && setting.clock.now().since(from) < PROMPT_MAX
+    {
+        let served = look(name, peer, setting).await.flatten();
+        let issued = authority.issued()?.remove(name).unwrap_or_default();
+        if issued.len() >= count && served.as_ref() == issued.last() {
+            late.pop();
+        } else {
+            sleep(LOOK).await;
+        }
+    }
+    let span = Span { from, to: setting.clock.now() };
+    setting.journal.open().certificates.deadlines.push(Deadline {
+        name: name.to_owned(),
+        span,
+        late,
+    });
+    Ok(())
+}
+
+/// Asks once for a renewal.
+async fn renew(name: &str, peer: usize, setting: &Setting) {
+    let target = format!("/api/certificates/{name}/renew");
+    let response = setting.client.call(peer, Call::new("POST", &target, "")).await;
+    let mut history = setting.journal.open();
+    let Some(known) = history.certificates.names.get_mut(name) else { return };
+    match response.map(|response| response.status) {
+        Ok(202) => known.renewals += 1,
+        Ok(404 | 429 | 503) => {}
+        Err(error) if error.before_sending() => {}
+        Ok(_) | Err(_) => known.renewals_unknown += 1,
+    }
+}
+
+/// Records what a peer serves for a name, and gives it; `None` without a handshake.
+async fn look(name: &str, peer: usize, setting: &Setting) -> Option<Option<u64>> {
+    let start = setting.clock.now();
+    let leaf = certificate(&setting.client.peers.get(peer)?.secure, name).await?;
+    let has = |text: &[u8]| leaf.windows(text.len()).any(|part| part == text);
+    let serial = serial(&leaf).filter(|_| has(ISSUER) && has(name.as_bytes()));
+    let mut history = setting.journal.open();
+    let known = history.certificates.names.get_mut(name)?;
+    let (span, last) = (Span { from: start, to: setting.clock.now() }, known.at(peer).copied());
+    // Of two looks that overlap, either may have seen the newer certificate.
+    if last.is_none_or(|last| last.span.to <= start) {
+        let previous = known.served.iter_mut().rfind(|served| served.peer == peer);
+        match previous.filter(|previous| previous.serial == serial) {
+            Some(previous) => previous.span = span,
+            None => known.served.push(Served { peer, span, serial }),
+        }
+    }
+    Some(serial)
+}
+
+/// Lets `name` resolve to `peers`, and puts its router through them until that is acknowledged.
+async fn add(
+    name: &str,
+    peers: &[usize],
+    authority: &Authority,
+    setting: &Setting,
+) -> anyhow::Result<()> {
+    let hosts = peers.iter().filter_map(|&peer| setting.client.peers.get(peer)).map(Address::host);
+    authority.locate(name, &hosts.collect::<Vec<_>>()).await?;
+    let target = format!("/api/config/http/routers/{}", name.replace('.', "-"));
     let router = json!({
         "entryPoints": ["secure"],
         "rule": format!("Host(`{name}`)"),
@@ -60,45 +231,19 @@ async fn wanted(name: &str, number: u32, setting: &Setting) -> bool {
         "tls": { "certResolver": "pebble" },
     });
     let body = router.to_string();
-    for turn in 0..AGAIN_MAX {
-        let answer =
-            setting.client.call(turn % PEERS, client::Call::new("PUT", &target, &body)).await;
-        if answer.is_ok_and(|answer| matches!(answer.status, 200 | 201)) {
-            return true;
+    for &peer in peers.iter().cycle().take(AGAIN_MAX) {
+        let response = setting.client.call(peer, Call::new("PUT", &target, &body)).await;
+        if response.is_ok_and(|response| matches!(response.status, 200 | 201)) {
+            setting.journal.open().certificates.names.insert(name.to_owned(), Name::default());
+            return Ok(());
         }
         sleep(AGAIN_AFTER).await;
     }
-    false
+    bail!("no peer accepts the router of {name}")
 }
 
-/// Waits until every peer serves every certificate, and notes what each shows.
-pub(crate) async fn last_look(authority: &Authority, setting: &Setting) -> anyhow::Result<()> {
-    let deadline = Instant::now() + LAST_MAX;
-    let mut names = std::mem::take(&mut setting.journal.open().certificates.names);
-    loop {
-        let mut all = true;
-        for (name, shown) in &mut names {
-            if shown.len() == PEERS && shown.iter().all(Option::is_some) {
-                continue;
-            }
-            shown.clear();
-            for peer in setting.client.peers.iter() {
-                shown.push(certificate(&peer.secure, name).await);
-            }
-            all &= shown.iter().all(Option::is_some);
-        }
-        if all || Instant::now() > deadline {
-            break;
-        }
-        sleep(LOOK).await;
-    }
-    let issued = authority.issued()?;
-    setting.journal.open().certificates = Certificates { names, issued };
-    Ok(())
-}
-
-/// A number that stands for the certificate that a peer proves to hold for `name`, if the authority has issued it.
-async fn certificate(address: &str, name: &str) -> Option<u64> {
+/// The certificate that a peer proves to hold when it is asked for `name`.
+async fn certificate(address: &str, name: &str) -> Option<Vec<u8>> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
@@ -112,15 +257,20 @@ async fn certificate(address: &str, name: &str) -> Option<u64> {
         TlsConnector::from(Arc::new(config)).connect(server, stream).await.ok()
     };
     let stream = timeout(HANDSHAKE_MAX, handshake).await.ok()??;
-    let leaf = stream.get_ref().1.peer_certificates()?.first()?;
-    let has = |text: &[u8]| leaf.windows(text.len()).any(|part| part == text);
-    (has(ISSUER) && has(name.as_bytes())).then(|| fingerprint(leaf))
+    Some(stream.get_ref().1.peer_certificates()?.first()?.to_vec())
 }
 
-/// FNV-1a: equal certificates give equal numbers, and the others hardly ever.
-fn fingerprint(bytes: &[u8]) -> u64 {
-    let start = 0xcbf2_9ce4_8422_2325;
-    bytes.iter().fold(start, |all, byte| (all ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+/// The serial number of a certificate, which follows its version (RFC 5280, 4.1). pebble's have at most 63 bits.
+fn serial(der: &[u8]) -> Option<u64> {
+    const VERSION_3_AND_INTEGER: &[u8] = &[0xa0, 3, 2, 1, 2, 2];
+    let version =
+        der.windows(VERSION_3_AND_INTEGER.len()).position(|part| part == VERSION_3_AND_INTEGER)?;
+    let (length, rest) = der.get(version + VERSION_3_AND_INTEGER.len()..)?.split_first()?;
+    Some(
+        rest.get(..usize::from(*length))?
+            .iter()
+            .fold(0, |serial, byte| serial << 8 | u64::from(*byte)),
+    )
 }
 
 /// Believes any certificate whose key the server holds: who has issued it is looked at afterwards.

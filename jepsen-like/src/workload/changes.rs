@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Setting;
-use crate::peers::PEERS;
 
 /// Peers keep about a thousand changes: twice as long is enough for 2,000 writes a second.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -20,7 +19,7 @@ pub(crate) async fn run(setting: Setting) {
         if let Ok(changes) = setting.client.changes(peer).await {
             setting.journal.open().changes.add(peer, &changes);
         }
-        peer = (peer + 1) % PEERS;
+        peer = (peer + 1) % setting.peers();
         let _stopped = setting.stop.run_until_cancelled(sleep(PAUSE)).await;
     }
 }

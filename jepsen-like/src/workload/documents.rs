@@ -10,7 +10,6 @@ use tokio::time::sleep;
 use super::Setting;
 use crate::client::Write;
 use crate::history::{Action, Condition, Moment, Operation, Outcome};
-use crate::peers::PEERS;
 use crate::random::Random;
 
 /// Users at once.
@@ -63,7 +62,8 @@ impl User {
 
     /// Makes one operation that the seed chooses.
     async fn operate(&mut self) -> Operation {
-        let (peer, register) = (self.random.below(PEERS), self.random.below(REGISTERS));
+        let peer = self.random.below(self.setting.peers());
+        let register = self.random.below(REGISTERS);
         let (kind, with_key) = (self.random.below(100), self.random.percent(50));
         let known = self.known.get(register).copied().unwrap_or(0);
         let condition = match kind {
@@ -108,7 +108,7 @@ impl User {
         if with_key && matches!(outcome, Outcome::Unknown { .. }) {
             for _ in 0..AGAIN_MAX {
                 sleep(AGAIN_AFTER).await;
-                peer = (peer + 1) % PEERS;
+                peer = (peer + 1) % self.setting.peers();
                 // Another answer than success says nothing of the write that was sent before.
                 if let done @ Outcome::Ok { .. } = self.setting.client.write(peer, &write).await {
                     outcome = done;

@@ -17,7 +17,7 @@ use super::traffic::ANSWER_MAX;
 use crate::client::Call;
 use crate::history::Loss;
 use crate::http::{Connection, Request};
-use crate::peers::PEERS;
+use crate::journal::Guarded;
 use crate::random::Random;
 use crate::server::{self, Asked};
 
@@ -96,6 +96,9 @@ pub(crate) async fn set_up(
     setting: &Setting,
 ) -> anyhow::Result<()> {
     let (journal, clock) = (setting.journal.clone(), setting.clock);
+    let none = vec![0; setting.peers()];
+    let seen = Guarded { served: none.clone(), refused: none, ..Guarded::default() };
+    journal.open().guarded.insert(guard, seen);
     let answer = move |asked: &Asked| {
         if let Some(breach) = guard.breach(asked) {
             journal.open().guarded.entry(guard).or_default().breaches.push((clock.now(), breach));
@@ -106,7 +109,7 @@ pub(crate) async fn set_up(
     let service = json!({ "loadBalancer": { "servers": [{ "url": url }] } });
     setting.client.route(guard.name(), &guard.middleware(0), &service).await?;
     let deadline = Instant::now() + READY_MAX;
-    for peer in 0..PEERS {
+    for peer in 0..setting.peers() {
         let mut user = User::new(guard, peer, setting.clone());
         while let Err(error) = user.request(false).await {
             ensure!(Instant::now() < deadline, "{} of peer {}: {error:#}", guard.name(), peer + 1);
@@ -118,21 +121,26 @@ pub(crate) async fn set_up(
 
 /// Starts a user of each peer, and one who changes the options.
 pub(crate) fn start(guard: Guard, tasks: &mut JoinSet<()>, setting: &Setting) {
-    for peer in 0..PEERS {
+    for peer in 0..setting.peers() {
         tasks.spawn(User::new(guard, peer, setting.clone()).run());
     }
     tasks.spawn(change(guard, setting.clone()));
 }
 
 async fn change(guard: Guard, setting: Setting) {
-    let mut random = guard.random(PEERS, &setting);
+    let mut random = guard.random(setting.peers(), &setting);
     let target = format!("/api/config/http/middlewares/{}", guard.name());
     let mut version = 0;
     while setting.stop.run_until_cancelled(sleep(random.up_to(CHANGE_MAX))).await.is_some() {
         version += 1;
         let body = guard.middleware(version).to_string();
         // Whether it comes or not, no request may get around the middleware.
-        drop(setting.client.call(random.below(PEERS), Call::new("PUT", &target, &body)).await);
+        drop(
+            setting
+                .client
+                .call(random.below(setting.peers()), Call::new("PUT", &target, &body))
+                .await,
+        );
     }
 }
 

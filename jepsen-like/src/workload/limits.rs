@@ -1,14 +1,17 @@
-//! `limits`: more requests than a rate limit over all peers lets pass, most of them at one peer.
+//! `limits`: more requests than a rate limit over all peers lets pass, most of them at one peer; in calm phases also a
+//! load below a second limit.
 
 use std::time::Duration;
 
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::Setting;
 use crate::client;
-use crate::http::{Connection, Request};
-use crate::journal::Passed;
+use crate::history::Span;
+use crate::http::{Connection, Request, once};
+use crate::journal::{Offer, Passed};
 use crate::random::Random;
 
 /// Requests a second, and how many at once.
@@ -24,18 +27,59 @@ const MOOD_MAX: Duration = Duration::from_secs(3);
 /// Pauses between two requests of a busy user, of one that is not, and of one that rests.
 const PAUSES: [Duration; 3] =
     [Duration::from_millis(1), Duration::from_millis(12), Duration::from_secs(1)];
+/// The same limit, for a load below it.
+const MODEST_HOST: &str = "modest.test";
+/// Between two requests of that load: 60 % of the limit.
+const MODEST_INTERVAL: Duration = Duration::from_micros(1_000_000 * 100 / 60 / AVERAGE as u64);
+/// Of a hundred of them, so many go to one peer, which needs more than its even share for that.
+const BUSIEST_PERCENT: usize = 75;
+/// Shares have so long to follow that load.
+const WARM_UP: Duration = Duration::from_secs(3);
 
-/// Puts the limit in force at all peers.
+/// Puts the limits in force at all peers.
 pub(crate) async fn set_up(setting: &Setting) -> anyhow::Result<()> {
     let options =
         json!({ "average": AVERAGE, "burst": BURST, "sourceCriterion": { "requestHost": true } });
     let middleware = json!({ "rateLimit": options });
-    setting.client.put(0, "http/middlewares/limited", &middleware).await?;
-    let mut router = client::router(HOST, 1);
-    if let Some(router) = router.as_object_mut() {
-        router.insert("middlewares".to_owned(), json!(["limited"]));
+    for (name, host) in [("limited", HOST), ("modest", MODEST_HOST)] {
+        setting.client.put(0, &format!("http/middlewares/{name}"), &middleware).await?;
+        let mut router = client::router(host, 1);
+        if let Some(router) = router.as_object_mut() {
+            router.insert("middlewares".to_owned(), json!([name]));
+        }
+        setting.client.put(1, &format!("http/routers/{name}"), &router).await?;
     }
-    setting.client.put(1, "http/routers/limited", &router).await
+    Ok(())
+}
+
+/// Offers a load below the limit for `length`. No request waits for the one before it, which would hide a slow limiter.
+pub(crate) async fn offer(length: Duration, setting: &Setting) {
+    let turn = setting.journal.open().offers.len();
+    let mut random = Random::of(setting.seed, 4100);
+    let start = setting.clock.now();
+    let span = Span { from: start.after(WARM_UP), to: start.after(length) };
+    let mut ticks = interval(MODEST_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut requests = JoinSet::new();
+    while setting.clock.now() < span.to {
+        ticks.tick().await;
+        let peer = if random.percent(BUSIEST_PERCENT) {
+            turn
+        } else {
+            turn + 1 + random.below(setting.peers() - 1)
+        };
+        let Some(address) = setting.client.peers.get(peer % setting.peers()) else { continue };
+        let (address, counts) = (address.web.clone(), span.contains(setting.clock.now()));
+        requests.spawn(async move {
+            let request =
+                Request { method: "GET", target: "/", host: MODEST_HOST, ..Request::default() };
+            let response = once(&address, &request, ANSWER_MAX).await;
+            counts.then(|| response.is_ok_and(|response| response.status == 200))
+        });
+    }
+    let outcomes: Vec<bool> = requests.join_all().await.into_iter().flatten().collect();
+    let passed = outcomes.iter().filter(|passed| **passed).count();
+    setting.journal.open().offers.push(Offer { span, sent: outcomes.len(), passed });
 }
 
 /// Makes requests through one peer until told to stop. What is lost is `traffic`'s business.

@@ -1,4 +1,4 @@
-//! `members`: a fourth peer joins the cluster, votes, is read through, and goes again: by its own, or it dies and is removed,
+//! `members`: one more peer joins the cluster, votes, is read through, and goes again: by its own, or it dies and is removed,
 //! or it loses its disk and comes back first.
 
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::client::{Call, Client};
 use crate::history::Moment;
 use crate::journal::Stay;
 use crate::output;
-use crate::peers::{Guest, PEERS};
+use crate::peers::Guest;
 use crate::random::Random;
 
 /// Longest wait until the guest votes, while other things break, and until it is gone.
@@ -38,7 +38,7 @@ pub(crate) async fn run(guest: Guest, setting: Setting) {
     let client = Client::of_guest(guest.address.clone(), &setting.client);
     let own = Setting { client, ..setting.clone() };
     let mut host = Host { guest, setting, own, child: None, settled: None };
-    while !host.setting.stop.is_cancelled() {
+    while let Some(churn) = host.setting.churn().await {
         let way = match random.below(3) {
             0 => Way::Leaves,
             1 => Way::Dies,
@@ -54,6 +54,7 @@ pub(crate) async fn run(guest: Guest, setting: Setting) {
         let (end, broken) = (host.setting.clock.now(), problem.is_some());
         let (how, settled) = (format!("{way:?}"), host.settled.take());
         host.setting.journal.open().stays.push(Stay { start, end, settled, how, problem });
+        drop(churn);
         if broken {
             // Its logs are worth more than another try.
             break;
@@ -110,7 +111,7 @@ impl Host {
         let mut user = documents::User::new(USER, self.own.clone());
         for register in 0..documents::REGISTERS {
             let mut operation = user.read(0, register).await;
-            operation.peer = PEERS;
+            operation.peer = self.setting.peers();
             self.setting.journal.open().operations.push(operation);
         }
         // Where there is no quorum at the moment, there is nothing to compare.
@@ -154,7 +155,7 @@ impl Host {
     async fn removed(&self) -> anyhow::Result<()> {
         let (deadline, name) = (Instant::now() + CHANGE_MAX, &self.guest.address.name);
         let target = format!("/api/cluster/remove?name={name}");
-        for peer in (0..PEERS).cycle() {
+        for peer in (0..self.setting.peers()).cycle() {
             let client = &self.setting.client;
             let gone = |members: &Vec<(String, String)>| members.iter().all(|(one, _)| one != name);
             if client.members(peer).await.as_ref().is_ok_and(gone) {

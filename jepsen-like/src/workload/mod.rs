@@ -16,7 +16,7 @@ pub(crate) mod watch;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedRwLockReadGuard, RwLock};
 use tokio_util::sync::CancellationToken;
 
 use crate::authority;
@@ -59,7 +59,7 @@ pub(crate) const WORKLOADS: &[(Workload, &str, &str)] = &[
         "traffic",
         "proxied requests through every peer, with bodies, while routers change",
     ),
-    (Workload::Limits, "limits", "more requests than a rate limit over all peers lets pass"),
+    (Workload::Limits, "limits", "loads above and below a rate limit over all peers"),
     (
         Workload::Sessions,
         "sessions",
@@ -73,9 +73,9 @@ pub(crate) const WORKLOADS: &[(Workload, &str, &str)] = &[
     (
         Workload::Certificates,
         "certificates",
-        "names that want a certificate from an authority of the run's own",
+        "certificates ordered and renewed at an authority of the run's own",
     ),
-    (Workload::Members, "members", "a fourth peer that joins, votes, leaves, dies, loses its disk"),
+    (Workload::Members, "members", "one more peer that joins, votes, leaves, dies, loses its disk"),
     (Workload::Budgets, "budgets", "whole and streamed AI completions, until a quota is spent"),
     (
         Workload::Plugin,
@@ -117,4 +117,19 @@ pub(crate) struct Setting {
     /// Held while a voter is gone for longer than a step: the guest, or a peer that goes back to a copy. Each waits for a
     /// majority of the others, which two of four are not.
     pub(crate) absence: Arc<Mutex<()>>,
+    /// Calm and liveness phases hold this exclusively, so that no guest and no new name disturbs what they measure.
+    pub(crate) quiet: Arc<RwLock<()>>,
+}
+
+impl Setting {
+    /// The number of peers, without the guest.
+    pub(crate) fn peers(&self) -> usize {
+        self.client.peers.len()
+    }
+
+    /// Waits until no calm or liveness phase runs, and delays the next one while the guard lives. `None` once the load ends.
+    pub(crate) async fn churn(&self) -> Option<OwnedRwLockReadGuard<()>> {
+        let guard = self.stop.run_until_cancelled(self.quiet.clone().read_owned()).await;
+        guard.filter(|_| !self.stop.is_cancelled())
+    }
 }

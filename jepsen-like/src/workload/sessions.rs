@@ -1,30 +1,35 @@
 //! `sessions`: clients that are known by a header ask any peer, and must come to the server that they had first.
 //!
-//! Their first requests are made while all is well; from then on servers come and go beside theirs. What two peers make of a
-//! new session while they do not reach each other is not looked at.
+//! Some begin before the first fault. The others begin one after the other during the run, and keep to their first peer
+//! until every peer has learned them. All the while servers come and go beside theirs.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::Setting;
 use crate::client;
+use crate::history::Span;
 use crate::http::{Request, once};
-use crate::journal::Visit;
-use crate::peers::PEERS;
+use crate::journal::{Learned, Visit};
 use crate::random::Random;
 use crate::server;
 
-/// Clients that are known.
-const SESSIONS: usize = 60;
+/// Clients that are known before the first fault.
+pub(crate) const SESSIONS: usize = 60;
 /// Servers that stay; a session belongs to one of them.
 const STAYING: usize = 4;
-/// Servers that come and go.
+/// Servers that come and go, and how their names begin.
 const PASSING: usize = 3;
+pub(crate) const PASSING_NAME: &str = "passing";
+/// What makes each peer tell how many sessions it has learned.
+pub(crate) const STARTUP: &str = "metrics:\n  prometheus: {}\n";
 const HOST: &str = "sessions.test";
 const SERVICE: &str = "sessions";
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -33,12 +38,18 @@ const LEARNED_MAX: Duration = Duration::from_secs(30);
 /// Longest pause between two visits, and between two changes of the servers.
 const VISIT_MAX: Duration = Duration::from_millis(60);
 const CHANGE_MAX: Duration = Duration::from_secs(3);
+/// Longest pause before a new session, and the pause between its first requests.
+const NEW_MAX: Duration = Duration::from_secs(2);
+const NEW_PAUSE: Duration = Duration::from_millis(200);
+/// One visit in four is by one of so many newest sessions.
+const NEWEST: usize = 5;
 
 /// Starts the servers; gives their addresses.
 pub(crate) async fn servers(tasks: &mut JoinSet<()>) -> std::io::Result<Vec<String>> {
     let mut addresses = Vec::new();
     for number in 0..STAYING + PASSING {
-        let name = format!("server-{number}").into_bytes();
+        let kind = if number < STAYING { "server" } else { PASSING_NAME };
+        let name = format!("{kind}-{number}").into_bytes();
         addresses.push(server::start(tasks, move |_| name.clone()).await?);
     }
     Ok(addresses)
@@ -61,10 +72,13 @@ pub(crate) async fn set_up(servers: &[String], setting: &Setting) -> anyhow::Res
     }
     setting.client.put(1, "http/routers/sessions", &router).await?;
     for session in 0..SESSIONS {
-        ensure!(visit(session, session % PEERS, setting).await, "a new session gets no answer");
+        ensure!(
+            visit(session, session % setting.peers(), setting).await,
+            "a new session gets no answer"
+        );
     }
     let deadline = Instant::now() + LEARNED_MAX;
-    for peer in 0..PEERS {
+    for peer in 0..setting.peers() {
         loop {
             let known = known(peer, setting).await?;
             if known >= SESSIONS {
@@ -79,13 +93,12 @@ pub(crate) async fn set_up(servers: &[String], setting: &Setting) -> anyhow::Res
     Ok(())
 }
 
-/// Sessions that a peer has learned.
+/// Sessions that a peer has learned from the log.
 async fn known(peer: usize, setting: &Setting) -> anyhow::Result<usize> {
-    let target = format!("/api/servers?service={SERVICE}%40cluster");
-    let servers = setting.client.json(peer, &target).await?;
-    let counts = servers.as_array().into_iter().flatten();
-    let counts = counts.filter_map(|server| server.get("sessions")?.as_u64());
-    Ok(usize::try_from(counts.sum::<u64>())?)
+    let metrics = setting.client.call(peer, client::Call::new("GET", "/metrics", "")).await?.text();
+    let line = metrics.lines().find(|line| line.starts_with("pontoon_sessions_learned{"));
+    let count = line.and_then(|line| line.rsplit(' ').next()).unwrap_or("0");
+    count.parse().with_context(|| format!("`{count}` is no number of sessions"))
 }
 
 /// One request of a session through a peer; true if it was answered.
@@ -104,18 +117,50 @@ async fn visit(session: usize, peer: usize, setting: &Setting) -> bool {
     true
 }
 
-/// Visits until told to stop.
-pub(crate) async fn run(setting: Setting) {
+/// Starts the visitors, the one who begins new sessions, and the one who changes the servers.
+pub(crate) fn start(servers: &[String], tasks: &mut JoinSet<()>, setting: &Setting) {
+    let shared = Arc::new(AtomicUsize::new(SESSIONS));
+    tasks.spawn(run(shared.clone(), setting.clone()));
+    tasks.spawn(change(servers.to_vec(), setting.clone()));
+    let setting = setting.clone();
+    tasks.spawn(async move {
+        let _stopped = setting.stop.run_until_cancelled(learn(&shared, &setting)).await;
+    });
+}
+
+/// Visits the `shared` sessions, which every peer has learned, until told to stop.
+async fn run(shared: Arc<AtomicUsize>, setting: Setting) {
     let mut random = Random::of(setting.seed, 6000);
     while !setting.stop.is_cancelled() {
-        visit(random.below(SESSIONS), random.below(PEERS), &setting).await;
+        let shared = shared.load(Ordering::Relaxed);
+        let among = if random.percent(25) { NEWEST } else { shared };
+        visit(shared - 1 - random.below(among), random.below(setting.peers()), &setting).await;
         let pause = random.up_to(VISIT_MAX);
         let _stopped = setting.stop.run_until_cancelled(sleep(pause)).await;
     }
 }
 
+/// Begins one session at a time, so that a peer's count tells whether it has learned that one.
+async fn learn(shared: &AtomicUsize, setting: &Setting) {
+    let mut random = Random::of(setting.seed, 6002);
+    for session in SESSIONS.. {
+        sleep(random.up_to(NEW_MAX)).await;
+        let (peer, from) = (random.below(setting.peers()), setting.clock.now());
+        for other in 0..setting.peers() {
+            // Again and again, since its peer may die before it has told the others.
+            while !known(other, setting).await.is_ok_and(|known| known > session) {
+                visit(session, peer, setting).await;
+                sleep(NEW_PAUSE).await;
+            }
+        }
+        let span = Span { from, to: setting.clock.now() };
+        setting.journal.open().learned.push(Learned { session, peer, span });
+        shared.store(session + 1, Ordering::Relaxed);
+    }
+}
+
 /// Lets servers come and go until told to stop.
-pub(crate) async fn change(servers: Vec<String>, setting: Setting) {
+async fn change(servers: Vec<String>, setting: Setting) {
     let mut random = Random::of(setting.seed, 6001);
     let target = format!("/api/config/http/services/{SERVICE}");
     while !setting.stop.is_cancelled() {
@@ -131,7 +176,7 @@ pub(crate) async fn change(servers: Vec<String>, setting: Setting) {
         drop(
             setting
                 .client
-                .call(random.below(PEERS), client::Call::new("PUT", &target, &body))
+                .call(random.below(setting.peers()), client::Call::new("PUT", &target, &body))
                 .await,
         );
         let pause = random.up_to(CHANGE_MAX);

@@ -6,7 +6,6 @@ use tokio::time::sleep;
 
 use super::Setting;
 use crate::journal::{Add, Listed};
-use crate::peers::PEERS;
 use crate::random::Random;
 
 /// Users at once.
@@ -24,7 +23,7 @@ pub(crate) async fn run(number: usize, setting: Setting) {
     let mut random = Random::of(setting.seed, 3000 + user);
     let mut count = 0;
     while !setting.stop.is_cancelled() {
-        let peer = random.below(PEERS);
+        let peer = random.below(setting.peers());
         if random.percent(READS) || count == ELEMENTS_MAX {
             read(peer, &setting).await;
         } else {

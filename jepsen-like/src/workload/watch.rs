@@ -11,10 +11,9 @@ use tokio_util::sync::CancellationToken;
 use super::Setting;
 use crate::client::change;
 use crate::journal::Told;
-use crate::peers::PEERS;
 
 /// Those who watch; each begins at a peer of its own.
-pub(crate) const WATCHERS: usize = PEERS;
+pub(crate) const WATCHERS: usize = 3;
 /// After so long without a word another peer is asked: this one may be cut off.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Pause before that.
@@ -29,7 +28,7 @@ pub(crate) async fn run(watcher: usize, mut from: u64, setting: Setting, stop: C
         if let Some(Err(_broken)) = stop.run_until_cancelled(watching).await {
             let _stopped = stop.run_until_cancelled(sleep(AGAIN_AFTER)).await;
         }
-        peer = (peer + 1) % PEERS;
+        peer = (peer + 1) % setting.peers();
     }
 }
 

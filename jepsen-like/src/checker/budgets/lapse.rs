@@ -3,7 +3,6 @@
 use crate::history::Moment;
 use crate::journal::{Completion, History};
 use crate::nemesis::Kind;
-use crate::peers::PEERS;
 use crate::workload::budgets::{CATCH_UP, CHECKPOINT_MAX};
 
 /// Faults by which peers that run do not reach each other.
@@ -16,7 +15,7 @@ pub(super) struct Lapse {
     to: Moment,
     /// What was spent before this is in the log for certain.
     checkpoint: Moment,
-    /// What was spent before this may have been aged by a wall clock that was days off.
+    /// What was spent before this may have been aged by a wrong wall clock.
     leap: Option<Moment>,
 }
 
@@ -34,7 +33,8 @@ impl Lapse {
                 ![fault.effect, Effect::Other].contains(&other.effect) && other.meets(fault)
             };
             if matches!(fault.effect, Effect::Wipes(_)) && faults.iter().any(worsens) {
-                let leaps = history.troubles.iter().filter(|trouble| trouble.ends_sessions);
+                let leaps =
+                    history.troubles.iter().filter(|trouble| trouble.fault == Kind::Clock.name());
                 let leap = leaps.filter(|leap| leap.from <= fault.over).map(|leap| leap.to).max();
                 lapses.push(Self { from: fault.from, to: fault.to, checkpoint, leap });
             }
@@ -70,15 +70,15 @@ impl Fault {
     fn all(history: &History) -> Vec<Self> {
         let mut faults = Vec::new();
         let mut add = |effect, from, to| {
-            faults.push(Self { effect, from, to, over: recovery(&history.completions, to) });
+            faults.push(Self { effect, from, to, over: recovery(history, to) });
         };
         for outage in &history.outages {
             add(Effect::Wipes(outage.peer), outage.from, outage.to.unwrap_or(NEVER));
         }
         for stay in &history.stays {
             let (arrived, going) = stay.settled.unwrap_or((stay.end, stay.end));
-            add(Effect::Wipes(PEERS), stay.start, arrived);
-            add(Effect::Wipes(PEERS), going, stay.end);
+            add(Effect::Wipes(history.plan.peers), stay.start, arrived);
+            add(Effect::Wipes(history.plan.peers), going, stay.end);
         }
         for trouble in &history.troubles {
             let separates = SEPARATING.iter().any(|kind| kind.name() == trouble.fault);
@@ -95,12 +95,13 @@ impl Fault {
 }
 
 /// When each peer had delivered a completion that was asked for after `mended`.
-fn recovery(completions: &[Completion], mended: Moment) -> Moment {
+fn recovery(history: &History, mended: Moment) -> Moment {
+    let completions = &history.completions;
     let (_, later) = completions.split_at(completions.partition_point(|one| one.end < mended));
     let first = |peer| {
         let found =
             later.iter().find(|one| one.peer == peer && one.start >= mended && one.tokens() > 0);
         found.map_or(NEVER, |one| one.end)
     };
-    (0..PEERS).map(first).max().unwrap_or(NEVER)
+    (0..history.plan.peers).map(first).max().unwrap_or(NEVER)
 }

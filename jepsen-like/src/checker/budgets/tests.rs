@@ -4,6 +4,8 @@ use super::*;
 use crate::history::{Moment, Outage};
 use crate::journal::{Stay, Trouble};
 
+const PEERS: usize = 3;
+
 fn at(second: u64) -> Moment {
     Moment(second * 1_000_000)
 }
@@ -86,7 +88,7 @@ fn the_death_of_all_forgets_only_what_came_since_the_checkpoint() {
     let late = killed(3, 40, history(500));
     finds(&late, "5500 tokens");
     holds(&History { troubles: vec![trouble("full", 21, 35)], ..late.clone() });
-    let leap = Trouble { ends_sessions: true, ..trouble("clock", 38, 39) };
+    let leap = trouble("clock", 38, 39);
     holds(&History { troubles: vec![leap], ..late });
 }
 

@@ -1,0 +1,65 @@
+//! Calm phases: no fault and no guest, so that the cluster has no excuse for rejecting or delaying anything.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::authority::Authority;
+use crate::checker::liveness::RECOVERY_MAX;
+use crate::history::Span;
+use crate::journal::Calm;
+use crate::output;
+use crate::peers::Peers;
+use crate::workload::{Setting, Workload, certificates, limits};
+
+const LENGTH_MIN: Duration = Duration::from_secs(10);
+/// Pause between two attempts, or two looks at a peer.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Runs one phase. The caller holds [`Setting::quiet`].
+pub(crate) async fn run(
+    peers: &mut Peers,
+    setting: &Setting,
+    authority: Option<&Authority>,
+) -> anyhow::Result<()> {
+    let clock = setting.clock;
+    output::progress(clock.now(), "a calm phase begins");
+    let recovered = recover(peers, setting).await?;
+    let from = clock.now();
+    let limited = setting.journal.open().plan.has(Workload::Limits);
+    let offer = async {
+        if limited {
+            limits::offer(LENGTH_MIN, setting).await;
+        }
+    };
+    let order = async {
+        match authority {
+            Some(authority) => certificates::calm(authority, setting).await,
+            None => Ok(()),
+        }
+    };
+    let ((), ordered, waited) = tokio::join!(offer, order, peers.pause(LENGTH_MIN));
+    setting.journal.open().calms.push(Calm { span: Span { from, to: clock.now() }, recovered });
+    waited.and(ordered)
+}
+
+/// Waits until a write succeeds and every peer is ready and has applied it; false if that takes too long.
+pub(crate) async fn recover(peers: &mut Peers, setting: &Setting) -> anyhow::Result<bool> {
+    peers.wait_up().await?;
+    let client = &setting.client;
+    let recovery = async {
+        let written = loop {
+            match client.probe(0, setting.clock.now().0 / 1000).await {
+                Some(revision) => break revision,
+                None => sleep(PAUSE).await,
+            }
+        };
+        for peer in 0..setting.peers() {
+            while !matches!(client.look(peer).await, (Some(200), Some(status)) if status.revision >= written)
+            {
+                sleep(PAUSE).await;
+            }
+        }
+    };
+    Ok(timeout(RECOVERY_MAX, recovery).await.is_ok())
+}

@@ -1,0 +1,230 @@
+//! The faults of liveness rounds: each lasts on the largest minority, and leaves the majority and its links alone.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::partition::{Barrier, sever};
+use super::{Kind, Mend, clock, disk, minority, pause};
+use crate::peers::Peers;
+
+/// Long enough for an election timeout to pass in each turn.
+const FLAP_TURN: Duration = Duration::from_secs(3);
+const SLOW_SYNC: Duration = Duration::from_millis(500);
+/// Longer than any round.
+const HUNG_SYNC: Duration = Duration::from_hours(1);
+/// 2 Mbit/s.
+const THIN_BYTES_PER_SECOND: u32 = 250_000;
+/// Enough to expire every session and quota, and to make every certificate due.
+const CLOCK_AHEAD_SECONDS: i32 = 70 * 86_400;
+
+/// What happens to the minority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Harm {
+    Isolate,
+    Mute,
+    Deaf,
+    Bridge,
+    Flap,
+    Reject,
+    Inbound,
+    ThinLink,
+    SlowDisk,
+    HungDisk,
+    Pause,
+    Clock,
+    Kill,
+}
+
+/// Name and what it does.
+pub(crate) const HARMS: &[(Harm, &str, &str)] = &[
+    (Harm::Isolate, "isolate", "all links are cut"),
+    (Harm::Mute, "mute", "what the minority sends is lost"),
+    (Harm::Deaf, "deaf", "what is sent to the minority is lost"),
+    (Harm::Bridge, "bridge", "the minority reaches only one follower of the majority"),
+    (Harm::Flap, "flap", "all links are cut for 3 s of every 6 s"),
+    (Harm::Reject, "reject", "peer connections are refused in both directions"),
+    (Harm::Inbound, "inbound", "inbound peer connections are refused"),
+    (Harm::ThinLink, "thin-link", "all links carry 2 Mbit/s"),
+    (Harm::SlowDisk, "slow-disk", "each sync takes 0.5 s"),
+    (Harm::HungDisk, "hung-disk", "no sync returns"),
+    (Harm::Pause, "pause", "SIGSTOP"),
+    (Harm::Clock, "clock", "the wall clock is 70 days ahead"),
+    (Harm::Kill, "kill", "kill -9"),
+];
+
+impl Harm {
+    /// The kind of fault whose means it uses.
+    pub(crate) fn kind(self) -> Kind {
+        match self {
+            Self::Isolate
+            | Self::Mute
+            | Self::Deaf
+            | Self::Bridge
+            | Self::Flap
+            | Self::Reject
+            | Self::Inbound => Kind::Partition,
+            Self::ThinLink => Kind::Link,
+            Self::SlowDisk | Self::HungDisk => Kind::Sync,
+            Self::Pause => Kind::Pause,
+            Self::Clock => Kind::Clock,
+            Self::Kill => Kind::Kill,
+        }
+    }
+}
+
+/// A harm, and whom it hits. Written as `NAME:leader` or `NAME:follower`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lasting {
+    pub(crate) harm: Harm,
+    /// The minority includes the leader.
+    pub(crate) leader: bool,
+}
+
+/// Who has which part in a round.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Sides {
+    pub(crate) minority: Vec<usize>,
+    /// The last of them is a follower.
+    pub(crate) majority: Vec<usize>,
+    /// Those of the minority that are down or exchange messages with no other peer.
+    pub(crate) unreachable: Vec<usize>,
+}
+
+impl Lasting {
+    /// All that are possible with so many peers.
+    pub(crate) fn all(peers: usize) -> Vec<Self> {
+        let both = |harm| [false, true].map(|leader| Self { harm, leader });
+        HARMS.iter().flat_map(|(harm, ..)| both(*harm)).filter(|one| one.fits(peers)).collect()
+    }
+
+    /// A leader of three that reaches one follower has a quorum, which is `bridge:follower`.
+    pub(crate) fn fits(self, peers: usize) -> bool {
+        self != Self { harm: Harm::Bridge, leader: true } || peers > 3
+    }
+
+    pub(crate) fn sides(self, leader: usize, peers: usize) -> Sides {
+        let minority = minority(leader + usize::from(!self.leader), peers);
+        let majority = (leader..leader + peers).map(|peer| peer % peers);
+        let majority = majority.filter(|peer| !minority.contains(peer)).collect();
+        let unreachable = match self.harm {
+            Harm::Isolate | Harm::Mute | Harm::Deaf | Harm::Reject | Harm::Pause | Harm::Kill => {
+                minority.clone()
+            }
+            // So that the leader's one follower is no quorum.
+            Harm::Bridge if self.leader => minority.iter().skip(1).copied().collect(),
+            Harm::Bridge
+            | Harm::Flap
+            | Harm::Inbound
+            | Harm::ThinLink
+            | Harm::SlowDisk
+            | Harm::HungDisk
+            | Harm::Clock => Vec::new(),
+        };
+        Sides { minority, majority, unreachable }
+    }
+
+    /// Gives what ends it.
+    pub(crate) async fn begin(self, sides: &Sides, peers: &mut Peers) -> anyhow::Result<Vec<Mend>> {
+        let victims = sides.minority.as_slice();
+        let barrier = match self.harm {
+            Harm::Isolate => Barrier::Closed,
+            Harm::Mute => Barrier::Mute,
+            Harm::Deaf => Barrier::Deaf,
+            Harm::Flap => Barrier::Flapping(FLAP_TURN),
+            Harm::Reject => Barrier::Rejecting,
+            Harm::Inbound => Barrier::RejectingInbound,
+            Harm::Bridge => {
+                let bridge = sides.majority.last().copied();
+                sever(peers, |from, to| {
+                    victims.contains(&from) && Some(to) != bridge
+                        || sides.unreachable.contains(&from)
+                });
+                return Ok(vec![Mend::Links]);
+            }
+            Harm::ThinLink => {
+                let touches = |from, to| victims.contains(&from) || victims.contains(&to);
+                peers
+                    .network()
+                    .change_where(touches, |link| link.bytes_per_second = THIN_BYTES_PER_SECOND);
+                return Ok(vec![Mend::Links]);
+            }
+            Harm::Kill => {
+                peers.kill(victims).await?;
+                return Ok(vec![Mend::Start(victims.to_vec())]);
+            }
+            Harm::SlowDisk | Harm::HungDisk => {
+                let delay = if self.harm == Harm::SlowDisk { SLOW_SYNC } else { HUNG_SYNC };
+                return victims
+                    .iter()
+                    .map(|&peer| Ok(disk::slow(peer, delay, peers)?.mend))
+                    .collect();
+            }
+            Harm::Clock => {
+                let change = clock::Change::Leap(CLOCK_AHEAD_SECONDS);
+                return victims
+                    .iter()
+                    .map(|&peer| Ok(clock::begin(peer, change, peers)?.mend))
+                    .collect();
+            }
+            Harm::Pause => {
+                let mut mends = Vec::new();
+                for &peer in victims {
+                    mends.push(pause::begin(peer, peers).await?.mend);
+                }
+                return Ok(mends);
+            }
+        };
+        barrier.raise(victims, peers).await;
+        Ok(vec![Mend::Links])
+    }
+}
+
+impl fmt::Display for Lasting {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name =
+            HARMS.iter().find(|(harm, ..)| *harm == self.harm).map_or("", |(_, name, _)| name);
+        write!(formatter, "{name}:{}", if self.leader { "leader" } else { "follower" })
+    }
+}
+
+impl FromStr for Lasting {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let known = Self::all(usize::MAX).into_iter().find(|one| one.to_string() == text);
+        known.ok_or("expected NAME:leader or NAME:follower; `list` names all")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_majority_is_spared_and_has_the_leader_only_where_followers_are_hit() {
+        for peers in [3, 5] {
+            for (fault, leader) in Lasting::all(peers).into_iter().zip((0..peers).cycle()) {
+                let sides = fault.sides(leader, peers);
+                assert_eq!(
+                    (sides.minority.len(), sides.majority.len()),
+                    (peers / 2, peers / 2 + 1)
+                );
+                assert_eq!(sides.minority.contains(&leader), fault.leader);
+                assert_ne!(sides.majority.last(), Some(&leader));
+                assert_eq!(fault.to_string().parse(), Ok(fault));
+            }
+        }
+    }
+
+    #[test]
+    fn a_leader_behind_a_bridge_has_no_quorum() {
+        let sides = Lasting { harm: Harm::Bridge, leader: true }.sides(4, 5);
+        let expected =
+            Sides { minority: vec![4, 0], majority: vec![1, 2, 3], unreachable: vec![0] };
+        assert_eq!(sides, expected);
+    }
+}

@@ -1,0 +1,26 @@
+//! Records when this program did not run. Relays and upstream servers stand still with it, so this is the only evidence
+//! with which a checker excuses a delay.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::history::{Clock, Span};
+use crate::journal::Journal;
+
+const TICK: Duration = Duration::from_millis(50);
+/// A tick that is later than this is a stall.
+const LATE_MAX: Duration = Duration::from_millis(250);
+
+/// Runs until it is dropped.
+pub(crate) async fn record(clock: Clock, journal: Arc<Journal>) {
+    loop {
+        let from = clock.now().after(TICK);
+        sleep(TICK).await;
+        let late = Span { from, to: clock.now() };
+        if late.length() > LATE_MAX {
+            journal.open().stalls.push(late);
+        }
+    }
+}
