@@ -227,7 +227,7 @@ impl Relay {
             let processes = *self.processes.lock();
             // Nobody's connection: its process has ended, or it is this program that looks.
             let own = stream.local_addr();
-            // Reading the system's table takes tens of milliseconds, for which all other links would stand still.
+            // All other links would stand still while the peers' open files are listed.
             let owner = spawn_blocking(move || owner::of(client, own.ok()?, &processes));
             let from = owner.await.ok().flatten();
             let way = Way { from, to: self.to, links: self.links.clone(), busy: self.busy.clone() };

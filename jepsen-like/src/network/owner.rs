@@ -1,9 +1,16 @@
 //! Whose connection it is: Linux tells for each socket its number, and for each process the numbers of its sockets.
 
-use std::net::{IpAddr, SocketAddr};
+use std::io::{Read as _, Write as _};
+use std::net::SocketAddr;
 
-/// The system's table is told in pieces: a socket may be missing while others come and go.
-const LOOKS: usize = 5;
+use socket2::{Socket, Type};
+
+/// Of linux/sock_diag.h.
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+/// The length of `nlmsghdr` and `inet_diag_req_v2`.
+const REQUEST_BYTES: u32 = 72;
+/// Where `idiag_inode` is in `nlmsghdr` and `inet_diag_msg`.
+const INODE_OFFSET: usize = 84;
 
 /// The peer, of the processes of all, that has connected from `client` to `server`.
 pub(super) fn of(
@@ -11,11 +18,7 @@ pub(super) fn of(
     server: SocketAddr,
     processes: &[Option<u32>],
 ) -> Option<usize> {
-    // One that is listed and has no owner was given up. Reading the table again for each of those lets the relay fall behind.
-    let socket = (0..LOOKS).find_map(|_| {
-        let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-        Some(format!("socket:[{}]", inode(&table, client, server)?))
-    })?;
+    let socket = format!("socket:[{}]", inode(client, server)?);
     processes.iter().position(|process| {
         let Some(process) = process else { return false };
         let Ok(files) = std::fs::read_dir(format!("/proc/{process}/fd")) else { return false };
@@ -26,21 +29,38 @@ pub(super) fn of(
     })
 }
 
-/// The number of the socket that `local` is connected with to `remote`, in the system's table. A port alone does not
-/// tell: the system gives it again for another `remote` while an ended connection still has it.
-fn inode(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<&str> {
-    let ends = [printed(local)?, printed(remote)?];
-    table.lines().skip(1).find_map(|line| {
-        let mut words = line.split_whitespace().skip(1);
-        let same = ends.iter().all(|end| words.next() == Some(end));
-        same.then(|| words.nth(6))?
-    })
-}
-
-/// An address as the kernel prints it: as a number of this machine's order.
-fn printed(address: SocketAddr) -> Option<String> {
-    let IpAddr::V4(ip) = address.ip() else { return None };
-    Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port()))
+/// The number of the socket that connects `local` to `remote` (sock_diag(7)). Reading /proc/net/tcp instead takes so long,
+/// with the ended connections of a run in it, that a relay falls behind peers that reconnect.
+fn inode(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+    let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else { return None };
+    let request = [
+        &REQUEST_BYTES.to_ne_bytes()[..],
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+        &u16::try_from(libc::NLM_F_REQUEST).ok()?.to_ne_bytes(),
+        // Sequence number and port id.
+        &[0; 8],
+        &[u8::try_from(libc::AF_INET).ok()?, u8::try_from(libc::IPPROTO_TCP).ok()?, 0, 0],
+        // In any state.
+        &[0xff; 4],
+        &local.port().to_be_bytes(),
+        &remote.port().to_be_bytes(),
+        &local.ip().octets(),
+        &[0; 12],
+        &remote.ip().octets(),
+        // The rest of the address, and any interface.
+        &[0; 16],
+        // No cookie.
+        &[0xff; 8],
+    ];
+    let protocol = Some(libc::NETLINK_SOCK_DIAG.into());
+    let mut kernel = Socket::new(libc::AF_NETLINK.into(), Type::DGRAM, protocol).ok()?;
+    kernel.write_all(&request.concat()).ok()?;
+    let mut response = [0; 512];
+    let length = kernel.read(&mut response).ok()?;
+    let response = response.get(..length)?;
+    let found = response.get(4..6)? == SOCK_DIAG_BY_FAMILY.to_ne_bytes();
+    let inode = response.get(INODE_OFFSET..)?.first_chunk()?;
+    found.then(|| u32::from_ne_bytes(*inode))
 }
 
 #[cfg(test)]
@@ -55,18 +75,6 @@ mod tests {
         assert_eq!(of(client, server, &[None, Some(std::process::id())]), Some(1));
         assert_eq!(of(client, server, &[Some(1), None]), None);
         drop(stream);
-    }
-
-    #[test]
-    fn a_port_that_an_ended_connection_still_has_is_told_apart() {
-        let [client, ended, server] = [40000, 8001, 8002].map(|port| ([127, 0, 0, 1], port).into());
-        let line = |remote, state, inode| {
-            let [local, remote] = [client, remote].map(|end| printed(end).unwrap());
-            format!(
-                "   0: {local} {remote} {state} 00000000:00000000 00:00000000 00000000 0 0 {inode} 1\n"
-            )
-        };
-        let table = ["  sl  local_address\n", &line(ended, "06", 0), &line(server, "01", 4711)];
-        assert_eq!(inode(&table.concat(), client, server), Some("4711"));
+        assert_eq!(of(client, server, &[Some(std::process::id())]), None);
     }
 }
