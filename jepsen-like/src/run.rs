@@ -298,7 +298,8 @@ async fn work(
     let before_restart = agreed(peers, client).await?;
     journal.open().before_restart = before_restart;
     if plan.has(Workload::Budgets) {
-        budgets::spend_calmly(peers, setting).await?;
+        output::progress(clock.now(), "the last quotas are spent");
+        budgets::spend_last(peers, setting).await?;
     }
 
     output::progress(clock.now(), "the load has ended; all peers are killed and started again");
@@ -505,7 +506,7 @@ fn figures(history: &History) -> Vec<String> {
             offer.passed, offer.sent
         ));
     }
-    figures.extend(checker::budgets::figure(history));
+    figures.extend(checker::budgets::figures(history));
     for round in &history.rounds {
         figures.push(format!("{}: {}", round.fault, checker::liveness::summary(round)));
     }

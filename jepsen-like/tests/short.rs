@@ -31,6 +31,10 @@ fn holds(seed: &str, more: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
     let mut run = Command::new(own);
     run.args(["run", "--seed", seed, "--no-liveness", "--folder"]).arg(folder.path()).args(more);
+    run.args([
+        "--workloads",
+        "documents,changes,sets,watch,traffic,sessions,provider,members,plugin,firewall",
+    ]);
     let output = run.output().unwrap();
     let told = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -1,14 +1,20 @@
-//! `budgets`: no team gets more than its quota and 2 %, but for what the cluster may forget; quotas can be used; no text is wrong.
+//! `budgets`: no team gets more than its quota and 2 %; quotas can be used; no text is wrong.
+//!
+//! With `onNoQuorum: deny` nothing is an excuse. The default adds what peers without a quorum may admit, and what a restart
+//! may forget.
 
 mod lapse;
+mod share;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
+use super::excuses::Tally;
 use crate::journal::{Completion, Delivery, History};
-use crate::workload::budgets::LIMIT;
+use crate::workload::budgets::{LIMIT, denies};
 use lapse::Lapse;
+use share::Shares;
 
 const TOKENS_MAX: usize = LIMIT + LIMIT / 50;
 /// What a team has got at least when its quota is called spent, unless a fault has kept reservations from being settled.
@@ -45,19 +51,32 @@ impl<'a> Quota<'a> {
         lapses.iter().filter(|lapse| lapse.from <= end && forgets(lapse)).collect()
     }
 
+    /// What may be delivered if nothing is forgotten.
+    fn bound(&self, shares: &Shares) -> usize {
+        TOKENS_MAX + if self.denies() { 0 } else { shares.admitted(&self.0) }
+    }
+
+    fn denies(&self) -> bool {
+        self.0.first().is_some_and(|first| denies(first.team))
+    }
+
     /// The first completion with which too many tokens were delivered that the cluster had to know of, and how many.
-    fn overshoot(&self, lapses: &[Lapse]) -> Option<(&Completion, usize)> {
-        if self.tokens() <= TOKENS_MAX {
+    fn overshoot(&self, lapses: &[Lapse], shares: &Shares) -> Option<(&Completion, usize)> {
+        let (bound, tokens) = (self.bound(shares), self.tokens());
+        if tokens <= bound {
             return None;
         }
-        let lapses = self.lapses(lapses);
-        self.0.iter().find_map(|&last| {
+        let lapses = if self.denies() { Vec::new() } else { self.lapses(lapses) };
+        let known = self.0.iter().find_map(|&last| {
             let forgotten =
                 |one| lapses.iter().any(|lapse| lapse.from <= last.end && lapse.forgets(one));
             let known = self.0.iter().filter(|one| one.end <= last.end && !forgotten(one));
             let tokens: usize = known.map(|one| one.tokens()).sum();
-            (tokens > TOKENS_MAX).then_some((last, tokens))
-        })
+            (tokens > bound).then_some((last, tokens))
+        });
+        // However long a lapse lasts, it forgets the quota only once.
+        let last = self.0.last().filter(|_| tokens > bound * (1 + lapses.len()));
+        known.or(last.map(|&last| (last, tokens)))
     }
 
     /// Whether it was spent without any fault or failure on the way.
@@ -75,10 +94,12 @@ impl<'a> Quota<'a> {
 /// What is wrong with the completions of a run.
 pub(crate) fn check(history: &History) -> Vec<String> {
     let (quotas, lapses) = (Quota::all(history), Lapse::all(history));
+    let shares = Shares::new(history);
     let mut wrong = Vec::new();
     for (team, quota) in &quotas {
-        if let Some((last, tokens)) = quota.overshoot(&lapses) {
-            wrong.push(format!("{last} has got {tokens} tokens of a quota of {LIMIT}"));
+        if let Some((last, tokens)) = quota.overshoot(&lapses, &shares) {
+            let (mode, bound) = (mode(quota.denies()), quota.bound(&shares));
+            wrong.push(format!("{last} has got {tokens} tokens, of {bound} that `{mode}` allows"));
         }
         let tokens = quota.tokens();
         if tokens < TOKENS_MIN && quota.spent_calmly(history) {
@@ -96,8 +117,14 @@ pub(crate) fn check(history: &History) -> Vec<String> {
             wrong.push(format!("{one} got no whole answer from a peer that was up"));
         }
     }
-    if !quotas.values().any(|quota| quota.spent().is_some() && quota.tokens() >= TOKENS_MIN) {
-        wrong.push("no quota was used up: the run shows nothing".to_owned());
+    for denies in [true, false] {
+        let mut own = quotas.values().filter(|quota| quota.denies() == denies);
+        if !own.any(|quota| quota.spent().is_some() && quota.tokens() >= TOKENS_MIN) {
+            wrong.push(format!(
+                "no quota was used up with `{}`: the run shows nothing",
+                mode(denies)
+            ));
+        }
     }
     for peer in 0..history.plan.peers {
         for (stream, kind) in [(false, "whole"), (true, "streamed")] {
@@ -110,22 +137,37 @@ pub(crate) fn check(history: &History) -> Vec<String> {
     wrong
 }
 
-/// How far quotas were used, and how many of them had no excuse for more.
-pub(crate) fn figure(history: &History) -> Option<String> {
-    let lapses = Lapse::all(history);
-    let mut spent: Vec<Quota<'_>> =
-        Quota::all(history).into_values().filter(|quota| quota.spent().is_some()).collect();
-    spent.sort_by_cached_key(Quota::tokens);
-    let strict: Vec<usize> =
-        spent.iter().filter(|quota| quota.lapses(&lapses).is_empty()).map(Quota::tokens).collect();
-    Some(format!(
-        "{} quotas of {LIMIT} tokens were spent, with {} to {} delivered (median {}); \
-         at most {} of the {} of which nothing might be forgotten",
-        spent.len(),
-        spent.first()?.tokens(),
-        spent.last()?.tokens(),
-        spent.get(spent.len() / 2)?.tokens(),
-        strict.last().unwrap_or(&0),
-        strict.len(),
-    ))
+/// The quotas that can have an excuse, and those that hold only because tokens may have been forgotten.
+pub(crate) fn tally(history: &History) -> Tally {
+    let (lapses, shares) = (Lapse::all(history), Shares::new(history));
+    let quotas: Vec<_> =
+        Quota::all(history).into_values().filter(|quota| !quota.denies()).collect();
+    let excused = |quota: &&Quota<'_>| {
+        quota.tokens() > quota.bound(&shares) && quota.overshoot(&lapses, &shares).is_none()
+    };
+    Tally { judged: quotas.len(), excused: quotas.iter().filter(excused).count() }
+}
+
+/// How far the quotas of each mode were used.
+pub(crate) fn figures(history: &History) -> Vec<String> {
+    let quotas = Quota::all(history);
+    let figure = |denies| {
+        let spent =
+            quotas.values().filter(|quota| quota.denies() == denies && quota.spent().is_some());
+        let mut tokens: Vec<usize> = spent.map(Quota::tokens).collect();
+        tokens.sort_unstable();
+        Some(format!(
+            "`{}`: {} quotas of {LIMIT} tokens were spent, with {} to {} delivered (median {})",
+            mode(denies),
+            tokens.len(),
+            tokens.first()?,
+            tokens.last()?,
+            tokens.get(tokens.len() / 2)?,
+        ))
+    };
+    [true, false].into_iter().filter_map(figure).collect()
+}
+
+fn mode(denies: bool) -> &'static str {
+    if denies { "deny" } else { "share" }
 }

@@ -37,7 +37,7 @@ pub(crate) const CHECKERS: &[(&str, &str)] = &[
     ("provider", "the version never goes back, and rises again after each fault"),
     ("certificates", "each order and renewal is issued once, and every peer serves it promptly"),
     ("members", "who joins gets a vote, who is to go is gone"),
-    ("budgets", "no team gets more than its quota and 2 %, or far less; no text is doubled"),
+    ("budgets", "no team gets more than `onNoQuorum` allows, or far less; no text is doubled"),
     ("plugin", "each request is served, and none without the plugin's mark"),
     ("firewall", "no forbidden request reaches the server, each harmless one does"),
     (
@@ -124,6 +124,7 @@ pub(crate) fn tallies(history: &History) -> Vec<(&'static str, Tally)> {
         ("traffic", traffic::tally(&history.answered, &history.losses, &absences, stalls)),
         ("limits", limits::tally(&history.offers, stalls)),
         ("sessions", sessions::tally(history)),
+        ("budgets", budgets::tally(history)),
         ("liveness", liveness::tally(history)),
     ];
     for (guard, seen) in &history.guarded {

@@ -11,7 +11,7 @@ use super::{Kind, Mend, clock, disk, minority, pause};
 use crate::peers::Peers;
 
 /// Long enough for an election timeout to pass in each turn.
-const FLAP_TURN: Duration = Duration::from_secs(3);
+pub(crate) const FLAP_TURN: Duration = Duration::from_secs(3);
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// Longer than any round.
 const HUNG_SYNC: Duration = Duration::from_hours(1);

@@ -1,18 +1,21 @@
 //! `budgets`: whole and streamed completions through every peer, on the quota of one team until it is spent, then on the next one's.
+//! The quotas of teams with even numbers have `onNoQuorum: deny`, and the others the default.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::ensure;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::Setting;
 use crate::http::{Request, Response, once};
-use crate::journal::{Completion, Delivery};
+use crate::journal::{Completion, Delivery, Trouble};
 use crate::model::{self, Question};
+use crate::nemesis::Kind;
+use crate::nemesis::partition::sever;
 use crate::peers::Peers;
 use crate::random::Random;
 use crate::server;
@@ -23,32 +26,47 @@ pub(crate) const LIMIT: usize = 5000;
 pub(crate) const CHECKPOINT_MAX: Duration = Duration::from_secs(10);
 /// Once all peers deliver again after a fault, each has so long to learn what the others know.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
-/// The team that spends its quota after the last fault. Those of the load follow it.
-const CALM_TEAM: usize = 0;
+/// The teams that spend their quotas after the last fault: while each peer is killed in turn, and on both sides of a partition.
+const CALM_TEAMS: [usize; 2] = [0, 1];
+const SPLIT_TEAM: usize = 2;
+/// The first team of the load.
+const LOAD_TEAM: usize = 3;
+/// How long the second side of that partition is asked: long enough to elect a leader.
+const SPLIT_ASKED: Duration = Duration::from_secs(6);
 /// After so many refusals a user gives a team up: what a killed peer had reserved does not come back.
 const REFUSALS_MAX: usize = 3;
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+/// A request may wait 20 s for tokens that others have reserved, and 10 s for a lease.
+const ANSWER_MAX: Duration = Duration::from_secs(35);
 /// Longest pause between two requests of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 /// Longest time that it takes to spend a quota while nothing is broken, and the pause between requests then.
 const SPEND_MAX: Duration = Duration::from_mins(1);
 const SPEND_PAUSE: Duration = Duration::from_millis(20);
 
-/// Starts the model, and puts the quota before it.
+/// Whether a team's quota has `onNoQuorum: deny`.
+pub(crate) fn denies(team: usize) -> bool {
+    team.is_multiple_of(2)
+}
+
+/// Starts the model, and puts the quotas before it.
 pub(crate) async fn set_up(servers: &mut JoinSet<()>, setting: &Setting) -> anyhow::Result<()> {
     let url = format!("http://{}/v1", server::start(servers, model::answer).await?);
     let service = json!({ "ai": { "targets": [{ "provider": "compatible", "baseUrl": url }] } });
-    let quota = json!({ "plugin": { "ai-quota": {
+    let mut options = json!({
         "totalTokenLimit": { "limit": LIMIT, "period": "24h" },
         "sourceCriterion": { "requestHeaderName": "X-Team" },
-        "onNoQuorum": "deny",
-    } } });
-    setting.client.route("budgets", &quota, &service).await
+    });
+    let quota = |options: &Value| json!({ "plugin": { "ai-quota": options } });
+    setting.client.route("budgets-share", &quota(&options), &service).await?;
+    if let Some(options) = options.as_object_mut() {
+        options.insert("onNoQuorum".to_owned(), json!("deny"));
+    }
+    setting.client.route("budgets-deny", &quota(&options), &service).await
 }
 
 /// Starts a user of each peer.
 pub(crate) fn start(tasks: &mut JoinSet<()>, setting: &Setting) {
-    let newest = Arc::new(AtomicUsize::new(CALM_TEAM + 1));
+    let newest = Arc::new(AtomicUsize::new(LOAD_TEAM));
     for peer in 0..setting.peers() {
         tasks.spawn(run(peer, newest.clone(), setting.clone()));
     }
@@ -60,7 +78,7 @@ async fn run(peer: usize, newest: Arc<AtomicUsize>, setting: Setting) {
     while setting.stop.run_until_cancelled(sleep(random.up_to(PAUSE_MAX))).await.is_some() {
         // The team before tries again now and then: what is spent has to stay so.
         let back = usize::from(random.percent(10));
-        let team = (newest.load(Ordering::Relaxed) - back).max(CALM_TEAM + 1);
+        let team = (newest.load(Ordering::Relaxed) - back).max(LOAD_TEAM);
         let longest = if random.percent(10) { 400 } else { 60 };
         let (tokens, stream) = (1 + random.below(longest), random.percent(50));
         let max_tokens = (!stream || random.percent(50)).then(|| tokens + random.below(50));
@@ -74,42 +92,111 @@ async fn run(peer: usize, newest: Arc<AtomicUsize>, setting: Setting) {
     }
 }
 
-/// Spends one quota while each peer dies in turn and nothing else is broken, so that nothing may be forgotten; then waits for
-/// a checkpoint. The faults of a schedule follow each other too closely for either.
-pub(crate) async fn spend_calmly(peers: &mut Peers, setting: &Setting) -> anyhow::Result<()> {
-    let deadline = Instant::now() + SPEND_MAX;
-    for victim in 0..setting.peers() {
-        for turn in 0..2 * setting.peers() {
-            while !matches!(take_turn(turn, deadline, setting).await?, Delivery::Tokens(_)) {}
+/// Spends the quotas whose faults a schedule would hardly ever produce; then waits for a checkpoint.
+pub(crate) async fn spend_last(peers: &mut Peers, setting: &Setting) -> anyhow::Result<()> {
+    spend_while_each_dies(peers, setting).await?;
+    spend_on_both_sides(peers, setting).await?;
+    spend_rest(setting).await?;
+    peers.pause(CHECKPOINT_MAX).await
+}
+
+/// Each peer dies in turn and nothing else is broken, so that nothing may be forgotten.
+async fn spend_while_each_dies(peers: &mut Peers, setting: &Setting) -> anyhow::Result<()> {
+    let all: Vec<usize> = (0..peers.count()).collect();
+    for victim in 0..peers.count() {
+        for team in CALM_TEAMS {
+            let mut spender = Spender::new(team, &all, setting);
+            // All rounds together take less than a quota.
+            for _ in 0..peers.count() {
+                while !matches!(spender.take().await?, Delivery::Tokens(_)) {}
+            }
         }
         peers.pause(CATCH_UP).await?;
         peers.kill(&[victim]).await?;
         peers.spawn(victim).await?;
         peers.wait_up().await?;
     }
-    spend_rest(setting).await?;
-    peers.pause(CHECKPOINT_MAX).await
-}
-
-/// Takes all that is left of that quota, until each peer refuses.
-pub(crate) async fn spend_rest(setting: &Setting) -> anyhow::Result<()> {
-    let deadline = Instant::now() + SPEND_MAX;
-    let (mut turn, mut refusals) = (0, 0);
-    while refusals < setting.peers() {
-        let last = take_turn(turn, deadline, setting).await?;
-        refusals =
-            if matches!(last, Delivery::Spent | Delivery::Reserved) { refusals + 1 } else { 0 };
-        turn += 1;
+    for team in CALM_TEAMS {
+        Spender::new(team, &all, setting).take_all().await?;
     }
     Ok(())
 }
 
-async fn take_turn(turn: usize, deadline: Instant, setting: &Setting) -> anyhow::Result<Delivery> {
-    let question = Question { tokens: 150, max_tokens: Some(150), stream: turn.is_multiple_of(2) };
-    let last = ask(turn % setting.peers(), CALM_TEAM, question, setting).await;
-    ensure!(Instant::now() < deadline, "a quota is not spent after {SPEND_MAX:?}: {last:?}");
-    sleep(SPEND_PAUSE).await;
-    Ok(last)
+/// A majority spends a quota. One of its peers restarts and reaches only the others, which never heard of that.
+async fn spend_on_both_sides(peers: &mut Peers, setting: &Setting) -> anyhow::Result<()> {
+    let (pivot, from) = (peers.count() / 2, setting.clock.now());
+    let (first, second): (Vec<_>, Vec<_>) =
+        ((0..=pivot).collect(), (pivot..peers.count()).collect());
+    sever(peers, |one, other| one <= pivot && other > pivot);
+    Spender::new(SPLIT_TEAM, &first, setting).take_all().await?;
+    peers.kill(&[pivot]).await?;
+    peers.network().mend().await?;
+    sever(peers, |one, other| one < pivot && other >= pivot);
+    peers.spawn(pivot).await?;
+    peers.wait_up().await?;
+    let (mut spender, until) =
+        (Spender::new(SPLIT_TEAM, &second, setting), Instant::now() + SPLIT_ASKED);
+    while Instant::now() < until {
+        spender.take().await?;
+    }
+    peers.network().mend().await?;
+    setting.journal.open().troubles.push(Trouble {
+        from,
+        to: setting.clock.now(),
+        fault: Kind::Partition.name().to_owned(),
+        peers: (0..peers.count()).collect(),
+        leader_alone: false,
+        text: format!("{} restarts and changes the side of a partition", peers.name(pivot)),
+    });
+    Ok(())
+}
+
+/// Takes all that is left of those quotas.
+pub(crate) async fn spend_rest(setting: &Setting) -> anyhow::Result<()> {
+    let all: Vec<usize> = (0..setting.peers()).collect();
+    for team in 0..LOAD_TEAM {
+        Spender::new(team, &all, setting).take_all().await?;
+    }
+    Ok(())
+}
+
+/// Asks some peers in turn for the tokens of one team.
+struct Spender<'a> {
+    team: usize,
+    peers: &'a [usize],
+    setting: &'a Setting,
+    turn: usize,
+    deadline: Instant,
+}
+
+impl<'a> Spender<'a> {
+    fn new(team: usize, peers: &'a [usize], setting: &'a Setting) -> Self {
+        Self { team, peers, setting, turn: 0, deadline: Instant::now() + SPEND_MAX }
+    }
+
+    async fn take(&mut self) -> anyhow::Result<Delivery> {
+        let question =
+            Question { tokens: 90, max_tokens: Some(90), stream: self.turn.is_multiple_of(2) };
+        let peer = self.peers.get(self.turn % self.peers.len()).copied().unwrap_or(0);
+        let last = ask(peer, self.team, question, self.setting).await;
+        ensure!(
+            Instant::now() < self.deadline,
+            "a quota is not spent after {SPEND_MAX:?}: {last:?}"
+        );
+        self.turn += 1;
+        sleep(SPEND_PAUSE).await;
+        Ok(last)
+    }
+
+    /// Until each peer refuses.
+    async fn take_all(&mut self) -> anyhow::Result<()> {
+        let mut refusals = 0;
+        while refusals < self.peers.len() {
+            let refused = matches!(self.take().await?, Delivery::Spent | Delivery::Reserved);
+            refusals = if refused { refusals + 1 } else { 0 };
+        }
+        Ok(())
+    }
 }
 
 async fn ask(peer: usize, team: usize, question: Question, setting: &Setting) -> Delivery {
@@ -117,7 +204,7 @@ async fn ask(peer: usize, team: usize, question: Question, setting: &Setting) ->
     let request = Request {
         method: "POST",
         target: "/v1/chat/completions",
-        host: "budgets.test",
+        host: if denies(team) { "budgets-deny.test" } else { "budgets-share.test" },
         headers: &[("X-Team", format!("team-{team}"))],
         body: &question.body(),
     };

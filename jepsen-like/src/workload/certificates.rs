@@ -80,9 +80,11 @@ pub(crate) async fn watch(setting: Setting) {
 /// In a calm phase: a new name and its renewal are served promptly, and every peer serves what has been issued so far.
 pub(crate) async fn calm(authority: &Authority, setting: &Setting) -> anyhow::Result<()> {
     let peers: Vec<usize> = (0..setting.peers()).collect();
-    let name = order_promptly(&peers, authority, setting).await?;
-    renew(&name, 0, setting).await;
-    served_promptly(&name, expected(&name, setting), &peers, authority, setting).await?;
+    // A renewal that is requested while the first order still runs would merge into it.
+    if let Some(name) = order_promptly(&peers, authority, setting).await? {
+        renew(&name, 0, setting).await;
+        served_promptly(&name, expected(&name, setting), &peers, authority, setting).await?;
+    }
     for (name, issued) in authority.issued()? {
         let current = |known: &Name| {
             peers.iter().all(|&peer| {
@@ -97,19 +99,19 @@ pub(crate) async fn calm(authority: &Authority, setting: &Setting) -> anyhow::Re
     Ok(())
 }
 
-/// Adds a name that resolves to `peers`, and waits until they serve it; gives the name.
+/// Adds a name that resolves to `peers`, and waits until they serve it; gives the name if they did so in time.
 pub(crate) async fn order_promptly(
     peers: &[usize],
     authority: &Authority,
     setting: &Setting,
-) -> anyhow::Result<String> {
+) -> anyhow::Result<Option<String>> {
     let name = format!("prompt-{}.test", setting.clock.now().0);
     // A majority that takes no write is the business of `liveness`.
-    if let Ok(added) = timeout(PROMPT_MAX, add(&name, peers, authority, setting)).await {
-        added?;
-        served_promptly(&name, 1, peers, authority, setting).await?;
-    }
-    Ok(name)
+    let Ok(added) = timeout(PROMPT_MAX, add(&name, peers, authority, setting)).await else {
+        return Ok(None);
+    };
+    added?;
+    Ok(served_promptly(&name, 1, peers, authority, setting).await?.then_some(name))
 }
 
 /// Waits until the authority has issued all that was acknowledged, as long as the backoff of a failed order may last.
@@ -150,14 +152,14 @@ fn expected(name: &str, setting: &Setting) -> usize {
     1 + setting.journal.open().certificates.names.get(name).map_or(0, |known| known.renewals)
 }
 
-/// Waits until a name has had `count` certificates and `peers` serve the newest, and records who was late.
+/// Waits until a name has had `count` certificates and `peers` serve the newest, and records who was late; true if nobody.
 async fn served_promptly(
     name: &str,
     count: usize,
     peers: &[usize],
     authority: &Authority,
     setting: &Setting,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<bool> {
     let from = setting.clock.now();
     let mut late = peers.to_vec();
     while let Some(&peer) = late.last()
@@ -171,13 +173,13 @@ async fn served_promptly(
             sleep(LOOK).await;
         }
     }
-    let span = Span { from, to: setting.clock.now() };
+    let (span, in_time) = (Span { from, to: setting.clock.now() }, late.is_empty());
     setting.journal.open().certificates.deadlines.push(Deadline {
         name: name.to_owned(),
         span,
         late,
     });
-    Ok(())
+    Ok(in_time)
 }
 
 /// Asks once for a renewal.

@@ -1,4 +1,4 @@
-//! When a cluster may forget spent tokens: a peer loses its memory while another one is missing or out of reach.
+//! When a cluster may forget the spent tokens of a `share` quota: a peer loses its memory while another one is missing or out of reach.
 
 use crate::history::Moment;
 use crate::journal::{Completion, History};

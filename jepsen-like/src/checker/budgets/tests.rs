@@ -14,14 +14,16 @@ fn completion(second: u64, delivery: Delivery) -> Completion {
     Completion { team: 1, peer: 0, stream: false, start: at(second), end: at(second), delivery }
 }
 
-/// A team that gets its whole quota in second 20, and `more` tokens in second 50.
+/// Team 1, with `share`, gets its whole quota in second 20, and `more` tokens in second 50. Team 0 has `deny`.
 fn history(more: usize) -> History {
     let small = |turn: usize| Completion {
         peer: turn % PEERS,
         stream: turn < PEERS,
         ..completion(20, Delivery::Tokens(1))
     };
-    let mut completions: Vec<Completion> = (0..6).map(small).collect();
+    let denied = |delivery| Completion { team: 0, ..completion(19, delivery) };
+    let mut completions = vec![denied(Delivery::Tokens(LIMIT)), denied(Delivery::Spent)];
+    completions.extend((0..6).map(small));
     completions.push(completion(20, Delivery::Tokens(LIMIT - 6)));
     completions.push(completion(21, Delivery::Spent));
     completions.push(completion(50, Delivery::Tokens(more)));
@@ -53,6 +55,41 @@ fn finds(history: &History, text: &str) {
 fn two_percent_more_are_allowed() {
     holds(&history(100));
     finds(&history(101), "5101 tokens");
+}
+
+#[test]
+fn nothing_excuses_deny() {
+    let mut history =
+        History { troubles: vec![trouble("partition", 10, 70)], ..killed(3, 22, history(0)) };
+    history.completions.push(Completion { team: 0, ..completion(60, Delivery::Tokens(100)) });
+    holds(&history);
+    history.completions.push(Completion { team: 0, ..completion(60, Delivery::Tokens(1)) });
+    finds(&history, "5101 tokens, of 5100 that `deny` allows");
+}
+
+#[test]
+fn a_peer_without_a_quorum_admits_its_share_once() {
+    let cut = |peers: &[usize], from, to, more| {
+        let troubles = vec![Trouble { peers: peers.to_vec(), ..trouble("partition", from, to) }];
+        History { troubles, ..history(more) }
+    };
+    holds(&cut(&[0], 40, 60, 1766));
+    holds(&cut(&[1, 2], 40, 60, 1766));
+    finds(&cut(&[0], 40, 60, 1767), "6767 tokens, of 6766");
+    // Peer 0 delivers: it has a quorum, has not lacked it for long, or has it again.
+    for history in [cut(&[1], 40, 60, 500), cut(&[0], 49, 60, 500), cut(&[0], 30, 40, 500)] {
+        finds(&history, "5500 tokens, of 5100");
+    }
+}
+
+#[test]
+fn a_lapse_forgets_a_quota_only_once() {
+    let partition = Trouble { peers: vec![1], ..trouble("partition", 22, 23) };
+    let mut history = History { troubles: vec![partition], ..killed(1, 22, history(LIMIT)) };
+    holds(&history);
+    assert_eq!(tally(&history), Tally { judged: 1, excused: 1 });
+    history.completions.insert(10, completion(22, Delivery::Tokens(LIMIT)));
+    finds(&history, "15000 tokens");
 }
 
 #[test]
