@@ -12,6 +12,10 @@ const SHORT_MAX: f64 = 1.0;
 const LONG_FACTOR: f64 = 20.0;
 /// Standard deviations of the short average that count as a change.
 const DEVIATIONS: f64 = 4.0;
+/// A silence in which so many requests were due is no chance either.
+const MISSED_MAX: f64 = 6.0;
+/// A lower rate is no request, but a bucket that refills.
+const RATE_MIN: f64 = 0.01;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Demand {
@@ -19,6 +23,8 @@ pub(super) struct Demand {
     long: f64,
     /// Seconds that the long average covers.
     covered: f64,
+    /// Requests that were due since the last one.
+    missed: f64,
 }
 
 impl Demand {
@@ -28,6 +34,10 @@ impl Demand {
 
     /// The peer had `rate` in the last `seconds`; all peers together have `total`.
     pub(super) fn update(&mut self, rate: f64, seconds: f64, total: f64) {
+        self.missed = if rate < RATE_MIN { self.missed + self.long * seconds } else { 0.0 };
+        if self.missed > MISSED_MAX {
+            self.covered = self.covered.min(SHORT_MIN);
+        }
         let short = (SHORT_REQUESTS / total.max(1e-9)).clamp(SHORT_MIN, SHORT_MAX);
         self.covered = (self.covered + seconds).clamp(1e-9, LONG_FACTOR * short);
         self.short += (rate - self.short) * (seconds / short.min(self.covered)).min(1.0);

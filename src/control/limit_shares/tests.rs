@@ -381,6 +381,20 @@ fn a_random_load_below_the_limit_passes_at_any_distance() {
 }
 
 #[test]
+fn shares_follow_a_load_that_moves_to_another_peer() {
+    let mut world = World::new(3, rate(30.0, 12.0), NONE, 1);
+    world.run(SECOND, &[0.0; 3]);
+    world.owed = Some([0.0; 3]);
+    for peer in [1, 2, 0, 2] {
+        let mut requests = [0.0; 3];
+        requests[peer] = 25.0 * STEP.as_secs_f64();
+        world.run(5 * SECOND, &requests);
+    }
+    let passed = world.passed.len() as f64 / world.offered as f64;
+    assert!(passed >= 0.95, "{passed}");
+}
+
+#[test]
 fn a_slow_source_keeps_its_lease_between_requests() {
     let mut world = World::new(3, rate(0.2, 6.0), NONE, 1);
     for _ in 0..50 {
