@@ -2,6 +2,7 @@
 //!
 //! Times are ages, so that no peer relies on the clock of another.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -215,12 +216,18 @@ impl Ledger {
         is_news
     }
 
+    fn rank(&self) -> (bool, u64, Reverse<u128>) {
+        let ages = self.slots.iter().map(|(age, amount)| u128::from(*age) * u128::from(*amount));
+        (!self.is_confirmed, self.used(), Reverse(ages.fold(0, u128::saturating_add)))
+    }
+
     /// True where `other` knew more.
     pub(super) fn merge(&mut self, mut other: Self) -> bool {
         let is_news = self.learn(&other);
         other.learn(self);
-        // Both know all now, and each counts too long what it has learned late: the smaller sum is nearer to the truth.
-        if (!other.is_confirmed, other.used()) < (!self.is_confirmed, self.used()) {
+        // Both know all now, and each counts too long what it has learned late: the smaller sum is nearer to the truth,
+        // and of equal sums the older one.
+        if other.rank() < self.rank() {
             (self.slots, self.is_confirmed) = (other.slots, other.is_confirmed);
         }
         let budget = self.budget;
@@ -284,6 +291,15 @@ mod tests {
         let mut new = Ledger::new(old.budget);
         new.merge(old);
         assert_eq!((new.used(), new.left_for(2)), (200, 393));
+    }
+
+    #[test]
+    fn spending_that_is_learned_late_expires_on_time() {
+        let (mut spender, mut absent) = (ledger(false), ledger(false));
+        spender.write(1, 600, 0);
+        spender.advance(50_000);
+        absent.merge(spender);
+        assert_eq!(absent.wait_for(1).as_secs(), 11);
     }
 
     #[test]
