@@ -35,7 +35,7 @@ impl Demand {
     /// The peer had `rate` in the last `seconds`; all peers together have `total`.
     pub(super) fn update(&mut self, rate: f64, seconds: f64, total: f64) {
         self.missed = if rate < RATE_MIN { self.missed + self.long * seconds } else { 0.0 };
-        if self.missed > MISSED_MAX {
+        if self.missed > MISSED_MAX || self.long < RATE_MIN {
             self.covered = self.covered.min(SHORT_MIN);
         }
         let short = (SHORT_REQUESTS / total.max(1e-9)).clamp(SHORT_MIN, SHORT_MAX);
