@@ -27,8 +27,10 @@ const MOOD_MAX: Duration = Duration::from_secs(3);
 /// Pauses between two requests of a busy user, of one that is not, and of one that rests.
 const PAUSES: [Duration; 3] =
     [Duration::from_millis(1), Duration::from_millis(12), Duration::from_secs(1)];
-/// The same limit, for a load below it.
+/// The same average, for a load below it.
 const MODEST_HOST: &str = "modest.test";
+/// What the cluster guide asks for where requests are spread at random.
+const MODEST_BURST_PER_PEER: usize = 10;
 /// Between two requests of that load: 60 % of the limit.
 const MODEST_INTERVAL: Duration = Duration::from_micros(1_000_000 * 100 / 60 / AVERAGE as u64);
 /// Of a hundred of them, so many go to one peer, which needs more than its even share for that.
@@ -38,10 +40,13 @@ const WARM_UP: Duration = Duration::from_secs(3);
 
 /// Puts the limits in force at all peers.
 pub(crate) async fn set_up(setting: &Setting) -> anyhow::Result<()> {
-    let options =
-        json!({ "average": AVERAGE, "burst": BURST, "sourceCriterion": { "requestHost": true } });
-    let middleware = json!({ "rateLimit": options });
-    for (name, host) in [("limited", HOST), ("modest", MODEST_HOST)] {
+    let modest_burst = MODEST_BURST_PER_PEER * setting.peers();
+    for (name, host, burst) in
+        [("limited", HOST, json!(BURST)), ("modest", MODEST_HOST, json!(modest_burst))]
+    {
+        let middleware = json!({ "rateLimit": {
+            "average": AVERAGE, "burst": burst, "sourceCriterion": { "requestHost": true },
+        } });
         setting.client.put(0, &format!("http/middlewares/{name}"), &middleware).await?;
         let mut router = client::router(host, 1);
         if let Some(router) = router.as_object_mut() {
