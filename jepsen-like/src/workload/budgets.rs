@@ -40,8 +40,11 @@ const ANSWER_MAX: Duration = Duration::from_secs(35);
 /// Longest pause between two requests of a user.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 /// Longest time that it takes to spend a quota while nothing is broken, and the pause between requests then.
-const SPEND_MAX: Duration = Duration::from_mins(1);
+const SPEND_MAX: Duration = Duration::from_mins(2);
 const SPEND_PAUSE: Duration = Duration::from_millis(20);
+/// Tokens of the last requests: five times five small ones take half a quota, and a few large ones the rest.
+const SMALL: usize = 90;
+const LARGE: usize = 290;
 
 /// Whether a team's quota has `onNoQuorum: deny`.
 pub(crate) fn denies(team: usize) -> bool {
@@ -106,9 +109,8 @@ async fn spend_while_each_dies(peers: &mut Peers, setting: &Setting) -> anyhow::
     for victim in 0..peers.count() {
         for team in CALM_TEAMS {
             let mut spender = Spender::new(team, &all, setting);
-            // All rounds together take less than a quota.
             for _ in 0..peers.count() {
-                while !matches!(spender.take().await?, Delivery::Tokens(_)) {}
+                while !matches!(spender.take(SMALL).await?, Delivery::Tokens(_)) {}
             }
         }
         peers.pause(CATCH_UP).await?;
@@ -137,7 +139,7 @@ async fn spend_on_both_sides(peers: &mut Peers, setting: &Setting) -> anyhow::Re
     let (mut spender, until) =
         (Spender::new(SPLIT_TEAM, &second, setting), Instant::now() + SPLIT_ASKED);
     while Instant::now() < until {
-        spender.take().await?;
+        spender.take(LARGE).await?;
     }
     peers.network().mend().await?;
     setting.journal.open().troubles.push(Trouble {
@@ -174,9 +176,9 @@ impl<'a> Spender<'a> {
         Self { team, peers, setting, turn: 0, deadline: Instant::now() + SPEND_MAX }
     }
 
-    async fn take(&mut self) -> anyhow::Result<Delivery> {
+    async fn take(&mut self, tokens: usize) -> anyhow::Result<Delivery> {
         let question =
-            Question { tokens: 90, max_tokens: Some(90), stream: self.turn.is_multiple_of(2) };
+            Question { tokens, max_tokens: Some(tokens), stream: self.turn.is_multiple_of(2) };
         let peer = self.peers.get(self.turn % self.peers.len()).copied().unwrap_or(0);
         let last = ask(peer, self.team, question, self.setting).await;
         ensure!(
@@ -192,7 +194,7 @@ impl<'a> Spender<'a> {
     async fn take_all(&mut self) -> anyhow::Result<()> {
         let mut refusals = 0;
         while refusals < self.peers.len() {
-            let refused = matches!(self.take().await?, Delivery::Spent | Delivery::Reserved);
+            let refused = matches!(self.take(LARGE).await?, Delivery::Spent | Delivery::Reserved);
             refusals = if refused { refusals + 1 } else { 0 };
         }
         Ok(())
