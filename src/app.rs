@@ -260,7 +260,7 @@ fn told(loaded: Loaded) -> Startup {
         error!("{line}");
     }
     for line in startup::not_built(&loaded.startup) {
-        error!("not built, and without effect: {line}");
+        error!("unsupported option, ignored: {line}");
     }
     loaded.startup
 }

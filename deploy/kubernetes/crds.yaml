@@ -243,7 +243,7 @@ spec:
       storage: true
       schema:
         openAPIV3Schema:
-          description: Changes requests or responses, or answers itself.
+          description: Modifies or rejects requests and responses.
           type: object
           required: [metadata, spec]
           properties:
@@ -717,7 +717,7 @@ spec:
       storage: true
       schema:
         openAPIV3Schema:
-          description: Decides about TCP connections.
+          description: Limits or filters TCP connections.
           type: object
           required: [metadata, spec]
           properties:
@@ -1167,7 +1167,7 @@ spec:
       storage: true
       schema:
         openAPIV3Schema:
-          description: How TLS is spoken with clients.
+          description: TLS settings for client connections.
           type: object
           required: [metadata, spec]
           properties:
@@ -1201,7 +1201,7 @@ spec:
       storage: true
       schema:
         openAPIV3Schema:
-          description: Certificates, and the one for all who ask for no known name.
+          description: Certificates, and the default certificate.
           type: object
           required: [metadata, spec]
           properties:
@@ -1233,7 +1233,7 @@ spec:
       storage: true
       schema:
         openAPIV3Schema:
-          description: How connections to HTTP servers are made.
+          description: Settings for HTTP upstream connections.
           type: object
           required: [metadata, spec]
           properties:
@@ -1281,7 +1281,7 @@ spec:
       storage: true
       schema:
         openAPIV3Schema:
-          description: How connections to TCP servers are made.
+          description: Settings for TCP upstream connections.
           type: object
           required: [metadata, spec]
           properties:

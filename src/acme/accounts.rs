@@ -69,7 +69,7 @@ impl Accounts {
     ) -> Result<(), Failure> {
         warn!(
             resolver = resolver.name,
-            directory, "the authority does not know the stored account: it gets a new one"
+            directory, "the CA does not know the stored account; registering a new one"
         );
         let delete = vec![Key::Account { resolver: &resolver.name, directory }.to_string()];
         book.store(DOCUMENT, Changes { delete, ..Changes::default() }).await?;
@@ -98,7 +98,7 @@ impl Authority {
                 }
                 Err(error) if error.is_about_key() => {
                     let resolver = &resolver.name;
-                    warn!(resolver, directory, %error, "the authority gets a new account");
+                    warn!(resolver, directory, %error, "registering a new account with the CA");
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -130,7 +130,7 @@ impl Authority {
             Ok(()) => store(book, resolver, &Account { email: email.clone(), ..account }).await,
             // The order will say the same, and then it matters.
             Err(error) => {
-                warn!(%error, resolver = resolver.name, "the authority does not take the new `email`");
+                warn!(%error, resolver = resolver.name, "the CA rejected the new `email`");
                 Ok(())
             }
         }

@@ -20,30 +20,30 @@ const KIND_CHARS_MAX: usize = 64;
 /// What went wrong between an authority and us.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("`{url}` cannot be asked: {reason}")]
+    #[error("request to `{url}` failed: {reason}")]
     Url { url: String, reason: String },
-    #[error("asking {url}: {source}")]
+    #[error("requesting {url}: {source}")]
     Fetch { url: String, source: FetchError },
     /// It says no. `after`: it wants to be left alone so long.
-    #[error("the authority refuses: {why}")]
+    #[error("the CA rejected the request: {why}")]
     Refused { why: Refusal, after: Option<Duration> },
-    #[error("{url} answers with status {status}")]
+    #[error("{url} returned status {status}")]
     Status { url: String, status: StatusCode, after: Option<Duration> },
-    #[error("{url} answers with something else than was asked for: {reason}")]
+    #[error("{url} returned an unexpected response: {reason}")]
     Unexpected { url: String, reason: String },
     /// The order or a challenge of it is over.
-    #[error("the authority gives the order up: {0}")]
+    #[error("the CA marked the order as invalid: {0}")]
     GivenUp(Refusal),
-    #[error("the authority has not done it in time")]
+    #[error("timed out waiting for the CA")]
     Late(Option<Duration>),
     /// Somebody else has asked just now.
     #[error(transparent)]
     Before(Arc<Error>),
-    #[error("option `profile`: the authority has no `{profile}`, but `{offered}`")]
+    #[error("option `profile`: the CA has no `{profile}`, but `{offered}`")]
     Profile { profile: String, offered: String },
     #[error(transparent)]
     Key(#[from] KeyError),
-    #[error("talking to the authority: {0}")]
+    #[error("request to the CA failed: {0}")]
     Client(instant_acme::Error),
 }
 
@@ -221,6 +221,6 @@ mod tests {
         let own = Error::Refused { why, after: Some(Duration::from_mins(1)) };
         let error = Error::from(instant_acme::Error::Other(Box::new(own)));
         assert_eq!((error.kind(), error.after()), ("rateLimited", Some(Duration::from_mins(1))));
-        assert_eq!(error.to_string(), "the authority refuses: too many (rateLimited)");
+        assert_eq!(error.to_string(), "the CA rejected the request: too many (rateLimited)");
     }
 }

@@ -204,9 +204,11 @@ fn connections(options: &Acme) -> Result<upstream::Options, String> {
         root_cas.push(text);
     }
     if options.ca_system_cert_pool && !root_cas.is_empty() {
-        root_cas.push(system_authorities().ok_or(
-            "`caSystemCertPool`: this system has no list of authorities; SSL_CERT_FILE can name one",
-        )?);
+        root_cas.push(
+            system_authorities().ok_or(
+                "`caSystemCertPool`: this system has no CA certificates; set SSL_CERT_FILE",
+            )?,
+        );
     }
     Ok(upstream::Options {
         server_name: options.ca_server_name.clone(),
@@ -320,9 +322,9 @@ mod tests {
         let problem = r#"{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many"}"#;
         let error = answer(429, "3600", problem).unwrap_err();
         assert_eq!((error.kind(), error.after()), ("rateLimited", Some(Duration::from_hours(1))));
-        assert_eq!(error.to_string(), "the authority refuses: too many (rateLimited)");
+        assert_eq!(error.to_string(), "the CA rejected the request: too many (rateLimited)");
         let error = answer(502, "soon", "<html>").unwrap_err();
-        assert_eq!(error.to_string(), "https://ca.test/order answers with status 502 Bad Gateway");
+        assert_eq!(error.to_string(), "https://ca.test/order returned status 502 Bad Gateway");
         assert_eq!(error.after(), None);
         let nonce = r#"{"type":"urn:ietf:params:acme:error:badNonce"}"#;
         assert!(answer(400, "1", nonce).is_ok(), "the crate asks again");

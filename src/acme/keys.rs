@@ -21,11 +21,11 @@ pub(crate) enum KeyError {
     Account,
     #[error("the key of the certificate cannot be read")]
     Certificate,
-    #[error("no key could be made")]
+    #[error("cannot generate a key")]
     Make,
     #[error("`eab.hmacEncoded` is not base64url")]
     Binding,
-    #[error("the certificate cannot be asked for: {0}")]
+    #[error("cannot create the certificate request: {0}")]
     Request(String),
 }
 

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "CertificatesResolver")]
 pub struct Resolver {
-    /// Certificates from an ACME authority.
+    /// Obtains certificates from an ACME CA, such as Let's Encrypt.
     pub acme: Option<Acme>,
-    /// Certificates for `*.ts.net` from the local tailscale daemon.
+    /// Certificates for `*.ts.net` from the local Tailscale daemon. Not supported.
     pub tailscale: Option<Tailscale>,
 }
 
@@ -29,55 +29,55 @@ pub struct Tailscale {}
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Acme {
-    /// Address that the authority may write to. Default: none.
+    /// Contact email address of the ACME account. Default: none.
     pub email: String,
-    /// Directory of the authority. Default: Let's Encrypt.
+    /// Directory URL of the CA. Default: Let's Encrypt.
     #[default("https://acme-v02.api.letsencrypt.org/directory".to_owned())]
     pub ca_server: String,
-    /// Authorities to go on with after repeated failures, in this order. Default: none.
+    /// Fallback CAs, tried in this order after repeated failures. Default: none.
     pub(crate) ca_servers: Vec<String>,
-    /// Common name of the root to prefer. Default: the authority's choice.
+    /// Common name of the preferred root certificate. Default: the CA's choice.
     pub(crate) preferred_chain: String,
-    /// Certificate profile to ask for. Default: the authority's choice.
+    /// Certificate profile to request. Default: the CA's choice.
     pub profile: String,
-    /// Addresses put into certificate requests. Default: none.
+    /// Email addresses to include in certificate requests. Default: none.
     pub(crate) email_addresses: Vec<String>,
-    /// Leaves the common name out of certificate requests. Default: false.
+    /// Omits the common name from certificate requests. Default: false.
     pub(crate) disable_common_name: bool,
-    /// File for account and certificates where no cluster is configured. Default: acme.json.
+    /// File that stores the account and certificates if no cluster is configured. Default: acme.json.
     #[default("acme.json".to_owned())]
     pub storage: String,
     /// `EC256`, `EC384`, `RSA2048`, `RSA4096` or `RSA8192`. Default: RSA4096.
     #[default("RSA4096".to_owned())]
     pub key_type: String,
-    /// Lifetime that certificates have, in hours; says when they are renewed. Default: 2160.
+    /// Certificate lifetime in hours; determines when certificates are renewed. Default: 2160.
     #[default(2160)]
     pub certificates_duration: i64,
-    /// How long names that no router asks for are still renewed. Default: 30 days.
+    /// How long a certificate that no router uses is still renewed. Default: 30 days.
     #[default(Duration::from_secs(30 * 24 * 3600))]
     pub(crate) keep_unused: Duration,
-    /// Time limit of a call to the authority. Default: 2 min.
+    /// Timeout of a request to the CA. Default: 2 min.
     #[default(Duration::from_secs(120))]
     pub(crate) client_timeout: Duration,
-    /// Time limit until the head of its answer. Default: 30 s.
+    /// Timeout for the CA's response headers. Default: 30 s.
     #[default(Duration::from_secs(30))]
     pub(crate) client_response_header_timeout: Duration,
-    /// Time limit until the certificate is issued. Default: 30 s.
+    /// Timeout for the certificate to be issued. Default: 30 s.
     #[default(Duration::from_secs(30))]
     pub(crate) certificate_timeout: Duration,
-    /// Authorities that sign the ACME server's own certificate. Default: those of the system.
+    /// CA certificates that verify the ACME server. Default: the system CAs.
     pub(crate) ca_certificates: Vec<FileOrContent>,
-    /// Adds those of the system to `caCertificates`. Default: false.
+    /// Trusts the system CAs in addition to `caCertificates`. Default: false.
     pub(crate) ca_system_cert_pool: bool,
-    /// Name verified in the ACME server's own certificate. Default: its host.
+    /// Name to verify in the ACME server's certificate. Default: its host.
     pub(crate) ca_server_name: String,
     /// External account binding.
     pub(crate) eab: Option<Eab>,
-    /// Proves names by HTTP-01.
+    /// Validates names with the HTTP-01 challenge.
     pub http_challenge: Option<HttpChallenge>,
-    /// Proves names by TLS-ALPN-01.
+    /// Validates names with the TLS-ALPN-01 challenge.
     pub tls_challenge: Option<TlsChallenge>,
-    /// Proves names by DNS-01; needed for wildcards.
+    /// Validates names with the DNS-01 challenge; required for wildcards.
     pub(crate) dns_challenge: Option<DnsChallenge>,
 }
 
@@ -86,9 +86,9 @@ pub struct Acme {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Eab {
-    /// Identifier of the key.
+    /// Key identifier.
     pub(crate) kid: String,
-    /// The key, base64url.
+    /// HMAC key, base64url-encoded.
     pub(crate) hmac_encoded: Secret,
 }
 
@@ -97,9 +97,9 @@ pub struct Eab {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HttpChallenge {
-    /// Entry point that the authority reaches on port 80. Required.
+    /// Entry point that the CA reaches on port 80. Required.
     pub entry_point: String,
-    /// Time to wait before the authority is told to look. Default: 0.
+    /// Delay before the CA is asked to validate. Default: 0.
     pub delay: Duration,
 }
 
@@ -108,7 +108,7 @@ pub struct HttpChallenge {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TlsChallenge {
-    /// Time to wait before the authority is told to look. Default: 0.
+    /// Delay before the CA is asked to validate. Default: 0.
     pub delay: Duration,
 }
 
@@ -117,15 +117,15 @@ pub struct TlsChallenge {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DnsChallenge {
-    /// Code of the DNS provider; its credentials are in the environment. Required.
+    /// Code of the DNS provider; credentials come from environment variables. Required.
     pub provider: String,
-    /// Name servers to ask instead of the system's, `host:port`. Default: the system's.
+    /// DNS resolvers, as `host:port`. Default: those in `/etc/resolv.conf`.
     pub resolvers: Vec<String>,
-    /// When the record counts as visible.
+    /// How propagation of the TXT record is checked.
     pub(crate) propagation: Option<Propagation>,
-    /// Deprecated: `propagation.delayBeforeChecks`.
+    /// Deprecated: use `propagation.delayBeforeChecks`.
     pub(crate) delay_before_check: Duration,
-    /// Deprecated: `propagation.disableChecks`.
+    /// Deprecated: use `propagation.disableChecks`.
     pub(crate) disable_propagation_check: bool,
 }
 
@@ -134,14 +134,14 @@ pub struct DnsChallenge {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Propagation {
-    /// Does not look whether the record is visible. Default: false.
+    /// Does not check that the record has propagated. Default: false.
     pub(crate) disable_checks: bool,
-    /// Does not ask the authoritative name servers. Default: false.
+    /// Does not query the zone's authoritative name servers. Default: false.
     #[serde(rename = "disableANSChecks")]
     pub(crate) disable_ans_checks: bool,
-    /// Asks all recursive name servers. Default: false.
+    /// Also requires the record on all `resolvers`. Default: false.
     #[serde(rename = "requireAllRNS")]
     pub(crate) require_all_rns: bool,
-    /// Time to wait before the first look. Default: 0.
+    /// Delay before the first check. Default: 0.
     pub(crate) delay_before_checks: Duration,
 }

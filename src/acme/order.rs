@@ -34,17 +34,17 @@ const CLEAN_UP_MAX: Duration = Duration::from_secs(30);
 pub(crate) enum Failure {
     #[error(transparent)]
     Authority(#[from] Error),
-    #[error("`{name}` is not proved: {why}")]
+    #[error("ACME challenge failed for `{name}`: {why}")]
     Unproved { name: String, why: Refusal },
     #[error(
-        "`{name}` cannot be proved: the authority offers {offered}, and the resolver has none of it"
+        "`{name}` cannot be validated: the CA offers {offered}, and the resolver is configured for none of them"
     )]
     NoWay { name: String, offered: String },
-    #[error("`{0}` is a wildcard: only `dnsChallenge` can prove it")]
+    #[error("`{0}` is a wildcard: only `dnsChallenge` can validate it")]
     Wildcard(String),
-    #[error("answering for `{name}`: {source}")]
+    #[error("setting up the challenge for `{name}`: {source}")]
     Solve { name: String, source: SolveError },
-    #[error("the authority has not {what} in time")]
+    #[error("timed out: the CA has not {what}")]
     Late { what: &'static str, after: Option<Duration> },
     #[error("the certificate that was issued cannot be used: {0}")]
     Unusable(String),
@@ -177,7 +177,7 @@ impl Desk {
                 // Nothing has begun there.
                 Err(error) if error.is_silence() && job.record.order.is_none() => {
                     let directory = authority.directory;
-                    warn!(%error, directory, "the authority does not answer: the next one is asked");
+                    warn!(%error, directory, "the CA does not respond; trying the next one");
                 }
                 result => return result,
             }
@@ -231,7 +231,7 @@ impl Desk {
         let names = job.record.names.clone();
         if let Some(url) = job.record.order.as_ref().map(|order| order.url.clone()) {
             if let Some(placed) = taken_up(session, &names, &url).await? {
-                debug!(order = placed.url(), "order is taken up");
+                debug!(order = placed.url(), "resuming order");
                 if url != placed.url() {
                     self.note(job, |order| placed.url().clone_into(&mut order.url)).await?;
                 }
@@ -364,7 +364,7 @@ async fn answered(
         Ok(OrderStatus::Invalid) => Err(unproved(order, Refusal::default()).await),
         Err(Error::GivenUp(why)) => Err(unproved(order, why).await),
         Ok(_) => Ok(()),
-        Err(error) => Err(late("looked at the answers")(error)),
+        Err(error) => Err(late("validated the challenges")(error)),
     }
 }
 
@@ -402,7 +402,7 @@ async fn validated(
         };
         match patiently!(challenge.set_ready()) {
             Err(error) if error.kind() == "malformed" => {
-                debug!(%error, "the challenge is under way");
+                debug!(%error, "the challenge is in progress");
             }
             said => said?,
         }
@@ -461,7 +461,7 @@ async fn clean_up(proofs: &[Proof]) {
     let all = proofs.iter().map(async |proof| {
         let done = timeout_at(end, proof.way.solver.clean_up(&proof.challenge)).await;
         if let Ok(Err(error)) = done {
-            warn!(%error, name = proof.challenge.name, "the answer to a challenge stays");
+            warn!(%error, name = proof.challenge.name, "the challenge response was not removed");
         }
     });
     join_all(all).await;

@@ -29,7 +29,7 @@ impl Shared {
 }
 
 fn failed(error: &BookError) -> SolveError {
-    SolveError(format!("the answer is not on all peers: {error}"))
+    SolveError(format!("the challenge response did not reach all peers: {error}"))
 }
 
 #[async_trait]

@@ -82,7 +82,7 @@ pub fn parse(bytes: &[u8]) -> Result<(Resolvers, Vec<Unread>), serde_json::Error
     let alone = content.0.get("Certificates").is_some_and(Value::is_array);
     if alone || content.0.contains_key("DomainsCertificate") {
         let why =
-            "it is one of Traefik 1, without resolvers: bring it into the form of Traefik 2 first";
+            "it is in Traefik 1 format, without resolvers: convert it to Traefik 2 format first";
         return Err(serde::de::Error::custom(why));
     }
     Ok((content.resolvers(), content.unread()))
@@ -288,7 +288,7 @@ fn issued(one: &Value) -> Result<Issued, String> {
     };
     let names = names(one);
     if names.is_empty() {
-        return Err("the file does not say for which domain it is".to_owned());
+        return Err("the file does not specify its domain".to_owned());
     }
     Ok(Issued { names, chain: text("certificate")?, key: text("key")?.into() })
 }

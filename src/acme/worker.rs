@@ -227,11 +227,7 @@ impl Worker {
         }
         let mut ended: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (resolver, id) in &decision.ended {
-            info!(
-                resolver,
-                certificate = id,
-                "certificate removed: it has ended and nobody asks for it"
-            );
+            info!(resolver, certificate = id, "certificate removed: it has expired and is unused");
             let document = state::document_of(resolver);
             ended.entry(document).or_default().push(state::certificate_key(id));
         }
@@ -348,7 +344,9 @@ impl Worker {
             };
             match self.book.store(DOCUMENT, changes).await {
                 Ok(_) => return Done::Noted(place),
-                Err(error) => warn!(%error, names = ?record.names, "certificate order not noted"),
+                Err(error) => {
+                    warn!(%error, names = ?record.names, "certificate order not recorded")
+                }
             }
             tokio::time::sleep(AGAIN).await;
         }
@@ -442,7 +440,7 @@ fn limited(resolver: &str, record: Record, failure: &Failure, memory: &mut Memor
         error = %failure,
         resolver,
         next_try_seconds = wait.as_secs(),
-        "the authority limits the account: all orders wait"
+        "the CA is rate limiting the account; all orders are delayed"
     );
     let now = clock::now().as_secs();
     Record {

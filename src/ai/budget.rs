@@ -30,9 +30,11 @@ const RETRY_WAIT_MAX: Duration = Duration::from_mins(1);
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct LimitOptions {
+    /// Amount per `period`.
     pub limit: f64,
-    /// Default: a minute for a bucket, a day for a window.
+    /// Length of the period. Default: 1m for a rate limit, 24h for a quota.
     pub period: Option<value::Duration>,
+    /// Finds the amount in non-streamed responses of other formats. Default: none.
     pub json_query: String,
 }
 
@@ -40,12 +42,16 @@ pub struct LimitOptions {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsOptions {
+    /// Limit on prompt tokens.
     #[serde(rename = "inputTokenLimit")]
     pub input: Option<LimitOptions>,
+    /// Limit on output tokens.
     #[serde(rename = "outputTokenLimit")]
     pub output: Option<LimitOptions>,
+    /// Limit on all tokens.
     #[serde(rename = "totalTokenLimit")]
     pub total: Option<LimitOptions>,
+    /// Limit on cost.
     #[serde(rename = "costLimit")]
     pub cost: Option<LimitOptions>,
 }

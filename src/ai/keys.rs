@@ -16,12 +16,19 @@ pub const GROUP: &str = "default";
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct KeyOptions {
+    /// Name of the key in logs, metrics and the dashboard.
     pub name: String,
+    /// SHA-256 of the key, in hex.
     pub sha256: String,
+    /// Group of a key created through the API.
     pub group: String,
+    /// Token bucket limits of the key. Default: none.
     pub rate_limit: LimitsOptions,
+    /// Sliding window limits of the key. Default: none.
     pub quota: LimitsOptions,
+    /// Creation time; set by the API.
     pub created: String,
+    /// Name of the token that created the key; set by the API.
     pub by: String,
 }
 

@@ -43,7 +43,7 @@ pub struct Owner;
 pub enum Error {
     #[error("api.tokenFile")]
     Tokens(#[source] tokens::Error),
-    #[error("api.writable needs api.tokenFile: `pontoon token NAME` makes a token")]
+    #[error("api.writable needs api.tokenFile: `pontoon token NAME` generates a token")]
     NoTokens,
 }
 
@@ -130,7 +130,7 @@ fn check_parameters(call: &Row, query: &Query) -> Result<(), Problem> {
     let known = [&["dryRun", "wait"], call.parameters].concat();
     if let Some(other) = query.names().find(|name| !known.contains(name)) {
         let known = known.join("`, `");
-        let detail = format!("this call knows `{known}`, not `{other}`; nothing was changed");
+        let detail = format!("this endpoint accepts `{known}`, not `{other}`; nothing was changed");
         return Err(Problem::bad_request(detail));
     }
     for (name, values) in VALUES {
@@ -142,7 +142,9 @@ fn check_parameters(call: &Row, query: &Query) -> Result<(), Problem> {
     }
     let tried = query.all("dryRun");
     if !call.knows_dry_run && tried.contains(&"true") {
-        return Err(Problem::bad_request("this call knows no `dryRun`; nothing was changed"));
+        return Err(Problem::bad_request(
+            "this endpoint does not support `dryRun`; nothing was changed",
+        ));
     }
     Ok(())
 }
@@ -157,7 +159,7 @@ pub(super) async fn gather(body: Body, limit: usize) -> Result<Bytes, Problem> {
     }
     let collected = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, limit).collect()).await;
     match collected {
-        Err(_) => Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not come in time")),
+        Err(_) => Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the body")),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(error)) => Err(Problem::bad_request(format!("reading the body: {error}"))),
         Ok(Ok(body)) => Ok(body.to_bytes()),

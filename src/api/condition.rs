@@ -30,7 +30,7 @@ impl Condition {
                 tags.into_iter().map(revision).collect::<Result<_, _>>().map(Self::At)
             }
             (Some(_), Some(_)) => {
-                Err(Problem::bad_request("If-Match and If-None-Match exclude each other"))
+                Err(Problem::bad_request("If-Match and If-None-Match are mutually exclusive"))
             }
         }
     }

@@ -39,7 +39,7 @@ pub(super) fn restore(mut wanted: Wanted, stored: &Stored) -> Result<Wanted, Pro
             None => is_lost |= given.as_str().is_some_and(has_placeholder),
         });
         if is_lost {
-            let message = "a placeholder `hidden:…` stands for a credential that this object does not have here: write the credential itself";
+            let message = "the placeholder `hidden:…` refers to a credential that this object does not have: send the credential itself";
             return Err(Problem::invalid(&[Mistake::new(path_of(key), message)]));
         }
         if !known.is_empty() {

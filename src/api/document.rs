@@ -65,9 +65,7 @@ impl Object {
         };
         let name = name.strip_suffix("@cluster").unwrap_or(&name).to_owned();
         if name.is_empty() || name.contains('@') {
-            return bad(
-                "objects of this document belong to the provider `cluster`: leave `@…` out",
-            );
+            return bad("objects of this document belong to the provider `cluster`: omit `@…`");
         }
         let key = entry_key(&format!("{section}/{kind}"), &name);
         Some(Ok(Self { section: section.to_owned(), kind: kind.to_owned(), name, key }))
@@ -144,7 +142,7 @@ fn parse(body: &Bytes, format: Format) -> Result<Document, Problem> {
         Problem::bad_request(format!("the body cannot be read: {detail}"))
     })?;
     match parsed.second {
-        Some(_) => Err(Problem::bad_request("only one document may stand in a body")),
+        Some(_) => Err(Problem::bad_request("the body can contain only one document")),
         None => Ok(parsed),
     }
 }
@@ -179,7 +177,7 @@ fn entries(document: &Document) -> Result<Wanted, Problem> {
     for key in entries.keys().filter(|key| name_of(key).contains('@')) {
         found.push(
             Mistake::new(path_of(key), "names of objects cannot contain `@`")
-                .hinting(Some("their provider, `cluster`, is added by itself".to_owned())),
+                .hinting(Some("their provider, `cluster`, is added automatically".to_owned())),
         );
     }
     if !found.is_empty() {
@@ -235,7 +233,7 @@ pub(crate) fn patched(stored: &Stored, patch: &Value) -> Result<Wanted, Problem>
 /// Reads a merge patch. Its depth is limited by the JSON parser.
 pub(crate) fn patch(body: &Bytes) -> Result<Value, Problem> {
     let patch: Value = serde_json::from_slice(body)
-        .map_err(|error| Problem::bad_request(format!("the body is no JSON: {error}")))?;
+        .map_err(|error| Problem::bad_request(format!("the body is not JSON: {error}")))?;
     if patch.is_object() {
         Ok(patch)
     } else {

@@ -33,11 +33,11 @@ impl Asked {
         headers: &[&str],
         client: Option<&str>,
     ) -> Result<Self, String> {
-        let bad_method = |_source| format!("`{method}` is no method");
+        let bad_method = |_source| format!("`{method}` is not a method");
         let method = Method::from_bytes(method.as_bytes()).map_err(bad_method)?;
         let whole = url.starts_with('/') || url == "*" || url.contains("://");
         let text = if whole { url.to_owned() } else { format!("http://{url}") };
-        let uri: Uri = text.parse().map_err(|error| format!("`{url}` is no URL: {error}"))?;
+        let uri: Uri = text.parse().map_err(|error| format!("`{url}` is not a URL: {error}"))?;
         let secure = match uri.scheme_str() {
             None | Some("http" | "ws") => false,
             Some("https" | "wss") => true,
@@ -47,14 +47,16 @@ impl Asked {
         };
         let client = match client {
             None => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            Some(text) => text.parse().map_err(|_source| format!("`{text}` is no IP address"))?,
+            Some(text) => {
+                text.parse().map_err(|_source| format!("`{text}` is not an IP address"))?
+            }
         };
         if headers.len() > HEADERS_MAX {
             return Err(format!("more than {HEADERS_MAX} headers"));
         }
         let mut map = HeaderMap::new();
         for line in headers {
-            let bad = || format!("`{line}` is no header: write `Name: value`");
+            let bad = || format!("`{line}` is not a header: write `Name: value`");
             let (name, value) = line.split_once(':').ok_or_else(bad)?;
             let name: HeaderName = name.trim().parse().map_err(|_source| bad())?;
             let value = HeaderValue::from_str(value.trim()).map_err(|_source| bad())?;

@@ -43,7 +43,7 @@ impl Inner {
                 let own = cluster.status().name;
                 if name.is_some_and(|name| name != own) {
                     let detail =
-                        format!("`{own}` is asked to leave: `remove` takes another one out");
+                        format!("`{own}` was asked to leave: use `remove` for another peer");
                     return Err(Problem::bad_request(detail));
                 }
                 // What would lose the quorum is refused before anything is drained.

@@ -64,7 +64,10 @@ pub struct Parts {
 impl Parts {
     pub(super) fn settings(&self) -> Result<Arc<Settings>, Problem> {
         self.settings.get().and_then(Weak::upgrade).ok_or_else(|| {
-            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the program starts or ends")
+            Problem::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the process is starting or shutting down",
+            )
         })
     }
 }
@@ -153,13 +156,13 @@ impl Inner {
         headers: &HeaderMap,
     ) -> Result<String, Problem> {
         if callers.write() && !self.parts.writable {
-            let detail = "this peer takes no writes: `api.writable` is false";
+            let detail = "this peer does not accept writes: `api.writable` is false";
             return Err(Problem::new(StatusCode::FORBIDDEN, detail));
         }
         match (&self.tokens, callers.role()) {
             (Some(tokens), Some(role)) => tokens.check(headers, role).map(|name| name.to_string()),
             (None, _) if callers.always_have_token() => {
-                let detail = "this call needs tokens: set `api.tokenFile`";
+                let detail = "this endpoint requires tokens: set `api.tokenFile`";
                 Err(Problem::new(StatusCode::FORBIDDEN, detail))
             }
             (_, _) => Ok(String::new()),
@@ -181,7 +184,7 @@ impl Inner {
 
 /// The control plane has ended, or a call has died there.
 pub(super) fn broken() -> Problem {
-    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the call was not carried to its end")
+    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the request was not completed")
         .with("outcome", json!("unknown"))
 }
 
@@ -200,5 +203,5 @@ pub(super) fn mistakes(verdict: &Verdict) -> Vec<Mistake> {
 pub(super) fn number(head: &Head, name: &str) -> Result<Option<u64>, Problem> {
     let Some(text) = head.query.get(name) else { return Ok(None) };
     let number = text.parse();
-    number.map(Some).map_err(|_error| Problem::bad_request(format!("`{name}` is a number")))
+    number.map(Some).map_err(|_error| Problem::bad_request(format!("`{name}` must be a number")))
 }

@@ -63,7 +63,7 @@ impl Readiness {
             return Err("draining".into());
         }
         if now.plans == 0 {
-            return Err("no plan is in force yet".into());
+            return Err("no configuration is active yet".into());
         }
         let Some(cluster) = &self.cluster else { return Ok(()) };
         if let Some(trouble) = cluster.trouble() {
@@ -72,26 +72,24 @@ impl Readiness {
         self.check_standing(cluster, &now)?;
         match cluster.start_state() {
             Start::Asking if now.revision.0 > 0 => {
-                Err("it has just started, and asks what is newest".into())
+                Err("just started; requesting the latest revision".into())
             }
-            Start::Hearing(newest) | Start::Heard(newest) if now.revision < newest => Err(format!(
-                "it has just started: revision {} of {newest} is in force",
-                now.revision
-            )
-            .into()),
-            Start::Hearing(_) => Err("it has just started, and hears what is newest".into()),
+            Start::Hearing(newest) | Start::Heard(newest) if now.revision < newest => {
+                Err(format!("just started: revision {} of {newest} is active", now.revision).into())
+            }
+            Start::Hearing(_) => Err("just started; receiving the latest revision".into()),
             Start::Asking | Start::Heard(_) | Start::Alone => Ok(()),
         }
     }
 
     fn check_standing(&self, cluster: &Cluster, now: &InForce) -> Result<(), Cow<'static, str>> {
         match &*cluster.standing().borrow() {
-            Standing::Removed => Err("removed from the cluster: it hears no news".into()),
+            Standing::Removed => Err("removed from the cluster: it receives no updates".into()),
             Standing::Outside(reason) if now.sources.is_empty() => {
                 Err(format!("in no cluster yet: {reason}").into())
             }
             Standing::Returning(reason) => {
-                Err(format!("removed from the cluster, and not taken back yet: {reason}").into())
+                Err(format!("removed from the cluster, and not readmitted yet: {reason}").into())
             }
             Standing::Member
                 if now.sources.is_empty()

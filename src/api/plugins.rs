@@ -27,8 +27,8 @@ impl Inner {
     }
 
     pub(super) async fn incident(&self, id: &str) -> Result<Response, Problem> {
-        let detail = "no peer in reach knows this id: each keeps its last 4096 refusals, until it ends. The id of a plugin's failure \
-                      stands in the log";
+        let detail = "no reachable peer knows this id: each keeps its last 4096 blocked requests until it exits. The \
+                      ids of plugin failures are in the log";
         let found = self.parts.plugins.incident(&id.trim().to_ascii_lowercase()).await;
         Ok(answer(StatusCode::OK, &json!(found.ok_or_else(|| Problem::not_found(detail))?)))
     }

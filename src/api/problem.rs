@@ -95,7 +95,7 @@ impl Problem {
 
     /// 429
     pub(crate) fn busy(what: &str) -> Self {
-        Self::new(StatusCode::TOO_MANY_REQUESTS, format!("too many {what} at once"))
+        Self::new(StatusCode::TOO_MANY_REQUESTS, format!("too many concurrent {what}"))
             .header(header::RETRY_AFTER, HeaderValue::from_static("1"))
     }
 
@@ -190,7 +190,7 @@ impl From<ReadError> for Problem {
             ReadError::NoQuorum { retry_after } => retry_after,
             ReadError::Shutdown => Duration::from_secs(1),
         };
-        let detail = format!("{error}; `consistency=local` reads what this peer knows");
+        let detail = format!("{error}; `consistency=local` reads this peer's copy");
         Self::no_quorum(detail, retry_after)
     }
 }

@@ -41,7 +41,7 @@ impl Inner {
         let role = self.tokens.as_ref().and_then(|tokens| tokens.role(&head.headers));
         // It was valid a moment ago.
         let role = role.ok_or_else(|| {
-            Problem::new(StatusCode::UNAUTHORIZED, "the token has just been taken away")
+            Problem::new(StatusCode::UNAUTHORIZED, "the token has just been revoked")
         })?;
         let writable = self.parts.writable && role >= Role::Write;
         let own = json!({ "name": head.author, "role": role.as_str(), "writable": writable });
@@ -100,7 +100,7 @@ impl Inner {
     pub(super) fn change(&self, revision: &str) -> Result<Response, Problem> {
         let revision = revision.parse().map(Revision);
         let revision =
-            revision.map_err(|_error| Problem::bad_request("the revision is a number"))?;
+            revision.map_err(|_error| Problem::bad_request("the revision must be a number"))?;
         let replica = self.replica();
         let before = Revision(revision.0.saturating_sub(1));
         let gone = |compacted: Compacted| watch::gone(compacted.floor);

@@ -53,7 +53,7 @@ impl Inner {
         let now = self.parts.readiness.view.load();
         let all = certificates::with_orders(&now.compiled.listed_certificates, &state);
         let found = certificates::find(all, name).ok_or_else(|| {
-            Problem::not_found(format!("no certificate is called `{name}`"))
+            Problem::not_found(format!("no certificate is named `{name}`"))
                 .with("hint", json!("GET /api/certificates lists their names"))
         })?;
         let field = |name: &str| found.get(name).and_then(Value::as_str);
@@ -120,7 +120,7 @@ impl Inner {
             Reply::Unchanged => Ok(self.parts.store.documents().revision),
             Reply::Conflict { .. } => Err(Problem::new(
                 StatusCode::CONFLICT,
-                "a certificate was renewed meanwhile; what was stored before it stays: ask again",
+                "a certificate was renewed meanwhile; those imported before it are kept: retry",
             )),
             Reply::Refused { reason, .. } => {
                 Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("refused: {reason}")))
@@ -184,11 +184,11 @@ fn better(issued: &Issued, held: Option<&Issued>, now: i64) -> Result<(), String
         |one: &Issued| Pair::from_pem(&one.chain, one.key.expose()).map(|pair| pair.not_after);
     let new = end(issued).map_err(|error| error.to_string())?;
     if new <= now {
-        return Err("it has ended".to_owned());
+        return Err("it has expired".to_owned());
     }
     let old = held.and_then(|held| end(held).ok());
     if old.is_some_and(|old| old >= new) {
-        return Err("the one that is held ends no earlier".to_owned());
+        return Err("the existing certificate expires no earlier".to_owned());
     }
     Ok(())
 }

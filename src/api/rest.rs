@@ -50,7 +50,7 @@ impl Rest {
         let path = request.uri().path();
         let inside = path.strip_prefix(self.base_path.as_str()).unwrap_or(path);
         let provider = inside.strip_prefix("/api/providers/").filter(|name| !name.contains('/'));
-        let provider = provider.ok_or_else(|| Problem::not_found("there is no such call"))?;
+        let provider = provider.ok_or_else(|| Problem::not_found("there is no such endpoint"))?;
         if request.method() != Method::PUT {
             let detail = "send a configuration with PUT";
             let refused = Problem::new(StatusCode::METHOD_NOT_ALLOWED, detail);
@@ -84,7 +84,7 @@ impl Rest {
             Ok(Err(PublishError::Refused(why))) => {
                 Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, why))
             }
-            Err(_ended) => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the program ends")),
+            Err(_ended) => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "shutting down")),
         }
     }
 }

@@ -260,7 +260,7 @@ fn server(values: &Values) -> Result<Named, Problem> {
 }
 
 fn unknown() -> Problem {
-    Problem::not_found("there is no such call")
+    Problem::not_found("there is no such endpoint")
 }
 
 impl Row {
@@ -292,7 +292,7 @@ impl Row {
         if let Some(row) = alike().find(|row| row.method == method) {
             return Ok((row, values));
         }
-        let detail = format!("{method} is not a method of this path");
+        let detail = format!("{method} is not allowed for this path");
         let allowed: Vec<&str> = alike().map(|row| row.method).collect();
         let allowed = HeaderValue::try_from(allowed.join(", "));
         let allowed = allowed.unwrap_or(HeaderValue::from_static(""));

@@ -276,7 +276,7 @@ impl Inner {
         if found.state() != state {
             if state != State::Ready && document.entries.len() >= DECISIONS_MAX {
                 let detail =
-                    format!("{DECISIONS_MAX} servers are drained or down: make some ready");
+                    format!("{DECISIONS_MAX} servers are drained or down: set some to ready");
                 return Err(Problem::new(StatusCode::CONFLICT, detail));
             }
             let decision = Decision {

@@ -118,7 +118,7 @@ impl Tokens {
             .ok_or_else(|| unauthorized("a valid bearer token is needed"))?;
         if token.role < role {
             let detail = format!(
-                "token `{}` has the role {}, this call needs {}",
+                "token `{}` has the role {}, this endpoint requires {}",
                 token.name,
                 token.role.as_str(),
                 role.as_str()
@@ -147,7 +147,7 @@ impl Tokens {
         }
         match read(&self.path) {
             Ok((tokens, mistakes)) => {
-                info!(tokens = tokens.len(), "token file read again");
+                info!(tokens = tokens.len(), "token file reloaded");
                 tell(&mistakes);
                 state.tokens = tokens;
                 state.stamp = stamp;
@@ -168,7 +168,7 @@ impl Tokens {
 /// An operator must know of tokens that do not work.
 fn tell(mistakes: &[Error]) {
     for mistake in mistakes {
-        error!(%mistake, "a line of the token file is passed over");
+        error!(%mistake, "a line of the token file is ignored");
     }
 }
 
@@ -241,7 +241,7 @@ fn parse(text: &str) -> (Arc<[Token]>, Vec<(usize, String)>) {
         }
         match parse_line(line) {
             Ok(token) if tokens.iter().any(|known| known.name == token.name) => {
-                mistakes.push((number, format!("the name `{}` stands twice", token.name)));
+                mistakes.push((number, format!("duplicate name `{}`", token.name)));
             }
             Ok(token) => tokens.push(token),
             Err(problem) => mistakes.push((number, problem)),
@@ -253,7 +253,7 @@ fn parse(text: &str) -> (Arc<[Token]>, Vec<(usize, String)>) {
 fn parse_line(line: &str) -> Result<Token, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let [name, role, digest] = words[..] else {
-        return Err("expected `name role sha256:HEX`, which `pontoon token` prints behind `line for api.tokenFile:`".to_owned());
+        return Err("expected `name role sha256:HEX`, which `pontoon token` prints after `line for api.tokenFile:`".to_owned());
     };
     if !is_name(name) {
         return Err(format!("the name is longer than {NAME_BYTES_MAX} bytes"));
@@ -318,7 +318,7 @@ mod tests {
         assert_eq!(find(&tokens, "c"), None);
     }
 
-    const EXPECTED: &str = "expected `name role sha256:HEX`, which `pontoon token` prints behind `line for api.tokenFile:`";
+    const EXPECTED: &str = "expected `name role sha256:HEX`, which `pontoon token` prints after `line for api.tokenFile:`";
 
     #[test]
     fn a_mistake_is_named_with_its_line() {

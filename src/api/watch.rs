@@ -61,14 +61,14 @@ pub(crate) fn objects(change: &Change) -> Value {
 
 /// 410
 pub(crate) fn gone(floor: Revision) -> Problem {
-    let detail = format!("revisions before {floor} are compacted away");
+    let detail = format!("revisions before {floor} have been compacted");
     Problem::new(StatusCode::GONE, detail).with("oldest", json!(floor))
 }
 
 /// 410, too: whoever asks for what comes after it has seen another cluster, or one that was set up anew since.
 pub(crate) fn ahead(newest: Revision) -> Problem {
     let detail = format!(
-        "this cluster is at revision {newest} only; if it was set up anew, read the document again"
+        "this cluster is only at revision {newest}; if it was recreated, read the document again"
     );
     Problem::new(StatusCode::GONE, detail).with("revision", json!(newest))
 }

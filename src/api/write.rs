@@ -282,7 +282,7 @@ impl Inner {
     /// Replaces the documents of all providers; there is no revision of all of them to expect, and no trying.
     async fn restore(&self, asked: &Asked<'_>) -> Result<Ended, Problem> {
         if dry_run(asked.head) || asked.condition != Condition::None {
-            return Err(Problem::bad_request("restoring knows neither conditions nor `dryRun`"));
+            return Err(Problem::bad_request("restoring supports neither conditions nor `dryRun`"));
         }
         let force =
             asked.head.query.get("force") == Some("true") || self.has_only_provided().await?;
@@ -460,7 +460,7 @@ fn accepted(applied: Applied) -> Result<Applied, Problem> {
         Reply::Conflict { current, .. } => Problem::precondition(*current),
         Reply::Refused { reason, kind: Refusal::Key } => Problem::new(
             StatusCode::CONFLICT,
-            format!("{reason}: an earlier request with it was carried out; this one was not"),
+            format!("{reason}: an earlier request with it was applied; this one was not"),
         ),
         Reply::Refused { reason, kind: Refusal::TooLarge } => {
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, reason.clone())

@@ -37,7 +37,7 @@ const GIVE_BACK: &CStr = c"arena.4096.purge";
 /// Tells the allocator to keep what is freed until [`run`] gives it back.
 pub(crate) fn keep() {
     if let Err(code) = set(c"arenas.dirty_decay_ms", DECAY) {
-        warn!(code, "the allocator gives memory back by itself");
+        warn!(code, "the allocator releases memory by itself");
     }
     for arena in 0..get::<u32>(c"arenas.narenas").unwrap_or(0) {
         let name = CString::new(format!("arena.{arena}.dirty_decay_ms"));
@@ -54,7 +54,7 @@ pub(crate) async fn run(stop: CancellationToken) {
     while stop.run_until_cancelled(looks.tick()).await.is_some() {
         let free = free_bytes();
         if free > KEPT_BYTES {
-            debug!(free, "giving free memory back");
+            debug!(free, "releasing free memory");
             // Takes a tenth of a second a gigabyte.
             drop(tokio::task::spawn_blocking(give_back).await);
         }
@@ -74,7 +74,7 @@ fn give_back() {
         mallctl(GIVE_BACK.as_ptr(), ptr::null_mut(), ptr::null_mut(), ptr::null_mut(), 0)
     };
     if code != 0 {
-        warn!(code, "the allocator does not give memory back");
+        warn!(code, "the allocator cannot release memory");
     }
 }
 

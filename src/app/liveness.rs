@@ -69,7 +69,7 @@ pub(crate) async fn answer(
             continue;
         };
         let state = if draining() {
-            "it is about to end"
+            "shutting down"
         } else if tokio::time::timeout(HANGS_AFTER, all_answer(&cores)).await.is_err() {
             "a core hangs"
         } else {

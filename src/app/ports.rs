@@ -71,7 +71,7 @@ impl<'a> Ports<'a> {
         let is_over = |since: Instant| now.duration_since(since) >= UNUSED_MAX;
         let gone = self.asked.extract_if(.., |_, asked| asked.unused_since.is_some_and(is_over));
         for (name, asked) in gone {
-            info!(entry_point = %name, "nobody asks for this port any more");
+            info!(entry_point = %name, "closing a port that is no longer requested");
             self.tasks.spawn(async move {
                 asked.serving.drain().await;
                 ports::note(&name, false);
@@ -86,14 +86,14 @@ impl<'a> Ports<'a> {
             let bound = entrypoint::bind(name, &options, &self.shared);
             match bound.and_then(|bound| bound.serve(self.cores)) {
                 Ok(serving) => {
-                    info!(entry_point = %name, "listening, as a gateway asks for it");
+                    info!(entry_point = %name, "listening on a port requested by a gateway");
                     ports::note(name, true);
                     self.failed.remove(name);
                     self.asked.insert(name.clone(), Asked { serving, unused_since: None });
                 }
                 Err(error) => {
                     if self.failed.insert(name.clone()) {
-                        error!("{error}; trying again");
+                        error!("{error}; retrying");
                     }
                     is_settled = false;
                 }
@@ -107,7 +107,7 @@ impl<'a> Ports<'a> {
         let asked = self.asked.values().map(|asked| &asked.serving);
         let all = self.always.iter().chain(asked).map(Serving::drain);
         if join_all(all).await.contains(&false) {
-            warn!("some connections were still open at the end of their grace time");
+            warn!("some connections were still open at the end of the grace period");
         }
     }
 }

@@ -41,7 +41,7 @@ pub(super) async fn serve_until(
             if let Some(options) = &cluster
                 && is_scaled_down(options).await
             {
-                info!("the StatefulSet has no place for this pod any more: it leaves the cluster");
+                info!("the StatefulSet was scaled down: this pod leaves the cluster");
                 leaving.cancel();
             }
         }
@@ -52,7 +52,7 @@ pub(super) async fn serve_until(
     let grace = tokio::select! {
         () = serving.drain() => CONTROL_GRACE,
         () = until_told_to_end(&mut ends) => {
-            warn!("told to end a second time: what is under way is cut off");
+            warn!("second shutdown signal: aborting requests in flight");
             CONTROL_GRACE_HURRIED
         }
     };
@@ -85,7 +85,7 @@ async fn end(
         None => Ok(()),
     };
     if !tasks.end(grace).await {
-        warn!("some tasks of the control plane did not end in time");
+        warn!("some control plane tasks did not stop in time");
     }
     if let Some(cluster) = store.cluster() {
         cluster.shutdown().await;
@@ -128,7 +128,7 @@ async fn is_scaled_down(options: &startup::Cluster) -> bool {
     }
     let asked = pontoon_kubernetes::stateful_set::has_dropped(set, &options.name).await;
     asked.unwrap_or_else(|error| {
-        warn!(%error, set, "cannot tell whether this pod comes back: it stays a member of the cluster");
+        warn!(%error, set, "cannot determine whether this pod will return: it stays a member of the cluster");
         false
     })
 }

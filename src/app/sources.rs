@@ -166,7 +166,7 @@ impl Built {
         let wanted = serde_json::to_value(&startup.providers).unwrap_or_default();
         for name in names.iter().filter(|name| wanted.get(name).is_some()) {
             self.problems.push(ProviderError::Source(format!(
-                "providers.{name}: this program was built without the cargo feature `{feature}`"
+                "providers.{name}: this binary was built without the cargo feature `{feature}`"
             )));
         }
     }

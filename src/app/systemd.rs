@@ -67,7 +67,7 @@ impl Manager {
     fn tell(&self, state: &str) {
         let Some((socket, address)) = &self.socket else { return };
         if let Err(error) = socket.send_to_addr(state.as_bytes(), address) {
-            warn!(%error, state, "the service manager cannot be told");
+            warn!(%error, state, "cannot notify the service manager");
         }
     }
 }

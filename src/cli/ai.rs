@@ -15,9 +15,9 @@ use super::output;
 const EXAMPLES: &str = "\
 Give a router a middleware with `plugin: {api-key: {}}`, then:
   pontoon ai key create search --rate 50000/1m --cost 200/720h
-  pontoon ai status          tokens, money and errors; who is near a limit
+  pontoon ai status          tokens, cost and errors; who is near a limit
   pontoon ai key revoke search
-`pontoon demo --ai` shows the gateway without an account at a provider.";
+`pontoon demo --ai` shows the gateway without a provider account.";
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
@@ -28,22 +28,22 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Makes, lists and revokes the keys of clients
+    /// Create, list and revoke client keys
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Shows usage by model, key and target, and the fullest budgets
+    /// Show usage by model, key and target, and the most used budgets
     Status(Read),
 }
 
 #[derive(Subcommand)]
 enum KeyCommand {
-    /// Prints a new key, this once; needs a token of role write
+    /// Create a key and print it once; requires a token with the role write
     Create(Box<Create>),
-    /// Lists names and limits
+    /// List key names and limits
     List(Read),
-    /// Ends a key on all peers; needs a token of role write
+    /// Revoke a key on all peers; requires a token with the role write
     Revoke {
-        /// As `pontoon ai key list` shows it
+        /// Key name, as shown by `pontoon ai key list`
         name: String,
         #[command(flatten)]
         api: Api,
@@ -52,18 +52,18 @@ enum KeyCommand {
 
 #[derive(Args)]
 struct Create {
-    /// Who gets it: the name in logs, metrics and the dashboard
+    /// Name of the key in logs, metrics and the dashboard
     name: String,
-    /// Which `api-key` middlewares take it
+    /// Group that `api-key` middlewares accept the key by
     #[arg(long, default_value = GROUP)]
     group: String,
-    /// Tokens as a bucket that refills, such as 50000/1m
+    /// Token rate limit (a refilling bucket), such as 50000/1m
     #[arg(long, value_name = "TOKENS/PERIOD", value_parser = limit)]
     rate: Option<LimitOptions>,
-    /// Tokens within a sliding window, such as 1000000/24h
+    /// Token quota (a sliding window), such as 1000000/24h
     #[arg(long, value_name = "TOKENS/PERIOD", value_parser = limit)]
     quota: Option<LimitOptions>,
-    /// Money within a sliding window, by the targets' prices, such as 200/720h
+    /// Cost quota by the targets' prices (a sliding window), such as 200/720h
     #[arg(long, value_name = "MONEY/PERIOD", value_parser = limit)]
     cost: Option<LimitOptions>,
     #[command(flatten)]
@@ -100,7 +100,7 @@ pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             output::line(if told["applied"] == true {
                 "revoked on all peers"
             } else {
-                "revoked; a peer that is out of reach takes the key until it is back"
+                "revoked; an unreachable peer accepts the key until it reconnects"
             });
         }
     }
@@ -122,7 +122,7 @@ fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]
 
 fn keys(all: &Value) -> Vec<String> {
     if items(all).is_empty() {
-        return vec!["no keys: `pontoon ai key create NAME` makes one".to_owned()];
+        return vec!["no keys: `pontoon ai key create NAME` creates one".to_owned()];
     }
     let limits = |of: &Value| {
         let each = members(of).map(|(name, one)| {
@@ -188,7 +188,7 @@ fn status(all: &Value) -> Vec<String> {
     ));
     tables.retain(|table| !table.is_empty());
     if tables.is_empty() {
-        vec!["no model was asked since the peers started".to_owned()]
+        vec!["no model was requested since the peers started".to_owned()]
     } else {
         tables.join(&String::new())
     }

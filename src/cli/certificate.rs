@@ -13,14 +13,14 @@ use super::http::Call;
 use super::output;
 
 const EXAMPLES: &str = "Examples:
-  pontoon certificate list                   what is served, what is on order
-  pontoon certificate show www.example.com   also why the last try failed
-  pontoon certificate renew www.example.com  now, and not when its time comes
-  pontoon certificate import acme.json       takes over what Traefik had
-  pontoon certificate export acme.json       all of it, as Traefik keeps it
+  pontoon certificate list                   served and ordered certificates
+  pontoon certificate show www.example.com   details, with the last error
+  pontoon certificate renew www.example.com  renew now
+  pontoon certificate import acme.json       import from Traefik
+  pontoon certificate export acme.json       export in Traefik's format
 
-`renew` and `import` need a token of the role write, `export` one of the role admin. It comes from --token, --token-file \
-or PONTOON_TOKEN; `pontoon token NAME --role write` makes one.";
+`renew` and `import` require a token with the role write, `export` one with the role admin. Pass it with --token, \
+--token-file or PONTOON_TOKEN; `pontoon token NAME --role write` generates one.";
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
@@ -31,14 +31,14 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Lists certificates, those that end first at the top
+    /// List certificates by expiry date
     List {
         #[arg(long)]
         json: bool,
         #[command(flatten)]
         api: Api,
     },
-    /// Shows one, by a name in it, its id or its fingerprint
+    /// Show a certificate, by host name, id or fingerprint
     Show {
         name: String,
         #[arg(long)]
@@ -46,23 +46,25 @@ enum Command {
         #[command(flatten)]
         api: Api,
     },
-    /// Has one renewed now, by a name in it, its id or its fingerprint
+    /// Renew a certificate now, by host name, id or fingerprint
     Renew {
         name: String,
         #[command(flatten)]
         api: Api,
     },
-    /// Takes over accounts and certificates of Traefik; what the cluster holds and ends later stays
+    /// Import Traefik's accounts and certificates; existing certificates that expire later are kept
     Import {
         /// Traefik's `acme.json`
         file: PathBuf,
+        /// Print the API response as JSON
         #[arg(long)]
         json: bool,
         #[command(flatten)]
         api: Api,
     },
-    /// Writes all accounts and certificates, with their keys, to FILE; its owner alone may read it
+    /// Export all accounts, certificates and private keys to FILE, readable only by its owner
     Export {
+        /// File to write
         file: PathBuf,
         #[command(flatten)]
         api: Api,
@@ -85,7 +87,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             let answer = api.json(&Call::new("POST", path))?;
             let (id, resolver) = (text(&answer, "id"), text(&answer, "resolver"));
             output::line(&format!(
-                "{id} is renewed by `{resolver}` now; `pontoon certificate show {name}` tells how it goes"
+                "{id} is renewed by `{resolver}` now; `pontoon certificate show {name}` shows the progress"
             ));
         }
         Command::Import { file, json, api } => {
@@ -193,7 +195,7 @@ fn imported(answer: &Value) -> Vec<String> {
     for warning in list("warnings") {
         lines.push(format!("warning: {}", warning.as_str().unwrap_or_default()));
     }
-    lines.push(format!("{} taken over", output::plural(taken.len(), "certificate")));
+    lines.push(format!("{} imported", output::plural(taken.len(), "certificate")));
     lines
 }
 

@@ -36,12 +36,13 @@ const NAMED_MAX: usize = 3;
 
 #[derive(Args)]
 pub(super) struct Arguments {
-    /// Files or folders with startup or dynamic configuration, in any order; `-` is standard input. Default: those that a start would read
+    /// Files or directories with startup or dynamic configuration, in any order; `-` is standard input. Default: the files read at
+    /// startup
     files: Vec<PathBuf>,
-    /// Exit code 2 if there are warnings
+    /// Exit with code 2 if there are warnings
     #[arg(long)]
     strict: bool,
-    /// Prints JSON: severity, file, line, column, message and hint of each finding
+    /// Print JSON: severity, file, line, column, message and hint of each finding
     #[arg(long)]
     json: bool,
 }
@@ -63,8 +64,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         findings.print();
         if is_alone && findings.errors.is_empty() {
             output::line(
-                "no startup configuration among the files: routers were not tried against entry points \
-                 and certificate resolvers",
+                "no startup configuration among the files: routers were not checked against entry points and \
+                 certificate resolvers",
             );
         }
         let counts = [
@@ -100,7 +101,7 @@ fn startup_findings(loaded: &Loaded, document: Option<&Document>, findings: &mut
     let mut warnings = loaded.deprecated.clone();
     warnings.extend(startup::log_formats(startup));
     warnings.extend(app::unread_authorities(startup));
-    warnings.extend(not_built(startup).iter().map(|it| format!("not built yet: {it}")));
+    warnings.extend(not_built(startup).iter().map(|it| format!("not supported: {it}")));
     add(&mut findings.warnings, warnings.into_iter().map(placed));
 }
 

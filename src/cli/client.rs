@@ -21,29 +21,29 @@ const READ_TIMEOUT: Duration = Duration::from_mins(1);
 const MISTAKES_MAX: usize = 50;
 
 /// What a peer needs that is to be asked.
-const API_WANTED: &str = "  \
-  `api: {insecure: true}` in its configuration opens the API on port 8080; a router to `api@internal` does it elsewhere.
-  Another address: --api URL. On its own machine a peer needs no port to answer root, or the user that it runs as.";
+const API_WANTED: &str = "  `api: {insecure: true}` in its configuration serves the API on port 8080; a router to `api@internal` serves it \
+elsewhere.
+  For another address, use --api URL. On the peer's own machine, root and the peer's user need no port.";
 /// What a call needs that may be made by some only.
-const TOKEN_WANTED: &str = "  \
-  Give a token by --token, --token-file or the variable PONTOON_TOKEN; `pontoon token NAME` makes one for `api.tokenFile`.";
+const TOKEN_WANTED: &str = "  Pass a token with --token, --token-file or the variable PONTOON_TOKEN; `pontoon token NAME` generates one for \
+  `api.tokenFile`.";
 
 /// Which peer is asked, and as whom.
 #[derive(Args, Clone)]
 pub(super) struct Api {
-    /// Address of the API of any peer, with `api.basePath` if there is one; default: the peer on this machine
+    /// API URL of any peer, including `api.basePath`; default: the local peer
     #[arg(long = "api", value_name = "URL")]
     address: Option<String>,
-    /// Asks this process, where several peers run on this machine
+    /// Connect to this process, if several peers run on this machine
     #[arg(long, conflicts_with = "address")]
     pid: Option<u32>,
-    /// Token; default: the environment variable `PONTOON_TOKEN`
+    /// API token; default: the environment variable `PONTOON_TOKEN`
     #[arg(long, conflicts_with = "token_file")]
     token: Option<String>,
     /// File whose first line is the token
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// File with certificates (PEM) that are trusted for https beside the public ones
+    /// PEM file with CA certificates to trust in addition to the public ones
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
 }
@@ -53,7 +53,7 @@ impl Api {
     pub(super) fn call(&self, call: &Call<'_>) -> anyhow::Result<Answer> {
         let client = self.client()?;
         let answer = client.send(call).map_err(|error| match &client.socket {
-            Some(socket) => error.context(format!("asking process {}", socket.pid)),
+            Some(socket) => error.context(format!("querying process {}", socket.pid)),
             None => self.unreached(&error),
         })?;
         if (200..300).contains(&answer.status) {
@@ -64,7 +64,7 @@ impl Api {
         let told = match serde_json::from_slice::<Value>(&body) {
             Ok(problem) => described(status, &problem),
             Err(_) if status == 404 => {
-                bail!("{} answers, but has no API there\n{API_WANTED}", self.address())
+                bail!("{} responds, but serves no API\n{API_WANTED}", self.address())
             }
             Err(_) => format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
         };
@@ -76,7 +76,7 @@ impl Api {
 
     /// What to do where there is no answer.
     fn unreached(&self, error: &anyhow::Error) -> anyhow::Error {
-        let told = format!("asking {}: {}", self.address(), output::with_causes(error));
+        let told = format!("querying {}: {}", self.address(), output::with_causes(error));
         let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
         match kind {
             Some(ErrorKind::ConnectionRefused) => {
@@ -100,7 +100,7 @@ impl Api {
 
     fn client(&self) -> anyhow::Result<Client> {
         let client = Client {
-            base: self.address().parse().context("--api is no URL")?,
+            base: self.address().parse().context("--api is not a URL")?,
             socket: None,
             token: self.token()?,
             authorities: self.cacert.clone(),
@@ -117,7 +117,7 @@ impl Api {
         let sockets = Socket::all();
         if let Some(pid) = self.pid {
             return sockets.into_iter().find(|socket| socket.pid == pid).map(Some).with_context(|| {
-                format!("process {pid} is no peer that you may ask: run this as root, or give --api URL")
+                format!("process {pid} is not a peer that you can access: run this as root, or use --api URL")
             });
         }
         match sockets.as_slice() {
@@ -158,7 +158,7 @@ pub(super) fn parsed(answer: Answer) -> anyhow::Result<Value> {
     if body.is_empty() {
         return Ok(Value::Null);
     }
-    serde_json::from_slice(&body).context("the answer is no JSON")
+    serde_json::from_slice(&body).context("the response is not JSON")
 }
 
 /// A problem (RFC 9457) in words: what, then each mistake on a line.
@@ -202,7 +202,7 @@ pub(super) fn escape(text: &str) -> String {
 // A command that shows what one call answers.
 #[derive(Args)]
 pub(super) struct Read {
-    /// Prints the API's answer
+    /// Print the API response as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]

@@ -17,14 +17,14 @@ use super::output;
 const EXAMPLES: &str = "Examples:
   pontoon config get                              the whole document
   pontoon config get http/routers/shop            one object
-  pontoon config put routes.yaml                  replaces the whole document
-  pontoon config put shop.yaml http/routers/shop  writes one object
+  pontoon config put routes.yaml                  replace the whole document
+  pontoon config put shop.yaml http/routers/shop  write one object
   pontoon config diff routes.yaml                 what `put` would change
   pontoon config patch change.json                JSON merge patch: null deletes
   pontoon config history                          who changed what, and when
-  pontoon config rollback 42                      the document as of revision 42
+  pontoon config rollback 42                      restore revision 42
 
-A token comes from --token, --token-file or PONTOON_TOKEN; `pontoon token NAME` makes one.";
+Pass a token with --token, --token-file or PONTOON_TOKEN; `pontoon token NAME` generates one.";
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
@@ -37,32 +37,33 @@ pub(super) struct Arguments {
 struct Write {
     #[command(flatten)]
     api: Api,
-    /// Only if the document, or the object, is still at this revision
+    /// Write only if the document or object is still at this revision
     #[arg(long, value_name = "REVISION")]
     if_match: Option<u64>,
-    /// Checks, and says what would change
+    /// Validate and show the changes without applying them
     #[arg(long)]
     dry_run: bool,
-    /// Waits until every peer that can be reached has applied it
+    /// Wait until every reachable peer has applied the change
     #[arg(long)]
     wait_all: bool,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Prints the document, or the object at PATH (`http/routers/NAME`)
+    /// Print the document, or the object at PATH (`http/routers/NAME`)
     Get {
         /// One object, such as `http/routers/NAME`
         #[arg(value_parser = object)]
         path: Option<String>,
-        /// What this peer knows, although it may be old; works without a quorum
+        /// Read this peer's copy, which may be stale; works without a quorum
         #[arg(long)]
         local: bool,
         #[command(flatten)]
         api: Api,
     },
-    /// Replaces the document, or writes the object at PATH; FILE is YAML, JSON or TOML, `-` is YAML from the input
+    /// Replace the document, or write the object at PATH; FILE is YAML, JSON or TOML, `-` is YAML from standard input
     Put {
+        /// File to read
         file: PathBuf,
         /// One object, such as `http/routers/NAME`
         #[arg(value_parser = object)]
@@ -70,22 +71,24 @@ enum Command {
         #[command(flatten)]
         write: Write,
     },
-    /// Applies a JSON merge patch (RFC 7396) to the document
+    /// Apply a JSON merge patch (RFC 7396) to the document
     Patch {
+        /// File with the patch
         file: PathBuf,
         #[command(flatten)]
         write: Write,
     },
-    /// Deletes the object at PATH
+    /// Delete the object at PATH
     Delete {
-        /// Such as `http/routers/NAME`
+        /// Path of the object, such as `http/routers/NAME`
         #[arg(value_parser = object)]
         path: String,
         #[command(flatten)]
         write: Write,
     },
-    /// Says what `put` would change; exit code 1 if anything, 2 if it cannot be said
+    /// Show what `put` would change; exit code 1 if there are changes, 2 on errors
     Diff {
+        /// File to compare
         file: PathBuf,
         /// One object, such as `http/routers/NAME`
         #[arg(value_parser = object)]
@@ -93,9 +96,9 @@ enum Command {
         #[command(flatten)]
         api: Api,
     },
-    /// Lists changes, newest first
+    /// List changes, newest first
     History {
-        /// How many
+        /// Maximum number of changes
         #[arg(long, default_value_t = 20)]
         limit: usize,
         #[arg(long)]
@@ -103,15 +106,16 @@ enum Command {
         #[command(flatten)]
         api: Api,
     },
-    /// Puts the document of an older revision in force again
+    /// Roll back to an earlier revision
     Rollback {
+        /// Revision to restore
         revision: u64,
         #[command(flatten)]
         write: Write,
     },
-    /// Prints each change as it happens, one JSON object a line
+    /// Print each change as it happens, one JSON object per line
     Watch {
-        /// Begin after this revision; default: now
+        /// Start after this revision; default: the current one
         #[arg(long)]
         from: Option<u64>,
         #[command(flatten)]
@@ -229,7 +233,7 @@ fn watch(from: Option<u64>, api: &Api) -> anyhow::Result<ExitCode> {
     for line in answer.lines() {
         let line = line.context("the peer ended the watch")?;
         if line == "event: compacted" {
-            anyhow::bail!("changes were missed: they are compacted away already");
+            anyhow::bail!("changes were missed: they have already been compacted");
         }
         if let Some(data) = line.strip_prefix("data: ") {
             output::line(data);

@@ -36,13 +36,13 @@ const BACK_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub(super) struct Arguments {
-    /// Shows the AI gateway with a sample provider: fallback, a limit, a cache hit
+    /// Demonstrate the AI gateway with a sample provider: fallback, a limit, a cache hit
     #[arg(long, conflicts_with = "once")]
     ai: bool,
-    /// Ends by itself once everything runs and answers, for tests
+    /// Exit once everything is running and responding, for tests
     #[arg(long, hide = true)]
     once: bool,
-    /// Runs one peer of a demo, as long as that runs
+    /// Run one peer of a demo, until the demo exits
     #[arg(long, hide = true)]
     peer: Option<PathBuf>,
 }
@@ -90,7 +90,7 @@ async fn demo(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         output::line(&demo.to_try());
         demo.watch(&mut ends).await?;
     }
-    output::line("\nending the peers …");
+    output::line("\nstopping the peers …");
     let folder = demo.peers.folder().display().to_string();
     demo.peers.end().await;
     output::line(&format!("removed {folder}"));
@@ -140,7 +140,7 @@ impl Demo {
         let document = if is_ai { ai::document(&urls) } else { document }.to_string();
         let answer = first.api.call("PUT", "/api/config?wait=all", Some(&document)).await?;
         if !(200..300).contains(&answer.0) {
-            bail!("putting the configuration in force: {} {}", answer.0, answer.1);
+            bail!("applying the configuration: {} {}", answer.0, answer.1);
         }
         Ok(())
     }
@@ -150,7 +150,7 @@ impl Demo {
         for peer in self.peers.all() {
             let (status, body) = peer.request(HOST, "/").await?;
             if status != 200 {
-                bail!("{} answered {status}: {body}", peer.name);
+                bail!("{} returned {status}: {body}", peer.name);
             }
             output::line(&format!("{}: {}", peer.name, body.trim()));
         }
@@ -168,8 +168,8 @@ impl Demo {
                 (name, status) = self.peers.ended() => {
                     let others = match self.peers.living() {
                         0 => "none is left",
-                        1 => "one is left, which serves and takes no changes",
-                        _ => "the others go on",
+                        1 => "one is left, which serves traffic but accepts no changes",
+                        _ => "the others continue",
                     };
                     output::line(&format!("{name} ended ({status}); {others}; it is back in {BACK_AFTER:?}"));
                     gone.push(async move {
@@ -234,14 +234,14 @@ Try (in another terminal):
   # who leads, who is behind
   {program} cluster status --api http://{}
 
-  # lose a peer: the others go on, and it is back after {BACK_AFTER:?}
+  # lose a peer: the others continue, and it is back after {BACK_AFTER:?}
   kill -9 {}
   curl -H 'Host: {HOST}' http://{}/
 
   # which router takes a request
   {program} explain http://{HOST}/ --api http://{}
 
-Ctrl-C ends all of it and removes its files. At a terminal the demo has keys for this, and shows the traffic.",
+Ctrl-C stops everything and removes its files. At a terminal the demo has keys for this, and shows the traffic.",
             table.join("\n"),
             self.peers.folder().display(),
             first.web,

@@ -24,23 +24,24 @@ const EXAMPLES: &str = "Examples:
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Arguments {
-    /// With https:// if it comes over TLS; or a path alone
+    /// Request URL, with https:// for TLS, or only a path
     url: String,
-    /// `Name: value`; may be given several times
+    /// Request header as `Name: value`; can be repeated
     #[arg(short = 'H', long = "header", value_name = "HEADER")]
     headers: Vec<String>,
+    /// Request method
     #[arg(short = 'X', long = "request", value_name = "METHOD", default_value = "GET")]
     method: String,
-    /// Address of the client, for `ClientIP`
+    /// Client address, for `ClientIP`
     #[arg(long, value_name = "IP")]
     client: Option<String>,
-    /// The model that the body names, for `Model`
+    /// Model in the request body, for `Model`
     #[arg(long, value_name = "NAME")]
     model: Option<String>,
-    /// Only this entry point
+    /// Consider only this entry point
     #[arg(long, value_name = "NAME")]
     entry_point: Option<String>,
-    /// Ask this file instead of a running peer: startup or dynamic configuration
+    /// Use this startup or dynamic configuration file instead of a running peer
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[arg(long)]

@@ -25,7 +25,7 @@ const ANSWER_BYTES_MAX: u64 = 256;
 
 #[derive(Args)]
 pub(super) struct Arguments {
-    /// The flags that the proxy was given; without any, the one that runs here is asked
+    /// The proxy's startup flags; without any, the local process is queried
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     flags: Vec<String>,
 }
@@ -35,7 +35,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         && let Some(name) = only_one(&liveness::sockets(liveness::HEALTH))
     {
         return Ok(match ask(&name) {
-            Ok(state) if state == liveness::WELL => told(true, "OK: the running proxy is well"),
+            Ok(state) if state == liveness::WELL => told(true, "OK: the running proxy is healthy"),
             Ok(state) => told(false, &format!("Bad healthcheck: {state}")),
             Err(error) => told(false, &format!("Error calling healthcheck: {error:#}")),
         });
@@ -57,7 +57,7 @@ fn ask(name: &str) -> anyhow::Result<String> {
     let stream = UnixStream::connect_addr(&liveness::address(name)?)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     let mut state = String::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut state).context("no answer")?;
+    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut state).context("no response")?;
     Ok(state)
 }
 

@@ -70,7 +70,7 @@ impl Client {
     /// Asks `address` (host and port) over plain HTTP.
     pub(super) fn plain(address: &str, read_timeout: Duration) -> anyhow::Result<Self> {
         let base = Uri::builder().scheme("http").authority(address).path_and_query("/").build();
-        let base = base.with_context(|| format!("`{address}` is no address"))?;
+        let base = base.with_context(|| format!("`{address}` is not an address"))?;
         Ok(Self { base, socket: None, token: None, authorities: None, read_timeout })
     }
 
@@ -84,7 +84,7 @@ impl Client {
         if let Some(token) = &self.token {
             ensure!(
                 token.bytes().all(|byte| byte.is_ascii_graphic()),
-                "the token has odd characters"
+                "the token contains invalid characters"
             );
             write!(head, "Authorization: Bearer {token}\r\n")?;
         }
@@ -192,7 +192,7 @@ struct BodyReader {
 fn line(reader: &mut impl BufRead) -> anyhow::Result<String> {
     let mut line = Vec::new();
     reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
-    ensure!(line.ends_with(b"\n"), "the connection ended within the answer's head");
+    ensure!(line.ends_with(b"\n"), "the connection closed within the response headers");
     Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
 }
 
@@ -209,10 +209,10 @@ fn read_head(reader: &mut impl BufRead) -> anyhow::Result<Head> {
             .strip_prefix("HTTP/1.")
             .and_then(|rest| rest.split(' ').nth(1))
             .and_then(|status| status.parse().ok())
-            .context("the answer is no HTTP")?;
+            .context("the response is not HTTP")?;
         let (mut framing, mut revision) = (Framing::Close, None);
         for number in 0.. {
-            ensure!(number < LINES_MAX, "the answer's head is too long");
+            ensure!(number < LINES_MAX, "the response headers are too large");
             let line = line(reader)?;
             let Some((name, value)) = line.split_once(':') else { break };
             let value = value.trim();
@@ -222,7 +222,7 @@ fn read_head(reader: &mut impl BufRead) -> anyhow::Result<Head> {
             } else if name.eq_ignore_ascii_case("content-length")
                 && matches!(framing, Framing::Close)
             {
-                framing = Framing::Length(value.parse().context("the answer has no length")?);
+                framing = Framing::Length(value.parse().context("the response has no length")?);
             } else if name.eq_ignore_ascii_case("etag") {
                 revision = value.trim_matches('"').parse().ok();
             }
@@ -266,11 +266,11 @@ impl Read for BodyReader {
 /// The size of the next chunk; 0 at the end, with the trailer read.
 fn next_chunk(reader: &mut impl BufRead, after_another: bool) -> anyhow::Result<u64> {
     if after_another {
-        ensure!(line(reader)?.is_empty(), "a chunk of the answer is longer than it said");
+        ensure!(line(reader)?.is_empty(), "a chunk of the response is longer than its size");
     }
     let head = line(reader)?;
     let size = head.split(';').next().unwrap_or_default().trim();
-    let size = u64::from_str_radix(size, 16).context("a chunk of the answer has no size")?;
+    let size = u64::from_str_radix(size, 16).context("a chunk of the response has no size")?;
     if size == 0 {
         for _ in 0..LINES_MAX {
             if line(reader)?.is_empty() {
@@ -288,8 +288,8 @@ impl Answer {
         self.body
             .take(ANSWER_BYTES_MAX + 1)
             .read_to_end(&mut bytes)
-            .context("reading the answer")?;
-        ensure!(bytes.len() as u64 <= ANSWER_BYTES_MAX, "the answer is too large");
+            .context("reading the response")?;
+        ensure!(bytes.len() as u64 <= ANSWER_BYTES_MAX, "the response is too large");
         Ok(bytes)
     }
 

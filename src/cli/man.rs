@@ -6,18 +6,18 @@ use pontoon_startup::flags;
 const END: &str = r".SH ENVIRONMENT
 .TP
 .B TRAEFIK_*
-Each flag, in capitals and with underscores for its dots.
+Any flag, in upper case and with underscores for dots.
 .TP
 .B PONTOON_TOKEN
-The token of commands that ask a peer.
+The API token for commands that query a peer.
 .TP
 .B NO_COLOR
-No colours at a terminal.
+Disables colored output.
 .SH FILES
 The startup configuration is the first file named pontoon or traefik, with .toml, .yaml or .yml, in
-/etc/pontoon, /etc/traefik, $XDG_CONFIG_HOME, $HOME/.config or the working folder.
+/etc/pontoon, /etc/traefik, $XDG_CONFIG_HOME, $HOME/.config or the working directory.
 .SH EXIT STATUS
-0 for success, 1 for a failure, 2 for a command that is not understood, unless a command says otherwise.";
+0 on success, 1 on failure, 2 on a usage error, unless a command documents otherwise.";
 
 pub(super) fn page(root: Command) -> String {
     let mut root = root.disable_help_subcommand(true).disable_help_flag(true);
@@ -30,9 +30,7 @@ pub(super) fn page(root: Command) -> String {
         ".SH COMMANDS".to_owned(),
     ];
     add_commands(&mut root, &mut lines);
-    lines.push(
-        ".SH FLAGS\nFlags are the same in any case. NAME is a name that you choose.".to_owned(),
-    );
+    lines.push(".SH FLAGS\nFlags are case-insensitive. NAME is a name that you choose.".to_owned());
     for flag in flags::all() {
         let value = if flag.is_switch { "" } else { "=VALUE" };
         lines.push(item(&format!("--{}{value}", flag.path), &flag.description));

@@ -34,23 +34,23 @@ use pontoon_startup::{self as startup, Inputs, LoadError, Loaded};
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 const WITHOUT_COMMAND: &str = "\
-Without a command the proxy runs. It takes Traefik's files, flags and environment variables \
-(`TRAEFIK_ENTRYPOINTS_WEB_ADDRESS=:80`): the first of the three that is there is used alone.
+Without a command, Pontoon runs the proxy. It reads Traefik's files, flags or environment variables \
+(`TRAEFIK_ENTRYPOINTS_WEB_ADDRESS=:80`): only the first of the three that is present.
 
-Common flags (`man pontoon` or `pontoon man | man -l -` has all):
-  --configFile=FILE                  the startup configuration
-  --entryPoints.web.address=:80      where to listen
-  --providers.file.directory=FOLDER  routes from files
-  --providers.docker                 routes from the labels of containers
+Common flags (`man pontoon` or `pontoon man | man -l -` lists all):
+  --configFile=FILE                  startup configuration file
+  --entryPoints.web.address=:80      address to listen on
+  --providers.file.directory=DIR     routes from files
+  --providers.docker                 routes from container labels
   --api.insecure                     API and dashboard on port 8080
-  --accessLog                        a line for each request
-  --log.level=INFO                   what the program says about itself";
+  --accessLog                        enable the access log
+  --log.level=INFO                   log verbosity";
 
 #[derive(Parser)]
 #[command(
     name = "pontoon",
     version,
-    about = "An edge proxy that stays up: Traefik's configuration on equal peers",
+    about = "A highly available reverse proxy and load balancer for Traefik's configuration",
     override_usage = "pontoon [--configFile=FILE | FLAGS]\n       pontoon COMMAND",
     after_help = WITHOUT_COMMAND
 )]
@@ -61,38 +61,38 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Serves a host from a server, without any file: `pontoon proxy shop.localhost localhost:3000`
+    /// Reverse proxy a host without a configuration file: `pontoon proxy shop.localhost localhost:3000`
     Proxy(proxy::Arguments),
-    /// Three peers and two sample servers on this machine, to try things out
+    /// Run a local demo with three peers and two sample servers
     Demo(demo::Arguments),
-    /// Certificates: what is served, what is on order, Traefik's `acme.json`
+    /// List, renew, import and export certificates
     Certificate(certificate::Arguments),
-    /// Checks configuration files without starting anything
+    /// Validate configuration files without starting the proxy
     Check(check::Arguments),
-    /// The cluster: secret, status, backups
+    /// Manage the cluster: secret, status, membership, backups
     Cluster(cluster::Arguments),
-    /// Reads and changes the configuration that the cluster keeps
+    /// Read and change the configuration stored in the cluster
     Config(config::Arguments),
-    /// Says which router takes a request, and why the others do not
+    /// Show which router matches a request, and why the others do not
     Explain(explain::Arguments),
-    /// Checks a plugin in WebAssembly
+    /// Validate WebAssembly plugins
     #[cfg(feature = "wasm")]
     Plugin(plugin::Arguments),
-    /// The firewall: installs its rules, explains a refusal, proposes exclusions
+    /// Manage the firewall: install rules, explain a blocked request, propose exclusions
     Waf(waf::Arguments),
-    /// The AI gateway: makes and revokes keys, shows usage and budgets
+    /// Manage the AI gateway: client keys, usage and budgets
     Ai(ai::Arguments),
-    /// Drains servers, takes them down and back, lists them
+    /// List upstream servers, drain them, and put them back into rotation
     Server(server::Arguments),
-    /// Prints a new API token and its line for `api.tokenFile`
+    /// Generate an API token and its line for `api.tokenFile`
     Token(token::Arguments),
-    /// Asks the proxy that runs here, or `/ping` of that with the given flags; exit code 0 if it is well
+    /// Check the local proxy, or `/ping` of the one with the given flags; exit 0 if healthy
     Healthcheck(healthcheck::Arguments),
-    /// Prints the version
+    /// Print the version
     Version,
-    /// Prints the manual page, with all commands and flags
+    /// Print the manual page, with all commands and flags
     Man,
-    /// Prints a completion script
+    /// Print a shell completion script
     Completion {
         /// bash, elvish, fish, powershell or zsh
         shell: clap_complete::Shell,

@@ -19,9 +19,9 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Compiles a plugin without running it: what it imports and needs, and the lines that load it
+    /// Compile a plugin without running it; show its imports, its requirements and the configuration that loads it
     Check {
-        /// A `.wasm`, an archive of Traefik's catalogue, or a folder with `.traefik.yml`
+        /// A `.wasm` file, an archive from Traefik's catalog, or a directory with `.traefik.yml`
         file: PathBuf,
     },
 }

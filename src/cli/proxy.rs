@@ -21,19 +21,19 @@ use addresses::Site;
 
 const EXAMPLES: &str = "Examples:
   pontoon proxy shop.localhost localhost:3000
-      http://shop.localhost:8000/, for this machine alone
+      http://shop.localhost:8000/, for this machine only
   pontoon proxy localhost:3000
       any host: http://localhost:8000/
   pontoon proxy :8080 localhost:3000
       any host, on port 8080 of all addresses
   pontoon proxy shop.localhost 3000 3001 3002
-      three servers on this machine, in turn
+      three local servers, round robin
   pontoon proxy --https shop.localhost localhost:3000
       https://shop.localhost:8443/
   pontoon proxy --email me@shop.example shop.example localhost:3000
       ports 80 and 443, with a certificate from Let's Encrypt
   pontoon proxy --print shop.localhost localhost:3000 > pontoon.yml
-      the same as a file, to go on from there";
+      the equivalent configuration file, as a starting point";
 /// What the configuration is called where it is printed.
 const FILE: &str = "pontoon.yml";
 /// Longest wait for a server to answer, when it is said whether it does.
@@ -44,16 +44,16 @@ const PORTS_TRIED: u16 = 100;
 #[derive(Args)]
 #[command(after_help = EXAMPLES, override_usage = "pontoon proxy [OPTIONS] [HOST][:PORT] SERVER...\n       pontoon proxy [OPTIONS] SERVER")]
 pub(super) struct Arguments {
-    /// The host to serve, then the servers behind it; a server alone serves any host
+    /// The host to serve, then its upstream servers; with only a server, any host is served
     #[arg(required = true, value_name = "HOST SERVER")]
     places: Vec<String>,
-    /// Serves HTTPS, with a certificate made on this machine: browsers warn until it is trusted
+    /// Serve HTTPS with a locally generated certificate; browsers warn until it is trusted
     #[arg(long, conflicts_with = "email")]
     https: bool,
-    /// Gets a certificate from Let's Encrypt, which writes to this address; the host must lead to this machine
+    /// Obtain a Let's Encrypt certificate with this contact address; the host must resolve to this machine
     #[arg(long, value_name = "ADDRESS")]
     email: Option<String>,
-    /// Prints the configuration that this stands for, and ends
+    /// Print the equivalent configuration and exit
     #[arg(long)]
     print: bool,
 }
@@ -114,17 +114,17 @@ impl Proxy {
         let tls = if let Some(email) = &arguments.email {
             ensure!(
                 !is_here,
-                "Let's Encrypt certifies public names alone: `{}` is none; `--https` makes a certificate here",
+                "Let's Encrypt only issues certificates for public names, and `{}` is not one; `--https` generates a local certificate",
                 site.shown()
             );
             ensure!(
                 site.port.is_none(),
-                "Let's Encrypt comes to ports 80 and 443: leave the port out"
+                "Let's Encrypt validates on ports 80 and 443: omit the port"
             );
             let is_plain = |c: char| c.is_ascii_alphanumeric() || "@.+-_".contains(c);
             ensure!(
                 email.contains('@') && email.chars().all(is_plain),
-                "`{email}` is no mail address"
+                "`{email}` is not an email address"
             );
             Tls::LetsEncrypt { email: email.clone(), storage: data_folder()?.join("acme.json") }
         } else if arguments.https || site.secure {
@@ -144,7 +144,7 @@ impl Proxy {
     /// What the command asks for, as a configuration file.
     fn configuration(&self) -> String {
         let head = format!(
-            "# {FILE}: `pontoon` in this folder runs it, and takes changes of the routes while it runs."
+            "# {FILE}: run `pontoon` in this directory. Changes to routes apply without a restart."
         );
         let provider = format!("providers:\n  file:\n    filename: {FILE}");
         format!("{head}\n{}\n{provider}\n\n{}", self.entry_points(), self.routes())
@@ -228,23 +228,25 @@ certificatesResolvers:
         let link = format!("{scheme}://{}{port}/", self.site.shown());
         output::line(&format!("{link}  goes to  {}", self.servers.join("  ")));
         for server in self.servers.iter().filter(|server| !answers(server)) {
-            output::line(&format!("  {server} does not answer yet: clients get 502 until it does"));
+            output::line(&format!(
+                "  {server} does not respond yet: clients get 502 until it does"
+            ));
         }
         if self.site.is_open() {
             output::line(
-                "  other machines reach it, too: it listens on all addresses, or on a public one",
+                "  other machines can reach it too: it listens on all addresses, or on a public one",
             );
         }
         if let Tls::Local(files) = &self.tls {
             let authority = quoted(&files.authority.display().to_string());
             output::line(&format!(
-                "  its certificate is made on this machine: browsers warn, until you tell them to go on or to trust
+                "  its certificate is generated locally: browsers warn until you add an exception or trust
     {authority}
-  and curl takes it so:  curl --cacert {authority} {link}"
+  with curl:  curl --cacert {authority} {link}"
             ));
         }
         output::line(&format!(
-            "Ctrl-C ends it. To go on with a file:  {} > {FILE}",
+            "Ctrl-C stops it. To continue with a file:  {} > {FILE}",
             command(arguments, &arguments.places, "--print ")
         ));
     }
@@ -256,7 +258,7 @@ certificatesResolvers:
         };
         let why = match source.kind() {
             io::ErrorKind::AddrInUse => "another program listens there",
-            io::ErrorKind::PermissionDenied => "ports below 1024 are not for every user",
+            io::ErrorKind::PermissionDenied => "ports below 1024 require privileges",
             _ => return error,
         };
         if matches!(self.tls, Tls::LetsEncrypt { .. }) {
@@ -273,7 +275,7 @@ certificatesResolvers:
         let servers = arguments.places.get(usize::from(arguments.places.len() > 1)..);
         places.extend_from_slice(servers.unwrap_or_default());
         anyhow::anyhow!(
-            "cannot listen on {address}: {why}. Take another port:\n  {}",
+            "cannot listen on {address}: {why}. Use another port:\n  {}",
             command(arguments, &places, "")
         )
     }
@@ -303,7 +305,7 @@ fn data_folder() -> anyhow::Result<PathBuf> {
     let folder = variable("XDG_DATA_HOME").map(PathBuf::from);
     let folder = folder
         .or_else(|| Some(PathBuf::from(variable("HOME")?).join(".local/share")))
-        .context("there is no place for certificates: set HOME or XDG_DATA_HOME")?;
+        .context("there is no directory for certificates: set HOME or XDG_DATA_HOME")?;
     Ok(folder.join("pontoon"))
 }
 

@@ -16,15 +16,15 @@ use super::output;
 #[derive(Args)]
 pub(super) struct Recover {
     /// `cluster.dataDir` of the peer, which must be stopped
-    #[arg(long = "dataDir", value_name = "FOLDER")]
+    #[arg(long = "dataDir", value_name = "DIR")]
     data_dir: PathBuf,
-    /// File with the cluster's secret; default: as the startup configuration says
+    /// File with the cluster secret; default: from the startup configuration
     #[arg(long = "secretFile", value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// Startup configuration that names the secret; default: where the proxy looks for it
+    /// Startup configuration that specifies the secret; default: the standard locations
     #[arg(long = "configFile", value_name = "FILE", conflicts_with = "secret_file")]
     config_file: Option<PathBuf>,
-    /// Does it without a question
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
@@ -54,7 +54,7 @@ pub(super) fn run(arguments: &Recover) -> anyhow::Result<ExitCode> {
         output::line(&line);
     }
     if !arguments.yes && !agreed()? {
-        output::line("nothing was changed; --yes does it without a question");
+        output::line("nothing was changed; --yes skips the confirmation");
         return Ok(ExitCode::FAILURE);
     }
     let name = survivor.name().to_owned();
@@ -74,7 +74,7 @@ fn told(survivor: &Survivor) -> Vec<String> {
     let others = survivor.others();
     let others = if others.is_empty() { "nobody".to_owned() } else { others.join(", ") };
     let mut lines = vec![
-        format!("`{name}` would go on without {others}."),
+        format!("`{name}` would continue without {others}."),
         format!("It has everything up to revision {last}, written at {written}."),
         "Lost is what the others had acknowledged after that, if anything.".to_owned(),
     ];
@@ -96,8 +96,8 @@ fn agreed() -> anyhow::Result<bool> {
     if !std::io::stdin().is_terminal() {
         return Ok(false);
     }
-    output::line("Go on? Type yes:");
+    output::line("Continue? Type yes:");
     let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).context("reading the answer")?;
+    std::io::stdin().read_line(&mut answer).context("reading the response")?;
     Ok(answer.trim() == "yes")
 }

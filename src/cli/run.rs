@@ -56,16 +56,16 @@ fn nothing_found(environment: &[(String, String)]) -> String {
     let folders: Vec<String> = folders.iter().map(|one| one.display().to_string()).collect();
     let folders = folders.join("\n  ");
     format!(
-        "No configuration: no flags, no known TRAEFIK_ variables, and in none of these folders a file pontoon or traefik with
-.toml, .yaml or .yml:
+        "No configuration: no flags, no known TRAEFIK_ variables, and no file named pontoon or traefik with
+.toml, .yaml or .yml in these directories:
   {folders}
 
 Try one of these:
-  pontoon proxy shop.localhost localhost:3000    serves one host from one server, without a file
+  pontoon proxy shop.localhost localhost:3000    proxy one host to one server, without a file
   pontoon proxy --print shop.localhost localhost:3000 > pontoon.yml
-                                                 writes that as a file, which `pontoon` then finds here
-  pontoon --configFile=FILE                      a file from elsewhere, Traefik's as well
-  pontoon demo                                   three peers on this machine, to see what they do"
+                                                 write that as a file, which `pontoon` then finds here
+  pontoon --configFile=FILE                      use another file, including Traefik's
+  pontoon demo                                   run a local demo with three peers"
     )
 }
 
@@ -80,7 +80,7 @@ fn told(started: &Started<'_>, origin: &Origin) -> Vec<String> {
         lines.push(row("dashboard", &dashboard));
     }
     let providers = started.startup.providers.names().join(", ").to_lowercase();
-    let none = "none: nothing says what to serve; `providers.file` would name a file with routers";
+    let none = "none: no provider is configured; `providers.file` reads routers from a file";
     let has_api = started.startup.api.as_ref().is_some_and(|api| api.writable);
     match (providers.is_empty(), has_api) {
         (false, _) => lines.push(row("routes from", &providers)),
@@ -103,7 +103,7 @@ fn dashboard(started: &Started<'_>) -> Option<String> {
     let own = routers.iter().find(|(_, router)| &*router.options.service == "api@internal");
     Some(match own {
         Some((name, router)) => {
-            format!("where the router {name} takes it: {}", router.options.rule)
+            format!("served by the router {name}: {}", router.options.rule)
         }
         None => "on no port: `api.insecure`, or a router to `api@internal`, opens it".to_owned(),
     })
@@ -131,7 +131,7 @@ fn faults(compiled: &Compiled) -> Vec<String> {
     let mut lines: Vec<String> =
         lines.iter().map(|line| format!("  wrong       {}", output::plain(line))).collect();
     if more > 0 {
-        lines.push(format!("  and {more} more: `pontoon check` names them"));
+        lines.push(format!("  and {more} more: `pontoon check` lists them"));
     }
     lines
 }

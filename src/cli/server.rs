@@ -10,16 +10,16 @@ use super::http::Call;
 use super::output;
 
 const EXAMPLES: &str = "\
-A drained server keeps the sessions that it has (sticky cookies, learned sessions) and gets no new ones; a server that is \
-down gets nothing. Both hold on every peer, and until `ready`: through restarts and new configurations.
+A drained server keeps its existing sessions (sticky cookies, learned sessions) and gets no new ones; a server that \
+is down gets no requests. Both states apply on every peer until `ready`, across restarts and configuration changes.
 
-To take a server out without hurting anybody:
+To take a server out of rotation gracefully:
   pontoon server drain shop@file http://10.0.0.5:8080
   pontoon server list shop@file          how many learned sessions it still has
   pontoon server down shop@file http://10.0.0.5:8080
   pontoon server ready shop@file http://10.0.0.5:8080
 
-Changes need `api.writable` and a token of role write.";
+Changes require `api.writable` and a token with the role write.";
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
@@ -30,30 +30,30 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Shows servers, what was decided about them, and their health as one peer sees it
+    /// List servers with their state, and their health as seen by one peer
     List {
-        /// Only those of this service, `NAME@PROVIDER`
+        /// Only servers of this service, `NAME@PROVIDER`
         service: Option<String>,
         #[arg(long)]
         json: bool,
         #[command(flatten)]
         api: Api,
     },
-    /// Sends a server no new sessions; those that it has stay
+    /// Send a server no new sessions; existing sessions stay
     Drain(Change),
-    /// Sends a server nothing
+    /// Take a server out of rotation
     Down(Change),
-    /// Sends a server everything again
+    /// Put a server back into rotation
     Ready(Change),
 }
 
 #[derive(Args)]
 struct Change {
-    /// `NAME@PROVIDER`
+    /// Service, as `NAME@PROVIDER`
     service: String,
-    /// URL or address as configured; `http://` may be left out
+    /// URL or address as configured; `http://` can be omitted
     server: String,
-    /// Waits until every reachable peer obeys
+    /// Wait until every reachable peer has applied the change
     #[arg(long)]
     wait_all: bool,
     #[command(flatten)]

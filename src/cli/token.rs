@@ -11,9 +11,9 @@ use super::output;
 
 #[derive(Args)]
 pub(super) struct Arguments {
-    /// Stands in the history of changes made with the token
+    /// Name recorded in the history for changes made with the token
     name: String,
-    /// What the token allows
+    /// Role of the token
     #[arg(long, value_enum, default_value_t = Role::Write)]
     role: Role,
 }

@@ -15,12 +15,12 @@ use super::http::Call;
 use super::output;
 
 const EXAMPLES: &str = "\
-From nothing to a firewall that blocks:
+To set up a firewall:
   pontoon waf install coreruleset-4.28.0-minimal.tar.gz
   give routers a middleware with `plugin: {coraza: {mode: detect}}`
-  pontoon waf proposals      exclusions for what it would have refused
+  pontoon waf proposals      exclusions for what it would have blocked
   set `mode: block`
-  pontoon waf explain ID     why a request was refused; its answer has the id";
+  pontoon waf explain ID     why a request was blocked; its response has the id";
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
@@ -31,26 +31,26 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Puts a release of the Core Rule Set in force on all peers; needs a token of role admin
+    /// Install a Core Rule Set release on all peers; requires a token with the role admin
     Install {
         /// URL or file of a `.tar.gz` or `.zip`
         archive: String,
-        /// What `sha256sum` prints for it; required for a URL
-        #[arg(long, value_name = "DIGITS")]
+        /// SHA-256 of the archive; required for a URL
+        #[arg(long, value_name = "DIGEST")]
         sha256: Option<String>,
         #[command(flatten)]
         api: Api,
     },
-    /// Shows the rule set, how many rules each firewall runs, and the latest incidents
+    /// Show the rule set, each firewall's rule count, and recent incidents
     Status(Read),
-    /// Says why a request was refused, and which lines would let it pass
+    /// Show why a request was blocked, and the exclusions that would allow it
     Explain {
-        /// From the refusal's body or its header `Pontoon-Id`, or from the log
+        /// Incident id, from the response body, the `Pontoon-Id` header or the log
         id: String,
         #[command(flatten)]
         read: Read,
     },
-    /// Lists exclusions for what `mode: detect` would have refused
+    /// List exclusions for requests that `mode: detect` would have blocked
     Proposals(Read),
 }
 
@@ -85,7 +85,7 @@ fn install(archive: &str, sha256: Option<&str>, api: &Api) -> anyhow::Result<()>
     output::line(if answer["applied"] == true {
         "in force"
     } else {
-        "stored; the peers still load it"
+        "stored; the peers are still loading it"
     });
     Ok(())
 }
@@ -105,8 +105,8 @@ fn rule_set(set: &Value) -> String {
 
 fn outcome(incident: &Incident) -> String {
     match incident.status {
-        Some(status) if incident.refused => format!("refused with {status}"),
-        Some(status) => format!("would be refused with {status}"),
+        Some(status) if incident.refused => format!("blocked with {status}"),
+        Some(status) => format!("would be blocked with {status}"),
         None => "passed".to_owned(),
     }
 }
@@ -161,11 +161,12 @@ fn proposals(all: &Value) -> anyhow::Result<Vec<String>> {
     let proposals = Vec::<Proposal>::deserialize(&all["proposals"])?;
     if proposals.is_empty() {
         return Ok(vec![
-            "# No firewall in `mode: detect` would have refused a request.".to_owned(),
+            "# No firewall in `mode: detect` would have blocked a request.".to_owned(),
         ]);
     }
-    let mut lines =
-        vec!["# Attacks are among these: take only what you know to be harmless.".to_owned()];
+    let mut lines = vec![
+        "# These may include attacks: adopt only those that you know to be harmless.".to_owned(),
+    ];
     for Proposal { middleware, message, requests, clients, example, exclusion, .. } in proposals {
         lines.push(format!(
             "# {middleware}: {} of {}, such as {example}",

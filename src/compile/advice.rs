@@ -74,7 +74,7 @@ impl Compiled {
                 if let Some(first) = rules.get(&rule) {
                     let first = first.origin();
                     let message = format!(
-                        "has the rule and the priority of {first}, which takes its requests"
+                        "has the same rule and priority as {first}, which receives its requests"
                     );
                     add(router, message);
                 } else {
@@ -154,8 +154,9 @@ impl Compiled {
                 }
                 for server in servers {
                     if let Some(port) = impossible_port(&server) {
-                        let text =
-                            format!("the server `{server}` cannot be reached: {port} is no port");
+                        let text = format!(
+                            "the server `{server}` cannot be reached: {port} is not a port"
+                        );
                         add(true, Reason::new(text, About::Value(server.as_str().into())));
                     }
                 }
@@ -167,7 +168,7 @@ impl Compiled {
 /// What to say of an option that is set to none of the `known` values.
 fn unknown(option: &str, value: &str, known: &[&str]) -> Option<Reason> {
     (!value.is_empty() && !known.contains(&value)).then(|| {
-        let text = format!("{option}: `{value}` is none of {}: it is ignored", known.join(", "));
+        let text = format!("{option}: `{value}` is not one of {}: it is ignored", known.join(", "));
         Reason::new(text, About::Value(value.into()))
     })
 }
@@ -194,7 +195,7 @@ fn hosts(router: &Kept, found: &mut Vec<Advice>) {
             name: router.origin().clone(),
             reason: Reason::new(
                 format!(
-                    "its rule never matches: `{host}` is no host name; write the name alone, `Host(`{name}`)`{more}"
+                    "its rule never matches: `{host}` is not a host name; write the name alone, `Host(`{name}`)`{more}"
                 ),
                 About::Value((*router.report.options.rule).into()),
             ),

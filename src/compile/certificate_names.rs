@@ -14,7 +14,7 @@ pub(super) fn no_certificate(
     let name = asked.chain(names).find(|name| name.starts_with("**."))?;
     (!resolver.is_empty()).then(|| {
         let text = format!(
-            "no certificate is got from `{resolver}`: none can be for `{name}`; name its domains in `tls.domains`"
+            "no certificate is requested from `{resolver}`: `{name}` is not a valid domain; list its domains in `tls.domains`"
         );
         Reason::new(text, About::Value(resolver.into()))
     })

@@ -138,7 +138,7 @@ fn conflicted(
                 Reason::missing(Kind::TlsOptions, options, text)
             }
             Agreed::Nothing => format!(
-                "{CONFLICT}, and no certificate is what all of them ask for: connections for {names} are refused"
+                "{CONFLICT}, and no client certificate can satisfy all of them: connections for {names} are refused"
             )
             .into(),
         };

@@ -88,7 +88,7 @@ fn limit_once(
         let has_own = draft.is_some_and(|draft| draft.options.responding_timeouts.is_some());
         let is_limited = limited.contains(&place);
         if has_own && is_limited {
-            findings.disable(place, "a router above it has respondingTimeouts already");
+            findings.disable(place, "a parent router already has respondingTimeouts");
         }
         if has_own || is_limited {
             limited.extend(below.get(&place).into_iter().flatten().copied());

@@ -19,7 +19,7 @@ pub fn named_files(source: &Source, keys: &[&str]) -> Vec<Fault> {
             let is_user = option.ends_with("usersFile") && value.as_str().contains(':');
             if found.is_none() && value.is_path() && !is_user {
                 found = Some(format!(
-                    "`{option}` is the name of a file: write the file's content there, which is the same on all peers"
+                    "`{option}` is a file name: send the file's content instead, which is the same on all peers"
                 ));
             }
         });

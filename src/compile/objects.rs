@@ -94,7 +94,7 @@ impl<'a> Objects<'a> {
             Kind::Transport => (reason::Kind::Transport, format!("servers transport {name}")),
         };
         match kind {
-            _ if is_written => format!("{object} has a mistake").into(),
+            _ if is_written => format!("{object} has an error").into(),
             Kind::Service | Kind::Middleware => {
                 Reason::missing(absent, name, format!("{object} does not exist"))
             }
@@ -179,7 +179,7 @@ impl<'a> Objects<'a> {
         let before = before.and_then(|record| record.result.as_ref().ok());
         let mut result = service::build(options, name, &lookup, before).map_err(Reason::from);
         for problem in result.iter().flat_map(|service| service.warnings()) {
-            tracing::warn!(service = name, problem, "a service works, but not as it was meant");
+            tracing::warn!(service = name, problem, "a service is running with warnings");
         }
         let mut needs = lookup.seen.into_inner();
         if let Ok(service) = &result

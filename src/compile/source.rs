@@ -36,7 +36,7 @@ macro_rules! source {
                 match place {
                     $($place => set(&mut self.$source, name, bytes),)*
                     "tls/certificates" => set(&mut self.tls_certificates, name, bytes),
-                    other => Err(format!("`{other}` is no kind of object")),
+                    other => Err(format!("`{other}` is not a kind of object")),
                 }
             }
         }
@@ -66,7 +66,7 @@ impl Source {
 
     fn put(&mut self, entry: &str, bytes: Option<&[u8]>) -> Result<(), String> {
         let (kind, name) =
-            entry.rsplit_once('/').ok_or_else(|| format!("`{entry}` is no key of an object"))?;
+            entry.rsplit_once('/').ok_or_else(|| format!("`{entry}` is not a key of an object"))?;
         let name = percent_decode_str(name)
             .decode_utf8()
             .map_err(|_error| format!("the name in `{entry}` is not UTF-8"))?;
@@ -118,7 +118,7 @@ pub fn split(qualified: &str) -> (&str, &str) {
 
 /// Traefik's words for an entry point that is not there.
 pub(crate) fn no_entry_point(name: &str) -> Reason {
-    let empty = if name.is_empty() { ": an empty name stands in `entryPoints`" } else { "" };
+    let empty = if name.is_empty() { ": `entryPoints` contains an empty name" } else { "" };
     let text = format!("entryPoint \"{name}\" doesn't exist{empty}");
     Reason::missing(Kind::EntryPoint, name, text)
 }

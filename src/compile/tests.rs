@@ -879,7 +879,7 @@ fn no_certificate_is_wanted_for_all_names_below_another() {
         (tcp.status, &tcp.errors),
     ] {
         assert_eq!(status, Status::Warning);
-        assert!(errors[0].starts_with("no certificate is got from `le`"), "{errors:?}");
+        assert!(errors[0].starts_with("no certificate is requested from `le`"), "{errors:?}");
     }
     configuration["http"]["routers"]["r"]["tls"]["domains"] = json!([{"main": "*.x.test"}]);
     let after = compiled(&configuration);

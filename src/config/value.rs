@@ -220,7 +220,9 @@ pub fn text_of(bytes: &[u8]) -> std::io::Result<String> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().skip(1).map(|two| pair(*two)).collect();
     let text = if rest.is_empty() { String::from_utf16(&units).ok() } else { None };
-    text.ok_or_else(|| invalid("begins as UTF-16, and is none: save the file as UTF-8"))
+    text.ok_or_else(|| {
+        invalid("starts with a UTF-16 mark, but is not UTF-16: save the file as UTF-8")
+    })
 }
 
 /// A text that may be given as the name of a file. Providers replace names by contents before they publish, so
@@ -255,7 +257,7 @@ impl FileOrContent {
             if text.contains("-----BEGIN") {
                 return Ok(text);
             }
-            Err(std::io::Error::new(std::io::ErrorKind::InvalidData, "neither a text nor PEM"))
+            Err(std::io::Error::new(std::io::ErrorKind::InvalidData, "neither a string nor PEM"))
         });
         text.map(Self)
     }
@@ -304,9 +306,9 @@ impl fmt::Debug for Secret {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Domain {
-    /// The main name.
+    /// Main domain name.
     pub main: String,
-    /// Further names of the same certificate. Default: none.
+    /// Subject alternative names. Default: none.
     pub sans: Vec<String>,
 }
 
@@ -333,13 +335,13 @@ pub struct IngressMetadata {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClientTls {
-    /// Authorities that sign the server's certificate: a path or PEM text. Default: those of the system.
+    /// CA certificates that verify the server: a path or PEM. Default: the system CAs.
     pub ca: FileOrContent,
-    /// Certificate to show: a path or PEM text. Default: none.
+    /// Client certificate: a path or PEM. Default: none.
     pub cert: FileOrContent,
-    /// Its private key: a path or PEM text. Default: none.
+    /// Private key of the client certificate: a path or PEM. Default: none.
     pub key: FileOrContent,
-    /// Takes any certificate. Default: false.
+    /// Does not verify the server's certificate. Default: false.
     pub insecure_skip_verify: bool,
     /// Deprecated, without effect: who calls a server does not decide whether that asks for certificates.
     #[schemars(skip)]

@@ -29,7 +29,7 @@ impl Configuration {
             let section = key.to_ascii_lowercase();
             match section.as_str() {
                 "http" | "tcp" | "udp" | "tls" if read.contains(&section) => {
-                    let message = format!("duplicate key `{key}`: keys are the same in any case");
+                    let message = format!("duplicate key `{key}`: keys are case-insensitive");
                     reader.fail(*position, "", message, None);
                 }
                 "http" => configuration.http = reader.http(node),

@@ -66,7 +66,7 @@ pub struct Http {
     pub services: BTreeMap<String, pontoon_service::Options>,
     /// Middlewares by name.
     pub middlewares: BTreeMap<String, pontoon_middleware::Options>,
-    /// How servers are connected to, by name.
+    /// Settings for upstream connections, by name.
     pub servers_transports: BTreeMap<String, pontoon_upstream::Options>,
 }
 
@@ -81,7 +81,7 @@ pub struct Tcp {
     pub services: BTreeMap<String, pontoon_tcp::options::Service>,
     /// Middlewares by name.
     pub middlewares: BTreeMap<String, pontoon_tcp::options::Middleware>,
-    /// How servers are connected to, by name.
+    /// Settings for upstream connections, by name.
     pub servers_transports: BTreeMap<String, pontoon_tcp::options::ServersTransport>,
 }
 
@@ -101,9 +101,9 @@ pub struct Udp {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Tls {
-    /// Certificates that are chosen by their names.
+    /// Certificates, selected by server name (SNI).
     pub certificates: Vec<pontoon_tls::options::CertificateOptions>,
-    /// How TLS is spoken, by name; `default` is for routers that name none.
+    /// TLS options by name; `default` applies to routers that specify none.
     pub options: BTreeMap<String, pontoon_tls::options::Options>,
     /// Certificate stores by name.
     pub stores: BTreeMap<String, pontoon_tls::options::StoreOptions>,

@@ -118,7 +118,7 @@ impl Acceptor {
             match self.admit_one().await {
                 Ok(()) => backoff.reset(),
                 Err(error) if is_exhaustion(&error) => {
-                    warn!(%error, entry_point = %self.own.entry.name, "cannot accept; pausing");
+                    warn!(%error, entry_point = %self.own.entry.name, "accept failed; backing off");
                     tokio::time::sleep(backoff.next_delay()).await;
                 }
                 Err(error) => debug!(%error, "a connection broke before it was accepted"),

@@ -87,7 +87,7 @@ impl Places {
         if told.said.is_none_or(|said| now.duration_since(said) >= SAID_EVERY) {
             told.said = Some(now);
             warn!(
-                "the limit on open files allows no more connections: the oldest end between two requests to make room"
+                "connection limit reached (open file limit): closing the oldest connections between requests"
             );
         }
         while let Some(batch) = told.batches.pop_front() {

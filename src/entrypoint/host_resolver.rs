@@ -54,12 +54,14 @@ const DNS_PORT: u16 = 53;
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "HostResolver")]
 pub struct Options {
-    /// `Host` and `HostRegexp` also match the name that a host is an alias of (CNAME). Default: false.
+    /// `Host` and `HostRegexp` also match the canonical name (CNAME) of the request's host. Only the first request for a host waits
+    /// for the lookup, for at most 5 s; if it times out, the host is matched as is. Results, including negative ones, are cached
+    /// for their TTL, between 1 s and 30 minutes, for up to 16,384 hosts. Default: false.
     pub(crate) cname_flattening: bool,
-    /// File that names the name servers. Default: `/etc/resolv.conf`.
+    /// File that lists the name servers; `nameserver [ADDRESS]:PORT` is also accepted. Default: `/etc/resolv.conf`.
     #[default("/etc/resolv.conf".to_owned())]
     pub(crate) resolv_config: String,
-    /// Aliases of aliases that are followed, at most. Default: 5.
+    /// Maximum length of a CNAME chain. Default: 5.
     #[default(5)]
     pub(crate) resolv_depth: i64,
 }
@@ -151,7 +153,7 @@ impl HostResolver {
             let _place = place;
             let found = tokio::time::timeout(LOOKUP_MAX, inner.look_up(&host)).await;
             let flat = found.unwrap_or_else(|_elapsed| {
-                debug!(%host, "no name server has answered in time");
+                debug!(%host, "DNS lookup timed out");
                 inner.remember(&host, host.clone(), FAILURE_REMEMBERED)
             });
             // The request may have gone.
@@ -181,7 +183,7 @@ impl Inner {
                     break;
                 }
                 Err(error) => {
-                    debug!(%error, %host, "no answer about a host");
+                    debug!(%error, %host, "DNS lookup failed");
                     remembered = remembered.min(FAILURE_REMEMBERED);
                     break;
                 }

@@ -56,7 +56,9 @@ fn all() -> &'static Mutex<Sockets> {
         for (descriptor, name) in (FIRST..).zip(names) {
             match adopt(descriptor) {
                 Ok(socket) => sockets.entry(name).or_default().push(socket),
-                Err(error) => warn!(%error, name, "systemd passed what is no socket"),
+                Err(error) => {
+                    warn!(%error, name, "systemd passed a descriptor that is not a socket")
+                }
             }
         }
         Mutex::new(sockets)

@@ -84,8 +84,8 @@ pub enum Error {
     #[error("entry point `{name}`: {source}")]
     Address { name: String, source: AddressError },
     #[error(
-        "entry point `{name}`: `http.aliasHeadersStrategy` and `http.underscoreHeadersStrategy` differ: leave the \
-         second out, it is deprecated"
+        "entry point `{name}`: `http.aliasHeadersStrategy` and `http.underscoreHeadersStrategy` differ: remove the \
+         second, which is deprecated"
     )]
     Strategies { name: String },
     #[error("entry point `{name}`: `{option}`: `{value}` is neither an address nor a network")]
@@ -104,11 +104,11 @@ pub enum Error {
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
-            "; another program listens there: `ss -ltnp` names it, or take another port"
+            "; another program listens there: find it with `ss -ltnp`, or use another port"
         }
         io::ErrorKind::PermissionDenied => {
-            "; ports below 1024 need the capability CAP_NET_BIND_SERVICE: take a higher one, or give it to the program \
-             with `setcap`, or with `AmbientCapabilities` in a systemd unit"
+            "; ports below 1024 need the capability CAP_NET_BIND_SERVICE: use a higher one, or grant it with \
+             `setcap`, or with `AmbientCapabilities` in a systemd unit"
         }
         io::ErrorKind::AddrNotAvailable => {
             "; this machine does not have the address: `ip address` lists those that it has"
@@ -211,7 +211,7 @@ impl Entry {
         if options.http2.max_encoder_header_table_size != ENCODER_TABLE_BYTES {
             warn!(
                 entry_point = name,
-                "http2.maxEncoderHeaderTableSize cannot be changed: the client's limit is kept to"
+                "http2.maxEncoderHeaderTableSize cannot be changed: the client's limit applies"
             );
         }
         check_aliases(name, options)?;

@@ -14,35 +14,35 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Options {
-    /// Where to listen: `[host]:port[/tcp|/udp]`. Required. Protocol: TCP.
+    /// Address to listen on: `[host]:port[/tcp|/udp]`; TCP unless specified. Required.
     pub address: String,
-    /// Lets routers of users serve ACME's HTTP and TLS challenges. Default: false.
+    /// Lets your own routers handle ACME HTTP and TLS challenges. Default: false.
     #[serde(rename = "allowACMEByPass")]
     pub allow_acme_by_pass: bool,
     /// Lets other processes listen on the same port (`SO_REUSEPORT`). Default: false.
     pub reuse_port: bool,
-    /// Routers that name no entry point are on those with this set. Default: false.
+    /// Routers without `entryPoints` use only the entry points that have this set. Default: false.
     pub as_default: bool,
-    /// Timeouts of connections, and how the entry point ends.
+    /// Client timeouts and graceful shutdown.
     #[shown]
     pub transport: Transport,
-    /// Reads the PROXY protocol. Default: no.
+    /// Accepts the PROXY protocol. Does not apply to HTTP/3. Default: off.
     pub proxy_protocol: Option<ProxyProtocol>,
-    /// Whose `X-Forwarded-*` headers are believed.
+    /// Which clients' `X-Forwarded-*` headers are trusted.
     #[shown]
     pub forwarded_headers: ForwardedHeaders,
-    /// What all HTTP routers of the entry point share.
+    /// Settings for all HTTP routers of the entry point.
     #[shown]
     pub http: Http,
-    /// HTTP/2 of clients.
+    /// HTTP/2 settings for client connections.
     #[shown]
     pub http2: Http2,
-    /// Presence enables HTTP/3, for routers with TLS, on the UDP port of the same number. Default: no.
+    /// Enables HTTP/3 for routers with TLS, on the same UDP port. Default: off.
     pub http3: Option<Http3>,
     /// UDP sessions; used by `/udp` addresses only.
     #[shown]
     pub udp: Udp,
-    /// What is observed of requests, unless a router says otherwise. Default: all.
+    /// Access logs, metrics and traces, unless a router overrides them. Default: all enabled.
     pub observability: Option<Observability>,
 }
 
@@ -58,15 +58,15 @@ impl Options {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Transport {
-    /// How the entry point ends.
+    /// Graceful shutdown.
     #[shown]
     pub life_cycle: LifeCycle,
-    /// Time limits of a client's connection.
+    /// Timeouts of client connections.
     #[shown]
     pub responding_timeouts: RespondingTimeouts,
-    /// Age of a connection at which the response says `Connection: close`. Not for HTTP/3. Default: 0, no limit.
+    /// Connection age after which a response has `Connection: close`. Not for HTTP/3. Default: 0, no limit.
     pub(crate) keep_alive_max_time: Duration,
-    /// Number of requests after which the response says `Connection: close`. Not for HTTP/3. Default: 0, no limit.
+    /// Number of requests after which a response has `Connection: close`. Not for HTTP/3. Default: 0, no limit.
     pub(crate) keep_alive_max_requests: u64,
 }
 
@@ -75,10 +75,10 @@ pub struct Transport {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LifeCycle {
-    /// How long to go on accepting after the order to end, while `ping` already says so: until whoever sends requests here
-    /// has noticed. Default: 5 s in a cluster, 0 for a peer alone.
+    /// How long connections are still accepted after the shutdown signal, while `/ping` already fails, so that load balancers can
+    /// notice. Default: 5 s in a cluster, otherwise 0.
     pub request_accept_grace_timeout: Option<Duration>,
-    /// How long requests may then take to end before they are cut off. Default: 10 s.
+    /// How long requests in flight can then take before they are aborted. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) grace_time_out: Duration,
 }
@@ -88,12 +88,12 @@ pub struct LifeCycle {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RespondingTimeouts {
-    /// To read a request with its body; also a PROXY header, a `ClientHello`. Default: 60 s.
+    /// Timeout for reading a whole request, including its body; also for a PROXY header or `ClientHello`. Default: 60 s.
     #[default(Duration::from_secs(60))]
     pub read_timeout: Duration,
-    /// To write a response, from the end of the request's head on. Default: 0, no limit.
+    /// Timeout for writing a whole response, from the end of the request headers. Default: 0, no limit.
     pub write_timeout: Duration,
-    /// How long a connection may wait for its next request. Default: 180 s.
+    /// Timeout of an idle keep-alive connection. Default: 180 s.
     #[default(Duration::from_secs(180))]
     pub idle_timeout: Duration,
 }
@@ -103,9 +103,9 @@ pub struct RespondingTimeouts {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProxyProtocol {
-    /// Believes the header of any sender. Default: false.
+    /// Trusts the PROXY header of any sender. Default: false.
     pub insecure: bool,
-    /// Addresses or networks whose header is believed; that of others is read and ignored. Default: none.
+    /// Addresses or networks whose PROXY header is trusted; that of others is read and ignored. Default: none.
     #[serde(rename = "trustedIPs")]
     pub trusted_ips: Vec<String>,
 }
@@ -115,17 +115,17 @@ pub struct ProxyProtocol {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ForwardedHeaders {
-    /// Believes the `X-Forwarded-*` headers of any client. Default: false.
+    /// Trusts the `X-Forwarded-*` headers of any client. Default: false.
     pub insecure: bool,
-    /// Addresses or networks whose `X-Forwarded-*` headers are believed. Default: none.
+    /// Addresses or networks whose `X-Forwarded-*` headers are trusted. Default: none.
     #[serde(rename = "trustedIPs")]
     pub trusted_ips: Vec<String>,
-    /// Headers that routers and middlewares see although `Connection` lists them. Default: none.
+    /// Headers that routers and middlewares see even if `Connection` lists them. Default: none.
     pub connection: Vec<String>,
-    /// Leaves `X-Forwarded-For` without the client's own address. Default: false.
+    /// Does not append the client's address to `X-Forwarded-For`. Default: false.
     #[serde(rename = "notAppendXForwardedFor")]
     pub not_append_x_forwarded_for: bool,
-    /// Sets `X-Forwarded-Scheme` and `X-Scheme` to what `X-Forwarded-Proto` says. Default: false.
+    /// Sets `X-Forwarded-Scheme` and `X-Scheme` to the value of `X-Forwarded-Proto`. Default: false.
     #[serde(rename = "addXForwardedSchemeHeaders")]
     pub(crate) add_x_forwarded_scheme_headers: bool,
 }
@@ -135,31 +135,30 @@ pub struct ForwardedHeaders {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Http {
-    /// Sends all requests elsewhere. Default: no.
+    /// Redirects all requests, usually to HTTPS. Default: off.
     pub redirections: Option<Redirections>,
-    /// Middlewares in front of those of each router; an unqualified name is looked up in the router's provider.
+    /// Middlewares that run before each router's own; a name without `@provider` is looked up in the router's provider.
     pub middlewares: Vec<String>,
-    /// TLS of routers that have no `tls` of their own. Default: none.
+    /// TLS settings for routers without their own `tls`. Default: none.
     pub tls: Option<Tls>,
-    /// Which percent-encoded characters a path may hold. Default: all.
+    /// Percent-encoded characters that are allowed in paths. Default: all.
     pub encoded_characters: Option<EncodedCharacters>,
-    /// Encodes `;` in queries instead of taking it for `&`. Default: false.
+    /// Encodes `;` in queries instead of treating it as `&`. Default: false.
     pub(crate) encode_query_semicolons: bool,
-    /// Resolves `.`, `..` and repeated slashes of paths before routing, in each spelling that a server may know them by
-    /// (`..;x`, `%2e%2e`, `..%2F`). Without it a server that resolves them serves what its router does not stand for.
-    /// Default: true.
+    /// Resolves `.`, `..` and repeated slashes in paths before routing, including forms such as `..;x`, `%2e%2e` and `..%2F`.
+    /// Without it, a request can bypass a router's rule on an upstream that resolves them. Default: true.
     #[default(true)]
     pub(crate) sanitize_path: bool,
-    /// Size of a request's head in bytes, at most. Default: 1 MiB.
+    /// Maximum size of the request headers in bytes; larger requests get 431. Default: 1 MiB.
     #[default(1_048_576)]
     pub(crate) max_header_bytes: u64,
-    /// Headers of a request, at most; each line counts. More are answered 431. Over HTTP/1 and HTTP/2. Default: 500.
+    /// Maximum number of header lines in an HTTP/1 or HTTP/2 request; more get 431. Default: 500.
     #[default(500)]
     pub(crate) max_header_value_count: usize,
-    /// What is done with headers and trailers whose name has anything but letters, digits and `-`: CGI-like servers take
-    /// `X.Auth.User` and `X_Auth_User` for `X-Auth-User`. Default: keep.
+    /// How to treat headers and trailers whose name has characters other than letters, digits and `-`. CGI-like servers read
+    /// `X.Auth.User` and `X_Auth_User` as `X-Auth-User`. Default: keep.
     pub alias_headers_strategy: Option<HeadersStrategy>,
-    /// Deprecated: the same for names with `_` alone. Where both are set they must agree. Default: keep.
+    /// Deprecated: like `aliasHeadersStrategy`, but only for names with `_`. If both are set, they must agree. Default: keep.
     pub underscore_headers_strategy: Option<HeadersStrategy>,
 }
 
@@ -181,7 +180,7 @@ pub enum HeadersStrategy {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Redirections {
-    /// Where to.
+    /// Target of the redirect.
     pub entry_point: Option<RedirectEntryPoint>,
 }
 
@@ -192,13 +191,13 @@ pub struct Redirections {
 pub struct RedirectEntryPoint {
     /// Name of an entry point, or `:port`. Required.
     pub to: String,
-    /// Scheme of the new address. Default: `https`.
+    /// Scheme of the redirect URL. Default: `https`.
     #[default("https".to_owned())]
     pub scheme: String,
-    /// 301 or 308 instead of 302 or 307. Default: true.
+    /// Responds with 301 or 308 instead of 302 or 307. Default: true.
     #[default(true)]
     pub permanent: bool,
-    /// Priority of the router that redirects. Default: 9223372036854775806.
+    /// Priority of the redirecting router. Default: 9223372036854775806.
     #[default(i64::MAX - 1)]
     pub priority: i64,
 }
@@ -208,25 +207,25 @@ pub struct RedirectEntryPoint {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EncodedCharacters {
-    /// `%2F`. Default: true.
+    /// Allows `%2F`. Default: true.
     #[default(true)]
     pub(crate) allow_encoded_slash: bool,
-    /// `%5C`. Default: true.
+    /// Allows `%5C`. Default: true.
     #[default(true)]
     pub(crate) allow_encoded_back_slash: bool,
-    /// `%00`. Default: true.
+    /// Allows `%00`. Default: true.
     #[default(true)]
     pub(crate) allow_encoded_null_character: bool,
-    /// `%3B`. Default: true.
+    /// Allows `%3B`. Default: true.
     #[default(true)]
     pub(crate) allow_encoded_semicolon: bool,
-    /// `%25`. Default: true.
+    /// Allows `%25`. Default: true.
     #[default(true)]
     pub(crate) allow_encoded_percent: bool,
-    /// `%3F`. Default: true.
+    /// Allows `%3F`. Default: true.
     #[default(true)]
     pub(crate) allow_encoded_question_mark: bool,
-    /// `%23`. Default: true.
+    /// Allows `%23`. Default: true.
     #[default(true)]
     pub(crate) allow_encoded_hash: bool,
 }
@@ -237,15 +236,14 @@ pub struct EncodedCharacters {
 #[serde(rename_all = "camelCase", default)]
 #[expect(clippy::struct_field_names, reason = "Traefik's names")]
 pub struct Http2 {
-    /// Requests at a time on one connection, at most. Default: 250.
+    /// Maximum concurrent requests per connection. Default: 250.
     #[default(250)]
     pub(crate) max_concurrent_streams: u32,
-    /// Size in bytes of the table that a client's header compression may use, at most. Default: 4096.
+    /// Maximum size in bytes of the HPACK table for request headers. Default: 4096.
     #[default(4096)]
     pub(crate) max_decoder_header_table_size: u32,
-    /// Size in bytes of the table that our header compression uses, at most. Default: 4096.
-    ///
-    /// Differs: it is what the client allows, 4096 unless it says so; another value is named at start.
+    /// Maximum size in bytes of the HPACK table for response headers. Default: 4096. Differs: the client's setting always applies
+    /// (4096 unless it sends one); any other value is reported at startup.
     #[default(4096)]
     pub(crate) max_encoder_header_table_size: u32,
 }
@@ -255,7 +253,7 @@ pub struct Http2 {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Http3 {
-    /// UDP port told to clients (`Alt-Svc`), where it is another one from outside. Default: 0, the entry point's own.
+    /// UDP port advertised in `Alt-Svc`, if NAT or a load balancer maps it. Default: 0, the entry point's port.
     pub(crate) advertised_port: u16,
 }
 
@@ -264,7 +262,7 @@ pub struct Http3 {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Udp {
-    /// Silence after which a session ends. Default: 3 s.
+    /// Idle timeout of a session. Default: 3 s.
     #[default(Duration::from_secs(3))]
     pub timeout: Duration,
 }
@@ -274,16 +272,16 @@ pub struct Udp {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Observability {
-    /// Lines in the access log. Default: true.
+    /// Enables the access log. Default: true.
     #[default(true)]
     pub access_logs: bool,
-    /// Metrics. Default: true.
+    /// Enables metrics. Default: true.
     #[default(true)]
     pub metrics: bool,
-    /// Traces. Default: true.
+    /// Enables tracing. Default: true.
     #[default(true)]
     pub tracing: bool,
-    /// How much traces tell. Default: minimal.
+    /// `detailed` adds spans for the router, middlewares, service and metrics. Default: minimal.
     #[shown]
     pub trace_verbosity: TraceVerbosity,
 }

@@ -47,7 +47,7 @@ pub(super) fn connection(
                 Ok(conversation) => return conversation,
                 Err(error) => debug!(%error, %peer, "connection refused"),
             },
-            () = poll_fn(|cx| timer.poll(cx)) => debug!(%peer, "the client did not begin in time"),
+            () = poll_fn(|cx| timer.poll(cx)) => debug!(%peer, "timed out waiting for the client's first bytes"),
         }
         None
     });
@@ -66,9 +66,9 @@ enum BeginError {
     Read(#[from] io::Error),
     #[error("malformed PROXY header")]
     ProxyHeader,
-    #[error("no router takes the connection")]
+    #[error("no router matches the connection")]
     NoRoute,
-    #[error("a middleware of router `{0}` refuses the connection")]
+    #[error("a middleware of router `{0}` rejected the connection")]
     Refused(Arc<str>),
     #[error(transparent)]
     Tls(#[from] tls::AcceptError),

@@ -166,11 +166,11 @@ fn begin(
     let route = near.or_else(whole);
     let Some(route) = route else { return };
     if sessions.count() >= core.sessions_max {
-        debug!(client = %client.address, entry_point = %core.name, "a client is not heard: too many sessions");
+        debug!(client = %client.address, entry_point = %core.name, "datagram dropped: session limit reached");
         return;
     }
     let Ok(permit) = core.limit.clone().try_acquire_owned() else {
-        debug!(client = %client.address, entry_point = %core.name, "a client is not heard: too many connections");
+        debug!(client = %client.address, entry_point = %core.name, "datagram dropped: connection limit reached");
         return;
     };
     let Some(first) = sessions.waiting(first) else { return };
@@ -180,7 +180,7 @@ fn begin(
     let session = Session { socket: socket.clone(), queue, idle: core.idle, listed };
     core.sessions.spawn(async move {
         let Some(server) = route.service.pick() else {
-            debug!(router = %route.name, "there is no server that could take the session");
+            debug!(router = %route.name, "no server is available for the session");
             return;
         };
         if let Err(error) = session.run(server, first).await {
@@ -257,9 +257,9 @@ fn answer(upstream: &UdpSocket, socket: &Datagrams, client: Client) -> io::Resul
 /// A socket for one session with `server`.
 async fn connect(server: &Server) -> io::Result<UdpSocket> {
     let found = tokio::net::lookup_host((server.host.as_str(), server.port));
-    let mut found = timeout(LOOKUP_TIMEOUT, found).await.map_err(|_elapsed| {
-        io::Error::new(io::ErrorKind::TimedOut, "the name was not found in time")
-    })??;
+    let mut found = timeout(LOOKUP_TIMEOUT, found)
+        .await
+        .map_err(|_elapsed| io::Error::new(io::ErrorKind::TimedOut, "DNS lookup timed out"))??;
     let address = found.next().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
     let own: SocketAddr = match address {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),

@@ -17,7 +17,7 @@ pub type BodyError = Box<dyn Error + Send + Sync>;
 
 /// A request's body has not come within the read timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the time limit of the body has passed")]
+#[error("the body timed out")]
 pub struct Late;
 
 /// What a body gives to a reader that can splice.

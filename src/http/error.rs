@@ -26,7 +26,7 @@ pub enum ProxyError {
     #[error("bad request: {0}")]
     BadRequest(&'static str),
     /// The path has a code that the entry point or a middleware denies. 400, without a body.
-    #[error("the path holds an encoded character that is denied")]
+    #[error("the path contains an encoded character that is denied")]
     EncodedCharacter,
     /// The TLS options of the handshake are not those of the request's host. 421.
     #[error("misdirected request: the handshake was for a host with other TLS options")]
@@ -47,7 +47,7 @@ pub enum ProxyError {
     #[error("connecting to {server}: {reason}")]
     Connect { server: String, reason: ConnectReason },
     /// No connection within the dial timeout: nothing was sent, a retry is safe. 504.
-    #[error("connecting to {server}: no answer in time")]
+    #[error("connecting to {server}: timed out")]
     ConnectTimeout { server: String },
     /// The server's certificate is not accepted: nothing was sent. 500, as Traefik answers.
     #[error("certificate of {server}: {reason}")]
@@ -59,10 +59,10 @@ pub enum ProxyError {
     #[error("{server} does not speak HTTP: {reason}")]
     NotHttp { server: String, reason: String },
     /// No response head within `responseHeaderTimeout`. 504.
-    #[error("waiting for {server}: no answer in time")]
+    #[error("waiting for {server}: timed out")]
     UpstreamTimeout { server: String },
     /// No response within the router's `writeTimeout`. 504.
-    #[error("no response within the time of its router")]
+    #[error("no response within the router's timeout")]
     Late,
     /// Our own fault. 500.
     #[error("{0}")]

@@ -14,7 +14,7 @@ const PREFIX_BYTES: usize = 5;
 /// Why a received frame is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("it is compressed, which nobody has asked for")]
+    #[error("it is unexpectedly compressed")]
     Compressed,
     #[error("it has {0} bytes")]
     TooLarge(usize),

@@ -70,7 +70,7 @@ impl Ends {
             return None;
         };
         if let Err(error) = fcntl_setpipe_size(&write, PIPE_SIZE) {
-            tracing::debug!(%error, "a pipe stays small");
+            tracing::debug!(%error, "cannot enlarge a pipe");
         }
         Some(Self { read, write })
     }

@@ -65,18 +65,16 @@ impl Malformed {
     pub(super) fn reason(self, version: Version) -> &'static str {
         let is_h2 = version == Version::HTTP_2;
         match self {
-            Self::InvalidName => "the name of a header",
-            Self::InvalidValue => "the value of a header",
+            Self::InvalidName => "invalid header name",
+            Self::InvalidValue => "invalid header value",
             Self::UnknownPseudo => "an unknown pseudo-header field",
-            Self::PseudoAfterHeader => "a pseudo-header field behind others",
-            Self::DuplicatePseudo | Self::DuplicateHeader if is_h2 => {
-                "a field that may be there only once"
-            }
-            Self::DuplicatePseudo => "a pseudo-header field that is there twice",
-            Self::DuplicateHeader => "a header that may be there only once",
-            Self::ConnectionSpecific => "a header that is about the connection",
+            Self::PseudoAfterHeader => "pseudo-header field after regular fields",
+            Self::DuplicatePseudo | Self::DuplicateHeader if is_h2 => "duplicate field",
+            Self::DuplicatePseudo => "duplicate pseudo-header field",
+            Self::DuplicateHeader => "duplicate header",
+            Self::ConnectionSpecific => "connection-specific header",
             Self::InvalidTe => "`te` that is not `trailers`",
-            Self::InvalidContentLength => "`content-length` that is no length",
+            Self::InvalidContentLength => "invalid `content-length`",
             Self::TooManyHeaders => "too many headers",
             Self::NoMethod => "no `:method`",
             Self::NoScheme => "no `:scheme`",
@@ -84,7 +82,7 @@ impl Malformed {
             Self::UnsupportedScheme if is_h2 => "a scheme that is neither `http` nor `https`",
             Self::UnsupportedScheme => "a scheme that is not `https`",
             Self::InvalidMethod if is_h2 => "the method",
-            Self::InvalidPath | Self::AsteriskWithoutOptions if is_h2 => "`:path` that is no path",
+            Self::InvalidPath | Self::AsteriskWithoutOptions if is_h2 => "invalid `:path`",
             Self::AsteriskWithoutOptions => "`*` is for OPTIONS",
             Self::InvalidMethod | Self::InvalidPath | Self::InvalidPseudoValue => {
                 "a pseudo-header field with an invalid value"

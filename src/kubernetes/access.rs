@@ -55,7 +55,7 @@ impl Access {
         }
         if self.endpoint.is_empty() {
             return Err(
-                "`endpoint` is missing: we do not run in a cluster, and KUBECONFIG is not set"
+                "`endpoint` is missing: not running in a cluster, and KUBECONFIG is not set"
                     .to_owned(),
             );
         }

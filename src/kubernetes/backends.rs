@@ -167,7 +167,9 @@ impl<'a> Backends<'a> {
         let inside = addresses.filter(|address| address.kind == "InternalIP");
         let found: BTreeSet<String> = inside.map(|one| joined(&one.address, port)).collect();
         if found.is_empty() {
-            return Err("no node with an address is known: may we list nodes?".to_owned());
+            return Err(
+                "no node with an address is known: check the permission to list nodes".to_owned()
+            );
         }
         Ok(found.into_iter().collect())
     }

@@ -89,7 +89,7 @@ impl State {
             self.authorities_read = Instant::now();
             let reloaded = self.config.with_current_authorities().and_then(|tls| self.set_tls(tls));
             if let Err(error) = reloaded {
-                warn!(%error, "cannot reload the authorities of the API server; keeping the old ones");
+                warn!(%error, "cannot reload the CA certificates of the API server; keeping the old ones");
             }
         }
         let Some(certificate) = self.config.credentials.refresh().await? else { return Ok(()) };

@@ -105,7 +105,7 @@ impl Names {
             && !bearer.age.is_missing
         {
             self.told.borrow_mut().insert(format!(
-                "{}: its name `{usual}` is that of {other}, which is older: it is called `{name}` here",
+                "{}: its name `{usual}` is already used by {other}, which is older: it is renamed to `{name}`",
                 bearer.object
             ));
         }
@@ -194,7 +194,7 @@ mod tests {
         assert_eq!(
             told,
             [
-                "Middleware `a/b-c`: its name `a-b-c` is that of Middleware `a-b/c`, which is older: it is called `a_b-c` here"
+                "Middleware `a/b-c`: its name `a-b-c` is already used by Middleware `a-b/c`, which is older: it is renamed to `a_b-c`"
             ]
         );
     }

@@ -19,7 +19,7 @@ pub async fn has_dropped(set: &str, pod: &str) -> Result<bool, String> {
         client.get::<Value>(&path).await.map_err(|error| error.to_string())
     };
     let answer = timeout(ANSWER_MAX, Box::pin(asking)).await;
-    let found = answer.map_err(|_elapsed| "the API does not answer".to_owned())??;
+    let found = answer.map_err(|_elapsed| "the API does not respond".to_owned())??;
     Ok(is_dropped(&found, name, pod))
 }
 

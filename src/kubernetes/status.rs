@@ -285,7 +285,7 @@ impl Writer {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(Failure::Refused(format!("others have changed it {TRIES} times while we did")))
+        Err(Failure::Refused(format!("it was modified concurrently {TRIES} times")))
     }
 
     /// Makes, changes or removes an object of ours.
@@ -349,7 +349,7 @@ impl Writer {
 async fn in_time<T>(
     call: impl Future<Output = Result<T, client::Error>>,
 ) -> Result<T, client::Error> {
-    let late = || client::Error::transport(format!("no answer within {CALL_MAX:?}"));
+    let late = || client::Error::transport(format!("no response within {CALL_MAX:?}"));
     timeout(CALL_MAX, call).await.unwrap_or_else(|_elapsed| Err(late()))
 }
 

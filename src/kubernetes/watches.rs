@@ -118,7 +118,10 @@ impl Watches {
         match seen.as_ref().map_err(unreached) {
             Err(Some(why)) => {
                 if self.away.as_ref() != Some(&why) {
-                    error!(error = why, "cannot reach the API of the cluster; what is known stays");
+                    error!(
+                        error = why,
+                        "cannot reach the Kubernetes API; keeping the last known state"
+                    );
                     self.away = Some(why);
                 }
                 return false;
@@ -126,7 +129,7 @@ impl Watches {
             Ok(Event::Init) | Err(None) => {}
             Ok(_) => {
                 if self.away.take().is_some() {
-                    info!("the API of the cluster answers again");
+                    info!("the Kubernetes API is reachable again");
                 }
             }
         }
@@ -213,7 +216,9 @@ impl Watch {
             Some(404) => {
                 "the cluster has no such kind: install its definition to use it".to_owned()
             }
-            Some(403) => format!("we may not list and watch it: add it to our role ({error})"),
+            Some(403) => {
+                format!("no permission to list and watch it: add it to the role ({error})")
+            }
             _ => error.to_string(),
         };
         self.is_absent = status == Some(404);
@@ -222,9 +227,9 @@ impl Watch {
         }
         if self.told.as_ref() != Some(&text) {
             if absent {
-                warn!(%kind, problem = text, "objects are not looked at");
+                warn!(%kind, problem = text, "objects are not watched");
             } else {
-                error!(%kind, error = text, "cannot watch objects; what is known stays");
+                error!(%kind, error = text, "cannot watch objects; keeping the last known state");
             }
             self.told = Some(text);
         }

@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 
-/// Options of `addPrefix`.
+/// Adds a prefix to the request path.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct AddPrefix {
-    /// Put before the path; a missing leading `/` is added. Must not be empty.
+    /// The prefix; a missing leading `/` is added. Required.
     pub prefix: String,
 }
 

@@ -32,20 +32,20 @@ use super::secret::{self, Secrets};
 use super::user_field::UserField;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, in_a_header};
 
-/// Options of `basicAuth`.
+/// Requires HTTP basic authentication.
 #[options]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct BasicAuth {
-    /// `name:hash`; hashes are bcrypt, MD5 as Apache has it (`$apr1$`), or `{SHA}`. They win over the file's.
+    /// Users as `name:hash`, with a bcrypt, Apache MD5 (`$apr1$`) or `{SHA}` hash. They override those in `usersFile`.
     pub users: Secrets,
-    /// Users as in `users`, one a line; empty lines and those that begin with `#` do not count.
+    /// File with one user per line, in the format of `users`; empty lines and lines starting with `#` are ignored.
     pub users_file: FileOrContent,
-    /// Told to the client. Default: `traefik`.
+    /// Realm of the authentication challenge. Default: `traefik`.
     pub realm: String,
-    /// Takes `Authorization` off the request that goes on. Default: false.
+    /// Removes `Authorization` from the upstream request. Default: false.
     pub(crate) remove_header: bool,
-    /// Request header that gets the user's name. Default: none.
+    /// Request header that is set to the user name. Default: none.
     pub header_field: String,
 }
 
@@ -112,7 +112,10 @@ impl User {
             return None;
         };
         let Ok(value) = HeaderValue::try_from(name) else {
-            tracing::warn!(user = name, "no name for a header: this user cannot log in");
+            tracing::warn!(
+                user = name,
+                "the user name is not a valid header value: this user cannot log in"
+            );
             return None;
         };
         Some(Self { name: value, hash })

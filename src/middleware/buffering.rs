@@ -30,25 +30,25 @@ const MEMORY: usize = 1024 * 1024;
 /// How often a request is tried again, whatever the expression says.
 const RETRIES_MAX: u32 = 10;
 
-/// Options of `buffering`. What is not held in memory goes to a file in the system's folder for temporary files, and is
-/// deleted with the request: without a limit, the disk is the limit. A body that does not fit there is answered with 500.
+/// Reads whole requests and responses before forwarding them, and limits their size. What exceeds the memory limit goes to a
+/// temporary file, which is deleted with the request; if the disk is full, the response is 500.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Buffering {
-    /// Streams request bodies, whatever `maxRequestBodyBytes` says. Default: false. Not together with `retryExpression`.
+    /// Streams request bodies, regardless of `maxRequestBodyBytes`. Cannot be combined with `retryExpression`. Default: false.
     pub(crate) disable_request_buffer: bool,
-    /// Streams response bodies, whatever `maxResponseBodyBytes` says. Default: false. Not together with `retryExpression`.
+    /// Streams response bodies, regardless of `maxResponseBodyBytes`. Cannot be combined with `retryExpression`. Default: false.
     pub(crate) disable_response_buffer: bool,
-    /// Bytes; a larger request body is answered with 413. Default: 0, no limit.
+    /// Maximum request body size in bytes; larger requests get 413. Default: 0, no limit.
     pub max_request_body_bytes: i64,
-    /// Bytes held in memory. Default: 0, which means 1 MiB.
+    /// Bytes of a body kept in memory; the rest is buffered on disk. Default: 0, which means 1 MiB.
     pub mem_request_body_bytes: i64,
-    /// Bytes; a larger response body is answered with 500. Default: 0, no limit.
+    /// Maximum response body size in bytes; larger responses become 500. Default: 0, no limit.
     pub(crate) max_response_body_bytes: i64,
-    /// Bytes held in memory. Default: 0, which means 1 MiB.
+    /// Bytes of a body kept in memory; the rest is buffered on disk. Default: 0, which means 1 MiB.
     pub mem_response_body_bytes: i64,
-    /// When to try again, such as `IsNetworkError() && Attempts() < 2`; at most ten times. Default: never.
+    /// Retry condition, such as `IsNetworkError() && Attempts() < 2`; at most ten times. Default: no retries.
     pub(crate) retry_expression: String,
 }
 
@@ -58,8 +58,7 @@ impl Build for Buffering {
     fn build(&self, _: &BuildContext<'_>) -> Result<Shared, BuildError> {
         let expression = Some(self.retry_expression.as_str()).filter(|text| !text.is_empty());
         if expression.is_some() && (self.disable_request_buffer || self.disable_response_buffer) {
-            let text = "cannot be used with `disableRequestBuffer` or `disableResponseBuffer`: what is sent \
-                        again must be held";
+            let text = "cannot be used with `disableRequestBuffer` or `disableResponseBuffer`: retries need buffering";
             return Err(BuildError::option("retryExpression", text));
         }
         let retry = expression.map(expression::parse).transpose();

@@ -123,7 +123,7 @@ impl<'a> Next<'a> {
     }
 }
 
-/// Options of `chain`.
+/// Combines several middlewares under one name.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]

@@ -21,23 +21,23 @@ use self::expression::Condition;
 use self::metrics::Metrics;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, status_response};
 
-/// Options of `circuitBreaker`.
+/// Rejects requests for a while when the upstream is failing or slow.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct CircuitBreaker {
-    /// Trips while it is true, such as `NetworkErrorRatio() > 0.5`. Must not be empty.
+    /// The breaker opens when this is true, such as `NetworkErrorRatio() > 0.5`. Required.
     pub(crate) expression: String,
-    /// Shortest time between two looks at the expression. Default: 100 ms.
+    /// Minimum interval between evaluations of the expression. Default: 100 ms.
     #[default(Duration::from_millis(100))]
     pub(crate) check_period: Duration,
-    /// How long it stays tripped. Default: 10 s.
+    /// How long the breaker stays open. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) fallback_duration: Duration,
-    /// How long it takes to let requests through again. Default: 10 s.
+    /// How long traffic then takes to ramp up again. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) recovery_duration: Duration,
-    /// Status of the answer while tripped. Default: 503.
+    /// Response status while the breaker is open. Default: 503.
     #[default(503)]
     pub(crate) response_code: u16,
 }

@@ -29,23 +29,22 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 /// Bytes of a body that is worth it, where the option says nothing.
 const BYTES_MIN: u64 = 1024;
 
-/// Options of `compress`.
+/// Compresses responses with gzip, Brotli or Zstandard.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Compress {
-    /// Media types of responses, and of requests, that are left alone; `application/grpc` always is. Not together with `includedContentTypes`.
+    /// Request and response media types that are not compressed; `application/grpc` never is. Cannot be combined with
+    /// `includedContentTypes`.
     pub(crate) excluded_content_types: Vec<String>,
     /// The only media types that are compressed.
     pub(crate) included_content_types: Vec<String>,
-    /// Bytes; a smaller body is left alone. One whose length the server does not tell beforehand counts as large.
-    /// Default: 0, which means 1024.
+    /// Minimum body size in bytes; a body of unknown length is always compressed. Default: 0, which means 1024.
     pub(crate) min_response_body_bytes: i64,
-    /// `gzip`, `br` and `zstd` in the server's order of preference, which counts where the client likes several as much.
-    /// Default: all, in this order.
+    /// `gzip`, `br` and `zstd` in order of preference, used if the client accepts several equally. Default: all, in this order.
     #[default(["gzip", "br", "zstd"].map(str::to_owned).to_vec())]
     pub(crate) encodings: Vec<String>,
-    /// Used where the client names none; must be among `encodings`. `gzip` has no effect, as in Traefik. Default: none.
+    /// Encoding for clients that specify none; must be in `encodings`. `gzip` has no effect, as in Traefik. Default: none.
     pub(crate) default_encoding: String,
 }
 
@@ -67,8 +66,9 @@ impl Compress {
         }
         let types = |option, texts: &[String]| {
             let types = texts.iter().map(|text| {
-                media_type(text)
-                    .ok_or_else(|| BuildError::option(option, format!("`{text}` is no media type")))
+                media_type(text).ok_or_else(|| {
+                    BuildError::option(option, format!("`{text}` is not a media type"))
+                })
             });
             types.collect::<Result<Box<[String]>, _>>()
         };

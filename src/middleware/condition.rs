@@ -143,7 +143,7 @@ impl<'a> Parser<'a> {
                     .rest
                     .split_once(quote)
                     .filter(|(text, _)| quote == "`" || !text.contains('\\'))
-                    .ok_or_else(|| "a text has no end, or escapes in it".to_owned())?;
+                    .ok_or_else(|| "a string is unterminated, or contains escapes".to_owned())?;
                 self.rest = rest;
                 return Ok(Literal::Text(text));
             }

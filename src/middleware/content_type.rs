@@ -20,12 +20,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, broken_off};
 
-/// Options of `contentType`.
+/// Detects the `Content-Type` of responses that have none.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ContentType {
-    /// Deprecated in Traefik: false turns the middleware off. Default: absent, on.
+    /// Deprecated: false disables the middleware. Default: true.
     pub(crate) auto_detect: Option<bool>,
 }
 

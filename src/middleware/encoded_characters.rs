@@ -11,24 +11,24 @@ use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 
-/// Options of `encodedCharacters`. Default of all: false, refused.
+/// Rejects requests whose path contains certain percent-encoded characters.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct EncodedCharacters {
-    /// `%2F`
+    /// Allows `%2F`. Default: false.
     pub(crate) allow_encoded_slash: bool,
-    /// `%5C`
+    /// Allows `%5C`. Default: false.
     pub(crate) allow_encoded_back_slash: bool,
-    /// `%00`
+    /// Allows `%00`. Default: false.
     pub(crate) allow_encoded_null_character: bool,
-    /// `%3B`
+    /// Allows `%3B`. Default: false.
     pub(crate) allow_encoded_semicolon: bool,
-    /// `%25`
+    /// Allows `%25`. Default: false.
     pub(crate) allow_encoded_percent: bool,
-    /// `%3F`
+    /// Allows `%3F`. Default: false.
     pub(crate) allow_encoded_question_mark: bool,
-    /// `%23`
+    /// Allows `%23`. Default: false.
     pub(crate) allow_encoded_hash: bool,
 }
 

@@ -28,21 +28,21 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, status_te
 const NOT_IN_TARGET: &AsciiSet =
     &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'\\').add(b'^').add(b'`').add(b'|');
 
-/// Options of `errors`.
+/// Replaces error responses with a custom error page from another service.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Errors {
-    /// Statuses and ranges (`502-504`) that are caught.
+    /// Status codes and ranges (`502-504`) to intercept.
     pub status: Vec<String>,
-    /// New statuses (200 or above) by statuses and ranges; where several fit, the first in the order of their texts.
+    /// Maps status codes and ranges to a new status (200 or above); if several match, the first in string order applies.
     pub(crate) status_rewrites: BTreeMap<String, u16>,
-    /// Service that has the pages.
+    /// Service that serves the error pages.
     pub service: String,
-    /// Path and query of the page; `{status}` (as the client gets it), `{originalStatus}` and `{url}` (of the request,
-    /// escaped as a value of a query) are replaced. Default: empty, which means `/`.
+    /// Path and query of the error page. `{status}` (after rewrites), `{originalStatus}` and `{url}` (the escaped request URL) are
+    /// replaced. Default: `/`.
     pub query: String,
-    /// Request headers that the page request gets; `Host` always is one. Default: absent, all.
+    /// Request headers to forward to the error page service; `Host` always is. Default: all.
     pub(crate) error_request_headers: Option<Vec<String>>,
     /// Request headers that tell the page what it stands for, beside `X-Code`, `X-Format` and `X-Original-URI`, as pages for
     /// ingress-nginx expect them. Such a page has the say about the status. Its provider says so; there is nothing to set.
@@ -72,14 +72,14 @@ impl Build for Errors {
 fn rewrite(from: &String, to: u16) -> Result<(Statuses, StatusCode), BuildError> {
     let status = StatusCode::from_u16(to).ok().filter(|status| !status.is_informational());
     let status = status.ok_or_else(|| {
-        BuildError::option("statusRewrites", format!("`{to}` is no status of a response"))
+        BuildError::option("statusRewrites", format!("`{to}` is not a response status"))
     })?;
     Ok((Statuses::new("statusRewrites", std::slice::from_ref(from))?, status))
 }
 
 fn header(name: &str) -> Result<HeaderName, BuildError> {
     name.parse().map_err(|_invalid| {
-        BuildError::option("errorRequestHeaders", format!("`{name}` is no name of a header"))
+        BuildError::option("errorRequestHeaders", format!("`{name}` is not a valid header name"))
     })
 }
 
@@ -104,7 +104,7 @@ impl Target {
         // What is filled in are digits and escapes: if one can be parsed, all can.
         match target.of(StatusCode::OK, StatusCode::OK, "") {
             Some(_) => Ok(target),
-            None => Err(BuildError::option("query", "is no path and query")),
+            None => Err(BuildError::option("query", "is not a path and query")),
         }
     }
 
@@ -185,7 +185,7 @@ impl Pages {
         }
         request.extensions_mut().insert(KeepForwardedFor);
         let mut response = self.service.handle(request).await.unwrap_or_else(|error| {
-            debug!(%error, "the page of an error cannot be had");
+            debug!(%error, "cannot fetch the error page");
             error.into_response()
         });
         if says_status {

@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, status_response};
 
-/// Options of `fixedStatus`.
+/// Responds with a fixed status, without contacting the upstream.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct FixedStatus {
-    /// Status of all answers, 200 to 599. Required. Our own.
+    /// Response status, 200 to 599. Required. Pontoon extension.
     #[shown]
     pub status: u16,
 }

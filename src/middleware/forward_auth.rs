@@ -44,40 +44,40 @@ const BYTES_MAX: usize = 32 << 20;
 /// Idle connections to the authenticator: it is asked as often as a service.
 const IDLE_CONNECTIONS_MAX: i64 = 200;
 
-/// Options of `forwardAuth`.
+/// Delegates authentication to an external server: a 2xx response admits the request, and any other is returned to the client.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ForwardAuth {
-    /// URL that is asked: `http` or `https`; a name and a password in it are sent where the client sends none.
+    /// URL of the authentication server, with `http` or `https`. Credentials in it are sent if the client sends none.
     pub address: String,
-    /// How to speak TLS with it.
+    /// TLS settings for the authentication server.
     pub tls: Option<ClientTls>,
-    /// True keeps the client's `X-Forwarded-*`, false takes them all off first; absent overwrites only For, Proto,
-    /// Method, Host and Uri. Which clients may send any at all, the entry point says.
+    /// If true, keeps the client's `X-Forwarded-*` headers; if false, removes them first; if unset, overwrites only For, Proto,
+    /// Method, Host and Uri. The entry point's `forwardedHeaders` decides which clients can send them at all.
     pub(crate) trust_forward_header: Option<bool>,
-    /// Headers of the answer that are copied to the request; the client's own of these names are taken off.
+    /// Headers to copy from the authentication response to the request; the client's headers of these names are removed.
     pub(crate) auth_response_headers: Vec<String>,
-    /// Headers of the answer to copy, by a regular expression over their names as Go writes them (`X-Auth-User`).
+    /// Regular expression for further headers to copy, matched against canonical names such as `X-Auth-User`.
     pub(crate) auth_response_headers_regex: String,
-    /// Headers of the request that are sent along, beside `X-Forwarded-*`. Default: all.
+    /// Request headers to send to the authentication server, in addition to `X-Forwarded-*`. Default: all.
     pub(crate) auth_request_headers: Vec<String>,
-    /// Bytes; a larger answer is refused with 401. Default, and the most there can be: 32 MiB.
+    /// Maximum size of the authentication response in bytes, up to 32 MiB; a larger one results in 401. Default: 32 MiB.
     pub max_response_body_size: Option<i64>,
-    /// Names of cookies of the answer that the client gets in place of the server's.
+    /// Cookies to copy from the authentication response to the client's response, replacing the upstream's.
     pub(crate) add_auth_cookies_to_response: Vec<String>,
-    /// Header of the answer that holds the user's name, for the access log. Default: none.
+    /// Header of the authentication response that has the user name, for the access log. Default: none.
     pub header_field: String,
-    /// Sends the body along. Default: false.
+    /// Sends the request body to the authentication server. Default: false.
     pub(crate) forward_body: bool,
-    /// Bytes; a larger request body is refused with 401. Default: -1, which means 32 MiB, the most there can be.
+    /// Maximum request body size in bytes, up to 32 MiB; larger requests get 401. Default: -1, which means 32 MiB.
     #[default(-1)]
     pub max_body_size: i64,
-    /// Leaves `Location` of the answer as it is. Default: false, resolved against the address.
+    /// Keeps `Location` of the authentication response unchanged, instead of resolving it against `address`. Default: false.
     pub(crate) preserve_location_header: bool,
-    /// Asks with the request's method. Default: false, GET.
+    /// Uses the request's method instead of GET. Default: false.
     pub(crate) preserve_request_method: bool,
-    /// Where a 401 of the answer redirects to. Default: none.
+    /// URL to redirect to if the authentication server responds with 401. Default: none.
     #[serde(rename = "authSigninURL")]
     pub(crate) auth_signin_url: String,
     /// Method of the question. Default: empty, as `preserveRequestMethod` says. The provider of ingress-nginx's annotations
@@ -95,10 +95,7 @@ impl Build for ForwardAuth {
     fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
         if self.tls.as_ref().is_some_and(|tls| tls.ca_optional) {
             let middleware = context.name;
-            warn!(
-                middleware,
-                "option `tls.caOptional` is deprecated and without effect: remove it"
-            );
+            warn!(middleware, "option `tls.caOptional` is deprecated and ignored: remove it");
         }
         if self.variables && self.address.contains('$') {
             return Ok(Arc::new(Elsewhere::new(self)?));
@@ -107,7 +104,7 @@ impl Build for ForwardAuth {
         match Authenticator::new(&self.address, self.transport()?) {
             Ok(authenticator) => Ok(Arc::new(Here { gate, authenticator })),
             Err(error @ BuildError::Option { option: ADDRESS, .. }) => {
-                context.warn(format!("nobody may pass: {error}"));
+                context.warn(format!("all requests are rejected: {error}"));
                 Ok(Arc::new(Closed { reason: error.to_string() }))
             }
             Err(error) => Err(error),
@@ -165,7 +162,7 @@ impl ForwardAuth {
                 "" => Some(Method::GET),
                 name => {
                     let method = name.parse();
-                    Some(method.map_err(|_error| BuildError::option("method", "is no method"))?)
+                    Some(method.map_err(|_error| BuildError::option("method", "is not a method"))?)
                 }
             },
         })
@@ -174,7 +171,7 @@ impl ForwardAuth {
     fn transport(&self) -> Result<Arc<Transport>, BuildError> {
         let tls = self.tls.clone().unwrap_or_default();
         if tls.cert.is_empty() != tls.key.is_empty() {
-            return Err(BuildError::option("tls", "`cert` and `key` go together"));
+            return Err(BuildError::option("tls", "`cert` and `key` must be set together"));
         }
         Transport::of_client(&tls, IDLE_CONNECTIONS_MAX)
             .map_err(|error| BuildError::option("tls", error.to_string()))
@@ -185,7 +182,7 @@ impl ForwardAuth {
 fn header_name(option: &'static str, name: &str) -> Option<HeaderName> {
     let parsed = HeaderName::try_from(name).ok();
     if parsed.is_none() {
-        warn!(option, name, "no name of a header");
+        warn!(option, name, "invalid header name");
     }
     parsed
 }
@@ -257,7 +254,7 @@ impl Gate {
             Ok(answer) => answer,
             Err(error) => {
                 if let Some(left_out) = log_throttle::due(shown, &error.to_string()) {
-                    error!(address = %shown, %error, left_out, "the authenticator cannot be asked");
+                    error!(address = %shown, %error, left_out, "cannot reach the authentication server");
                 }
                 let reason = format!("Error calling {shown}. Cause: {error}");
                 let refusal = bare(match error {

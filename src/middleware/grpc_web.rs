@@ -33,12 +33,12 @@ const WEB_TEXT: &str = "application/grpc-web-text";
 /// Seconds for which a browser may remember what it is allowed.
 const MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 
-/// Options of `grpcWeb`.
+/// Converts gRPC-Web requests from browsers to gRPC.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct GrpcWeb {
-    /// Origins that may call; `*` means any. Default: none.
+    /// Allowed origins; `*` means any. Default: none.
     pub allow_origins: Vec<String>,
 }
 

@@ -14,29 +14,29 @@ use serde::{Deserialize, Serialize};
 use super::claimed::{Names, claim, withhold};
 use super::{Build, BuildContext, BuildError, Edits, Middleware, Next, Shared};
 
-/// Options of `requestHeaderModifier`.
+/// Sets, adds and removes request headers.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RequestHeaderModifier {
-    /// Put in the place of what the request has. Our own.
+    /// Request headers to set, replacing existing values. Pontoon extension.
     pub set: BTreeMap<String, String>,
-    /// Added to what the request has. Our own.
+    /// Request headers to append. Pontoon extension.
     pub add: BTreeMap<String, String>,
-    /// Taken off. Our own.
+    /// Headers to remove. Pontoon extension.
     pub remove: Vec<String>,
 }
 
-/// Options of `responseHeaderModifier`.
+/// Sets, adds and removes response headers.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ResponseHeaderModifier {
-    /// Put in the place of what the response has. Our own.
+    /// Response headers to set, replacing existing values. Pontoon extension.
     pub set: BTreeMap<String, String>,
-    /// Added to what the response has. Our own.
+    /// Response headers to append. Pontoon extension.
     pub add: BTreeMap<String, String>,
-    /// Taken off. Our own.
+    /// Headers to remove. Pontoon extension.
     pub remove: Vec<String>,
 }
 

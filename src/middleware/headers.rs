@@ -23,79 +23,79 @@ use self::custom::Custom;
 use self::security::Security;
 use super::{Build, BuildContext, BuildError, Edits, Middleware, Next, Shared, is_default};
 
-/// Options of `headers`.
+/// Sets custom headers, CORS headers and security headers such as HSTS.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[expect(clippy::struct_field_names, reason = "names are Traefik's")]
 pub struct Headers {
-    /// Set on the request; an empty value deletes. `Host` changes the request's host.
+    /// Request headers to set; an empty value removes the header. `Host` changes the request's host.
     pub(crate) custom_request_headers: BTreeMap<String, String>,
-    /// Set on the response; an empty value deletes.
+    /// Response headers to set; an empty value removes the header.
     pub(crate) custom_response_headers: BTreeMap<String, String>,
     /// `Access-Control-Allow-Credentials`. Default: false.
     pub(crate) access_control_allow_credentials: bool,
-    /// `Access-Control-Allow-Headers` of a preflight.
+    /// `Access-Control-Allow-Headers` of CORS preflight responses.
     pub(crate) access_control_allow_headers: Vec<String>,
-    /// `Access-Control-Allow-Methods` of a preflight.
+    /// `Access-Control-Allow-Methods` of CORS preflight responses.
     pub(crate) access_control_allow_methods: Vec<String>,
-    /// Origins that are allowed; `*` means any.
+    /// Allowed CORS origins; `*` means any.
     pub(crate) access_control_allow_origin_list: Vec<String>,
-    /// Origins that are allowed, by regular expressions.
+    /// Allowed CORS origins, as regular expressions.
     pub(crate) access_control_allow_origin_list_regex: Vec<String>,
-    /// `Access-Control-Expose-Headers`
+    /// Value of `Access-Control-Expose-Headers`.
     pub(crate) access_control_expose_headers: Vec<String>,
-    /// Seconds: `Access-Control-Max-Age` of a preflight; 0 lets browsers ask each time. Default: absent, browsers decide.
+    /// `Access-Control-Max-Age` of preflight responses, in seconds; 0 disables caching. Default: not sent.
     pub(crate) access_control_max_age: Option<i64>,
     /// Adds `Origin` to `Vary`. Default: false.
     pub(crate) add_vary_header: bool,
-    /// Hosts that are answered; others get 500. Default: all.
+    /// Allowed hosts; requests for others get 500. Default: all.
     pub(crate) allowed_hosts: Vec<String>,
-    /// Headers that may hold the host in place of `Host`.
+    /// Headers that can carry the host instead of `Host`.
     pub(crate) hosts_proxy_headers: Vec<String>,
-    /// Deprecated in Traefik, without effect: use `redirectScheme`.
+    /// Deprecated and ignored: use `redirectScheme`.
     pub(crate) ssl_redirect: bool,
-    /// Deprecated in Traefik, without effect: use `redirectScheme`.
+    /// Deprecated and ignored: use `redirectScheme`.
     pub(crate) ssl_temporary_redirect: bool,
-    /// Deprecated in Traefik, without effect: use `redirectRegex`.
+    /// Deprecated and ignored: use `redirectRegex`.
     pub(crate) ssl_host: String,
-    /// Headers and values that tell that the client came over TLS.
+    /// Headers and values that indicate that the client used TLS.
     pub(crate) ssl_proxy_headers: BTreeMap<String, String>,
-    /// Deprecated in Traefik, without effect: use `redirectRegex`.
+    /// Deprecated and ignored: use `redirectRegex`.
     pub(crate) ssl_force_host: bool,
-    /// Seconds: `max-age` of `Strict-Transport-Security`. Default: absent.
+    /// `max-age` of `Strict-Transport-Security` (HSTS), in seconds. Default: not sent.
     pub(crate) sts_seconds: Option<i64>,
-    /// Adds `includeSubDomains`. Default: false.
+    /// Adds `includeSubDomains` to HSTS. Default: false.
     pub(crate) sts_include_subdomains: bool,
-    /// Adds `preload`. Default: false.
+    /// Adds `preload` to HSTS. Default: false.
     pub(crate) sts_preload: bool,
-    /// Sends `Strict-Transport-Security` without TLS too. Default: false.
+    /// Sends `Strict-Transport-Security` even without TLS. Default: false.
     #[serde(rename = "forceSTSHeader")]
     pub(crate) force_sts_header: bool,
     /// `X-Frame-Options: DENY`. Default: false.
     pub(crate) frame_deny: bool,
-    /// Another value of `X-Frame-Options`.
+    /// Custom value of `X-Frame-Options`.
     pub(crate) custom_frame_options_value: String,
     /// `X-Content-Type-Options: nosniff`. Default: false.
     pub(crate) content_type_nosniff: bool,
     /// `X-XSS-Protection: 1; mode=block`. Default: false.
     pub(crate) browser_xss_filter: bool,
-    /// Another value of `X-XSS-Protection`.
+    /// Custom value of `X-XSS-Protection`.
     #[serde(rename = "customBrowserXSSValue")]
     pub(crate) custom_browser_xss_value: String,
-    /// `Content-Security-Policy`
+    /// Value of `Content-Security-Policy`.
     pub(crate) content_security_policy: String,
-    /// `Content-Security-Policy-Report-Only`
+    /// Value of `Content-Security-Policy-Report-Only`.
     pub(crate) content_security_policy_report_only: String,
-    /// `Public-Key-Pins`
+    /// Value of `Public-Key-Pins`.
     pub public_key: String,
-    /// `Referrer-Policy`
+    /// Value of `Referrer-Policy`.
     pub(crate) referrer_policy: String,
-    /// Deprecated in Traefik, without effect: use `permissionsPolicy`.
+    /// Deprecated and ignored: use `permissionsPolicy`.
     pub(crate) feature_policy: String,
-    /// `Permissions-Policy`
+    /// Value of `Permissions-Policy`.
     pub(crate) permissions_policy: String,
-    /// Leaves out allowed hosts, STS and key pins, for work on a developer's machine. Default: false.
+    /// Disables `allowedHosts`, HSTS and key pins, for local development. Default: false.
     pub(crate) is_development: bool,
 }
 

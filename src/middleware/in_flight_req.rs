@@ -17,18 +17,18 @@ use super::rate_limit::Scope;
 use super::source::{Source, SourceCriterion};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 
-/// Options of `inFlightReq`.
+/// Limits concurrent requests; excess requests get 429.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct InFlightReq {
-    /// Requests of one source at once.
+    /// Maximum concurrent requests per source.
     pub amount: i64,
-    /// What counts as one source. Default: the request's host.
+    /// How requests are grouped into sources. Default: by the request's host.
     pub source_criterion: Option<SourceCriterion>,
-    /// Our own. `peer`: each peer counts for itself, as Traefik. `cluster`: all peers together let at most `amount + slack` requests
-    /// of a source pass at once, where `slack` is one request for each peer; each has a share that follows demand within
-    /// some tenths of a second. Means nothing where no cluster is configured. Default: peer.
+    /// Pontoon extension. `peer`: each peer counts separately, as in Traefik. `cluster`: all peers together admit at most `amount +
+    /// slack` concurrent requests per source, where `slack` is one request per peer; each has a share that follows demand within
+    /// some tenths of a second. Ignored without a cluster. Default: peer.
     pub scope: Option<Scope>,
 }
 

@@ -15,29 +15,29 @@ use serde::{Deserialize, Serialize};
 use super::source::{self, Address, Found, IpStrategy};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, status_response};
 
-/// Options of `ipAllowList`.
+/// Allows only clients from the listed IP addresses.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "IPAllowList")]
 pub struct IpAllowList {
-    /// Addresses and networks (CIDR) that may pass. Must not be empty.
+    /// Allowed addresses and networks (CIDR). Required.
     pub source_range: Vec<String>,
-    /// Which address counts. Default: the connection's.
+    /// How the client address is determined. Default: the connection's address.
     pub ip_strategy: Option<IpStrategy>,
-    /// Status of the refusal. Default: 0, which means 403.
+    /// Status of rejected requests. Default: 0, which means 403.
     pub(crate) reject_status_code: u16,
 }
 
-/// Options of `ipWhiteList`, the deprecated name of `ipAllowList`.
+/// Deprecated: use `ipAllowList`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "IPWhiteList")]
 pub struct IpWhiteList {
-    /// Addresses and networks (CIDR) that may pass. Must not be empty.
+    /// Allowed addresses and networks (CIDR). Required.
     pub source_range: Vec<String>,
-    /// Which address counts. Default: the connection's.
+    /// How the client address is determined. Default: the connection's address.
     pub ip_strategy: Option<IpStrategy>,
 }
 
@@ -101,7 +101,7 @@ impl Middleware for Checker {
             Some(Found::Ip(ip)) => {
                 Some(format!("Rejecting IP {ip}: \"{ip}\" matched none of the trusted IPs"))
             }
-            Some(Found::Text(text)) => Some(format!("Rejecting IP {text}: it is no address")),
+            Some(Found::Text(text)) => Some(format!("Rejecting IP {text}: it is not an address")),
             None => Some("Rejecting IP : empty IP address".to_owned()),
         };
         match reason {
@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(refused(&allowing(&[])), "sourceRange is empty, IPAllowLister not created");
         assert_eq!(
             refused(&allowing(&["nowhere"])),
-            "option `sourceRange`: `nowhere` is no IP address and no network"
+            "option `sourceRange`: `nowhere` is neither an IP address nor a network"
         );
         let odd = IpAllowList { reject_status_code: 999, ..allowing(&["::1"]) };
         assert_eq!(refused(&odd), "invalid HTTP status code 999");

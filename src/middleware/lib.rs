@@ -211,7 +211,6 @@ macro_rules! middlewares {
         #[schemars(rename = "Middleware")]
         pub struct Options {
             $(
-                #[doc = concat!("Options of `", $key, "`.")]
                 #[serde(rename = $key, default, skip_serializing_if = "Option::is_none")]
                 pub $field: Option<$options>,
             )*

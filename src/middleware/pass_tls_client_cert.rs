@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::claimed::{Names, claim};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 
-/// Options of `passTLSClientCert`.
+/// Passes the client's TLS certificate to the upstream in request headers.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -30,7 +30,7 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 pub struct PassTlsClientCert {
     /// Sends the whole chain in `X-Forwarded-Tls-Client-Cert`. Default: false.
     pub pem: bool,
-    /// Sends parts of it in `X-Forwarded-Tls-Client-Cert-Info`.
+    /// Sends selected certificate fields in `X-Forwarded-Tls-Client-Cert-Info`.
     pub info: Option<Info>,
     /// Sends what nginx tells of a certificate, in `Ssl-Client-…`. `Ssl-Client-Verify` is `SUCCESS` where the handshake had TLS
     /// options of one of these names, with commas between them and a provider in each; a text without one is sent as it is, and
@@ -46,7 +46,7 @@ pub struct PassTlsClientCert {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "TLSClientCertificateInfo")]
 pub struct Info {
-    /// End of validity.
+    /// Expiry date.
     pub not_after: bool,
     /// Start of validity.
     pub not_before: bool,
@@ -54,9 +54,9 @@ pub struct Info {
     pub sans: bool,
     /// Serial number of the certificate.
     pub(crate) serial_number: bool,
-    /// Parts of the subject.
+    /// Fields of the subject.
     pub subject: Option<Subject>,
-    /// Parts of the issuer.
+    /// Fields of the issuer.
     pub issuer: Option<Issuer>,
 }
 
@@ -66,21 +66,21 @@ pub struct Info {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "TLSClientCertificateSubject")]
 pub struct Subject {
-    /// C
+    /// Country (C).
     pub(crate) country: bool,
-    /// ST
+    /// State or province (ST).
     pub(crate) province: bool,
-    /// L
+    /// Locality (L).
     pub(crate) locality: bool,
-    /// O
+    /// Organization (O).
     pub(crate) organization: bool,
-    /// OU
+    /// Organizational unit (OU).
     pub(crate) organizational_unit: bool,
-    /// CN
+    /// Common name (CN).
     pub common_name: bool,
-    /// SN
+    /// Serial number (SN).
     pub(crate) serial_number: bool,
-    /// DC
+    /// Domain component (DC).
     pub(crate) domain_component: bool,
 }
 
@@ -90,19 +90,19 @@ pub struct Subject {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "TLSClientCertificateIssuer")]
 pub struct Issuer {
-    /// C
+    /// Country (C).
     pub(crate) country: bool,
-    /// ST
+    /// State or province (ST).
     pub(crate) province: bool,
-    /// L
+    /// Locality (L).
     pub(crate) locality: bool,
-    /// O
+    /// Organization (O).
     pub(crate) organization: bool,
-    /// CN
+    /// Common name (CN).
     pub common_name: bool,
-    /// SN
+    /// Serial number (SN).
     pub(crate) serial_number: bool,
-    /// DC
+    /// Domain component (DC).
     pub(crate) domain_component: bool,
 }
 
@@ -115,7 +115,7 @@ impl Build for PassTlsClientCert {
             "-" => Some(Verify::Silent),
             options if options.contains('@') => Some(Verify::By(options.into())),
             text => Some(Verify::Known(HeaderValue::try_from(text).map_err(|_error| {
-                BuildError::option("nginxVerify", "cannot stand in a header")
+                BuildError::option("nginxVerify", "is not a valid header value")
             })?)),
         };
         let mut told = Vec::new();

@@ -26,7 +26,7 @@ pub use config::SECRETS;
 
 pub use on_failure::OnFailure;
 
-/// Options of `plugin`: those of the plugin under its name, exactly one.
+/// Runs one built-in or WebAssembly plugin: the key is its name, and the value its options.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
 pub struct Plugin(pub BTreeMap<String, Value>);

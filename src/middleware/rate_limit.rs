@@ -25,32 +25,32 @@ use super::secret::Secret;
 use super::source::{Source, SourceCriterion};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, status_response};
 
-/// Options of `rateLimit`.
+/// Limits the request rate with a token bucket; excess requests get 429.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RateLimit {
-    /// Requests per period. Default: 0, no limit, as what is negative.
+    /// Requests per `period`; 0 or less means no limit. Default: 0.
     pub average: i64,
-    /// Default: 1 s.
+    /// Period that `average` refers to. Default: 1 s.
     #[default(Duration::from_secs(1))]
     pub period: Duration,
-    /// Requests that may come at once. Default: 1.
+    /// Maximum burst of requests. Default: 1.
     #[default(1)]
     pub burst: i64,
-    /// What counts as one source. Default: the client's address.
+    /// How requests are grouped into sources. Default: by the client's address.
     pub source_criterion: Option<SourceCriterion>,
-    /// Keeps the buckets in Redis, for all peers together; `scope` and `onNoQuorum` mean nothing then. Default: absent.
+    /// Stores the buckets in Redis, shared by all peers; `scope` and `onNoQuorum` are then ignored. Default: none.
     pub redis: Option<Redis>,
-    /// Our own. `peer`: each peer has buckets of its own, as Traefik. `cluster`: all peers together admit at most `burst +
-    /// average × window + slack` in any window, where `slack` is one request for each peer. Each has a share of the limit, which follows demand within some tenths of a second, and a source that was idle
-    /// finds `burst / peers` at each; requests above that wait for the rest of the burst, half a second or five round trips at most. A peer
-    /// that starts again has forgotten what it admitted, at most `burst / peers`.
-    /// Default: `cluster` where a cluster is configured, else `peer`.
+    /// Pontoon extension. `peer`: each peer has its own buckets, as in Traefik. `cluster`: all peers together admit at most
+    /// `burst + average × window + slack` in any window, where `slack` is one request per peer. Each peer has a share that follows demand
+    /// within some tenths of a second. An idle source finds `burst / peers` on each; further requests wait for the rest of the
+    /// burst, for at most half a second or five round trips. A restarted peer has forgotten what it admitted, at most `burst /
+    /// peers`. Default: `cluster` if a cluster is configured, otherwise `peer`.
     pub scope: Option<Scope>,
-    /// Our own. What a peer does with scope `cluster` that has reached no leader with a quorum for some seconds. `share`: it admits
-    /// `average / peers`, so that the sum holds. `allow`: everything. `deny`: nothing. With these two, the other peers use the
-    /// share of a peer that is down. Default: share.
+    /// Pontoon extension. What a peer admits with scope `cluster` after some seconds without a leader that has a quorum. `share`:
+    /// `average / peers`, so that the total holds. `allow`: everything. `deny`: nothing. With `allow` and `deny`, the other peers
+    /// use the share of a peer that is down. Default: share.
     pub on_no_quorum: OnNoQuorum,
 }
 
@@ -70,30 +70,30 @@ pub enum Scope {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Redis {
-    /// `host:port`; several are nodes of one cluster. Default: `localhost:6379`.
+    /// Redis servers as `host:port`; several are nodes of one Redis cluster. Default: `localhost:6379`.
     #[default(vec!["localhost:6379".to_owned()])]
     pub endpoints: Vec<String>,
-    /// How to speak TLS with it. Default: plaintext.
+    /// TLS settings for Redis. Default: plaintext.
     pub tls: Option<ClientTls>,
-    /// Default: none.
+    /// Redis credential. Default: none.
     pub username: String,
-    /// Default: none.
+    /// Redis credential. Default: none.
     pub password: Secret,
-    /// Number of the database; a cluster has only 0. Default: 0.
+    /// Database number; a Redis cluster has only 0. Default: 0.
     pub db: i64,
-    /// Connections of each router that uses this; they are shared out among the cores. Default: 0, ten for each core.
+    /// Connections per router that uses the middleware, divided among the cores. Default: 0, ten per core.
     pub pool_size: i64,
-    /// Idle connections that are kept at least, once there was a request. Default: 0.
+    /// Minimum idle connections, once there has been a request. Default: 0.
     pub(crate) min_idle_conns: i64,
-    /// Connections at most. Default: 0, those of `poolSize`.
+    /// Maximum connections. Default: 0, which means `poolSize`.
     pub(crate) max_active_conns: i64,
-    /// For a reply. Default, also in place of what is not positive: 3 s.
+    /// Timeout for a reply; 0 or less means the default. Default: 3 s.
     #[default(Duration::from_secs(3))]
     pub read_timeout: Duration,
-    /// For sending a command. Default, also in place of what is not positive: 3 s.
+    /// Timeout for sending a command; 0 or less means the default. Default: 3 s.
     #[default(Duration::from_secs(3))]
     pub write_timeout: Duration,
-    /// For a connection. Default, also in place of what is not positive: 5 s.
+    /// Connection timeout; 0 or less means the default. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub dial_timeout: Duration,
 }
@@ -313,7 +313,7 @@ mod tests {
             (r#"{"endpoints": ["localhost"]}"#, "endpoints`: `localhost` is not `host:port`"),
             (r#"{"db": -1}"#, "db`: must not be negative"),
             (r#"{"poolSize": -1}"#, "poolSize`: must not be negative"),
-            (r#"{"tls": {"cert": "x"}}"#, "tls`: `cert` and `key` go together"),
+            (r#"{"tls": {"cert": "x"}}"#, "tls`: `cert` and `key` must be set together"),
             (r#"{"tls": {"ca": "x"}}"#, "rootCAs`: no certificate in it"),
         ] {
             let text = refused(&limit(&format!(r#"{{"average": 1, "redis": {redis}}}"#)));

@@ -13,16 +13,16 @@ use super::redirect::Asked;
 use super::rewrite::Rewrite;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, redirect};
 
-/// Options of `redirectRegex`.
+/// Redirects requests whose URL matches a regular expression.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RedirectRegex {
-    /// Matched against `scheme://host[:port]/path?query`.
+    /// Regular expression, matched against `scheme://host[:port]/path?query`.
     pub regex: String,
-    /// The new URL in Go's notation: `$1`, `${1}`, `${name}`.
+    /// The new URL; can refer to groups as `$1`, `${1}` or `${name}`.
     pub replacement: String,
-    /// 301 and 308 in place of 302 and 307. Default: false.
+    /// Responds with 301 or 308 instead of 302 or 307. Default: false.
     pub permanent: bool,
     /// The status, whatever the method. Default: 0, as `permanent` says. The provider of ingress-nginx's annotations sets it;
     /// there is nothing to set.

@@ -12,16 +12,16 @@ use serde::{Deserialize, Serialize};
 use super::redirect::Asked;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, redirect};
 
-/// Options of `redirectScheme`.
+/// Redirects to another scheme, usually from HTTP to HTTPS.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RedirectScheme {
-    /// The new scheme, such as `https`. Must not be empty.
+    /// The new scheme, such as `https`. Required.
     pub scheme: String,
-    /// The new port. Default: none, which means the scheme's own.
+    /// The new port. Default: the scheme's standard port.
     pub port: String,
-    /// 301 and 308 in place of 302 and 307. Default: false.
+    /// Responds with 301 or 308 instead of 302 or 307. Default: false.
     pub permanent: bool,
     /// The status, whatever the method. Default: 0, as `permanent` says. The provider of ingress-nginx's annotations sets it;
     /// there is nothing to set.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::claimed::note;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 
-/// Options of `replacePath`.
+/// Replaces the request path.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -47,7 +47,7 @@ struct Replacer {
 impl Middleware for Replacer {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let replaced = HeaderValue::try_from(path::left(&request))
-            .map_err(|_error| ProxyError::BadRequest("the path cannot stand in a header"))?;
+            .map_err(|_error| ProxyError::BadRequest("the path is not a valid header value"))?;
         path::replace(&mut request, &self.path)?;
         request.headers_mut().append(REPLACED_PATH, replaced);
         note(&request);

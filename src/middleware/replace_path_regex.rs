@@ -20,14 +20,14 @@ use super::rewrite::Rewrite;
 use super::strip_prefix::FORWARDED_PREFIX;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 
-/// Options of `replacePathRegex`.
+/// Rewrites the request path with a regular expression.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ReplacePathRegex {
-    /// Where it matches the escaped path, that part is replaced.
+    /// Regular expression; the part of the escaped path that it matches is replaced.
     pub regex: String,
-    /// Go's notation: `$1`, `${1}`, `${name}`.
+    /// The replacement; can refer to groups as `$1`, `${1}` or `${name}`.
     pub replacement: String,
     /// What goes to `X-Forwarded-Prefix`, in the notation of `replacement`; empty: nothing. The old path is then not told.
     /// The provider of ingress-nginx's annotations sets it; there is nothing to set.
@@ -65,8 +65,8 @@ impl Told {
             }
             Self::Nothing => return Ok(None),
         };
-        let value =
-            value.map_err(|_error| ProxyError::BadRequest("the path cannot stand in a header"))?;
+        let value = value
+            .map_err(|_error| ProxyError::BadRequest("the path is not a valid header value"))?;
         Ok(Some((name, value)))
     }
 }

@@ -18,12 +18,13 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 
-/// Options of `responseTimeout`.
+/// Limits the total time of the upstream's response.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ResponseTimeout {
-    /// From when the request goes on until the answer is here whole. Without its head by then it is 504. Required. Our own.
+    /// Timeout from forwarding the request until the response is complete; 504 if its headers have not arrived by then. Required.
+    /// Pontoon extension.
     pub timeout: value::Duration,
 }
 
@@ -64,7 +65,7 @@ struct Timed {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the server has not sent all of its answer in time")]
+#[error("timed out waiting for the complete response")]
 struct Unfinished;
 
 impl Source for Timed {

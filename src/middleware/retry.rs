@@ -26,26 +26,27 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 /// Bytes of a body that are held in memory; the rest goes to a temporary file. Without the option, there is no rest.
 const MEMORY: usize = 2 * 1024 * 1024;
 
-/// Options of `retry`.
+/// Retries requests after connection errors or selected status codes.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[expect(clippy::struct_field_names, reason = "names are Traefik's")]
 pub struct Retry {
-    /// Tries in total; 1 means no second one. At least 1.
+    /// Total attempts, including the first; at least 1. Required.
     pub attempts: i64,
-    /// An answer that comes later than this is the last. Default: 0, no limit.
+    /// No retry is started after this time. Default: 0, no limit.
     pub timeout: value::Duration,
-    /// Pause before the second try; later ones grow by the factor 2^(1/(attempts-1)). Default: 0, no pause.
+    /// Delay before the first retry. Later delays use exponential backoff, with the factor 2^(1/(attempts-1)). Default: 0, no
+    /// delay.
     pub(crate) initial_interval: value::Duration,
-    /// Bytes; a request with a larger body is not tried again for its status. Default: 2 MiB; negative: no limit.
+    /// Requests with a larger body, in bytes, are not retried on `status`; negative means no limit. Default: 2 MiB.
     #[default(2 * 1024 * 1024)]
     pub max_request_body_bytes: i64,
-    /// Statuses and ranges (`502-504`) that are tried again. Default: none.
+    /// Status codes and ranges (`502-504`) to retry, in addition to connection errors. Default: none.
     pub status: Vec<String>,
-    /// Leaves failed connections alone. Default: false.
+    /// Does not retry connection errors. Default: false.
     pub(crate) disable_retry_on_network_error: bool,
-    /// Tries POST, PATCH and LOCK again for their status too. Default: false.
+    /// Also retries POST, PATCH and LOCK on `status`. Default: false.
     pub(crate) retry_non_idempotent_method: bool,
 }
 

@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 
-/// Options of `serverName`.
+/// Responds with 421 unless the connection's TLS server name (SNI) is allowed.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ServerName {
-    /// Server names whose connections are right; `*.example.com` means all below `example.com`. Default: all. Our own.
+    /// Allowed server names; `*.example.com` means all subdomains of `example.com`. Default: all. Pontoon extension.
     pub names: Vec<String>,
-    /// Those of them that are not. Default: none. Our own.
+    /// Exceptions to `names`. Default: none. Pontoon extension.
     pub except: Vec<String>,
 }
 

@@ -20,11 +20,11 @@ use super::{BuildError, is_default};
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct SourceCriterion {
-    /// By address.
+    /// Groups by client address.
     pub ip_strategy: Option<IpStrategy>,
-    /// By the value of a request header. Default: none.
+    /// Groups by the value of this request header. Default: none.
     pub request_header_name: String,
-    /// By the request's host. Default: false.
+    /// Groups by the request's host. Default: false.
     pub request_host: bool,
 }
 
@@ -34,12 +34,12 @@ pub struct SourceCriterion {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "IPStrategy")]
 pub struct IpStrategy {
-    /// The so many-th address of `X-Forwarded-For` from the right. Default: 0, none; wins over `excludedIPs`.
+    /// Uses the address at this position from the right in `X-Forwarded-For`; overrides `excludedIPs`. Default: 0, not used.
     pub depth: i64,
-    /// The right-most address of `X-Forwarded-For` that is in none of these networks.
+    /// Uses the rightmost address in `X-Forwarded-For` that is in none of these networks.
     #[serde(rename = "excludedIPs")]
     pub excluded_ips: Vec<String>,
-    /// Bits, 1 to 128: IPv6 addresses of one such network count as one. Without effect on `excludedIPs`.
+    /// Prefix length, 1 to 128: IPv6 addresses in one such network count as one client. Does not apply to `excludedIPs`.
     #[serde(rename = "ipv6Subnet")]
     pub ipv6_subnet: Option<u8>,
 }
@@ -193,7 +193,7 @@ pub(super) fn network(option: &'static str, text: &str) -> Result<IpNet, BuildEr
         return Ok(IpNet::from(ip));
     }
     text.parse::<IpNet>().map_err(|_error| {
-        BuildError::option(option, format!("`{text}` is no IP address and no network"))
+        BuildError::option(option, format!("`{text}` is neither an IP address nor a network"))
     })
 }
 

@@ -29,7 +29,10 @@ fn range(option: &'static str, text: &str) -> Result<RangeInclusive<u16>, BuildE
     match (first.trim().parse(), last.trim().parse()) {
         // One whose end is before its start has no status in it.
         (Ok(first), Ok(last)) => Ok(first..=last),
-        _ => Err(BuildError::option(option, format!("`{text}` is no status and no range of them"))),
+        _ => Err(BuildError::option(
+            option,
+            format!("`{text}` is neither a status code nor a range"),
+        )),
     }
 }
 

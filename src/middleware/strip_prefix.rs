@@ -16,14 +16,14 @@ use serde::{Deserialize, Serialize};
 use super::claimed::note;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared};
 
-/// Options of `stripPrefix`.
+/// Removes a prefix from the request path.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct StripPrefix {
-    /// Tried in order; the first that the path begins with is taken off.
+    /// Prefixes, tried in order; the first that matches is removed.
     pub(crate) prefixes: Vec<String>,
-    /// Deprecated in Traefik: of two slashes behind the prefix one is taken off. Default: false.
+    /// Deprecated: removes one of two slashes that follow the prefix. Default: false.
     pub(crate) force_slash: Option<bool>,
 }
 

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, rewrite, strip_prefix};
 
-/// Options of `stripPrefixRegex`.
+/// Removes a prefix that matches a regular expression from the request path.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct StripPrefixRegex {
-    /// Tried in order; the first that matches at the start of the path is taken off.
+    /// Regular expressions, tried in order; the first match at the start of the path is removed.
     pub regex: Vec<String>,
 }
 

@@ -26,14 +26,14 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, 
 /// Bytes of a body that are recorded, whatever the options allow.
 const BODY_BYTES_MAX: usize = 32 << 20;
 
-/// Options of `tap`: one of both must be there.
+/// Sends records of requests and responses to another service. At least one of the two must be set.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Tap {
-    /// Where requests are told. Default: nowhere.
+    /// Records requests. Default: off.
     pub request: Option<TapRequest>,
-    /// Where responses are told. Default: nowhere.
+    /// Records responses. Default: off.
     pub response: Option<TapResponse>,
 }
 
@@ -42,18 +42,18 @@ pub struct Tap {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct TapRequest {
-    /// Service that gets the records, with POST. Must be given.
+    /// Service that receives the records, by POST. Required.
     pub service: String,
-    /// Path that they are sent to. Default: `/`.
+    /// Path that records are sent to. Default: `/`.
     pub path: String,
-    /// Records the body, too. Default: false.
+    /// Also records the body. Default: false.
     pub(crate) record_body: bool,
-    /// Bytes of the body that a record has at most, and that are held in memory; -1 means 32 MiB. Must be given with
-    /// `recordBody`.
+    /// Maximum bytes of the body to record, which are held in memory; -1 means 32 MiB. Required with `recordBody`.
     pub(crate) max_record_body_size: Option<i64>,
-    /// Answers 500 where the record is not taken: nothing passes that is not recorded. Default: false, which logs it.
+    /// Responds with 500 if the record is not accepted, so that no request passes unrecorded; otherwise the failure is logged.
+    /// Default: false.
     pub(crate) reject_on_record_error: bool,
-    /// Time until the service must have taken a record. Default: 10 s; 0 means without limit.
+    /// Timeout for delivering a record; 0 means no limit. Default: 10 s.
     #[default(ten_seconds())]
     pub timeout: Duration,
 }
@@ -63,22 +63,21 @@ pub struct TapRequest {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct TapResponse {
-    /// Service that gets the records, with POST. Must be given.
+    /// Service that receives the records, by POST. Required.
     pub service: String,
-    /// Path that they are sent to. Default: `/`.
+    /// Path that records are sent to. Default: `/`.
     pub path: String,
-    /// Records the body, too. Default: false.
+    /// Also records the body. Default: false.
     pub(crate) record_body: bool,
-    /// Bytes of the body that a record has at most, and that are held in memory; -1 means 32 MiB. Must be given with
-    /// `recordBody`.
+    /// Maximum bytes of the body to record, which are held in memory; -1 means 32 MiB. Required with `recordBody`.
     pub(crate) max_record_body_size: Option<i64>,
-    /// Holds the response until its record is taken, and answers 500 where it is not; interim responses are left out.
-    /// Default: false, which logs it.
+    /// Holds the response until its record is accepted, and responds with 500 if it is not; interim responses are dropped.
+    /// Otherwise the failure is logged. Default: false.
     pub(crate) reject_on_record_error: bool,
-    /// Time until the service must have taken a record. Default: 10 s; 0 means without limit.
+    /// Timeout for delivering a record; 0 means no limit. Default: 10 s.
     #[default(ten_seconds())]
     pub timeout: Duration,
-    /// Headers of the request that the record of its response has, with the request's line. Default: none, and no line.
+    /// Request headers to include in the response's record, together with the request line. Default: none.
     pub(crate) request_headers: Vec<String>,
 }
 

@@ -14,35 +14,35 @@ use serde::{Deserialize, Serialize};
 
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, status_response};
 
-/// Options of `urlRewrite`.
+/// Rewrites the host and path of the upstream request.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct UrlRewrite {
-    /// The host that the server sees. Default: the client's. Our own.
+    /// Host to send upstream. Default: the client's. Pontoon extension.
     pub hostname: String,
-    /// The new path, or what takes the place of `pathPrefix`. Default: absent, the client's. Our own.
+    /// The new path, or the replacement for `pathPrefix`. Default: unchanged. Pontoon extension.
     pub path: Option<String>,
-    /// The part of the path that `path` takes the place of. Default: all of it. Our own.
+    /// The prefix that `path` replaces. Default: the whole path. Pontoon extension.
     pub(crate) path_prefix: String,
 }
 
-/// Options of `requestRedirect`.
+/// Redirects to a URL with a different scheme, host, port or path.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RequestRedirect {
-    /// `http` or `https`. Default: the client's. Our own.
+    /// `http` or `https`. Default: the client's. Pontoon extension.
     pub scheme: String,
-    /// Default: the client's. Our own.
+    /// The new host. Default: the client's. Pontoon extension.
     pub hostname: String,
-    /// Default: 0, that of `scheme` where it is set, and otherwise the client's. Our own.
+    /// The new port. Default: the standard port of `scheme` if that is set, otherwise the client's. Pontoon extension.
     pub port: u16,
-    /// The new path, or what takes the place of `pathPrefix`. Default: absent, the client's. Our own.
+    /// The new path, or the replacement for `pathPrefix`. Default: unchanged. Pontoon extension.
     pub path: Option<String>,
-    /// The part of the path that `path` takes the place of. Default: all of it. Our own.
+    /// The prefix that `path` replaces. Default: the whole path. Pontoon extension.
     pub(crate) path_prefix: String,
-    /// 301, 302, 303, 307 or 308. Default: 302. Our own.
+    /// 301, 302, 303, 307 or 308. Default: 302. Pontoon extension.
     #[default(302)]
     pub status_code: u16,
 }

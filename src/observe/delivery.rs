@@ -67,9 +67,9 @@ async fn within(
     };
     tokio::select! {
         result = tokio::time::timeout(limit, delivery) => {
-            result.unwrap_or_else(|_elapsed| Err("no answer in time".to_owned()))
+            result.unwrap_or_else(|_elapsed| Err("timed out".to_owned()))
         }
-        () = ending => Err("the program ends".to_owned()),
+        () = ending => Err("shutting down".to_owned()),
     }
 }
 
@@ -83,10 +83,10 @@ mod tests {
     async fn nobody_is_waited_for_long() {
         let (stop, long) = (CancellationToken::new(), Duration::from_hours(1));
         let late = within(Duration::ZERO, long, &mut None, pending(), &stop).await;
-        assert_eq!(late.unwrap_err(), "no answer in time");
+        assert_eq!(late.unwrap_err(), "timed out");
         stop.cancel();
         let ending = within(long, Duration::ZERO, &mut None, pending(), &stop).await;
-        assert_eq!(ending.unwrap_err(), "the program ends");
+        assert_eq!(ending.unwrap_err(), "shutting down");
         let taken = Delivery::new("x").in_time(async { Ok(()) }, &stop).await;
         assert!(taken.is_ok(), "what is there is taken");
     }

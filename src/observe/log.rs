@@ -92,7 +92,7 @@ impl Handle {
         let Some(file) = &self.file else { return };
         let reopened = file.0.lock().reopen();
         if let Err(error) = reopened {
-            warn!(%error, "cannot open the log file again");
+            warn!(%error, "cannot reopen the log file");
         }
     }
 }

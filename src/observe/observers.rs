@@ -165,7 +165,7 @@ impl Observers {
         let mut asked = match signal(SignalKind::user_defined1()) {
             Ok(asked) => asked,
             Err(error) => {
-                warn!(%error, "cannot wait for SIGUSR1: log files are not opened again");
+                warn!(%error, "cannot wait for SIGUSR1: log files will not be reopened");
                 return;
             }
         };

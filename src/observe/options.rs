@@ -14,26 +14,26 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Log {
-    /// `TRACE`, `DEBUG`, `INFO`, `WARN`, `ERROR`, `FATAL` or `PANIC` in any case. Default: ERROR, also for
-    /// others. Release builds have no `TRACE` statements: there it is as `DEBUG`, with more of the libraries.
+    /// `TRACE`, `DEBUG`, `INFO`, `WARN`, `ERROR`, `FATAL` or `PANIC`, case-insensitive; other values mean `ERROR`. In release
+    /// builds, `TRACE` only adds library messages to `DEBUG`. Default: ERROR.
     #[default("ERROR".to_owned())]
     pub level: String,
     /// `common` or `json`. Default: common.
     #[default("common".to_owned())]
     pub format: String,
-    /// No colours. Default: false; always so with `filePath`.
+    /// Disables colors; they are always off with `filePath`. Default: false.
     pub(crate) no_color: bool,
-    /// File to write to. Default: standard output.
+    /// File to write to; reopened on SIGUSR1. Default: standard output.
     pub(crate) file_path: String,
-    /// Megabytes after which the file is rotated. Default: 0, that is 100.
+    /// Size in megabytes at which the file is rotated; rotated files are timestamped. Default: 0, which means 100.
     pub(crate) max_size: i64,
-    /// Days that rotated files are kept. Default: 0, for ever.
+    /// Days to keep rotated files. Default: 0, unlimited.
     pub max_age: i64,
-    /// Rotated files that are kept. Default: 0, all.
+    /// Number of rotated files to keep. Default: 0, unlimited.
     pub(crate) max_backups: i64,
-    /// Rotated files are compressed, as by Traefik, whatever it says. Default: false.
+    /// Ignored: as in Traefik, rotated files are always compressed. Default: false.
     pub compress: bool,
-    /// Also sends the lines to a collector. Needs `experimental.otlpLogs`.
+    /// Also sends the log to an OpenTelemetry collector. Requires `experimental.otlpLogs`.
     pub otlp: Option<Otlp>,
 }
 
@@ -42,23 +42,23 @@ pub struct Log {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AccessLog {
-    /// File to write to. Default: standard output.
+    /// File to write to; reopened on SIGUSR1. Default: standard output.
     pub(crate) file_path: String,
     /// `common`, `genericCLF` or `json`. Default: common.
     #[default("common".to_owned())]
     pub format: String,
-    /// Which requests are logged; any one filter is enough. Default: all.
+    /// Logs only requests that match at least one filter. Default: all requests.
     pub filters: Option<AccessLogFilters>,
-    /// What is kept of each request.
+    /// Fields to keep, drop or redact.
     pub fields: Option<AccessLogFields>,
-    /// Above 0: lines are gathered for a moment, and no request waits for its own. Default: 0, a line is there when the
-    /// client has its answer, but under load.
+    /// If above 0, lines are batched for up to 20 ms, and requests do not wait for them. Default: 0, a line is written before the
+    /// client has its response, except under load.
     pub(crate) buffering_size: i64,
-    /// Also logs requests to the program's own routers. Default: false.
+    /// Also logs requests to internal routers. Default: false.
     pub(crate) add_internals: bool,
-    /// With `otlp`: also writes the lines here. Default: false.
+    /// With `otlp`, also writes the access log locally. Default: false.
     pub(crate) dual_output: bool,
-    /// Sends the lines to a collector. Needs `experimental.otlpLogs`.
+    /// Sends the access log to an OpenTelemetry collector, with fields as attributes. Requires `experimental.otlpLogs`.
     pub otlp: Option<Otlp>,
 }
 
@@ -67,11 +67,11 @@ pub struct AccessLog {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AccessLogFilters {
-    /// Statuses or ranges such as `500-599`. Default: none.
+    /// Status codes or ranges, such as `500-599`. Default: none.
     pub(crate) status_codes: Vec<String>,
-    /// Requests that were tried again. Default: false.
+    /// Requests that were retried. Default: false.
     pub retry_attempts: bool,
-    /// Requests that took at least so long. Default: 0.
+    /// Requests that took at least this long. Default: 0.
     pub(crate) min_duration: Duration,
 }
 
@@ -80,14 +80,14 @@ pub struct AccessLogFilters {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AccessLogFields {
-    /// `keep` or `drop` for fields that `names` does not list; `redact` leaves them out, too. Default: keep.
+    /// `keep` or `drop` for fields that `names` does not list; `redact` also drops them. Default: keep.
     #[default("keep".to_owned())]
     pub(crate) default_mode: String,
-    /// `keep` or `drop` by name of the field, in any case; `redact` leaves it out, too.
+    /// `keep` or `drop` by field name, case-insensitive; `redact` also drops the field.
     pub names: BTreeMap<String, String>,
-    /// What is kept of headers.
+    /// Headers to keep, drop or redact.
     pub headers: Option<AccessLogHeaders>,
-    /// What is kept of query parameters.
+    /// Query parameters to keep, drop or redact.
     pub(crate) query_parameters: Option<AccessLogQuery>,
 }
 
@@ -99,7 +99,7 @@ pub struct AccessLogHeaders {
     /// `keep`, `drop` or `redact` for headers that `names` does not list. Default: drop.
     #[default("drop".to_owned())]
     pub(crate) default_mode: String,
-    /// `keep`, `drop` or `redact` by name of the header.
+    /// `keep`, `drop` or `redact` by header name.
     pub names: BTreeMap<String, String>,
 }
 
@@ -118,15 +118,15 @@ pub struct AccessLogQuery {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Metrics {
-    /// Also counts requests to the program's own routers. Default: false.
+    /// Also counts requests to internal routers. Default: false.
     pub(crate) add_internals: bool,
-    /// Answers Prometheus.
+    /// Serves Prometheus metrics at `/metrics`, with gzip on request.
     pub prometheus: Option<Prometheus>,
-    /// Pushes to Datadog.
+    /// Pushes to Datadog, over UDP or to an `address` of the form `unix://PATH`, `unixgram://PATH` or `unixstream://PATH`.
     pub datadog: Option<Datadog>,
-    /// Pushes to `StatsD`.
+    /// Pushes to `StatsD` over UDP. It has no labels, so series are summed.
     pub(crate) stats_d: Option<StatsD>,
-    /// Pushes to `InfluxDB` 2.
+    /// Pushes to `InfluxDB` 2. Without `token`, `org` and `bucket`, this backend is disabled with an error.
     #[serde(rename = "influxDB2")]
     pub(crate) influx_db2: Option<InfluxDb2>,
     /// Pushes to an OpenTelemetry collector.
@@ -163,12 +163,12 @@ pub struct Prometheus {
     /// Metrics by service. Default: true.
     #[default(true)]
     pub(crate) add_services_labels: bool,
-    /// Entry point that answers `/metrics`. Default: traefik.
+    /// Entry point that serves `/metrics`. Default: traefik.
     #[default("traefik".to_owned())]
     pub entry_point: String,
-    /// Makes no router; the user's own one names `prometheus@internal`. Default: false.
+    /// Creates no router; route to `prometheus@internal` yourself. Default: false.
     pub manual_routing: bool,
-    /// Labels taken from request headers, label to header; on `*_requests_total` only.
+    /// Maps extra labels to request headers; only for `*_requests_total`.
     pub(crate) header_labels: BTreeMap<String, String>,
 }
 
@@ -177,13 +177,13 @@ pub struct Prometheus {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Datadog {
-    /// Where the agent listens. Default: localhost:8125.
+    /// Address of the agent. Default: localhost:8125.
     #[default("localhost:8125".to_owned())]
     pub address: String,
-    /// Time between two pushes. Default: 10 s.
+    /// Interval between pushes. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) push_interval: Duration,
-    /// Put before all names. Default: traefik.
+    /// Prefix of all metric names. Default: traefik.
     #[default("traefik".to_owned())]
     pub prefix: String,
     /// Metrics by entry point. Default: true.
@@ -201,13 +201,13 @@ pub struct Datadog {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StatsD {
-    /// Where the agent listens. Default: localhost:8125.
+    /// Address of the agent. Default: localhost:8125.
     #[default("localhost:8125".to_owned())]
     pub address: String,
-    /// Time between two pushes. Default: 10 s.
+    /// Interval between pushes. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) push_interval: Duration,
-    /// Put before all names. Default: traefik.
+    /// Prefix of all metric names. Default: traefik.
     #[default("traefik".to_owned())]
     pub prefix: String,
     /// Metrics by entry point. Default: true.
@@ -228,13 +228,13 @@ pub struct InfluxDb2 {
     /// Address of the server. Default: `http://localhost:8086`.
     #[default("http://localhost:8086".to_owned())]
     pub address: String,
-    /// Token to show. Default: none.
+    /// Authentication token. Default: none.
     pub token: Secret,
-    /// Organisation. Required.
+    /// Organization. Required.
     pub org: String,
     /// Bucket. Required.
     pub bucket: String,
-    /// Time between two pushes. Default: 10 s.
+    /// Interval between pushes. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) push_interval: Duration,
     /// Labels on all metrics. Default: none.
@@ -257,13 +257,13 @@ pub struct OtlpMetrics {
     /// `service.name` of the resource. Default: traefik.
     #[default("traefik".to_owned())]
     pub service_name: String,
-    /// Further attributes of the resource. Default: none.
+    /// Additional resource attributes. Default: none.
     pub(crate) resource_attributes: BTreeMap<String, String>,
-    /// Upper bounds of the duration histograms in seconds. Default: 0.005 to 10. Without effect where
-    /// `OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION` is `base2_exponential_bucket_histogram`.
+    /// Upper bounds of the duration histograms in seconds; ignored if `OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION` is
+    /// `base2_exponential_bucket_histogram`. Default: 0.005 to 10.
     #[default(vec![ 0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0, ])]
     pub(crate) explicit_boundaries: Vec<f64>,
-    /// Time between two pushes. Default: 10 s.
+    /// Interval between pushes. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) push_interval: Duration,
     /// Metrics by entry point. Default: true.
@@ -274,7 +274,7 @@ pub struct OtlpMetrics {
     /// Metrics by service. Default: true.
     #[default(true)]
     pub(crate) add_services_labels: bool,
-    /// OTLP over HTTP.
+    /// OTLP over HTTP, which is used unless `grpc` is set.
     pub http: Option<OtlpHttp>,
     /// OTLP over gRPC.
     pub grpc: Option<OtlpGrpc>,
@@ -288,22 +288,22 @@ pub struct Tracing {
     /// `service.name` of the resource. Default: traefik.
     #[default("traefik".to_owned())]
     pub service_name: String,
-    /// Further attributes of the resource. Default: none.
+    /// Additional resource attributes. Default: none.
     pub(crate) resource_attributes: BTreeMap<String, String>,
-    /// Deprecated: `resourceAttributes`.
+    /// Deprecated: use `resourceAttributes`.
     pub(crate) global_attributes: BTreeMap<String, String>,
-    /// Request headers to record. Default: none.
+    /// Request headers to record, as `http.request.header.NAME`. Default: none.
     pub(crate) captured_request_headers: Vec<String>,
-    /// Response headers to record. Default: none.
+    /// Response headers to record, as `http.response.header.NAME`. Default: none.
     pub(crate) captured_response_headers: Vec<String>,
     /// Query parameters whose values are recorded; others are redacted. Default: none.
     pub(crate) safe_query_params: Vec<String>,
-    /// Share of requests that are traced, 0 to 1. Default: 1.
+    /// Fraction of requests to trace, 0 to 1; a caller's decision in `traceparent` takes precedence. Default: 1.
     #[default(1.0)]
     pub(crate) sample_rate: f64,
-    /// Also traces requests to the program's own routers. Default: false.
+    /// Also traces requests to internal routers. Default: false.
     pub(crate) add_internals: bool,
-    /// Where spans are sent.
+    /// The collector that spans are sent to.
     pub otlp: Option<TracingOtlp>,
 }
 
@@ -312,7 +312,7 @@ pub struct Tracing {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TracingOtlp {
-    /// OTLP over HTTP.
+    /// OTLP over HTTP, which is used unless `grpc` is set.
     pub http: Option<OtlpHttp>,
     /// OTLP over gRPC.
     pub grpc: Option<OtlpGrpc>,
@@ -326,25 +326,25 @@ pub struct Otlp {
     /// `service.name` of the resource. Default: traefik.
     #[default("traefik".to_owned())]
     pub service_name: String,
-    /// Further attributes of the resource. Default: none.
+    /// Additional resource attributes. Default: none.
     pub(crate) resource_attributes: BTreeMap<String, String>,
-    /// OTLP over HTTP.
+    /// OTLP over HTTP, which is used unless `grpc` is set.
     pub http: Option<OtlpHttp>,
     /// OTLP over gRPC.
     pub grpc: Option<OtlpGrpc>,
 }
 
-/// OTLP over HTTP.
+/// OTLP over HTTP, which is used unless `grpc` is set.
 #[options]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OtlpHttp {
-    /// Address of the collector; its path is used if it has one. Default: `https://localhost:4318`.
+    /// URL of the collector; without a path, `/v1/traces`, `/v1/metrics` or `/v1/logs` is used. Default: `https://localhost:4318`.
     #[default("https://localhost:4318".to_owned())]
     pub endpoint: String,
     /// Headers to send. Default: none.
     pub headers: BTreeMap<String, String>,
-    /// TLS towards the collector.
+    /// TLS settings for the collector.
     pub tls: Option<ClientTls>,
 }
 
@@ -356,10 +356,10 @@ pub struct OtlpGrpc {
     /// `host:port` of the collector. Default: localhost:4317.
     #[default("localhost:4317".to_owned())]
     pub endpoint: String,
-    /// No TLS. Default: false; excludes `tls`.
+    /// Disables TLS. Cannot be combined with `tls`. Default: false.
     pub insecure: bool,
     /// Headers to send. Default: none.
     pub headers: BTreeMap<String, String>,
-    /// TLS towards the collector.
+    /// TLS settings for the collector.
     pub tls: Option<ClientTls>,
 }

@@ -14,7 +14,7 @@ pub enum Error {
     Options(&'static str),
     #[error("`hash` is missing: set it to the SHA-256 of {0}, as `sha256sum` prints it")]
     NoHash(String),
-    #[error("`{0}` is no SHA-256: write the 64 digits that `sha256sum` prints")]
+    #[error("`{0}` is not a SHA-256 digest: use the 64 digits that `sha256sum` prints")]
     NoDigest(String),
     #[error("invalid hash, expected {expected}, got {got}")]
     Mismatch { expected: Digest, got: Digest },
@@ -22,7 +22,7 @@ pub enum Error {
     Read { path: PathBuf, source: io::Error },
     #[error("downloading {url}: {source}")]
     Download { url: String, source: Box<dyn std::error::Error + Send + Sync> },
-    #[error("no peer in reach has the archive: install it again")]
+    #[error("no reachable peer has the archive: install it again")]
     Nowhere,
     #[error(transparent)]
     Archive(#[from] archive::Error),
@@ -36,12 +36,12 @@ pub enum Error {
     #[error(transparent)]
     Rules(#[from] pontoon_waf::Error),
     #[error(
-        "this peer takes its rules from `waf.rules`: change that folder, or leave the option out"
+        "this peer reads its rules from `waf.rules`: change that directory, or remove the option"
     )]
     OwnRules,
     #[error(transparent)]
     Publish(#[from] PublishError),
-    #[error("loading has ended before its time: {0}")]
+    #[error("loading was interrupted: {0}")]
     Ended(#[from] tokio::task::JoinError),
     #[error(
         "plugin `{name}` cannot be loaded, and `experimental.abortOnPluginFailure` is set: {source}"

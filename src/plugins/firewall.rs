@@ -59,7 +59,7 @@ pub struct Firewalls {
 
 impl Default for Firewalls {
     fn default() -> Self {
-        let none = "set `waf.rules` to its folder, or run `pontoon waf install`";
+        let none = "set `waf.rules` to its directory, or run `pontoon waf install`";
         Self {
             rule_set: ArcSwap::from_pointee(Err(none.to_owned())),
             incidents: Arc::default(),
@@ -141,7 +141,7 @@ impl Firewalls {
 /// A firewall that is to block lets nothing pass that it has not looked at.
 fn without_rules(mode: Option<Mode>, reason: &str, context: &BuildContext<'_>) -> Shared {
     let (on_failure, outcome) = match mode {
-        Some(Mode::Detect) => (OnFailure::Open, "pass unseen"),
+        Some(Mode::Detect) => (OnFailure::Open, "pass uninspected"),
         _ => (OnFailure::Closed, "get 503"),
     };
     context.warn(format!("the firewall has no rule set, and requests {outcome}: {reason}"));

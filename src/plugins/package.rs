@@ -117,7 +117,7 @@ impl Declared {
 
     #[cfg(not(feature = "wasm"))]
     pub(super) fn compile(&self, _wasm: &[u8]) -> Result<Arc<dyn Guest>, Error> {
-        Err(Error::Options("this program was built without the feature `wasm`"))
+        Err(Error::Options("this binary was built without the feature `wasm`"))
     }
 }
 

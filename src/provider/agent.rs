@@ -29,11 +29,11 @@ const PATH: &AsciiSet =
 pub(crate) enum Error {
     #[error(transparent)]
     Fetch(#[from] FetchError),
-    #[error("{path}: answered {status}: {message}")]
+    #[error("{path}: returned {status}: {message}")]
     Status { path: String, status: StatusCode, message: String },
     #[error("{path}: not understood: {source}")]
     Answer { path: String, source: serde_json::Error },
-    #[error("{path}: the agent's ACLs hide all that there is: give the token the right to read it")]
+    #[error("{path}: the agent's ACLs hide all results: give the token read permission")]
     Hidden { path: String },
 }
 

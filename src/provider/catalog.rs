@@ -94,7 +94,8 @@ impl Listed {
     fn place(&self, port: Option<&str>) -> Result<String, String> {
         let port = match port.filter(|port| !port.is_empty()) {
             Some(named) => {
-                let named: u16 = named.parse().map_err(|_error| format!("`{named}` is no port"))?;
+                let named: u16 =
+                    named.parse().map_err(|_error| format!("`{named}` is not a port"))?;
                 let known = self.ports.iter().find(|(inside, _)| *inside == named);
                 known.map_or(named, |(_, outside)| *outside)
             }
@@ -171,7 +172,7 @@ impl<'a> Catalog<'a> {
             for (name, holder) in &holders {
                 error!(
                     name,
-                    holder, "several services come to one name: the others get longer ones"
+                    holder, "several services normalize to the same name: the others are renamed"
                 );
             }
             self.holders = holders;

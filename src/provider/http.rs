@@ -32,19 +32,19 @@ use super::{Entries, Provider, ProviderError, Sent, Updates, entries_after, inva
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "HttpProvider")]
 pub struct Http {
-    /// Asked with GET. Required.
+    /// URL to poll with GET. Required.
     pub endpoint: String,
-    /// Time between two polls. Default: 5 s.
+    /// Polling interval. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub(crate) poll_interval: Duration,
-    /// Time limit of a poll. Default: 5 s.
+    /// Timeout of a poll. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub(crate) poll_timeout: Duration,
     /// Headers to send. Default: none.
     pub headers: BTreeMap<String, String>,
-    /// TLS towards the endpoint.
+    /// TLS settings for the endpoint.
     pub tls: Option<ClientTls>,
-    /// Bytes of an answer, at most; −1: no limit. Default: −1.
+    /// Maximum response size in bytes; -1 means no limit. Default: -1.
     #[default(-1)]
     pub(crate) max_response_body_size: i64,
 }
@@ -72,7 +72,7 @@ impl HttpProvider {
         let tls = options.tls.clone().unwrap_or_default().read();
         let tls = tls.map_err(|error| format!("tls: {error}"))?;
         let transport = Transport::of_client(&tls, 1).map_err(|error| format!("tls: {error}"))?;
-        let uri: Uri = endpoint.parse().map_err(|_error| bad("is no URL".to_owned()))?;
+        let uri: Uri = endpoint.parse().map_err(|_error| bad("is not a URL".to_owned()))?;
         let mut headers = HeaderMap::new();
         for (name, value) in &options.headers {
             let pair = (HeaderName::try_from(name), HeaderValue::from_str(value));
@@ -101,7 +101,7 @@ impl HttpProvider {
         let answer = answer.map_err(|error| error.to_string())?;
         match answer.status() {
             StatusCode::OK => Ok(answer.into_body()),
-            status => Err(format!("it answered {status}")),
+            status => Err(format!("it returned {status}")),
         }
     }
 }

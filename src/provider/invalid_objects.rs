@@ -32,7 +32,7 @@ pub(super) fn settle(
     let mut open: Vec<(String, String)> = Vec::new();
     for key in configuration.mistaken() {
         if let Some(bytes) = good(&key) {
-            told.push(format!("{} stays as it was", shown(&key)));
+            told.push(format!("{} keeps its last valid version", shown(&key)));
             entries.insert(key.clone(), bytes);
             open.push((key.clone(), shown(&key)));
         }
@@ -51,10 +51,11 @@ pub(super) fn settle(
             let known = entries.get(&key).cloned().unwrap_or_default();
             if before(&key).is_none_or(|before| before != known) {
                 let (user, good) = (shown(&key), good(&key));
-                let outcome = if good.is_some() { "stays as it was" } else { "is disabled" };
+                let outcome =
+                    if good.is_some() { "keeps its last valid version" } else { "is disabled" };
                 told.push(format!("{user} {outcome}, since it needs {mistaken}"));
                 let why =
-                    || with_mistake(&known, &format!("it needs {mistaken}, which has a mistake"));
+                    || with_mistake(&known, &format!("it needs {mistaken}, which has an error"));
                 entries.insert(key.clone(), good.unwrap_or_else(why));
             }
             seen.insert(key.clone());
@@ -158,7 +159,7 @@ mod tests {
             assert_eq!(settled.entries[key], before[key], "{key}");
         }
         let d = mistake(&settled.entries["http/routers/d"]).unwrap();
-        assert_eq!(d, "it needs http.middlewares.auth, which has a mistake");
+        assert_eq!(d, "it needs http.middlewares.auth, which has an error");
         assert_eq!(mistake(&settled.entries["http/routers/c"]), Some(d), "through `all`");
         assert_eq!(settled.told.len(), 3, "{:?}", settled.told);
     }

@@ -11,6 +11,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Rest {
-    /// Takes configurations on the entry point `traefik`, from anybody. Default: false.
+    /// Accepts configuration on the entry point `traefik`, without authentication. Default: false.
     pub insecure: bool,
 }

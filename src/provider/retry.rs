@@ -29,7 +29,7 @@ impl Retry {
         self.backoff.reset();
         if self.told.take().is_some() {
             source_errors::note(self.provider, &[]);
-            info!(provider = self.provider, "the source answers again");
+            info!(provider = self.provider, "the source is reachable again");
         }
     }
 
@@ -38,7 +38,7 @@ impl Retry {
         let text = error.to_string();
         if self.told.as_ref() != Some(&text) {
             let provider = self.provider;
-            error!(error = %text, provider, "cannot follow the source; the last configuration stays");
+            error!(error = %text, provider, "cannot watch the source; keeping the last configuration");
             source_errors::note(provider, std::slice::from_ref(&text));
             self.told = Some(text);
         }

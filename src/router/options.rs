@@ -21,25 +21,26 @@ pub(crate) const USER_PRIORITY_MAX: i64 = i64::MAX - 1000;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Options {
-    /// Where the router listens. Default: the default entry points.
+    /// Entry points that the router listens on. Default: the default entry points.
     pub entry_points: Texts,
-    /// Names of middlewares, in the order in which a request passes them; after the entry point's own.
+    /// Middlewares, run in this order, after the entry point's.
     pub middlewares: Texts,
-    /// Name of the service that gets the requests; without `@provider` it is one of the same provider.
+    /// Service that receives the requests; without `@provider`, one of the router's provider.
     pub service: Text,
-    /// Which requests the router takes, in the rule language.
+    /// Rule that selects requests.
     pub rule: Box<str>,
-    /// Names of the routers above, for routing in layers. Not settable by labels.
+    /// Parent routers, for multi-layer routing. Cannot be set by labels.
     pub parent_refs: Texts,
-    /// `v2` or `v3`. Default: `core.defaultRuleSyntax`. Deprecated.
+    /// `v2` or `v3`. Deprecated. Default: `core.defaultRuleSyntax`.
     pub rule_syntax: Text,
-    /// Higher is tried first; may be negative. Default (0): the length of the rule in bytes, without the stars of `**.`.
+    /// Routers with a higher priority are tried first; can be negative. Default: 0, which means the length of the rule in bytes,
+    /// without the stars of `**.`.
     pub priority: i64,
-    /// Present: the router takes requests over TLS only. Absent: only those without. May be empty.
+    /// If set, even to `{}`, the router serves only HTTPS; otherwise only plain HTTP.
     pub tls: Option<Box<Tls>>,
-    /// What is observed of the router's requests. Default: as the entry point says.
+    /// Access logs, metrics and traces of the router. Default: the entry point's settings.
     pub observability: Option<Box<Observability>>,
-    /// Time limits of the router's requests. Default: those of the entry point.
+    /// Client timeouts of the router's requests. Default: the entry point's.
     pub responding_timeouts: Option<Box<RespondingTimeouts>>,
     /// The rule is a provider's default one. Providers say so; there is nothing to set.
     #[schemars(skip)]
@@ -56,9 +57,9 @@ pub struct Options {
 pub struct Tls {
     /// Name of an entry of `tls.options`. Default: `default`.
     pub options: String,
-    /// Name of the certificate resolver that gets certificates for the router's names. Default: none.
+    /// Certificate resolver that obtains certificates for the router. Default: none.
     pub cert_resolver: String,
-    /// Names that the resolver asks certificates for. Default: those of `Host` in the rule.
+    /// Domains to request certificates for. Default: those of `Host` in the rule.
     pub domains: Vec<Domain>,
 }
 
@@ -67,13 +68,13 @@ pub struct Tls {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Observability {
-    /// Lines in the access log. Default: the entry point's, which is true.
+    /// Enables the access log. Default: the entry point's setting.
     pub access_logs: Option<bool>,
-    /// Metrics. Default: the entry point's, which is true.
+    /// Enables metrics. Default: the entry point's setting.
     pub metrics: Option<bool>,
-    /// Traces. Default: the entry point's, which is true.
+    /// Enables tracing. Default: the entry point's setting.
     pub tracing: Option<bool>,
-    /// `minimal` or `detailed`; others count as `minimal`. Default: `minimal`; the entry point's where this says nothing.
+    /// `minimal` or `detailed`; other values mean `minimal`. Default: the entry point's setting, or `minimal`.
     pub trace_verbosity: String,
     /// Where the router comes from. Providers say so; there is nothing to set.
     #[schemars(skip)]

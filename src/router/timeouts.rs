@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RespondingTimeouts {
-    /// For the client to send all of the request. 0: no limit. Default: as the entry point says.
+    /// Timeout for reading the whole request; 0 means no limit. Default: the entry point's.
     pub read_timeout: Option<Duration>,
-    /// Until the client has all of the response, with all that middlewares and servers take; must not be below
-    /// `readTimeout`. Without a response by then, the answer is 504. 0: no limit. Default: as the entry point says.
+    /// Timeout until the client has the whole response, including the time in middlewares and upstreams; 504 if there is no
+    /// response by then. Must not be below `readTimeout`; 0 means no limit. Default: the entry point's.
     pub write_timeout: Option<Duration>,
 }
 

@@ -26,24 +26,26 @@ pub trait Builder: Send + Sync {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "ServiceAI")]
 pub struct Ai {
-    /// Our own. Who serves which model, in order of preference. Required.
+    /// Pontoon extension. Providers and the models that they serve, in order of preference. Required.
     pub targets: Vec<Target>,
-    /// Our own. Further rounds over targets that were busy or out of reach, at most 10. Default: 1.
+    /// Pontoon extension. Extra rounds over busy or failed targets, after 0.2 to 2 s; at most 10. A longer `Retry-After` is passed to the
+    /// client. Default: 1.
     #[default(1)]
     pub retries: u8,
-    /// Our own. What has the next target asked. Default: all four.
+    /// Pontoon extension. Failures that cause a fallback to the next target. `status` means no connection, 401 to 404, 409, 429 or 5xx.
+    /// Default: all four.
     #[default(vec![Fallback::Status, Fallback::Timeout, Fallback::ContextLength, Fallback::ContentFilter])]
     pub fallback_on: Vec<Fallback>,
-    /// Our own. How long all peers ask a target last that has failed without `Retry-After`, at most 10m. Default: 30s.
+    /// Pontoon extension. How long all peers try a failed target last, unless it sent `Retry-After`; at most 10m. Default: 30s.
     #[default(Duration::from_secs(30))]
     pub cooldown: Duration,
-    /// Our own. For a target's whole answer, or the first output of its stream; 0 is none. Default: 5m.
+    /// Pontoon extension. Timeout for a target's whole response, or the first output of its stream; 0 means no limit. Default: 5m.
     #[default(Duration::from_secs(300))]
     pub timeout: Duration,
-    /// Our own. Longest silence within a stream; 0 is none. Default: 5m.
+    /// Pontoon extension. Timeout between outputs of a stream; 0 means no limit. Default: 5m.
     #[default(Duration::from_secs(300))]
     pub idle_timeout: Duration,
-    /// Our own. Name in `http.serversTransports`. Default: `default@internal`.
+    /// Pontoon extension. Name in `http.serversTransports`. Default: `default@internal`.
     pub servers_transport: String,
 }
 
@@ -73,32 +75,36 @@ pub enum Native {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "AITarget")]
 pub struct Target {
-    /// Our own. In metrics and in `X-Ai-Target`. Default: its provider and its place, such as `openai-1`.
+    /// Pontoon extension. Name in metrics and the `X-Ai-Target` response header. Default: provider and position, such as `openai-1`.
     pub name: String,
-    /// Our own. What clients ask for; `*` stands for any text. Default: any model.
+    /// Pontoon extension. The model name that clients request; `*` is a wildcard. Default: any model.
     pub model: String,
-    /// Our own. Default: `compatible`, any server of chat completions.
+    /// Pontoon extension. The provider's API; `compatible` is any chat completions server. Default: `compatible`.
     #[shown]
     pub provider: Provider,
-    /// Our own. What the provider calls the model. Default: what the client has asked for.
+    /// Pontoon extension. The provider's name for the model; for Azure, the deployment. Default: the requested name.
     pub provider_model: String,
-    /// Our own. Without a path it gets the provider's, such as `/v1`. Default: the provider's public address.
+    /// Pontoon extension. Required for `compatible`, `azure`, `vllm` and `llama.cpp`. Without a path, the usual one is added, such as `/v1`;
+    /// a query is kept. Default: the provider's public URL.
     pub base_url: String,
-    /// Our own. The provider's key. Default: none.
+    /// Pontoon extension. The provider's API key. Default: none.
     pub token: Secret,
-    /// Our own. A file that holds the key; only in configuration files.
+    /// Pontoon extension. File that contains the API key; only in configuration files.
     pub token_file: String,
-    /// Our own. An environment variable that holds the key; only in configuration files.
+    /// Pontoon extension. Environment variable that contains the API key; only in configuration files.
     pub token_env: String,
-    /// Our own. Sent with each request. Default: none.
+    /// Pontoon extension. Extra request headers. Default: none.
     pub headers: BTreeMap<String, Secret>,
-    /// Our own. Targets in a row that have one share their requests by it; 0 gets none. Default: none, the first gets all.
+    /// Pontoon extension. Consecutive targets with a weight share requests accordingly; 0 gets none. Default: none, the first target gets
+    /// all.
     pub weight: Option<u32>,
-    /// Our own. Money for a million tokens. Default: unknown.
+    /// Pontoon extension. Prices per million tokens. Default: unknown.
     pub price: Option<Price>,
-    /// Our own. Formats that this server gets untranslated, beside those of its provider. Default: none.
+    /// Pontoon extension. Formats that this server gets untranslated, in addition to its provider's; `openai` and `azure` always get
+    /// `responses`. Default: none.
     pub native_formats: Vec<Native>,
-    /// Our own. Streams are asked for their usage, by `stream_options`. Default: true, but for `mistral`, which always tells it.
+    /// Pontoon extension. Adds `stream_options.include_usage`, and hides the result from clients that did not request it. Default: true,
+    /// except for `mistral`, which always reports usage.
     pub stream_usage: Option<bool>,
 }
 
@@ -130,13 +136,13 @@ pub enum Provider {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[schemars(rename = "AIPrice")]
 pub struct Price {
-    /// Our own. Of the prompt. Default: 0.
+    /// Pontoon extension. Price of prompt tokens. Default: 0.
     #[shown]
     pub input: f64,
-    /// Our own. Of the answer, with its reasoning. Default: 0.
+    /// Pontoon extension. Price of output tokens, including reasoning. Default: 0.
     pub output: f64,
-    /// Our own. Of what the provider reads from its cache. Default: `input`.
+    /// Pontoon extension. Price of tokens read from the provider's cache. Default: `input`.
     pub cached_input: Option<f64>,
-    /// Our own. Of what it writes there. Default: `input`.
+    /// Pontoon extension. Price of tokens written to the provider's cache. Default: `input`.
     pub cache_write: Option<f64>,
 }

@@ -85,8 +85,8 @@ impl LoadBalancer {
             self.count_failure(server);
         }
         if server.rest.begin() {
-            let error = error.map_or("no answer so far".to_owned(), ToString::to_string);
-            warn!(service = %self.name, url = %server.upstream.url(), error, "server cannot be reached: others get its requests");
+            let error = error.map_or("no response so far".to_owned(), ToString::to_string);
+            warn!(service = %self.name, url = %server.upstream.url(), error, "server is unreachable: its requests go to other servers");
         }
     }
 }

@@ -77,7 +77,7 @@ impl Source {
             ("", "", "", false) => problem("set one of `header`, `query`, `cookie` and `clientIP`"),
             (header, "", "", false) => match header.parse() {
                 Ok(header) => Ok(Self::Header(header)),
-                Err(_) => problem("`header` is no name of a header"),
+                Err(_) => problem("`header` is not a valid header name"),
             },
             _ => problem("set only one of `header`, `query`, `cookie` and `clientIP`"),
         }
@@ -116,9 +116,10 @@ impl Learned {
     ) -> Result<Self, BuildError> {
         let source = Source::of(options)?;
         let ttl = options.ttl.positive().filter(|ttl| ttl.as_secs() > 0);
-        let ttl = ttl.ok_or_else(|| BuildError::option("sticky.learn.ttl", "is at least 1s"))?;
+        let ttl =
+            ttl.ok_or_else(|| BuildError::option("sticky.learn.ttl", "must be at least 1s"))?;
         if !(1..=ENTRIES_MAX).contains(&options.max_entries) {
-            let problem = format!("is between 1 and {ENTRIES_MAX}");
+            let problem = format!("must be between 1 and {ENTRIES_MAX}");
             return Err(BuildError::option("sticky.learn.maxEntries", problem));
         }
         let limits = Limits {

@@ -192,7 +192,7 @@ pub fn build(
         return Ok(Arc::new(failover::Failover::new(options, name, lookup)?));
     }
     if let Some(options) = &options.ai {
-        let absent = || BuildError::option("ai", "this program has no AI gateway");
+        let absent = || BuildError::option("ai", "this binary has no AI gateway");
         return lookup.ai().ok_or_else(absent)?.build(options, name, lookup);
     }
     Err(BuildError::NoType(name.to_owned()))

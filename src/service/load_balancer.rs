@@ -243,7 +243,7 @@ impl LoadBalancer {
         if let Some(passive) = &self.passive
             && passive.failed(&server.health, Instant::now())
         {
-            warn!(service = %self.name, url = %server.upstream.url(), "server is left out: requests fail");
+            warn!(service = %self.name, url = %server.upstream.url(), "server is skipped: requests fail");
         }
     }
 }
@@ -375,7 +375,7 @@ fn usable<'a>(
     if let Some(error) = broken.and_then(|place| refused.nth(place)) {
         return Err(error);
     }
-    let of_servers = refused.map(|error| format!("{error}; the server is left out"));
+    let of_servers = refused.map(|error| format!("{error}; the server is skipped"));
     let of_check = options.health_check.as_ref().and_then(options::HealthCheck::warning);
     Ok((usable, of_servers.chain(of_check).collect(), first))
 }

@@ -135,7 +135,7 @@ impl Mirroring {
     fn send(&self, mirrors: Vec<Arc<dyn Service>>, copy: &Request, kept: &Whole) {
         for mirror in mirrors {
             let Some(slot) = Slot::take(&self.slots, kept.len()) else {
-                debug!("mirroring: too many copies on their way, request not mirrored");
+                debug!("mirroring: too many copies in flight, request not mirrored");
                 return;
             };
             let (parts, body, exchange) = copy.with_body(kept.body()).into_parts();
@@ -145,7 +145,7 @@ impl Mirroring {
             tokio::spawn(async move {
                 let _slot = slot;
                 if timeout(COPY_TIME_MAX, run(&*mirror, request)).await.is_err() {
-                    debug!("mirroring: a mirror did not answer in time");
+                    debug!("mirroring: a mirror timed out");
                 }
             });
         }

@@ -20,19 +20,19 @@ pub const SAME_SITES: [&str; 3] = ["none", "lax", "strict"];
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "Service")]
 pub struct Options {
-    /// Spreads requests over servers.
+    /// Balances requests across upstream servers.
     pub load_balancer: Option<LoadBalancer>,
-    /// Spreads requests over services by client address: a client stays with its service.
+    /// Balances requests across services by a hash of the client address, so that a client stays with one service.
     pub highest_random_weight: Option<HighestRandomWeight>,
-    /// Spreads requests over services.
+    /// Balances requests across services by weight, as for a canary release.
     pub weighted: Option<Weighted>,
     /// Sends copies of requests to other services.
     pub mirroring: Option<Mirroring>,
-    /// Uses a second service while the first one fails.
+    /// Uses a fallback service while the main one is failing.
     pub failover: Option<Failover>,
-    /// Our own. Models of several AI providers behind one address.
+    /// Pontoon extension. Serves models of several AI providers at one address.
     pub ai: Option<Box<Ai>>,
-    /// Middlewares in front of the service, whichever router uses it. Default: none.
+    /// Middlewares that run before the service, for every router that uses it. Default: none.
     pub middlewares: Vec<String>,
 }
 
@@ -73,23 +73,23 @@ impl Options {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceLoadBalancer")]
 pub struct LoadBalancer {
-    /// Keeps a client on its server. Default: none.
+    /// Sticky sessions (session affinity). Default: none.
     pub sticky: Option<ServerSticky>,
-    /// The servers. None: every request is answered 503.
+    /// Upstream servers. Without any, every request gets 503.
     pub servers: Vec<Server>,
     /// `wrr`, `p2c`, `hrw` or `leasttime`. Default: `wrr`.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[default("wrr".to_owned())]
     pub strategy: String,
-    /// Asks the servers for their health. Default: none, servers count as healthy.
+    /// Active health check. Default: none, all servers count as healthy.
     pub health_check: Option<HealthCheck>,
-    /// Judges the servers by the requests that they get. Default: none.
+    /// Passive health check, based on the outcome of real requests. Default: none.
     pub passive_health_check: Option<PassiveHealthCheck>,
-    /// Passes the client's `Host` on; false puts the server's there. Default: true.
+    /// Forwards the client's `Host` header; if false, the server's host is sent. Default: true.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(true))]
     pub pass_host_header: Option<bool>,
-    /// How responses are passed on.
+    /// How responses are forwarded.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(ResponseForwarding::default()))]
     pub response_forwarding: Option<ResponseForwarding>,
@@ -114,11 +114,11 @@ impl LoadBalancer {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceServer")]
 pub struct Server {
-    /// `http://`, `https://` or `h2c://`, host and port. A path counts only with `preservePath`.
+    /// `http://`, `https://` or `h2c://`, host and port. A path is used only with `preservePath`.
     pub url: String,
-    /// Share of the requests; 0 and less: not used. Default: 1.
+    /// Relative share of requests; 0 or less gets none. Default: 1.
     pub weight: Option<i64>,
-    /// Puts the URL's path before the request's. Default: false.
+    /// Prepends the URL's path to the request path. Default: false.
     pub(crate) preserve_path: bool,
     /// Keeps its sessions and gets no new ones. Providers say so of what is about to end; there is nothing to set.
     #[schemars(skip)]
@@ -131,9 +131,9 @@ pub struct Server {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceServerSticky")]
 pub struct ServerSticky {
-    /// A cookie names the server. Default: none.
+    /// Sets a cookie that identifies the server. Default: none.
     pub cookie: Option<Cookie>,
-    /// Knows clients by something that they send anyway. Our own. Default: none.
+    /// Identifies clients by a value that they already send. Pontoon extension. Default: none.
     pub learn: Option<Learn>,
 }
 
@@ -143,11 +143,11 @@ pub struct ServerSticky {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceSticky")]
 pub struct Sticky {
-    /// A cookie names the service. Default: none, nothing is sticky.
+    /// Sets a cookie that identifies the service. Default: none.
     pub cookie: Option<Cookie>,
 }
 
-/// `sticky.learn`: binds the value of one key to the server that got its first request, on all peers. Our own.
+/// `sticky.learn`: binds the value of one key to the server that got its first request, on all peers. Pontoon extension.
 ///
 /// Exactly one of `header`, `query`, `cookie` and `clientIP` is set; a request without it is balanced as if there was no
 /// `sticky`. Peers tell each other of new sessions every `cluster.syncInterval`; without a cluster, sessions end with the
@@ -157,21 +157,19 @@ pub struct Sticky {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceStickyLearn")]
 pub struct Learn {
-    /// Name of a request header. Our own.
+    /// Name of a request header. Pontoon extension.
     pub header: String,
-    /// Name of a query parameter. Our own.
+    /// Name of a query parameter. Pontoon extension.
     pub query: String,
-    /// Name of a cookie, such as one that the servers set: the session then belongs to the server that set it.
-    /// Our own.
+    /// Name of a cookie. If a server sets it, the session belongs to that server. Pontoon extension.
     pub cookie: String,
-    /// The client's address. Default: false. Our own.
+    /// Uses the client's address. Default: false. Pontoon extension.
     #[serde(rename = "clientIP")]
     pub client_ip: bool,
-    /// How long a session is kept after its last request, at least; 1 s or more. Default: 1 h. Our own.
+    /// Minimum lifetime of a session after its last request; it may last up to 3/8 longer. At least 1 s. Default: 1 h. Pontoon extension.
     #[default(Duration::from_secs(3600))]
     pub ttl: Duration,
-    /// Most sessions of the service, 1 to 1,000,000; above it those that were not used for longest are dropped.
-    /// Default: 100,000. Our own.
+    /// Maximum sessions of the service, 1 to 1,000,000; then the least recently used are evicted. Default: 100,000. Pontoon extension.
     #[default(100_000)]
     pub(crate) max_entries: i64,
 }
@@ -182,15 +180,15 @@ pub struct Learn {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceStickyCookie")]
 pub struct Cookie {
-    /// Characters that a name must not have become `_`. Default: `_` and five hex digits that depend on the service.
+    /// Cookie name; invalid characters become `_`. Default: `_` and five hex digits derived from the service.
     pub name: String,
     /// Attribute `Secure`. Default: false.
     pub secure: bool,
     /// Attribute `HttpOnly`. Default: false.
     pub http_only: bool,
-    /// Attribute `SameSite`: `none`, `lax` or `strict`. Default: no such attribute.
+    /// Attribute `SameSite`: `none`, `lax` or `strict`. Default: not set.
     pub same_site: String,
-    /// Attribute `Max-Age` in seconds; 0: a session cookie; negative: it is deleted at once. Default: 0.
+    /// Attribute `Max-Age` in seconds; 0 means a session cookie, and a negative value expires it immediately. Default: 0.
     pub max_age: i64,
     /// Attribute `Expires`, so many seconds from now. The provider of ingress-nginx's annotations sets it; there is nothing to set.
     #[schemars(skip)]
@@ -208,9 +206,8 @@ pub struct Cookie {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ResponseForwarding {
-    /// The longest time that a part of a response may be held back. Default: 100 ms.
-    ///
-    /// Differs: nothing is ever held back, so every value is kept and none changes anything.
+    /// Maximum delay before response data is flushed. Default: 100 ms. Differs: responses are always flushed immediately, so it has
+    /// no effect.
     #[default(Duration::from_millis(100))]
     pub(crate) flush_interval: Duration,
 }
@@ -221,36 +218,35 @@ pub struct ResponseForwarding {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceHealthCheck")]
 pub struct HealthCheck {
-    /// In place of the server's scheme. Default: the server's.
+    /// Scheme of probes. Default: the server's.
     pub scheme: String,
-    /// `http` or `grpc` (`grpc.health.v1`, in the clear unless `scheme` is `https`); others count as `http`.
-    /// Default: `http`.
+    /// `http` or `grpc` (`grpc.health.v1`, in plaintext unless `scheme` is `https`); other values mean `http`. Default: `http`.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[default("http".to_owned())]
     pub mode: String,
-    /// Path and query, resolved against the server's URL (RFC 3986, section 5). Default: empty, the URL itself.
+    /// Path and query, resolved against the server's URL (RFC 3986, section 5). Default: the URL itself.
     pub path: String,
-    /// Default: `GET`.
+    /// Method of probes. Default: `GET`.
     pub method: String,
-    /// The only status that counts as healthy; 0: 200 to 399. Default: 0.
+    /// The only status that is healthy. Default: 0, which means 200 to 399.
     pub status: i64,
-    /// In place of the server's port. Default: 0, the server's.
+    /// Port of probes. Default: 0, the server's.
     pub port: i64,
-    /// Time between two probes. Zero and less: the default. Default: 30 s.
+    /// Interval between probes; 0 or less means the default. Default: 30 s.
     #[default(Duration::from_secs(30))]
     pub interval: Duration,
-    /// Time between two probes of a server that is down. Default: `interval`.
+    /// Interval between probes of an unhealthy server. Default: `interval`.
     pub unhealthy_interval: Option<Duration>,
-    /// Time limit of a probe. Zero and less: the default. Default: 5 s.
+    /// Timeout of a probe; 0 or less means the default. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub timeout: Duration,
-    /// `Host` of probes. Default: the server's.
+    /// `Host` header of probes. Default: the server's.
     pub hostname: String,
-    /// Follows redirects; false judges the redirect itself. Default: true.
+    /// Follows redirects; if false, the redirect's own status counts. Default: true.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(true))]
     pub(crate) follow_redirects: Option<bool>,
-    /// More headers of probes. Default: none.
+    /// Additional headers of probes. Default: none.
     pub headers: BTreeMap<String, String>,
 }
 
@@ -274,10 +270,10 @@ impl HealthCheck {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServicePassiveHealthCheck")]
 pub struct PassiveHealthCheck {
-    /// Failures count for so long, and a server that failed too often is left out for so long. Default: 10 s.
+    /// Window in which failures are counted, and the time for which a failing server is removed. Default: 10 s.
     #[default(Duration::from_secs(10))]
     pub(crate) failure_window: Duration,
-    /// Failures within the window that take a server out. Default: 1.
+    /// Failures within the window that remove a server. Default: 1.
     #[serde(skip_serializing_if = "is_zero")]
     #[default(1)]
     pub(crate) max_failed_attempts: i64,
@@ -295,11 +291,11 @@ pub struct Propagation {}
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceWeighted")]
 pub struct Weighted {
-    /// The services.
+    /// Services to balance across.
     pub services: Vec<Child>,
-    /// Keeps a client on its service. Default: none.
+    /// Sticky sessions (session affinity) across services. Default: none.
     pub sticky: Option<Sticky>,
-    /// Leaves out services that are down. Default: none.
+    /// Skips services that are down. Default: none.
     pub health_check: Option<Propagation>,
 }
 
@@ -309,9 +305,9 @@ pub struct Weighted {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceHighestRandomWeight")]
 pub struct HighestRandomWeight {
-    /// The services.
+    /// Services to balance across.
     pub services: Vec<Child>,
-    /// Leaves out services that are down. Default: none.
+    /// Skips services that are down. Default: none.
     pub health_check: Option<Propagation>,
 }
 
@@ -321,9 +317,9 @@ pub struct HighestRandomWeight {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceChild")]
 pub struct Child {
-    /// Its name; without `@provider` it is one of the same provider.
+    /// Name of the service; without `@provider`, one of the same provider.
     pub name: String,
-    /// Share of the requests; 0 and less: not used. Default: 1.
+    /// Relative share of requests; 0 or less gets none. Default: 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(1))]
     pub weight: Option<i64>,
@@ -335,19 +331,19 @@ pub struct Child {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceMirroring")]
 pub struct Mirroring {
-    /// The service that answers.
+    /// The service whose response the client gets.
     pub service: String,
-    /// Mirrors get the body too. Default: true.
+    /// Also sends the request body to mirrors. Default: true.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(true))]
     pub mirror_body: Option<bool>,
-    /// Bytes; a request with a larger body is not mirrored. −1: no limit but our own of 32 MiB. Default: −1.
+    /// Requests with a larger body, in bytes, are not mirrored. Default: -1, which means 32 MiB, the maximum.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(-1))]
     pub max_body_size: Option<i64>,
-    /// The services that get copies.
+    /// Services that receive copies.
     pub mirrors: Vec<Mirror>,
-    /// Reports whether `service` is up. Default: none.
+    /// Reports the health of `service` to parent services. Default: none.
     pub health_check: Option<Propagation>,
 }
 
@@ -357,9 +353,9 @@ pub struct Mirroring {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceMirror")]
 pub struct Mirror {
-    /// Its name; without `@provider` it is one of the same provider.
+    /// Name of the service; without `@provider`, one of the same provider.
     pub name: String,
-    /// Percent of the requests, 0 to 100. Default: 0.
+    /// Percentage of requests to copy, 0 to 100. Default: 0.
     pub percent: i64,
     /// Of so many requests `percent` are mirrored, where that is not 100. Providers say so; there is nothing to set.
     #[schemars(skip)]
@@ -372,13 +368,13 @@ pub struct Mirror {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceFailover")]
 pub struct Failover {
-    /// The service that is used while it is up.
+    /// The main service, used while it is healthy.
     pub service: String,
-    /// The service that is used otherwise.
+    /// The fallback (backup) service.
     pub fallback: String,
-    /// Reports whether one of the two is up. Default: none.
+    /// Reports to parent services whether either of the two is healthy. Default: none.
     pub health_check: Option<Propagation>,
-    /// Answers of `service` that count as failures. Default: none.
+    /// Responses of `service` that trigger the fallback. Default: none.
     pub errors: Option<FailoverErrors>,
 }
 
@@ -390,8 +386,8 @@ pub struct Failover {
 pub struct FailoverErrors {
     /// Status codes (`503`) and ranges (`500-504`).
     pub status: Vec<String>,
-    /// Bytes of a request body that are kept for the second try; a larger one is answered 413. −1: no limit. A body
-    /// over 32 MiB gets no second try. Default: −1.
+    /// Maximum request body size in bytes, buffered for the fallback; larger requests get 413. A body over 32 MiB gets no fallback.
+    /// Default: -1, no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[default(Some(-1))]
     pub max_request_body_bytes: Option<i64>,

@@ -52,7 +52,7 @@ impl Sticky {
             let value = hex(&Sha256::digest(target), 16);
             let cookie = HeaderValue::try_from(format!("{name}={value}{attributes}"));
             cookies.push(cookie.map_err(|error| {
-                BuildError::option("sticky.cookie", format!("makes no header: {error}"))
+                BuildError::option("sticky.cookie", format!("is not a valid header: {error}"))
             })?);
             let hash = format!("{:x}", fnv1a(FNV_START, target.as_bytes()));
             let twice = format!("{:x}", fnv1a(FNV_START, hash.as_bytes()));
@@ -152,7 +152,7 @@ fn attributes(options: &Cookie, service: &str) -> String {
         "none" => text.push_str("; SameSite=None"),
         "lax" => text.push_str("; SameSite=Lax"),
         "strict" => text.push_str("; SameSite=Strict"),
-        other => warn!(service, value = other, "unknown sameSite of a sticky cookie: left out"),
+        other => warn!(service, value = other, "unknown sameSite of a sticky cookie: ignored"),
     }
     text
 }

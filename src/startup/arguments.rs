@@ -31,7 +31,9 @@ pub(super) fn join(arguments: &[String]) -> Result<Joined, LoadError> {
         if !argument.starts_with('-') || matches!(argument.as_str(), "-" | "--") {
             let last = flags.last().filter(|it| !it.contains('=') && !argument.starts_with('-'));
             let hint = last.map(|flag| format!("; write `{flag}=VALUE`")).unwrap_or_default();
-            let ignored = format!("`{argument}` is no flag: it and all behind it is ignored{hint}");
+            let ignored = format!(
+                "`{argument}` is not a flag: it and all following arguments are ignored{hint}"
+            );
             return Ok(Joined { flags, ignored: Some(ignored) });
         }
         if argument.contains('=') || is_switch(argument) {

@@ -13,28 +13,28 @@ use super::{Cluster, PRECEDENCE, Providers, Startup};
 
 /// Options that Traefik has removed: a start with one is refused.
 const REMOVED: [(&str, &str); 23] = [
-    ("pilot", "there is no pilot any more"),
-    ("providers.marathon", "the provider is gone"),
-    ("providers.rancher", "the provider is gone"),
+    ("pilot", "Traefik Pilot no longer exists"),
+    ("providers.marathon", "the provider no longer exists"),
+    ("providers.rancher", "the provider no longer exists"),
     ("providers.docker.swarmMode", "use `providers.swarm`"),
-    ("providers.docker.tls.caOptional", "TLS client authentication is a matter of the server"),
-    ("providers.swarm.tls.caOptional", "TLS client authentication is a matter of the server"),
-    ("providers.etcd.tls.caOptional", "TLS client authentication is a matter of the server"),
-    ("providers.redis.tls.caOptional", "TLS client authentication is a matter of the server"),
-    ("providers.consul.tls.caOptional", "TLS client authentication is a matter of the server"),
+    ("providers.docker.tls.caOptional", "TLS client authentication is a server-side option"),
+    ("providers.swarm.tls.caOptional", "TLS client authentication is a server-side option"),
+    ("providers.etcd.tls.caOptional", "TLS client authentication is a server-side option"),
+    ("providers.redis.tls.caOptional", "TLS client authentication is a server-side option"),
+    ("providers.consul.tls.caOptional", "TLS client authentication is a server-side option"),
     (
         "providers.consulCatalog.endpoint.tls.caOptional",
-        "TLS client authentication is a matter of the server",
+        "TLS client authentication is a server-side option",
     ),
     (
         "providers.nomad.endpoint.tls.caOptional",
-        "TLS client authentication is a matter of the server",
+        "TLS client authentication is a server-side option",
     ),
-    ("providers.http.tls.caOptional", "TLS client authentication is a matter of the server"),
+    ("providers.http.tls.caOptional", "TLS client authentication is a server-side option"),
     ("providers.consul.namespace", "use `namespaces`"),
     ("providers.consulCatalog.namespace", "use `namespaces`"),
     ("providers.nomad.namespace", "use `namespaces`"),
-    ("experimental.http3", "HTTP/3 needs no gate"),
+    ("experimental.http3", "HTTP/3 no longer needs to be enabled here"),
     ("tracing.spanNameLimit", "it has no replacement"),
     ("tracing.jaeger", "use `tracing.otlp`"),
     ("tracing.zipkin", "use `tracing.otlp`"),
@@ -47,8 +47,8 @@ const REMOVED: [(&str, &str); 23] = [
 /// Options that still work and should go.
 const DEPRECATED: [(&str, &str); 6] = [
     ("core.defaultRuleSyntax", "write rules in v3 syntax"),
-    ("experimental.kubernetesGateway", "the provider needs no gate"),
-    ("experimental.kubernetesIngressNGINX", "the provider needs no gate"),
+    ("experimental.kubernetesGateway", "the provider no longer needs to be enabled here"),
+    ("experimental.kubernetesIngressNGINX", "the provider no longer needs to be enabled here"),
     ("tracing.globalAttributes", "use `tracing.resourceAttributes`"),
     ("providers.kubernetesGateway.labelSelector", "use `gatewayClass`"),
     ("providers.kubernetesIngress.disableIngressClassLookup", "use `disableClusterScopeResources`"),
@@ -86,7 +86,7 @@ pub fn unknown(document: &Document) -> Vec<Error> {
     let found = entries.filter(|entry| !entry.key.starts_with("x-")).filter_map(|entry| {
         let dynamic = foreign::<Configuration>(document, entry)?;
         let startup = foreign::<Startup>(document, entry)?;
-        let message = format!("`{}` is no option, and without effect", entry.key);
+        let message = format!("`{}` is not an option, and is ignored", entry.key);
         let hint = startup.hint.or(dynamic.hint);
         Some(Error { hint, ..Error::of_source(&document.source, entry.position, message) })
     });
@@ -178,7 +178,7 @@ pub(super) fn vain(startup: &Startup) -> Vec<String> {
         && !LEVELS.contains(&log.level.to_ascii_uppercase().as_str())
     {
         sentences.push(format!(
-            "log.level: `{}` is none of {}: ERROR is used",
+            "log.level: `{}` is not one of {}: ERROR is used",
             log.level,
             LEVELS.join(", ")
         ));
@@ -189,7 +189,7 @@ pub(super) fn vain(startup: &Startup) -> Vec<String> {
             && !KEY_TYPES.contains(&acme.key_type.to_ascii_uppercase().as_str())
         {
             sentences.push(format!(
-                "certificatesResolvers.{name}.acme.keyType: `{}` is none of {}: RSA4096 is used",
+                "certificatesResolvers.{name}.acme.keyType: `{}` is not one of {}: RSA4096 is used",
                 acme.key_type,
                 KEY_TYPES.join(", ")
             ));
@@ -278,7 +278,7 @@ fn resolvers(startup: &Startup, problems: &mut Vec<String>) {
     for (name, resolver) in &startup.certificates_resolvers {
         let path = format!("certificatesResolvers.{name}");
         if resolver.acme.is_some() && resolver.tailscale.is_some() {
-            problems.push(format!("{path}: `acme` and `tailscale` exclude each other"));
+            problems.push(format!("{path}: `acme` and `tailscale` are mutually exclusive"));
         }
         if resolver.acme.as_ref().is_some_and(|acme| acme.storage.is_empty()) {
             problems.push(format!("{path}.acme.storage: cannot be empty"));
@@ -312,7 +312,7 @@ fn providers(startup: &Startup, problems: &mut Vec<String>) {
 fn kubernetes(providers: &Providers, problems: &mut Vec<String>) {
     let mut exclude = |both: bool, provider: &str, one: &str, other: &str| {
         if both {
-            let problem = format!("`{one}` and `{other}` exclude each other");
+            let problem = format!("`{one}` and `{other}` are mutually exclusive");
             problems.push(format!("providers.{provider}: {problem}"));
         }
     };
@@ -359,7 +359,7 @@ fn observability(startup: &Startup, problems: &mut Vec<String>) {
         ("metrics.otlp.grpc", metrics.and_then(|otlp| otlp.grpc.as_ref())),
     ] {
         if grpc.is_some_and(|grpc: &OtlpGrpc| grpc.insecure && grpc.tls.is_some()) {
-            problems.push(format!("{path}: `tls` and `insecure` exclude each other"));
+            problems.push(format!("{path}: `tls` and `insecure` are mutually exclusive"));
         }
     }
 }
@@ -401,8 +401,8 @@ fn cluster(startup: &Startup, problems: &mut Vec<String>) {
     let is_named = !cluster.name.is_empty() || cluster.initial_peers.is_empty();
     if !is_alone && !Cluster::is_reachable(address) && (is_named || !cluster.advertise.is_empty()) {
         problems.push(format!(
-            "cluster.advertise: `{address}` is nothing that others can reach: set it to `host:port`, or name this peer \
-             in `initialPeers`"
+            "cluster.advertise: `{address}` is nothing that others can reach: set it to `host:port`, or name this \
+             peer in `initialPeers`"
         ));
     }
     for (key, value) in [

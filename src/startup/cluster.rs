@@ -1,4 +1,4 @@
-//! Options of `cluster`: how this peer finds the others. Our own.
+//! Options of `cluster`: how this peer finds the others. Pontoon extension.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

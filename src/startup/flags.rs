@@ -21,7 +21,7 @@ pub struct Flag {
 /// All flags, in the order of the options.
 pub fn all() -> Vec<Flag> {
     let root = schemars::schema_for!(Startup).to_value();
-    let description = "The file with the startup configuration. Other flags are ignored beside it.";
+    let description = "The startup configuration file. If it is set, other flags are ignored.";
     let file = Flag {
         path: "configFile".to_owned(),
         is_switch: false,

@@ -47,49 +47,49 @@ const ACCEPT_GRACE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Startup {
-    /// What concerns the whole program.
+    /// Process-wide settings.
     #[shown]
     pub global: Global,
-    /// Syntax of rules. Deprecated.
+    /// Rule syntax and TLS option conflicts.
     pub core: Option<Core>,
-    /// How hosts of rules are resolved. Default: they are not.
+    /// CNAME flattening for `Host` rules. Default: off.
     pub host_resolver: Option<pontoon_entrypoint::host_resolver::Options>,
     /// Identity from a SPIFFE workload API. Default: none.
     pub spiffe: Option<Spiffe>,
-    /// OCSP stapling. Default: none.
+    /// OCSP stapling. Default: off.
     pub ocsp: Option<Ocsp>,
-    /// Where to listen, by name. Default: `http` on port 80.
+    /// Addresses to listen on, by name. Default: `http` on port 80.
     pub entry_points: BTreeMap<String, pontoon_entrypoint::Options>,
-    /// How HTTP servers are connected to where a service says nothing.
+    /// Settings for HTTP upstream connections of services without their own `serversTransport`.
     #[shown]
     pub servers_transport: ServersTransport,
-    /// How TCP servers are connected to where a service says nothing.
+    /// Settings for TCP upstream connections of services without their own `serversTransport`.
     #[shown]
     pub tcp_servers_transport: TcpServersTransport,
-    /// Where dynamic configuration comes from.
+    /// Sources of dynamic configuration.
     #[shown]
     pub providers: Providers,
-    /// Where certificates come from, by name.
+    /// Sources of automatic certificates, by name.
     pub certificates_resolvers: BTreeMap<String, pontoon_acme::options::Resolver>,
-    /// What the program says about itself. Default: errors, on standard output.
+    /// The error and debug log. Default: errors, on standard output.
     pub log: Option<Log>,
-    /// A line for each request. Default: none.
+    /// The access log. Default: off.
     pub access_log: Option<AccessLog>,
-    /// Metrics. Default: none.
+    /// Metrics. Default: off.
     pub metrics: Option<Metrics>,
-    /// Traces. Default: none.
+    /// Distributed tracing. Default: off.
     pub tracing: Option<Tracing>,
-    /// API and dashboard. Default: none.
+    /// API and dashboard. Default: off.
     pub api: Option<Api>,
-    /// `/ping`. Default: none.
+    /// The health endpoint `/ping`. Default: off.
     pub ping: Option<Ping>,
-    /// What Traefik calls experimental.
+    /// Plugins, and features that Traefik marks as experimental.
     pub experimental: Option<Experimental>,
-    /// Our own. The rule set of the firewall. Default: none.
+    /// Pontoon extension. The rule set of the firewall. Default: none.
     pub waf: Option<Waf>,
-    /// Our own. Limits of the AI gateway, where Traefik Hub has them. The gateway needs no switch.
+    /// Pontoon extension. Limits of the AI gateway, under Traefik Hub's keys. The gateway does not need to be enabled.
     pub hub: Option<Hub>,
-    /// The other peers. Default: one peer alone.
+    /// High availability with other peers. Default: standalone.
     pub cluster: Option<Cluster>,
 }
 

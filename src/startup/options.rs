@@ -16,12 +16,12 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Global {
-    /// Looks for new releases. Default: true. Differs: we never look.
+    /// Checks for new releases. Default: true. Differs: Pontoon never checks.
     #[default(true)]
     pub(crate) check_new_version: bool,
-    /// Sends statistics. Default: false. Differs: we never do.
+    /// Sends usage statistics. Default: false. Differs: Pontoon never sends any.
     pub(crate) send_anonymous_usage: bool,
-    /// Has no effect, as in Traefik; entry points have a key of this name. Default: false.
+    /// Ignored, as in Traefik; use the entry point option of this name. Default: false.
     pub(crate) not_append_x_forwarded_for: bool,
 }
 
@@ -30,11 +30,11 @@ pub struct Global {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Core {
-    /// `v2` or `v3`. Default: v3. Deprecated.
+    /// `v2` or `v3`. Deprecated. Default: v3.
     #[default("v3".to_owned())]
     pub default_rule_syntax: String,
-    /// Disables routers that ask for different TLS options for one host of one entry point. Default: false, and the host gets
-    /// the default options, or those that ask for client certificates.
+    /// Disables routers that specify different TLS options for the same host and entry point. Otherwise the host gets the default
+    /// options, or those that request client certificates. Default: false.
     #[serde(rename = "strictTLSOptions")]
     #[shown]
     pub strict_tls_options: bool,
@@ -55,7 +55,7 @@ pub struct Spiffe {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Ocsp {
-    /// Other addresses for responders, by the address in the certificate. Default: none.
+    /// Replaces responder URLs in certificates that match a key exactly. Default: none.
     pub responder_overrides: BTreeMap<String, String>,
 }
 
@@ -65,19 +65,18 @@ pub struct Ocsp {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "StartupServersTransport")]
 pub struct ServersTransport {
-    /// Takes any certificate. Default: false.
+    /// Does not verify the server's certificate. Default: false.
     pub insecure_skip_verify: bool,
-    /// Authorities that sign the servers' certificates, each a path or PEM text. Default: those of the
-    /// system.
+    /// CA certificates that verify servers, each a path or PEM. Default: the system CAs.
     #[serde(rename = "rootCAs")]
     pub root_cas: Vec<FileOrContent>,
-    /// Idle connections kept for each server. Default: 200.
+    /// Idle keep-alive connections per server. Default: 200.
     #[default(200)]
     pub max_idle_conns_per_host: i64,
-    /// Time limits towards servers.
+    /// Upstream timeouts.
     #[shown]
     pub forwarding_timeouts: ForwardingTimeouts,
-    /// Verifies servers by SPIFFE ids.
+    /// Verifies servers by SPIFFE ID.
     pub spiffe: Option<SpiffeServers>,
 }
 
@@ -88,17 +87,17 @@ pub struct ServersTransport {
 #[schemars(rename = "StartupForwardingTimeouts")]
 #[expect(clippy::struct_field_names, reason = "Traefik's names")]
 pub struct ForwardingTimeouts {
-    /// To connect. Default: 30 s.
+    /// Connection timeout. Default: 30 s.
     #[default(Duration::from_secs(30))]
     pub dial_timeout: Duration,
-    /// Until the head of the response. Default: 0, no limit.
+    /// Timeout for the response headers; then 504. Default: 0, no limit.
     pub response_header_timeout: Duration,
-    /// How long a connection may idle. Default: 90 s.
+    /// Timeout of an idle keep-alive connection. Default: 90 s.
     #[default(Duration::from_secs(90))]
     pub idle_conn_timeout: Duration,
-    /// Between two reads of an answer. Default: 0, no limit.
+    /// Timeout between two reads of a response. Default: 0, no limit.
     pub read_timeout: Duration,
-    /// Between two writes of a request. Default: 0, no limit.
+    /// Timeout between two writes of a request. Default: 0, no limit.
     pub write_timeout: Duration,
 }
 
@@ -108,17 +107,15 @@ pub struct ForwardingTimeouts {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "StartupTcpServersTransport")]
 pub struct TcpServersTransport {
-    /// Time between two TCP keep-alive probes. Default: 15 s.
+    /// Interval between TCP keep-alive probes. Default: 15 s.
     #[default(Duration::from_secs(15))]
     pub dial_keep_alive: Duration,
-    /// To connect. Default: 30 s.
+    /// Connection timeout. Default: 30 s.
     #[default(Duration::from_secs(30))]
     pub dial_timeout: Duration,
-    /// How long the other side may go on after one side has ended; negative: for ever. Default: 0.
-    ///
-    /// Differs: Traefik 3.7.9 reads it and forgets it.
+    /// How long a half-closed connection stays open; negative means no limit. Default: 0. Differs: Traefik 3.7.9 ignores it.
     pub termination_delay: Duration,
-    /// TLS towards servers.
+    /// TLS settings for upstream connections.
     pub tls: Option<TcpTransportTls>,
 }
 
@@ -128,15 +125,12 @@ pub struct TcpServersTransport {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "StartupTcpTransportTls")]
 pub struct TcpTransportTls {
-    /// Takes any certificate. Default: false.
+    /// Does not verify the server's certificate. Default: false.
     pub insecure_skip_verify: bool,
-    /// Authorities that sign the servers' certificates, each a path or PEM text. Default: those of the
-    /// system.
+    /// CA certificates that verify servers, each a path or PEM. Default: the system CAs.
     #[serde(rename = "rootCAs")]
     pub root_cas: Vec<FileOrContent>,
-    /// Verifies servers by SPIFFE ids.
-    ///
-    /// Differs: Traefik 3.7.9 takes ids and trust domain from `serversTransport.spiffe` instead.
+    /// Verifies servers by SPIFFE ID. Differs: Traefik 3.7.9 takes the IDs and trust domain from `serversTransport.spiffe` instead.
     pub spiffe: Option<SpiffeServers>,
 }
 
@@ -145,26 +139,23 @@ pub struct TcpTransportTls {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Api {
-    /// Put before the paths of API and dashboard. Default: /.
+    /// Path prefix of the API and dashboard. Default: /.
     #[default("/".to_owned())]
     pub base_path: String,
-    /// Answers on the entry point `traefik` without authentication. Default: false.
+    /// Serves the API on the entry point `traefik`, without authentication. Default: false.
     pub insecure: bool,
-    /// The dashboard, beside the API. Default: true.
+    /// Enables the dashboard. Default: true.
     #[default(true)]
     pub dashboard: bool,
-    /// Debugging endpoints. Default: false.
-    ///
-    /// Differs: they tell of Go's runtime, which is not here; the option is named at start.
+    /// Debugging endpoints. Default: false. Differs: these are specific to Go and do not exist; the option is reported at startup.
     pub debug: bool,
-    /// No advertisement in the dashboard, which has none anyway; told by `/api/version`. Default: false.
+    /// Only reported by `/api/version`: the dashboard has no advertisements. Default: false.
     pub disable_dashboard_ad: bool,
     /// Name shown in the dashboard. Default: none.
     pub dashboard_name: String,
-    /// Allows calls that change the configuration; needs `tokenFile`. Default: false. Our own.
+    /// Enables endpoints that change the configuration; requires `tokenFile`. Default: false. Pontoon extension.
     pub writable: bool,
-    /// File with the tokens of the write calls, `name role sha256:HEX` a line; re-read on change. Default:
-    /// none. Our own.
+    /// File with API tokens, one `name role sha256:HEX` per line; reloaded when it changes. Default: none. Pontoon extension.
     pub token_file: String,
 }
 
@@ -173,12 +164,12 @@ pub struct Api {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Ping {
-    /// Entry point that answers `/ping`. Default: traefik.
+    /// Entry point that serves `/ping`. Default: traefik.
     #[default("traefik".to_owned())]
     pub entry_point: String,
-    /// Makes no router; the user's own one names `ping@internal`. Default: false.
+    /// Creates no router; route to `ping@internal` yourself. Default: false.
     pub manual_routing: bool,
-    /// Status while the program ends. Default: 503.
+    /// Status during graceful shutdown. Default: 503.
     #[default(503)]
     pub terminating_status_code: u16,
 }
@@ -188,23 +179,21 @@ pub struct Ping {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Experimental {
-    /// Plugins from Traefik's catalogue or a `source`, by name.
+    /// Plugins from Traefik's catalog or a `source`, by name.
     pub plugins: BTreeMap<String, Plugin>,
     /// Plugins from `./plugins-local/src`, by name.
     pub local_plugins: BTreeMap<String, Plugin>,
-    /// Does not start without all plugins. Default: false.
+    /// Fails at startup if a plugin cannot be loaded. Default: false.
     pub abort_on_plugin_failure: bool,
-    /// Another HTTP/1 proxy of Traefik's.
-    ///
-    /// Differs: there is one proxy, which is always used; the option is named at start.
+    /// Traefik's alternative HTTP/1 proxy. Differs: Pontoon has only one implementation; the option is reported at startup.
     pub(crate) fast_proxy: Option<FastProxy>,
     /// Allows `otlp` in `log` and `accessLog`. Default: false.
     pub(crate) otlp_logs: bool,
     /// Allows `providers.knative`. Default: false.
     pub knative: bool,
-    /// Deprecated, without effect.
+    /// Deprecated and ignored.
     pub kubernetes_gateway: bool,
-    /// Deprecated, without effect.
+    /// Deprecated and ignored.
     #[serde(rename = "kubernetesIngressNGINX")]
     pub kubernetes_ingress_nginx: bool,
 }
@@ -216,15 +205,13 @@ pub struct Experimental {
 pub struct Plugin {
     /// Name of the module. Required without `source`.
     pub module_name: String,
-    /// Release. Required for those from the catalogue.
+    /// Version. Required for plugins from the catalog.
     pub version: String,
-    /// Our own. Path or URL of a `.wasm` or an archive; one peer gets it for all. Default: by `moduleName`.
+    /// Pontoon extension. Path or URL of a `.wasm` file or an archive; one peer fetches it for all. Default: located by `moduleName`.
     pub source: String,
-    /// SHA-256 of the archive or the `.wasm`.
-    ///
-    /// Differs: it is required, but for plugins in `./plugins-local`.
+    /// SHA-256 of the archive or `.wasm` file. Differs: it is required, except for plugins in `./plugins-local`.
     pub hash: String,
-    /// What the plugin may use.
+    /// Sandbox and limits, per middleware and peer.
     #[shown]
     pub settings: PluginSettings,
 }
@@ -234,31 +221,31 @@ pub struct Plugin {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PluginSettings {
-    /// Environment variables that it sees. Default: none.
+    /// Names of environment variables that the plugin can read. Default: none.
     pub envs: Vec<String>,
-    /// Folders that it sees, each as `FOLDER[:AS][:ro]`. Default: none.
+    /// Directories that the plugin can access, each as `DIRECTORY[:AS][:ro]`. Default: none.
     pub mounts: Vec<String>,
-    /// Allows unsafe code. Default: false.
-    ///
-    /// Differs: it is for plugins in Go source, which do not run.
+    /// Allows unsafe code. Default: false. Differs: it applies to Go source plugins, which are not supported.
     pub use_unsafe: bool,
-    /// Our own. How long one call of the plugin may run; waiting for a body does not count. Default: 1 s.
+    /// Pontoon extension. Timeout of one call to the plugin, excluding waits for a body. Default: 1 s.
     #[default(Duration::from_secs(1))]
     pub timeout: Duration,
-    /// Our own. Memory of one instance. Default: 128 MiB.
+    /// Pontoon extension. Maximum memory per instance. Default: 128 MiB.
     #[default(128 << 20)]
     pub max_memory_bytes: usize,
-    /// Our own. Instances; each serves one request, until the head of its response. Default: 256.
+    /// Pontoon extension. Maximum instances; each serves one request, up to its response headers. Idle ones are dropped after a minute or
+    /// two. Default: 256.
     #[default(256)]
     pub max_instances: usize,
-    /// Our own. Requests that wait for an instance, for at most `timeout`; further ones get 503. Default: 256.
+    /// Pontoon extension. Maximum requests waiting for an instance, each for at most `timeout`; others get 503. Default: 256.
     #[default(256)]
     pub max_queue: usize,
-    /// Our own. Largest body that is kept for the plugin, or that it writes. Default: 16 MiB.
+    /// Pontoon extension. Maximum size of a body that is buffered for the plugin or written by it; then 413, or 500 for a response. Default:
+    /// 16 MiB.
     #[default(16 << 20)]
     pub max_body_bytes: usize,
-    /// Our own. Where the plugin traps, is busy or cannot be loaded, `closed` refuses the request, and `open` lets it pass as it
-    /// came. Default: closed.
+    /// Pontoon extension. If the plugin traps, is busy or is not loaded, `closed` rejects the request, and `open` passes it on unchanged.
+    /// Default: closed.
     pub on_failure: OnFailure,
 }
 
@@ -267,7 +254,7 @@ pub struct PluginSettings {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Waf {
-    /// Our own. Folder of the Core Rule Set on this machine, read at the start. Default: what `pontoon waf install` has brought.
+    /// Pontoon extension. Local directory of the Core Rule Set, read at startup. Default: the rule set from `pontoon waf install`.
     pub rules: String,
 }
 
@@ -276,9 +263,9 @@ pub struct Waf {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Hub {
-    /// Our own. For calls to models, and for the matcher `Model`.
+    /// Pontoon extension. Limits for model requests and the matcher `Model`.
     pub aigateway: Option<HubGateway>,
-    /// Our own. For the middleware `mcp`.
+    /// Pontoon extension. Limits for the middleware `mcp`.
     pub mcpgateway: Option<HubGateway>,
 }
 
@@ -287,7 +274,7 @@ pub struct Hub {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HubGateway {
-    /// Our own. Bytes of a request's body; more get 413. Default: 32 MiB.
+    /// Pontoon extension. Maximum request body size in bytes; larger requests get 413. Default: 32 MiB.
     pub max_request_body_size: usize,
 }
 
@@ -296,8 +283,6 @@ pub struct HubGateway {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct FastProxy {
-    /// Marks requests. Default: false.
-    ///
-    /// Differs: there is one proxy, which is always used.
+    /// Marks requests. Default: false. Differs: it has no effect, as Pontoon has only one proxy implementation.
     pub debug: bool,
 }

@@ -41,16 +41,17 @@ macro_rules! providers {
         #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
         #[serde(rename_all = "camelCase", default)]
         pub struct Providers {
-            /// Least time between two updates of one provider. Default: 2 s.
+            /// Minimum interval between updates from one provider. Default: 2 s.
             pub providers_throttle_duration: Duration,
-            /// Names of providers; of equal rules that of the first wins. Default: from kubernetesgateway to rest.
+            /// Provider names, in the order that decides between routers of equal priority. Default: from kubernetesgateway to
+            /// rest.
             pub precedence: Vec<String>,
             $(
                 $(#[$about])*
                 #[serde(skip_serializing_if = "Option::is_none")]
                 pub $field: Option<$options>,
             )*
-            /// Providers of plugins, with their own options.
+            /// Provider plugins. Not supported.
             #[serde(skip_serializing_if = "BTreeMap::is_empty")]
             pub plugin: BTreeMap<String, serde_json::Value>,
         }
@@ -95,7 +96,7 @@ providers! {
     "KubernetesGateway" in "kubernetes" => kubernetes_gateway: kubernetes_options::gateway::KubernetesGateway;
     /// Knative.
     "Knative" in "kubernetes" => knative: kubernetes_options::knative::Knative;
-    /// Configurations put to the API.
+    /// Configuration sent with `PUT /api/providers/rest`.
     "Rest" => rest: rest::Rest;
     /// Tags of services in Consul.
     "ConsulCatalog" => consul_catalog: consul_catalog::ConsulCatalog;

@@ -130,10 +130,10 @@ fn unknown_roots_are_named_with_what_was_meant() {
     assert_eq!(
         yaml(text).unwrap().warning_lines(),
         [
-            "traefik.yml:1:1: `entryPoint` is no option, and without effect; did you mean `entryPoints`?\n     \
+            "traefik.yml:1:1: `entryPoint` is not an option, and is ignored; did you mean `entryPoints`?\n     \
              1 | entryPoint: {}",
-            "traefik.yml:2:1: `htpp` is no option, and without effect; did you mean `http`?\n     2 | htpp: {}",
-            "traefik.yml:4:1: `frontends` is no option, and without effect\n     4 | frontends: {}",
+            "traefik.yml:2:1: `htpp` is not an option, and is ignored; did you mean `http`?\n     2 | htpp: {}",
+            "traefik.yml:4:1: `frontends` is not an option, and is ignored\n     4 | frontends: {}",
         ]
     );
     let variables = [("TRAEFIK_ENTRYPOINT_WEB_ADDRESS", ":1"), ("TRAEFIK_PORT_80_TCP", "tcp://x")];
@@ -252,7 +252,7 @@ fn values_that_cannot_work_are_refused() {
     for (text, reason) in [
         (
             "certificatesResolvers: {a: {acme: {email: a@b.test}, tailscale: {}}}",
-            "exclude each other",
+            "are mutually exclusive",
         ),
         ("certificatesResolvers: {a: {acme: {storage: ''}}}", "acme.storage: cannot be empty"),
         ("providers: {knative: {}}", "needs `experimental.knative`"),
@@ -273,7 +273,7 @@ fn values_that_cannot_work_are_refused() {
         ("core: {defaultRuleSyntax: v4}", "neither `v2` nor `v3`"),
         (
             "providers: {kubernetesIngressNGINX: {watchNamespace: a, watchNamespaceSelector: b}}",
-            "exclude",
+            "mutually exclusive",
         ),
         ("providers: {file: {watch: true}}", "one of `filename` and `directory`"),
         (
@@ -455,7 +455,10 @@ fn a_value_may_be_the_next_argument_where_one_is_wanted() {
     ] {
         let ended = loaded(&[], ended, &[]).unwrap();
         assert_eq!((level(&ended).as_str(), ended.startup.ping.as_ref()), ("INFO", None));
-        assert!(ended.warning_lines()[0].contains("is no flag: it and all behind it is ignored"));
+        assert!(
+            ended.warning_lines()[0]
+                .contains("is not a flag: it and all following arguments are ignored")
+        );
     }
     for (arguments, reason) in [
         (&["--entryPoints.web.address", ":8000"][..], "write `--entryPoints.web.address=VALUE`"),
@@ -492,7 +495,7 @@ fn a_redirection_to_nowhere_is_named() {
 fn an_unknown_level_is_named() {
     let warnings = |level: &str| yaml(&format!("log: {{level: {level}}}")).unwrap().warning_lines();
     assert_eq!((warnings("info"), warnings("WARN")), (Vec::new(), Vec::new()));
-    assert!(warnings("WARNING")[0].starts_with("log.level: `WARNING` is none of TRACE, DEBUG"));
+    assert!(warnings("WARNING")[0].starts_with("log.level: `WARNING` is not one of TRACE, DEBUG"));
 }
 
 #[test]
@@ -502,7 +505,7 @@ fn an_unknown_key_type_is_named() {
         yaml(&text).unwrap().warning_lines()
     };
     assert_eq!((warnings("ec256"), warnings("RSA4096")), (Vec::new(), Vec::new()));
-    let expected = "certificatesResolvers.le.acme.keyType: `ECDSA` is none of EC256, EC384";
+    let expected = "certificatesResolvers.le.acme.keyType: `ECDSA` is not one of EC256, EC384";
     assert!(warnings("ECDSA")[0].starts_with(expected));
 }
 

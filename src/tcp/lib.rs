@@ -44,7 +44,7 @@ pub struct Connection {
 /// Why a client has got no server, or no longer has one.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("there is no server that could take the connection")]
+    #[error("no server is available for the connection")]
     NoServer,
     #[error("connecting to server `{server}`: {source}")]
     Connect { server: Arc<str>, source: io::Error },

@@ -15,19 +15,20 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "TcpRouter")]
 pub struct Router {
-    /// Where the router listens. Default: the default entry points.
+    /// Entry points that the router listens on. Default: the default entry points.
     pub entry_points: Vec<String>,
-    /// Names of TCP middlewares, in the order in which a connection passes them.
+    /// TCP middlewares, run in this order.
     pub middlewares: Vec<String>,
-    /// Name of the service that gets the connections. Required.
+    /// Service that receives the connections. Required.
     pub service: String,
-    /// Which connections the router takes, in the rule language. Required.
+    /// Rule that selects connections. Required.
     pub rule: String,
-    /// `v2` or `v3`. Default: `core.defaultRuleSyntax`. Deprecated.
+    /// `v2` or `v3`. Deprecated. Default: `core.defaultRuleSyntax`.
     pub rule_syntax: String,
-    /// Higher is tried first. Default (0): length of the rule in bytes; −1 for ``HostSNI(`*`)``.
+    /// Routers with a higher priority are tried first. Default: 0, which means the length of the rule in bytes, or -1 for
+    /// ``HostSNI(`*`)``.
     pub priority: i64,
-    /// Present: the router takes TLS connections only. Absent: only those without. May be empty.
+    /// If set, even to `{}`, the router serves only TLS connections; otherwise only those without TLS.
     pub tls: Option<RouterTls>,
 }
 
@@ -37,13 +38,13 @@ pub struct Router {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "TcpRouterTls")]
 pub struct RouterTls {
-    /// Hands the encrypted bytes on, so that the server ends TLS. Default: false.
+    /// Forwards the encrypted stream, so that the upstream terminates TLS. Default: false.
     pub passthrough: bool,
     /// Name of an entry of `tls.options`. Default: `default`.
     pub options: String,
-    /// Name of the certificate resolver that gets certificates for the router's names. Default: none.
+    /// Certificate resolver that obtains certificates for the router. Default: none.
     pub cert_resolver: String,
-    /// Names that the resolver asks certificates for. Default: those of `HostSNI` in the rule.
+    /// Domains to request certificates for. Default: those of `HostSNI` in the rule.
     pub domains: Vec<Domain>,
 }
 
@@ -53,11 +54,11 @@ pub struct RouterTls {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "TcpMiddleware")]
 pub struct Middleware {
-    /// Limits the connections of each client address.
+    /// Limits concurrent connections per client address.
     pub(crate) in_flight_conn: Option<InFlightConn>,
-    /// Admits connections from listed addresses only.
+    /// Allows only connections from the listed IP addresses.
     pub ip_allow_list: Option<IpAllowList>,
-    /// As `ipAllowList`. Deprecated.
+    /// Deprecated: use `ipAllowList`.
     pub(crate) ip_white_list: Option<IpAllowList>,
 }
 
@@ -66,17 +67,17 @@ pub struct Middleware {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct InFlightConn {
-    /// Connections of one client address at a time, at most; further ones are closed. Required.
+    /// Maximum concurrent connections per client address; others are closed. Required.
     pub amount: i64,
 }
 
-/// Options of `ipAllowList`.
+/// Allows only clients from the listed IP addresses.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "TcpIpAllowList")]
 pub struct IpAllowList {
-    /// Addresses or networks that may connect. Required.
+    /// Allowed addresses and networks (CIDR). Required.
     pub source_range: Vec<String>,
 }
 
@@ -86,9 +87,9 @@ pub struct IpAllowList {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "TcpService")]
 pub struct Service {
-    /// Spreads connections over servers.
+    /// Balances connections across upstream servers.
     pub load_balancer: Option<LoadBalancer>,
-    /// Spreads connections over services by weight.
+    /// Balances connections across services by weight.
     pub weighted: Option<Weighted>,
 }
 
@@ -98,15 +99,15 @@ pub struct Service {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "TcpLoadBalancer")]
 pub struct LoadBalancer {
-    /// The servers; a connection without a usable one is closed.
+    /// Upstream servers. Without a usable one, connections are closed.
     pub servers: Vec<Server>,
     /// Name of an entry of `tcp.serversTransports`. Default: `default@internal`.
     pub servers_transport: String,
-    /// Deprecated: belongs to the servers transport.
+    /// Deprecated: set it in the servers transport.
     pub proxy_protocol: Option<ProxyProtocol>,
-    /// Deprecated: belongs to the servers transport. In nanoseconds, as Traefik 3.7.9 uses the number.
+    /// Deprecated: set it in the servers transport. In nanoseconds, as in Traefik 3.7.9.
     pub termination_delay: Option<i64>,
-    /// Asks the servers whether they live. Default: no.
+    /// Active health check. Default: none.
     pub health_check: Option<HealthCheck>,
 }
 
@@ -118,7 +119,7 @@ pub struct LoadBalancer {
 pub struct Server {
     /// `host:port`.
     pub address: String,
-    /// Speaks TLS to the server. Default: false.
+    /// Connects to the server with TLS. Default: false.
     pub tls: bool,
 }
 
@@ -139,18 +140,18 @@ pub struct ProxyProtocol {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "TcpHealthCheck")]
 pub struct HealthCheck {
-    /// Port to ask instead of the server's. Default: 0, the server's.
+    /// Port of probes. Default: 0, the server's.
     pub port: u16,
-    /// Text to send, at most 65535 bytes. Default: none.
+    /// String to send, at most 65535 bytes. Default: none.
     pub send: String,
-    /// Text that must come back, at most 65535 bytes. Default: none.
+    /// Expected response, at most 65535 bytes. Default: none.
     pub expect: String,
-    /// Time between two probes of a healthy server. Default: 30 s.
+    /// Interval between probes of a healthy server. Default: 30 s.
     #[default(Duration::from_secs(30))]
     pub interval: Duration,
-    /// Time between two probes of a server that failed. Default: as `interval`.
+    /// Interval between probes of an unhealthy server. Default: `interval`.
     pub(crate) unhealthy_interval: Option<Duration>,
-    /// Time limit of a probe. Default: 5 s.
+    /// Timeout of a probe. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub timeout: Duration,
 }
@@ -161,9 +162,9 @@ pub struct HealthCheck {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "TcpWeighted")]
 pub struct Weighted {
-    /// The services.
+    /// Services to balance across.
     pub services: Vec<WeightedService>,
-    /// Passes the children's health on; each of them must have a health check then.
+    /// Propagates the health of the child services, which must all have a health check.
     pub health_check: Option<Propagate>,
 }
 
@@ -175,7 +176,7 @@ pub struct Weighted {
 pub struct WeightedService {
     /// Name of the service.
     pub name: String,
-    /// Its share in relation to the others'. Default: 1.
+    /// Relative share of traffic. Default: 1.
     #[default(Some(1))]
     pub weight: Option<i64>,
 }
@@ -192,18 +193,18 @@ pub struct Propagate {}
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "TcpServersTransport")]
 pub struct ServersTransport {
-    /// Time limit to connect. Default: 30 s.
+    /// Connection timeout. Default: 30 s.
     #[default(Duration::from_secs(30))]
     pub dial_timeout: Duration,
-    /// Time between two TCP keep-alive probes. Default: 15 s.
+    /// Interval between TCP keep-alive probes. Default: 15 s.
     #[default(Duration::from_secs(15))]
     pub dial_keep_alive: Duration,
-    /// How long the other side may go on after one side has ended; negative: for ever. Default: 100 ms.
+    /// How long a half-closed connection stays open; negative means no limit. Default: 100 ms.
     #[default(Duration::from_millis(100))]
     pub termination_delay: Duration,
-    /// Sends a PROXY protocol header. Default: no.
+    /// Sends a PROXY protocol header. Default: off.
     pub proxy_protocol: Option<ProxyProtocol>,
-    /// TLS towards the servers. Default: no options of its own.
+    /// TLS settings for upstream connections. Default: none.
     pub tls: Option<TransportTls>,
 }
 
@@ -213,23 +214,21 @@ pub struct ServersTransport {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "TcpTransportTls")]
 pub struct TransportTls {
-    /// Name asked for and verified. Default: the server's host.
+    /// Name to send in SNI and to verify. Default: the server's host.
     pub server_name: String,
-    /// Takes any certificate. Default: false.
+    /// Does not verify the server's certificate. Default: false.
     pub insecure_skip_verify: bool,
-    /// Authorities that sign the servers' certificates, each a path or PEM text. Default: those of the
-    /// system.
+    /// CA certificates that verify servers, each a path or PEM. Default: the system CAs.
     #[serde(rename = "rootCAs")]
     pub root_cas: Vec<FileOrContent>,
-    /// Certificates to show to the servers. Default: none.
+    /// Client certificates for mutual TLS. Default: none.
     pub certificates: Vec<KeyPair>,
-    /// A URI that the server's certificate must hold among its names. Default: none. Deprecated: counts as one of
-    /// `peerCertSANs`.
+    /// A URI that the server's certificate must contain. Deprecated: use `peerCertSANs`. Default: none.
     #[serde(rename = "peerCertURI")]
     pub peer_cert_uri: String,
-    /// Names of which the server's certificate must have one. Default: none.
+    /// The server's certificate must contain one of these names. Default: none.
     #[serde(rename = "peerCertSANs")]
     pub peer_cert_sans: Vec<PeerCertSan>,
-    /// Verifies servers by SPIFFE ids instead; excludes the other options.
+    /// Verifies servers by SPIFFE ID. Cannot be combined with the other TLS options.
     pub spiffe: Option<Spiffe>,
 }

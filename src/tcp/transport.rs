@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(spiffe(json!({})), "");
         assert!(spiffe(json!({"serverName": "a"})).contains("at the same time"));
         assert!(
-            built(json!({"tls": {"serverName": "a b"}})).err().unwrap().contains("no host name")
+            built(json!({"tls": {"serverName": "a b"}})).err().unwrap().contains("not a host name")
         );
     }
 }

@@ -81,9 +81,9 @@ fn lines(text: &str) -> usize {
 /// What stands before the `}}` that ends an action, and what stands behind it.
 fn content(text: &str) -> Result<(&str, &str), String> {
     if text.trim_start().starts_with("/*") {
-        let end = text.find("*/").ok_or("a comment without end")?;
+        let end = text.find("*/").ok_or("unterminated comment")?;
         let (comment, after) = text.split_at(end + 2);
-        let (marker, after) = after.split_once("}}").ok_or("an action without end")?;
+        let (marker, after) = after.split_once("}}").ok_or("unterminated action")?;
         let length = comment.len() + marker.len();
         return Ok((text.get(..length).unwrap_or_default(), after));
     }
@@ -105,7 +105,7 @@ fn content(text: &str) -> Result<(&str, &str), String> {
             }
         }
     }
-    Err("an action without end".to_owned())
+    Err("unterminated action".to_owned())
 }
 
 /// The tokens of an action. A `-` that trims is not one of them.
@@ -145,7 +145,7 @@ fn token(first: char, text: &str) -> Result<(Kind, &str), String> {
     match first {
         '"' => quoted(behind),
         '`' => {
-            let (raw, after) = behind.split_once('`').ok_or("a text without end")?;
+            let (raw, after) = behind.split_once('`').ok_or("unterminated string")?;
             Ok((Kind::Text(raw.to_owned()), after))
         }
         '\'' => character(behind),
@@ -178,11 +178,11 @@ fn quoted(text: &str) -> Result<(Kind, &str), String> {
     let mut value = String::new();
     let mut rest = text;
     loop {
-        let letter = rest.chars().next().ok_or("a text without end")?;
+        let letter = rest.chars().next().ok_or("unterminated string")?;
         rest = rest.get(letter.len_utf8()..).unwrap_or_default();
         match letter {
             '"' => return Ok((Kind::Text(value), rest)),
-            '\n' => return Err("a text without end".to_owned()),
+            '\n' => return Err("unterminated string".to_owned()),
             '\\' => {
                 let (escaped, after) = escape(rest)?;
                 value.push(escaped);
@@ -194,16 +194,16 @@ fn quoted(text: &str) -> Result<(Kind, &str), String> {
 }
 
 fn character(text: &str) -> Result<(Kind, &str), String> {
-    let letter = text.chars().next().ok_or("a character without end")?;
+    let letter = text.chars().next().ok_or("unterminated character")?;
     let behind = text.get(letter.len_utf8()..).unwrap_or_default();
     let (letter, after) = if letter == '\\' { escape(behind)? } else { (letter, behind) };
-    let after = after.strip_prefix('\'').ok_or("a character without end")?;
+    let after = after.strip_prefix('\'').ok_or("unterminated character")?;
     Ok((Kind::Int(i64::from(u32::from(letter))), after))
 }
 
 /// The character behind a backslash.
 fn escape(text: &str) -> Result<(char, &str), String> {
-    let sign = text.chars().next().ok_or("a text without end")?;
+    let sign = text.chars().next().ok_or("unterminated string")?;
     let behind = text.get(sign.len_utf8()..).unwrap_or_default();
     let digits = match sign {
         'n' => return Ok(('\n', behind)),
@@ -215,7 +215,7 @@ fn escape(text: &str) -> Result<(char, &str), String> {
         'U' => 8,
         _ => return Err(format!("unknown escape `\\{sign}`")),
     };
-    let (hex, after) = behind.split_at_checked(digits).ok_or("an escape without end")?;
+    let (hex, after) = behind.split_at_checked(digits).ok_or("unterminated escape")?;
     let code =
         u32::from_str_radix(hex, 16).map_err(|_invalid| format!("wrong escape `\\{sign}{hex}`"))?;
     Ok((char::from_u32(code).ok_or_else(|| format!("wrong escape `\\{sign}{hex}`"))?, after))

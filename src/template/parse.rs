@@ -83,7 +83,7 @@ impl Parser {
     fn nodes(&mut self) -> Result<(Vec<Node>, Option<End>), String> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return Err("blocks too deep in each other".to_owned());
+            return Err("blocks are nested too deeply".to_owned());
         }
         let mut nodes = Vec::new();
         while let Some(piece) = self.pieces.next() {
@@ -151,7 +151,7 @@ impl Parser {
         self.loops = loops;
         match end {
             Some(end) if end.word == "end" => Ok(nodes),
-            _ => Err(format!("line {line}: a block without end")),
+            _ => Err(format!("line {line}: unterminated block")),
         }
     }
 
@@ -186,12 +186,12 @@ impl Parser {
             return Ok(vec![node?]);
         }
         if !end.rest.is_empty() {
-            return Err(format!("line {}: unexpected text behind `else`", end.line));
+            return Err(format!("line {}: unexpected text after `else`", end.line));
         }
         let (nodes, end) = self.nodes()?;
         match end {
             Some(end) if end.word == "end" => Ok(nodes),
-            _ => Err(format!("line {line}: a block without end")),
+            _ => Err(format!("line {line}: unterminated block")),
         }
     }
 }
@@ -202,7 +202,7 @@ fn named(line: usize, mut tokens: Vec<Token>) -> Result<(String, Option<Pipeline
         return Err(format!("line {line}: a template needs a name"));
     }
     let Kind::Text(name) = tokens.remove(0).kind else {
-        return Err(format!("line {line}: the name of a template stands in quotes"));
+        return Err(format!("line {line}: the template name must be quoted"));
     };
     let argument = if tokens.is_empty() { None } else { Some(pipeline(line, tokens)?) };
     Ok((name, argument))
@@ -247,7 +247,7 @@ impl Tokens {
     fn pipeline(&mut self, line: usize) -> Result<Pipeline, String> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return Err("parentheses too deep in each other".to_owned());
+            return Err("parentheses are nested too deeply".to_owned());
         }
         let (variables, assigns) = self.variables();
         let mut commands = Vec::new();

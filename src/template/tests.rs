@@ -212,7 +212,7 @@ fn errors_name_the_file_and_the_line() {
         ("{{ $x }}", "dynamic.yml: template: line 1: undefined variable `$x`"),
         ("{{ required \"need it\" \"\" }}", "dynamic.yml: template: line 1: required: need it"),
         ("{{ end }}", "dynamic.yml: template: line 1: unexpected `end`"),
-        ("{{ \"a", "dynamic.yml: template: line 1: an action without end"),
+        ("{{ \"a", "dynamic.yml: template: line 1: unterminated action"),
         ("{{ div 1 0 }}", "dynamic.yml: template: line 1: div: division by zero"),
     ] {
         assert_eq!(error(text), expected, "{text}");

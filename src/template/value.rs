@@ -56,7 +56,7 @@ impl Value {
     pub(super) fn text(text: impl AsRef<str>) -> Result<Self, String> {
         let text = text.as_ref();
         if text.len() > TEXT_BYTES_MAX {
-            return Err(format!("a text of more than {TEXT_BYTES_MAX} bytes"));
+            return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
         }
         Ok(Self::Text(text.into()))
     }
@@ -333,7 +333,7 @@ fn depth_over<'a>(count: usize, members: impl Iterator<Item = &'a Value>) -> Res
     }
     let depth = 1 + members.map(Value::depth).max().unwrap_or(0);
     if depth > DEPTH_MAX {
-        Err("lists or maps too deep in each other".to_owned())
+        Err("lists or maps are nested too deeply".to_owned())
     } else {
         Ok(depth)
     }

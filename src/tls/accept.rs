@@ -24,12 +24,12 @@ pub enum AcceptError {
     Refused(String),
     #[error("the TLS options `{0}` cannot be used")]
     Unusable(Arc<str>),
-    #[error("no certificate is for server name `{0}` (sniStrict)")]
+    #[error("no certificate matches server name `{0}` (sniStrict)")]
     Unrecognized(String),
-    #[error("shaking hands: {0}")]
+    #[error("TLS handshake: {0}")]
     Handshake(#[source] io::Error),
     /// No mistake: the connection had no other purpose.
-    #[error("`{0}` was proved to a certificate authority")]
+    #[error("served a TLS-ALPN-01 challenge for `{0}`")]
     Proved(String),
 }
 

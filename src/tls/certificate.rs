@@ -24,7 +24,7 @@ pub enum CertificateError {
     NoKey { hint: &'static str },
     #[error("the certificate cannot be read: {0}")]
     Unreadable(String),
-    #[error("certificate and key do not fit: {0}")]
+    #[error("certificate and key do not match: {0}")]
     Mismatch(String),
 }
 
@@ -56,7 +56,7 @@ impl Pair {
         let key =
             key.map_err(|error| misfit(&format!("{error}; an RSA key needs 2048 bits or more")))?;
         if !is_of(&leaf, &*key) {
-            return Err(misfit("the key is that of another certificate"));
+            return Err(misfit("the key belongs to another certificate"));
         }
         let certified = CertifiedKey::new(chain_der, key);
         Ok(Self { names, key: ArcSwap::from_pointee(certified), not_after })
@@ -128,7 +128,7 @@ impl Pair {
 /// What may help when a text is no PEM: a file name that nobody could read.
 fn hint(text: &str) -> &'static str {
     if text.contains("ENCRYPTED") {
-        " (it is encrypted: take the passphrase off)"
+        " (it is encrypted: remove the passphrase)"
     } else if text.contains("-----BEGIN") {
         ""
     } else {

@@ -36,19 +36,19 @@ const BASIC: &str = "1.3.6.1.5.5.7.48.1.1";
 /// Why nothing can be asked, or an answer is of no use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("the certificate's chain does not hold its issuer: add it to `certFile`")]
+    #[error("the certificate chain does not contain the issuer: add it to `certFile`")]
     NoIssuer,
     #[error("the certificate cannot be read: {0}")]
     Certificate(String),
     #[error("the response cannot be read: {0}")]
     Unreadable(String),
-    #[error("the responder answers {0}")]
+    #[error("the responder returned {0}")]
     Refused(&'static str),
     #[error("the response is about another certificate")]
     Other,
-    #[error("the response is signed by nobody that may do so")]
+    #[error("the response is not signed by an authorized responder")]
     Signature,
-    #[error("the response is of the future")]
+    #[error("the response is not valid yet")]
     Early,
     #[error("the response has expired")]
     Late,

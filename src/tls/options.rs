@@ -13,21 +13,21 @@ use serde::{Deserialize, Serialize};
 pub struct Options {
     /// `VersionTLS10` to `VersionTLS13`; unknown names are ignored. Default: 1.2.
     pub min_version: String,
-    /// As `minVersion`. Default: the newest.
+    /// `VersionTLS10` to `VersionTLS13`. Default: the latest.
     pub max_version: String,
-    /// Go's names of TLS 1.2 suites. Default: all that can be served.
+    /// TLS 1.2 cipher suites, by Go's names. Default: all supported.
     pub cipher_suites: Vec<String>,
-    /// Groups for key exchange, most preferred first. Default: post-quantum hybrids first.
+    /// Key exchange groups, in order of preference. Default: post-quantum hybrids first.
     pub curve_preferences: Vec<String>,
-    /// Who must show a certificate. Default: nobody.
+    /// Client certificate authentication (mTLS). Default: off.
     pub client_auth: Option<ClientAuth>,
-    /// Refuses handshakes for names that no certificate is for. Default: false.
+    /// Rejects handshakes for names without a matching certificate. Default: false.
     pub sni_strict: bool,
-    /// Protocols offered, most preferred first. Default: `h2`, `http/1.1`.
+    /// ALPN protocols, in order of preference. Default: `h2`, `http/1.1`.
     pub alpn_protocols: Vec<String>,
-    /// No session resumption. Default: false.
+    /// Disables session resumption. Default: false.
     pub disable_session_tickets: bool,
-    /// Deprecated: the server's order is always used, whatever stands here.
+    /// Deprecated and ignored: the server's order is always used.
     pub prefer_server_cipher_suites: Option<bool>,
 }
 
@@ -36,10 +36,9 @@ pub struct Options {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClientAuth {
-    /// Authorities that sign clients' certificates, each a path or PEM text.
+    /// CA certificates that verify clients, each a path or PEM.
     pub ca_files: Vec<FileOrContent>,
-    /// Go's name of the policy. Default: `RequireAndVerifyClientCert` with `caFiles`, `NoClientCert`
-    /// without.
+    /// The policy for client certificates. Default: `RequireAndVerifyClientCert` with `caFiles`, otherwise `NoClientCert`.
     pub client_auth_type: String,
 }
 
@@ -48,11 +47,11 @@ pub struct ClientAuth {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CertificateOptions {
-    /// The certificate with its chain: a path or PEM text. Required.
+    /// The certificate with its chain: a path or PEM. Required.
     pub cert_file: FileOrContent,
-    /// Its private key: a path or PEM text. Required.
+    /// The private key: a path or PEM. Required.
     pub key_file: FileOrContent,
-    /// Stores that hold it; only `default` is ever served. Default: `default`.
+    /// Stores that contain it; only `default` is served. Default: `default`.
     pub stores: Vec<String>,
 }
 
@@ -61,9 +60,9 @@ pub struct CertificateOptions {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KeyPair {
-    /// The certificate with its chain: a path or PEM text.
+    /// The certificate with its chain: a path or PEM.
     pub cert_file: FileOrContent,
-    /// Its private key: a path or PEM text.
+    /// The private key: a path or PEM.
     pub key_file: FileOrContent,
 }
 
@@ -72,9 +71,9 @@ pub struct KeyPair {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StoreOptions {
-    /// Served where no other certificate fits. Default: one signed by itself.
+    /// Served if no other certificate matches. Default: a self-signed one.
     pub default_certificate: Option<KeyPair>,
-    /// Gets that certificate from a resolver; `defaultCertificate` wins.
+    /// Obtains the default certificate from a resolver; `defaultCertificate` takes precedence.
     pub default_generated_cert: Option<GeneratedCert>,
 }
 
@@ -85,7 +84,7 @@ pub struct StoreOptions {
 pub struct GeneratedCert {
     /// Name of the certificate resolver.
     pub resolver: String,
-    /// The names of the certificate.
+    /// Domains of the certificate.
     pub domain: Option<Domain>,
 }
 
@@ -96,7 +95,7 @@ pub struct GeneratedCert {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "SpiffeServers")]
 pub struct Spiffe {
-    /// The ids, `spiffe://DOMAIN/PATH` to the letter; they win over `trustDomain`. Default: any of the trust domain.
+    /// Allowed IDs, each exactly `spiffe://DOMAIN/PATH`; they override `trustDomain`. Default: any in the trust domain.
     pub ids: Vec<String>,
     /// The trust domain. Default: any.
     pub trust_domain: String,

@@ -136,7 +136,7 @@ impl<T: Fn() -> Arc<Tables>> Handshake<T> {
             return Err(alert(AlertDescription::UnrecognisedName, "no TLS options for this name"));
         };
         let config = quic_config(&config, self.protocol).ok_or_else(|| {
-            alert(AlertDescription::ProtocolVersion, "the TLS options leave TLS 1.3 out")
+            alert(AlertDescription::ProtocolVersion, "the TLS options exclude TLS 1.3")
         })?;
         let session = Arc::new(config).start_session(waiting.version, &waiting.parameters);
         Ok(Begun { session, options, cipher: None })

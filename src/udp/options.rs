@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "UdpRouter")]
 pub struct Router {
-    /// Where the router listens. Default: all UDP entry points.
+    /// Entry points that the router listens on. Default: all UDP entry points.
     pub entry_points: Vec<String>,
-    /// Name of the service that gets the datagrams. Required.
+    /// Service that receives the datagrams. Required.
     pub service: String,
 }
 
@@ -24,9 +24,9 @@ pub struct Router {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "UdpService")]
 pub struct Service {
-    /// Spreads sessions over servers.
+    /// Balances sessions across upstream servers.
     pub load_balancer: Option<LoadBalancer>,
-    /// Spreads sessions over services by weight.
+    /// Balances sessions across services by weight.
     pub weighted: Option<Weighted>,
 }
 
@@ -36,7 +36,7 @@ pub struct Service {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "UdpLoadBalancer")]
 pub struct LoadBalancer {
-    /// The servers.
+    /// Upstream servers.
     pub servers: Vec<Server>,
 }
 
@@ -56,7 +56,7 @@ pub struct Server {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "UdpWeighted")]
 pub struct Weighted {
-    /// The services.
+    /// Services to balance across.
     pub services: Vec<WeightedService>,
 }
 
@@ -68,7 +68,7 @@ pub struct Weighted {
 pub struct WeightedService {
     /// Name of the service.
     pub name: String,
-    /// Its share in relation to the others'. Default: 1.
+    /// Relative share of traffic. Default: 1.
     #[default(Some(1))]
     pub weight: Option<i64>,
 }

@@ -95,7 +95,7 @@ impl Server {
         transport: Arc<Transport>,
     ) -> Result<Self, BuildError> {
         let bad = |problem| BuildError::Url { url: url.to_owned(), problem };
-        let uri: Uri = url.parse().map_err(|_error| bad("is no URL"))?;
+        let uri: Uri = url.parse().map_err(|_error| bad("is not a URL"))?;
         let (scheme, default_port) = match uri.scheme_str().map(str::to_ascii_lowercase).as_deref()
         {
             Some("http") => (Scheme::Http, 80),
@@ -279,7 +279,10 @@ impl Server {
         };
         self.check_switch(upgrade.as_ref(), response.headers())?;
         let on_upgrade = parts.extensions.remove::<OnUpgrade>().ok_or_else(|| {
-            self.broken("it left HTTP where the client's connection cannot".to_owned())
+            self.broken(
+                "it upgraded the protocol, which the client's connection does not support"
+                    .to_owned(),
+            )
         })?;
         let until_end = UntilEnd::default();
         response.extensions_mut().insert(until_end.clone());
@@ -320,7 +323,7 @@ impl Server {
         if asked.is_some_and(|asked| asked.as_bytes().eq_ignore_ascii_case(got)) {
             return Ok(());
         }
-        Err(self.not_http("it switched to another protocol than was asked for".to_owned()))
+        Err(self.not_http("it switched to a protocol that was not requested".to_owned()))
     }
 
     /// Puts the server's path before the request's, where it is preserved.
@@ -475,7 +478,7 @@ impl Server {
             self.authority.clone()
         } else {
             Authority::try_from(host.as_bytes())
-                .map_err(|_error| ProxyError::BadRequest("the Host header is no host"))?
+                .map_err(|_error| ProxyError::BadRequest("the Host header is not a host"))?
         };
         let mut absolute = uri::Parts::default();
         absolute.scheme = Some(match self.scheme {
@@ -486,7 +489,7 @@ impl Server {
         absolute.path_and_query =
             Some(parts.uri.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/")));
         parts.uri = Uri::from_parts(absolute)
-            .map_err(|_error| ProxyError::BadRequest("the request target is no path"))?;
+            .map_err(|_error| ProxyError::BadRequest("the request target is not a path"))?;
         parts.version = Version::HTTP_2;
         Ok(host)
     }
@@ -564,9 +567,9 @@ mod tests {
         for (url, problem) in [
             ("a.test:80", "scheme"),
             ("ftp://a.test", "scheme"),
-            ("http:///x", "is no URL"),
+            ("http:///x", "is not a URL"),
             ("http://a.test:99999", "port"),
-            ("", "is no URL"),
+            ("", "is not a URL"),
         ] {
             let error = server(url, false).unwrap_err().to_string();
             assert!(error.contains(problem), "{url}: {error}");

@@ -34,7 +34,7 @@ pub enum FetchError {
     #[error("connecting to {server}: {reason}")]
     Connect { server: String, reason: ConnectReason },
     /// Not all of it came within the time limit.
-    #[error("no whole response within {0:?}")]
+    #[error("no complete response within {0:?}")]
     Timeout(Duration),
     /// The server broke off, or does not speak HTTP.
     #[error("talking to {server}: {reason}")]
@@ -138,7 +138,7 @@ impl Server {
                 .ok_or_else(|| refused("it is not understood"))?;
             if let Some(origin) = origin {
                 let next = Self::new(&origin, false, true, server.transport().clone())
-                    .map_err(|_error| refused("it is no server"))?;
+                    .map_err(|_error| refused("it is not a valid server URL"))?;
                 if next.address() != server.address() {
                     for name in [AUTHORIZATION, COOKIE] {
                         parts.headers.remove(name);
@@ -220,10 +220,10 @@ fn from_proxy_error(error: ProxyError) -> FetchError {
             FetchError::Connect { server, reason: reason.into() }
         }
         ProxyError::ConnectTimeout { server } => {
-            FetchError::Connect { server, reason: "no answer in time".into() }
+            FetchError::Connect { server, reason: "timed out".into() }
         }
         ProxyError::UpstreamTimeout { server } => {
-            FetchError::Broken { server, reason: "no answer in time".to_owned() }
+            FetchError::Broken { server, reason: "timed out".to_owned() }
         }
         ProxyError::Upstream { server, reason } | ProxyError::NotHttp { server, reason } => {
             FetchError::Broken { server, reason }

@@ -82,7 +82,7 @@ impl Unpacking {
                 return Ok(self.room.get(..given).map(Bytes::copy_from_slice));
             }
             if taken == 0 && !self.is_whole && !self.packed.is_empty() {
-                return Err("the packed body leads nowhere".into());
+                return Err("the compressed body produces no output".into());
             }
         }
         Ok(None)
@@ -104,7 +104,7 @@ impl HttpBody for Unpacking {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)?).map(Frame::into_data) {
                 Some(Ok(data)) => self.packed = data,
                 _ if !self.is_whole => {
-                    return Poll::Ready(Some(Err("the packed body ends early".into())));
+                    return Poll::Ready(Some(Err("the compressed body is truncated".into())));
                 }
                 Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
                 None => return Poll::Ready(None),
@@ -213,7 +213,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_cut_or_broken_is_an_error() {
         let whole = packed(b"some text");
-        assert!(read(&whole[..whole.len() - 1], 5).await.unwrap_err().contains("ends early"));
+        assert!(read(&whole[..whole.len() - 1], 5).await.unwrap_err().contains("is truncated"));
         assert!(read(b"no gzip at all", 100).await.is_err());
         assert!(read(&[&whole[..], b"more"].concat(), 100).await.is_err());
         let mut wrong_sum = whole.clone();

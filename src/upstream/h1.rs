@@ -56,11 +56,11 @@ pub(crate) enum Error {
     Write(#[source] io::Error),
     #[error("reading the response: {0}")]
     Read(#[source] io::Error),
-    #[error("the server closed the connection before it answered")]
+    #[error("the upstream closed the connection before responding")]
     Closed,
     #[error("invalid response: {0}")]
     Head(&'static str),
-    #[error("no response head in time")]
+    #[error("timed out waiting for the response headers")]
     HeadTimeout,
     #[error("invalid body of the response: {0}")]
     Body(#[source] h1::DecodeError),
@@ -274,7 +274,7 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
                 }
             }
             match ready!(self.wire.poll_fill_lean(cx)) {
-                Ok(0) if self.received => return Poll::Ready(Err(Error::Head("it ends early"))),
+                Ok(0) if self.received => return Poll::Ready(Err(Error::Head("it is truncated"))),
                 Ok(0) => return Poll::Ready(Err(self.sending.failure().unwrap_or(Error::Closed))),
                 Ok(_) => self.received = true,
                 Err(error) => {
@@ -308,10 +308,10 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
         *response.headers_mut() = headers;
         if status == StatusCode::SWITCHING_PROTOCOLS {
             if !parts.headers.contains_key(header::UPGRADE) {
-                return Err(fail(Error::Head("the protocol changes unasked")));
+                return Err(fail(Error::Head("unrequested protocol switch")));
             }
             if !self.sending.is_sent() {
-                return Err(fail(Error::Head("the protocol changes within the request")));
+                return Err(fail(Error::Head("protocol switch before the end of the request")));
             }
             let (io, read) = self.wire.into_parts();
             return Ok(Answer::Switched(response, Upgraded::new(io, read)));

@@ -16,39 +16,37 @@ use super::BuildError;
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServersTransport")]
 pub struct Options {
-    /// Name for SNI and for checking the server's certificate. Default: the host of the server's URL.
+    /// Name to send in SNI and to verify. Default: the host of the server's URL.
     pub server_name: String,
-    /// Takes any certificate. Default: false.
+    /// Does not verify the server's certificate. Default: false.
     pub insecure_skip_verify: bool,
-    /// Authorities that sign servers' certificates, in place of the system's: file names or PEM texts.
+    /// CA certificates that verify servers, each a path or PEM. Default: the system CAs.
     #[serde(rename = "rootCAs")]
     pub root_cas: Vec<FileOrContent>,
-    /// Certificates that are shown to servers which ask for one; the first that fits is.
+    /// Client certificates for mutual TLS; the first that the server accepts is used.
     pub certificates: Vec<Certificate>,
-    /// Go's names of TLS 1.2 suites. Default: all that rustls has.
+    /// TLS 1.2 cipher suites, by Go's names. Default: all that rustls supports.
     pub cipher_suites: Vec<String>,
-    /// `VersionTLS10` to `VersionTLS13`. Default: 1.2. As in Traefik 3.7, without `maxVersion` no option of TLS counts.
+    /// `VersionTLS10` to `VersionTLS13`. As in Traefik 3.7, it requires `maxVersion`; otherwise all TLS options are ignored.
+    /// Default: 1.2.
     pub min_version: String,
-    /// As `minVersion`. Default: the newest.
+    /// `VersionTLS10` to `VersionTLS13`. Default: the latest.
     pub max_version: String,
-    /// Idle connections kept per server. Default: 0, which means 2; a negative number keeps none.
-    ///
-    /// Differs: the limit is shared out evenly among the cores and rounded up, one per core at least; those above it
-    /// are closed after a second and not at once, so that a burst finds the connections of the one before.
+    /// Idle keep-alive connections per server; negative keeps none. Default: 0, which means 2. Differs: the limit is divided among
+    /// the cores and rounded up; excess connections are closed after a second, so that consecutive bursts reuse them.
     pub max_idle_conns_per_host: i64,
-    /// Time limits. Default: those of [`ForwardingTimeouts`].
+    /// Upstream timeouts.
     pub forwarding_timeouts: Option<ForwardingTimeouts>,
-    /// Speaks HTTP/1.1 to `https` servers even if they offer HTTP/2. Default: false.
+    /// Uses HTTP/1.1 for `https` servers even if they offer HTTP/2. Default: false.
     #[serde(rename = "disableHTTP2")]
     pub disable_http2: bool,
-    /// A URI that must be among the alternative names of the server's certificate. Default: not checked. Deprecated:
-    /// counts as one of `peerCertSANs`.
+    /// A URI that the server's certificate must contain. Deprecated: use `peerCertSANs`. Default: not checked.
     #[serde(rename = "peerCertURI")]
     pub peer_cert_uri: String,
-    /// Names of which the server's certificate must have one, even with `insecureSkipVerify`. Default: not checked.
+    /// The server's certificate must contain one of these names, even with `insecureSkipVerify`. Default: not checked.
     #[serde(rename = "peerCertSANs")]
     pub peer_cert_sans: Vec<PeerCertSan>,
-    /// Verifies servers by SPIFFE ids, and shows them ours; excludes the other options of TLS. Default: off.
+    /// Mutual TLS by SPIFFE ID. Cannot be combined with the other TLS options. Default: off.
     pub spiffe: Option<Spiffe>,
 }
 
@@ -57,7 +55,7 @@ pub struct Options {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PeerCertSan {
-    /// `URI`, compared in any case, or `DNSName`, compared as host names are. Required.
+    /// `URI`, compared case-insensitively, or `DNSName`, compared as a host name. Required.
     #[serde(rename = "type")]
     #[shown]
     pub kind: String,
@@ -79,9 +77,9 @@ pub(super) enum PeerName {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServersTransportCertificate")]
 pub struct Certificate {
-    /// The chain, leaf first: a file name or PEM text.
+    /// The certificate chain, leaf first: a path or PEM.
     pub cert_file: FileOrContent,
-    /// The key of the leaf: a file name or PEM text.
+    /// The leaf's private key: a path or PEM.
     pub key_file: FileOrContent,
 }
 
@@ -90,21 +88,21 @@ pub struct Certificate {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ForwardingTimeouts {
-    /// For making a TCP connection. 0: as long as the system tries. Default: 30 s.
+    /// Connection timeout; 0 leaves it to the system. Default: 30 s.
     #[default(Duration::from_secs(30))]
     pub dial_timeout: Duration,
-    /// From the end of the request until the head of the response. 0: none. Default: 0.
+    /// Timeout from the end of the request until the response headers; then 504. Default: 0, no limit.
     pub response_header_timeout: Duration,
-    /// How long an unused connection is kept. 0: until the server closes it. Default: 90 s.
+    /// Timeout of an idle keep-alive connection; 0 means no limit. Default: 90 s.
     #[default(Duration::from_secs(90))]
     pub idle_conn_timeout: Duration,
-    /// Silence of a server that owes an answer, or the rest of it: between two reads. 0: none. Default: 0.
+    /// Timeout between two reads while a response is pending. Default: 0, no limit.
     pub read_timeout: Duration,
-    /// How long a server may take nothing of what is sent: between two writes. 0: none. Default: 0.
+    /// Timeout between two writes of a request. Default: 0, no limit.
     pub write_timeout: Duration,
-    /// HTTP/2: silence after which the server is pinged. 0: never. Default: 0.
+    /// For HTTP/2, the idle time after which the server is pinged. Default: 0, never.
     pub read_idle_timeout: Duration,
-    /// HTTP/2: the connection is closed if a ping is not answered within it. Default: 15 s.
+    /// For HTTP/2, the timeout of a ping, after which the connection is closed. Default: 15 s.
     #[default(Duration::from_secs(15))]
     pub ping_timeout: Duration,
 }
@@ -143,7 +141,7 @@ impl Options {
             names.push(match (kind.as_str(), ServerName::try_from(value.clone())) {
                 ("URI", _) => PeerName::Uri(value.clone()),
                 ("DNSName", Ok(host)) => PeerName::Host(host),
-                ("DNSName", Err(_)) => return refused(format!("`{value}` is no host name")),
+                ("DNSName", Err(_)) => return refused(format!("`{value}` is not a host name")),
                 _ => return refused(format!("the type `{kind}` is not URI or DNSName")),
             });
         }

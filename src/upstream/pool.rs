@@ -161,9 +161,9 @@ impl Pool {
             Protocol::Http1 => Ok(Lease::Http1(Connection::new(stream), home.clone())),
             Protocol::Http2 => {
                 let mut shared = Multiplexed::open(stream, settings.http2).await?;
-                let lease = shared
-                    .lease(Instant::now())
-                    .ok_or_else(|| ConnectError::Refused("the connection closed at once".into()))?;
+                let lease = shared.lease(Instant::now()).ok_or_else(|| {
+                    ConnectError::Refused("the connection closed immediately".into())
+                })?;
                 home.lock().http2.push(shared);
                 home.watch_expiry();
                 Ok(Lease::Http2(lease))

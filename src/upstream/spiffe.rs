@@ -75,7 +75,7 @@ impl Identity {
                 backoff.reset();
             }
             if let Err(error) = ended {
-                warn!(%error, address, "the SPIFFE Workload API is not to be had; what it said last stays");
+                warn!(%error, address, "the SPIFFE Workload API is unavailable; keeping the last identity");
             }
             if stop.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await.is_none() {
                 return;
@@ -120,7 +120,7 @@ impl ServerCertVerifier for Verifier {
         let svid = self.identity.0.load_full();
         let svid = svid.ok_or_else(|| {
             Error::General(
-                "there is no SPIFFE identity yet: the Workload API has not answered".into(),
+                "there is no SPIFFE identity yet: the Workload API has not responded".into(),
             )
         })?;
         let roots = svid.bundles.get(id.trust_domain()).ok_or(CertificateError::UnknownIssuer)?;

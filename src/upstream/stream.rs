@@ -54,7 +54,7 @@ impl StreamTransport {
         let server_name = match tls.server_name.as_str() {
             "" => None,
             name => Some(ServerName::try_from(name.to_owned()).map_err(|_error| {
-                BuildError::option("serverName", format!("`{name}` is no host name"))
+                BuildError::option("serverName", format!("`{name}` is not a host name"))
             })?),
         };
         let mut config = ClientConfig::clone(&Configs::build(tls, identity)?.http1);
@@ -92,14 +92,13 @@ impl StreamServer {
         let (host, own_port) =
             host_and_port(address).ok_or(BuildError::Address("write `host:port`"))?;
         let port = port.unwrap_or(own_port);
-        let server_name =
-            match &transport.server_name {
-                _ if !tls => None,
-                Some(name) => Some(name.clone()),
-                None => Some(ServerName::try_from(host.to_owned()).map_err(|_error| {
-                    BuildError::Address("the host cannot stand in a certificate")
-                })?),
-            };
+        let server_name = match &transport.server_name {
+            _ if !tls => None,
+            Some(name) => Some(name.clone()),
+            None => Some(ServerName::try_from(host.to_owned()).map_err(|_error| {
+                BuildError::Address("the host is not a valid certificate name")
+            })?),
+        };
         Ok(Self { target: Target::new(Scheme::Http, host, port, server_name), transport })
     }
 
@@ -122,13 +121,13 @@ impl StreamServer {
         let shaking = connector.connect(name.clone(), Records::new(tcp));
         let stream = timeout(TLS_HANDSHAKE_TIMEOUT, shaking)
             .await
-            .map_err(|_elapsed| timed_out("shaking hands"))??;
+            .map_err(|_elapsed| timed_out("TLS handshake"))??;
         Ok(Stream::Tls(Box::new(stream)))
     }
 }
 
 fn timed_out(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("{what} took too long"))
+    io::Error::new(io::ErrorKind::TimedOut, format!("{what} timed out"))
 }
 
 /// Host, without brackets, and port.

@@ -136,7 +136,7 @@ async fn failures_are_told_apart() {
         ..Options::default()
     };
     let late = get(&server("http", address, &options), "/").await.unwrap_err();
-    assert!(matches!(&late, FetchError::Broken { reason, .. } if reason.contains("in time")));
+    assert!(matches!(&late, FetchError::Broken { reason, .. } if reason.contains("timed out")));
     drop(listener.accept().await.unwrap());
     let serve = async {
         let (mut stream, _) = listener.accept().await.unwrap();

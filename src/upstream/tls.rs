@@ -148,7 +148,7 @@ fn versions(options: &Options) -> Result<Vec<&'static SupportedProtocolVersion>,
         versions.push(&version::TLS12);
     }
     if versions.is_empty() {
-        return Err(BuildError::option("maxVersion", "only TLS 1.2 and 1.3 can be spoken"));
+        return Err(BuildError::option("maxVersion", "only TLS 1.2 and 1.3 are supported"));
     }
     Ok(versions)
 }
@@ -253,7 +253,7 @@ impl Verifier {
         for text in &options.root_cas {
             match authority(text) {
                 Ok(found) => authorities.extend(found),
-                Err(error) => error!(%error, "servers are checked without this authority"),
+                Err(error) => error!(%error, "servers are verified without this CA"),
             }
         }
         let roots = if options.root_cas.is_empty() {
@@ -414,7 +414,7 @@ impl Shown {
             let pair = match read_pair(given) {
                 Ok(pair) => pair,
                 Err(error) => {
-                    error!(%error, "this certificate is not shown to servers");
+                    error!(%error, "this client certificate is not used");
                     continue;
                 }
             };

@@ -62,7 +62,7 @@ impl Transport {
         let server_name = match options.server_name.as_str() {
             "" => None,
             name => Some(ServerName::try_from(name.to_owned()).map_err(|_error| {
-                BuildError::option("serverName", format!("`{name}` is no host name"))
+                BuildError::option("serverName", format!("`{name}` is not a host name"))
             })?),
         };
         let timeouts = options.forwarding_timeouts.clone().unwrap_or_default();
@@ -98,7 +98,7 @@ impl Transport {
         identity: Option<&Identity>,
     ) -> Result<Arc<Self>, BuildError> {
         Self::build_with(options, identity).or_else(|error| {
-            error!(%error, transport = name, "options of TLS cannot work: none is used");
+            error!(%error, transport = name, "invalid TLS options: none of them is used");
             Self::build_with(&options.without_tls(), None)
         })
     }
@@ -118,7 +118,7 @@ impl Transport {
             options.root_cas.push(tls.ca.clone());
         }
         if tls.cert.is_empty() != tls.key.is_empty() {
-            return Err(BuildError::option("cert", "`cert` and `key` go together"));
+            return Err(BuildError::option("cert", "`cert` and `key` must be set together"));
         }
         if !tls.cert.is_empty() {
             let (cert_file, key_file) = (tls.cert.clone(), tls.key.clone());
@@ -149,7 +149,7 @@ impl Transport {
             (Some(name), Scheme::Https) => Some(name.clone()),
             (None, Scheme::Https) => Some(
                 ServerName::try_from(host.to_owned())
-                    .map_err(|_error| "the host cannot stand in a certificate: set serverName")?,
+                    .map_err(|_error| "the host is not a valid certificate name: set serverName")?,
             ),
         };
         let target = Target::new(scheme, host, port, server_name);

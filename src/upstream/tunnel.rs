@@ -17,6 +17,6 @@ pub(super) async fn run(client: OnUpgrade, mut server: Upgraded) {
         }
     };
     if let Err(error) = relay::until_broken(&mut client, &mut server).await {
-        tracing::debug!(%error, "tunnel broke off");
+        tracing::debug!(%error, "tunnel aborted");
     }
 }

@@ -498,7 +498,7 @@ async fn agents_are_reached_over_tls() {
             format!("nomad: {{endpoint: {{address: 'https://{address}', tls: {{{tls}}}}}}}"),
         ] {
             let running = running(&provider).await;
-            let told = if works { "configuration published" } else { "cannot follow the source" };
+            let told = if works { "configuration published" } else { "cannot watch the source" };
             eventually(&provider, || async { running.output().contains(told).then_some(()) }).await;
         }
     }
@@ -623,7 +623,7 @@ async fn only_a_throttled_call_is_made_again() {
     until_shown(&running, &expected).await;
     let asked = |call: &str| server.asked(call).len();
     assert_eq!((asked("ListTasks"), asked("DescribeTasks")), (2, 3));
-    assert!(!running.output().contains("cannot follow"), "{}", running.output());
+    assert!(!running.output().contains("cannot watch"), "{}", running.output());
 }
 
 /// Keys of `~/.aws/config`, of a program, of a service account, and for roles that are taken with them.

@@ -62,7 +62,7 @@ fn a_dns_provider_on_a_system_without_authorities_is_an_error() {
         .unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(text.contains("this system has no list of authorities"), "{text}");
+    assert!(text.contains("this system has no CA certificates"), "{text}");
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn a_dynamic_file_is_judged_alone() {
     let right = SHOP.replace(", middlewares: [auth@docker]", "");
     let (code, text) = check_alone(&[("shop.yml", &right)], &["--strict"]);
     assert_eq!(code, Some(0), "{text}");
-    assert!(text.contains("routers were not tried against entry points"), "{text}");
+    assert!(text.contains("routers were not checked against entry points"), "{text}");
     assert!(text.contains("1 file, 0 errors, 0 warnings"), "{text}");
     // What another provider has cannot be known here.
     let (code, text) = check_alone(&[("shop.yml", SHOP)], &[]);
@@ -305,11 +305,11 @@ tls:
     old: {minVersion: VersionTLS12, maxVersion: TLS12}
 ";
     let (code, text) = check(&[("app.yml", app)], &[]);
-    assert_eq!((code, text.matches("is none of").count()), (Some(0), 4), "{text}");
+    assert_eq!((code, text.matches("is not one of").count()), (Some(0), 4), "{text}");
     for (place, expected) in [
-        ("app.yml:3:", "sameSite: `loose` is none of none, lax, strict"),
+        ("app.yml:3:", "sameSite: `loose` is not one of none, lax, strict"),
         ("app.yml:4:", "sameSite: `tight`"),
-        ("app.yml:8:", "minVersion: `TLS13` is none of VersionTLS10, VersionTLS11"),
+        ("app.yml:8:", "minVersion: `TLS13` is not one of VersionTLS10, VersionTLS11"),
         ("app.yml:9:", "maxVersion: `TLS12`"),
     ] {
         let is_told = text.lines().any(|line| line.contains(place) && line.contains(expected));
@@ -343,7 +343,7 @@ fn what_cannot_work_is_an_error_and_what_is_odd_a_warning() {
                 "    t: {loadBalancer: {servers: [{url: 'http://127.0.0.1:808080'}]}}\n",
             ),
             1,
-            "808080 is no port",
+            "808080 is not a port",
         ),
         (
             file(
@@ -371,7 +371,7 @@ fn what_cannot_work_is_an_error_and_what_is_odd_a_warning() {
             0,
             "takes all requests",
         ),
-        (file(&[good.clone(), good.clone()], ""), 0, "has the rule and the priority of r0@file"),
+        (file(&[good.clone(), good.clone()], ""), 0, "has the same rule and priority as r0@file"),
     ] {
         let (ended, output) = check_alone(&[("app.yml", &text)], &[]);
         assert_eq!(ended, Some(code), "{text}{output}");
@@ -385,7 +385,7 @@ fn what_a_start_stumbles_over_is_found_before_it() {
     for (startup, expected) in [
         (
             "entryPoints: {web: {address: ':8000'}, other: {address: '127.0.0.1:8000'}}".to_owned(),
-            "is taken by",
+            "is already used by",
         ),
         (
             format!(
@@ -421,7 +421,7 @@ fn files_may_stand_in_any_order() {
         let (code, text) = check_alone(&files, &[]);
         assert_eq!(code, Some(1), "{text}");
         assert!(text.contains("there is no `el`; did you mean `le`?"), "{text}");
-        assert!(!text.contains("were not tried"), "{text}");
+        assert!(!text.contains("were not checked"), "{text}");
     }
 }
 

@@ -129,7 +129,7 @@ async fn a_peer_that_cannot_be_asked_is_told_with_the_remedy() {
     let running = Running::start_in(Running::prepare(STARTUP, &[])).await;
     let address = format!("http://{}", running.address("web"));
     let said = text(&run(folder.path(), &["config", "get", "--api", &address], &[]).await);
-    assert!(said.contains("has no API there") && said.contains("insecure"), "{said}");
+    assert!(said.contains("serves no API") && said.contains("insecure"), "{said}");
 }
 
 #[tokio::test]

@@ -53,7 +53,7 @@ async fn an_endpoint_is_polled_and_its_mistakes_change_nothing() {
     assert!(asked.to_lowercase().contains("\r\nx-own: secret\r\n"), "{asked}");
     let misspelt = configuration(&server).replacen("rule", "rul", 1);
     for (bad, told) in [
-        (answer("500 Oh", ""), "it answered 500"),
+        (answer("500 Oh", ""), "it returned 500"),
         (answer("200 OK", &misspelt), "did you mean `rule`?"),
         // What a service answers while it starts.
         (answer("200 OK", r#"{"http": {"routers": {}}}"#), "cannot be a standalone element"),
@@ -81,7 +81,7 @@ async fn polls_have_limits() {
     for (options, told) in [
         (
             format!("endpoint: 'http://{}', pollTimeout: 100ms", silent.local_addr().unwrap()),
-            "no whole response within 100ms",
+            "no complete response within 100ms",
         ),
         (
             format!("endpoint: 'http://{}', maxResponseBodySize: 10", long.address),

@@ -203,7 +203,7 @@ async fn containers_are_followed_and_a_lost_engine_takes_no_route_away() {
     engine.state.lock().unwrap().silent = true;
     engine.interrupt();
     eventually("a lost engine", || async {
-        running.output().contains("cannot follow the source").then_some(())
+        running.output().contains("cannot watch the source").then_some(())
     })
     .await;
     assert_eq!(get(running.address("web"), "/").await.unwrap().status, 200);
@@ -392,8 +392,8 @@ async fn an_engine_is_reached_by_socket_and_over_tls() {
         until_shown(&running(&both).await, &expected).await;
     }
     for (options, told) in [
-        (format!("endpoint: 'tcp://localhost:{port}', tls: {{{ca}}}"), "cannot follow the source"),
-        ("endpoint: 'ssh://me@host'".to_owned(), "ssh is not spoken"),
+        (format!("endpoint: 'tcp://localhost:{port}', tls: {{{ca}}}"), "cannot watch the source"),
+        ("endpoint: 'ssh://me@host'".to_owned(), "ssh is not supported"),
         ("constraints: 'Label(`a`)'".to_owned(), "wrong number of arguments"),
     ] {
         let running = running(&format!("docker: {{{options}}}")).await;
@@ -403,7 +403,7 @@ async fn an_engine_is_reached_by_socket_and_over_tls() {
     let options = format!("endpoint: 'unix://{}', httpClientTimeout: 200ms", socket.display());
     for provider in ["docker", "swarm"] {
         let running = running(&format!("{provider}: {{{options}}}")).await;
-        let told = "no whole response within 200ms";
+        let told = "no complete response within 200ms";
         eventually(told, || async { running.output().contains(told).then_some(()) }).await;
     }
 }

@@ -1,11 +1,15 @@
-//! README.md and docs/ agree with the binary. `tests/manual` does the checking.
+//! README.md and docs/ agree with the binary. `tests/manual` and `tests/reference` do the checking.
 
 use std::process::Command;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_pontoon");
 
 fn check(arguments: &[&str]) {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/manual");
+    run("manual", arguments);
+}
+
+fn run(script: &str, arguments: &[&str]) {
+    let script = format!("{}/tests/{script}", env!("CARGO_MANIFEST_DIR"));
     let output = Command::new("python3").arg(script).args(arguments).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
@@ -13,6 +17,19 @@ fn check(arguments: &[&str]) {
 #[test]
 fn every_configuration_example_is_valid() {
     check(&["examples", BINARY]);
+}
+
+#[test]
+fn the_reference_is_complete_and_current() {
+    run(
+        "reference",
+        &[if std::env::var_os("UPDATE").is_some() { "write" } else { "check" }, BINARY],
+    );
+}
+
+#[test]
+fn hand_written_pages_follow_the_style() {
+    check(&["style"]);
 }
 
 #[test]

@@ -104,5 +104,5 @@ async fn servers_that_refuse_records_or_are_late_stop_only_what_must_be_recorded
         let answer = post(&running, &format!("/{name}"), "x").await;
         assert_eq!((answer.status, app.count() - before), (status, reached), "{name}");
     }
-    assert!(running.logged("a record was not taken").await.contains("503"));
+    assert!(running.logged("a record was not accepted").await.contains("503"));
 }

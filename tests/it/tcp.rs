@@ -210,7 +210,7 @@ async fn a_server_that_cannot_be_reached_is_told_once() {
     let startup = STARTUP.to_owned() + "log: {level: ERROR}\n";
     let folder = Running::prepare(&startup, &[("app.yml", &plain_to(&free_address()))]);
     let running = Running::start_in(folder).await;
-    let told = || running.output().matches("a server cannot be reached").count();
+    let told = || running.output().matches("a server is unreachable").count();
     eventually("the warning", || async {
         connect(&running, "db").await.say("hello").await;
         (told() > 0).then_some(())

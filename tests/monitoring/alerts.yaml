@@ -75,7 +75,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: pontoon, instance: b}
             exp_annotations:
-              summary: b hears no news
+              summary: b receives no updates
               action: "`pontoon cluster status` says why, such as a full disk. It serves on what it has."
       - eval_time: 2m
         alertname: PontoonHasNoLeader

@@ -101,8 +101,7 @@ impl AcmeDns {
             if self.allowed.is_empty() { Value::Null } else { json!({"allowfrom": self.allowed}) };
         let account = self.api.post("/register", &body).await?;
         let account = serde_json::from_value::<Account>(account);
-        let account =
-            account.map_err(|error| format!("/register answers with no account: {error}"))?;
+        let account = account.map_err(|error| format!("/register returned no account: {error}"))?;
         let account = Account { server_url: self.api.base().to_owned(), ..account };
         self.store.put(name, &account).await?;
         Ok(account)
@@ -120,7 +119,7 @@ impl Records for AcmeDns {
         let alias = format!("{}.", account.fulldomain.trim_end_matches('.'));
         if self.aliases && !txt.name.eq_ignore_ascii_case(&alias) {
             return Err(format!(
-                "`{name}` has an account, and no alias to it yet: add the record `_acme-challenge.{name}. CNAME {alias}`"
+                "`{name}` has an account, but no CNAME to it yet: add the record `_acme-challenge.{name}. CNAME {alias}`"
             ));
         }
         let headers = [("x-api-user", &*account.username), ("x-api-key", &*account.password)];

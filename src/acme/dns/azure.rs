@@ -265,10 +265,10 @@ impl Azure {
         match ids[..] {
             [id] => Ok(id.to_owned()),
             [] => Err(format!(
-                "no zone `{zone}` is to be seen: the identity needs the role DNS Zone Contributor for it"
+                "zone `{zone}` is not visible: the identity needs the role DNS Zone Contributor for it"
             )),
             _ => Err(format!(
-                "there are several zones `{zone}`: AZURE_SUBSCRIPTION_ID and AZURE_RESOURCE_GROUP say which"
+                "there are several zones `{zone}`: select one with AZURE_SUBSCRIPTION_ID and AZURE_RESOURCE_GROUP"
             )),
         }
     }

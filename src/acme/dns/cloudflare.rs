@@ -55,7 +55,7 @@ impl Cloudflare {
             name = name.split_once('.').map_or("", |(_, rest)| rest);
         }
         Err(format!(
-            "no zone `{zone}` is to be seen: the token needs Zone:Read for it, or CF_ZONE_API_TOKEN has another that has it"
+            "zone `{zone}` is not visible: the token needs Zone:Read for it, or set CF_ZONE_API_TOKEN to one that has it"
         ))
     }
 }

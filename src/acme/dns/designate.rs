@@ -30,7 +30,9 @@ struct Designate {
 
 pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, String> {
     if v.public("OS_CLOUD").is_some() {
-        return Err("OS_CLOUD: clouds.yaml is not read: set OS_AUTH_URL and its like".to_owned());
+        return Err(
+            "OS_CLOUD: clouds.yaml is not read: set OS_AUTH_URL and related variables".to_owned()
+        );
     }
     let server = v.need("OS_AUTH_URL");
     let server = server.trim_end_matches('/');

@@ -34,7 +34,7 @@ impl DuckDns {
             form(&[("domains", domain), ("token", &self.token), ("clear", clear), ("txt", value)]);
         let path = format!("/update?{query}");
         let answer = self.api.text(Method::GET, &path, "", String::new()).await?;
-        if answer.trim() == "OK" { Ok(()) } else { Err(format!("it says `{}`", answer.trim())) }
+        if answer.trim() == "OK" { Ok(()) } else { Err(format!("it returned `{}`", answer.trim())) }
     }
 }
 

@@ -72,7 +72,7 @@ fn told(error: &dns_update::Error) -> String {
     let text = error.to_string();
     // How the client calls a refusal that nothing signs.
     if text.contains("truncated HMACs") {
-        return "the server refuses the TSIG key: it must know DNSUPDATE_TSIG_KEY with the same secret and algorithm"
+        return "the server rejected the TSIG key: it must know DNSUPDATE_TSIG_KEY with the same secret and algorithm"
                 .to_owned();
     }
     text

@@ -71,7 +71,7 @@ pub(crate) enum Error {
     #[error("dnsChallenge.provider `{code}`: {reason}")]
     Refused { code: String, reason: String },
     #[error(
-        "dnsChallenge.provider `{code}`: this system has no list of authorities: install ca-certificates, or name one in SSL_CERT_FILE"
+        "dnsChallenge.provider `{code}`: this system has no CA certificates: install ca-certificates, or set SSL_CERT_FILE"
     )]
     NoAuthorities { code: String },
     #[error("dnsChallenge.resolvers: {0}")]
@@ -146,7 +146,7 @@ impl Dns {
         let mut name = format!("_acme-challenge.{}.", challenge.name);
         if self.follows_aliases {
             name = self.names.behind_aliases(&name).await.map_err(|reason| {
-                SolveError(format!("dns-01: looking for an alias of `{name}`: {reason}"))
+                SolveError(format!("dns-01: looking up the CNAME of `{name}`: {reason}"))
             })?;
         }
         // Some name servers know no SOA records: who needs none does not ask.
@@ -173,7 +173,7 @@ impl Dns {
         let _turn = self.turn.lock().await;
         let removed = timeout(CHANGE_MAX, self.records.remove(txt)).await;
         removed
-            .unwrap_or_else(|_elapsed| Err(format!("no answer within {CHANGE_MAX:?}")))
+            .unwrap_or_else(|_elapsed| Err(format!("no response within {CHANGE_MAX:?}")))
             .map_err(|reason| self.failed("removing", txt, &reason))
     }
 
@@ -181,7 +181,7 @@ impl Dns {
         let _turn = self.turn.lock().await;
         let added = timeout(CHANGE_MAX, self.records.add(txt)).await;
         added
-            .unwrap_or_else(|_elapsed| Err(format!("no answer within {CHANGE_MAX:?}")))
+            .unwrap_or_else(|_elapsed| Err(format!("no response within {CHANGE_MAX:?}")))
             .map_err(|reason| self.failed("adding", txt, &reason))
     }
 }
@@ -207,7 +207,7 @@ impl Solver for Dns {
         if let Err(reason) = self.looks.until_visible(&self.names, servers, &txt).await {
             // Whoever asked does not look at it now.
             if let Err(error) = self.remove(&txt).await {
-                warn!(%error, "a TXT record stays behind");
+                warn!(%error, "a TXT record was not removed");
             }
             return Err(self.failed("waiting for", &txt, &reason));
         }

@@ -316,9 +316,9 @@ fn unknown(code: &str) -> Error {
     }
     let follower = INSTEAD.iter().find(|(before, _)| *before == code);
     let instead = match follower {
-        Some((_, now)) => format!("`{now}`, which has taken its place"),
-        None => "`exec` (a program of yours) or `httpreq` (a server of yours), or make `_acme-challenge` of the name an alias \
-                 into a zone at one that is"
+        Some((_, now)) => format!("`{now}`, which replaces it"),
+        None => "`exec` (your own program) or `httpreq` (your own server), or point the name's `_acme-challenge` \
+                 CNAME to a zone at a built-in provider"
             .to_owned(),
     };
     Error::NotBuilt { code, instead }
@@ -522,7 +522,7 @@ mod tests {
     fn another_provider_of_lego_is_answered_with_what_to_use() {
         let error = refused("mittwald", &[]);
         assert!(error.contains("`mittwald` is not built in: use `exec`"), "{error}");
-        assert!(refused("gandi", &[]).ends_with("use `gandiv5`, which has taken its place"));
+        assert!(refused("gandi", &[]).ends_with("use `gandiv5`, which replaces it"));
         let names =
             KNOWN.iter().map(|known| known.code).chain(ALIASES.iter().map(|(alias, _)| *alias));
         for name in names {

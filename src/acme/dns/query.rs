@@ -53,7 +53,7 @@ impl NameServers {
         for server in &self.0 {
             match ask(server, name, kind).await {
                 Ok(answer) if answered(&answer) => return Ok(answer),
-                Ok(answer) => last = format!("{server} says {}", answer.metadata.response_code),
+                Ok(answer) => last = format!("{server} returned {}", answer.metadata.response_code),
                 Err(reason) => last = reason,
             }
         }
@@ -74,7 +74,7 @@ impl NameServers {
                 None => return Ok(name),
             }
         }
-        Err(format!("more than {ALIASES_MAX} aliases follow each other"))
+        Err(format!("CNAME chain is longer than {ALIASES_MAX}"))
     }
 
     /// The zone that holds `name`: the nearest parent with an SOA record.
@@ -136,7 +136,7 @@ pub(super) async fn texts(addresses: &[String], name: &str) -> Result<Vec<String
     let answer = last?;
     if !answered(&answer) {
         let server = addresses.join(", ");
-        return Err(format!("{server} says {}", answer.metadata.response_code));
+        return Err(format!("{server} returned {}", answer.metadata.response_code));
     }
     let texts = answer.answers.iter().filter_map(|record| match &record.data {
         RData::TXT(text) => Some(String::from_utf8_lossy(&text.txt_data.concat()).into_owned()),
@@ -169,12 +169,13 @@ fn with_port(server: &str) -> Result<String, String> {
 pub(super) async fn send(server: &str, message: &Message) -> Result<Message, String> {
     let answer = timeout(ANSWER_MAX, exchange(server, message)).await;
     answer
-        .map_err(|_elapsed| format!("{server} has not answered within {ANSWER_MAX:?}"))?
-        .map_err(|error| format!("asking {server}: {error}"))
+        .map_err(|_elapsed| format!("{server} did not respond within {ANSWER_MAX:?}"))?
+        .map_err(|error| format!("querying {server}: {error}"))
 }
 
 async fn ask(server: &str, name: &str, kind: RecordType) -> Result<Message, String> {
-    let name = Name::from_ascii(name).map_err(|error| format!("`{name}` is no name: {error}"))?;
+    let name =
+        Name::from_ascii(name).map_err(|error| format!("`{name}` is not a valid name: {error}"))?;
     let mut question = Message::query();
     question.metadata.recursion_desired = true;
     question.add_query(Query::query(name, kind));
@@ -219,7 +220,7 @@ async fn exchange_with(address: SocketAddr, question: &Message) -> std::io::Resu
     if belongs(&answer, question) {
         Ok(answer)
     } else {
-        Err(std::io::Error::other("it answers another question"))
+        Err(std::io::Error::other("the response is for another query"))
     }
 }
 

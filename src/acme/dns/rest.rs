@@ -215,7 +215,7 @@ impl Rest {
         }
         const SHOWN_MAX: usize = 500;
         Err(format!(
-            "the provider says {}",
+            "the provider returned {}",
             answer.to_string().chars().take(SHOWN_MAX).collect::<String>()
         ))
     }

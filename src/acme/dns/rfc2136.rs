@@ -122,7 +122,7 @@ impl Unsigned {
         let message = make(RecordSet::from(Record::from_rdata(name, self.ttl, data)), zone);
         match send(&self.server, &message).await?.metadata.response_code {
             ResponseCode::NoError => Ok(()),
-            code => Err(format!("{} says {code}", self.server)),
+            code => Err(format!("{} returned {code}", self.server)),
         }
     }
 }

@@ -86,7 +86,7 @@ impl Route53 {
         self.credentials.forget().await;
         let told = Element::parse(&text).unwrap_or_default();
         let part = |name: &str| told.find(name).map(|one| one.text.clone()).unwrap_or_default();
-        Err(format!("AWS answers {}: {} {}", answer.status(), part("Code"), part("Message")))
+        Err(format!("AWS returned {}: {} {}", answer.status(), part("Code"), part("Message")))
     }
 
     /// The zone with the very name, a public one unless a private one is asked for.
@@ -129,9 +129,9 @@ impl Route53 {
 
     fn unknown(&self, zone: &str) -> String {
         let (kind, other) = if self.private {
-            ("private", "AWS_PRIVATE_ZONE=false takes public ones")
+            ("private", "AWS_PRIVATE_ZONE=false selects public zones")
         } else {
-            ("public", "AWS_PRIVATE_ZONE=true takes private ones")
+            ("public", "AWS_PRIVATE_ZONE=true selects private zones")
         };
         format!(
             "the account has no {kind} zone `{zone}`; {other}, and AWS_HOSTED_ZONE_ID names any"

@@ -88,7 +88,9 @@ pub(super) fn dnsimple(v: &Variables, terms: &Terms) -> Made {
 pub(super) fn namecheap(v: &Variables, terms: &Terms) -> Made {
     const TELLS: &str = "https://dynamicdns.park-your-domain.com";
     if v.is_true("NAMECHEAP_SANDBOX") {
-        return Err("NAMECHEAP_SANDBOX is not possible: its records are in no DNS".to_owned());
+        return Err(
+            "NAMECHEAP_SANDBOX is not supported: its records are not published in DNS".to_owned()
+        );
     }
     let (user, key) = (v.need("NAMECHEAP_API_USER"), v.need("NAMECHEAP_API_KEY"));
     let (known, limit) = (v.public("NAMECHEAP_CLIENT_IP"), terms.limit);
@@ -102,9 +104,7 @@ pub(super) fn namecheap(v: &Variables, terms: &Terms) -> Made {
                 let told = teller.text(Method::GET, "/getip", "", String::new()).await;
                 let told = told.map_err(|refused| {
                     let why = String::from(refused);
-                    format!(
-                        "our public address is not known, NAMECHEAP_CLIENT_IP can name it: {why}"
-                    )
+                    format!("cannot determine the public address; set NAMECHEAP_CLIENT_IP: {why}")
                 })?;
                 told.trim().to_owned()
             };
@@ -126,7 +126,7 @@ pub(super) fn hurricane(v: &Variables, limit: Limit) -> Result<DnsUpdater> {
 
 pub(super) fn infoblox(v: &Variables, limit: Limit) -> Result<DnsUpdater> {
     if v.public("INFOBLOX_SSL_VERIFY").is_some_and(|value| value == "false") {
-        let remedy = "INFOBLOX_SSL_VERIFY=false is not possible: SSL_CERT_FILE can name who signs the appliance's certificate";
+        let remedy = "INFOBLOX_SSL_VERIFY=false is not supported: set SSL_CERT_FILE to the CA of the appliance's certificate";
         return Err(Error::Client(remedy.to_owned()));
     }
     DnsUpdater::new_infoblox(InfobloxConfig {
@@ -142,7 +142,7 @@ pub(super) fn infoblox(v: &Variables, limit: Limit) -> Result<DnsUpdater> {
 
 pub(super) fn cpanel(v: &Variables, limit: Limit) -> Result<DnsUpdater> {
     if v.public("CPANEL_MODE").is_some_and(|mode| mode != "cpanel") {
-        let remedy = "CPANEL_MODE: only `cpanel` is possible: take the token of the cPanel account that has the zone";
+        let remedy = "CPANEL_MODE: only `cpanel` is supported: use the token of the cPanel account that has the zone";
         return Err(Error::Client(remedy.to_owned()));
     }
     let (url, user) = (v.need("CPANEL_BASE_URL"), v.need("CPANEL_USERNAME"));
@@ -151,7 +151,7 @@ pub(super) fn cpanel(v: &Variables, limit: Limit) -> Result<DnsUpdater> {
 
 pub(super) fn inwx(v: &Variables, limit: Limit) -> Result<DnsUpdater> {
     if v.optional("INWX_SHARED_SECRET").is_some() {
-        let remedy = "INWX_SHARED_SECRET: a second factor is not possible: take a sub-account for DNS without one";
+        let remedy = "INWX_SHARED_SECRET: a second factor is not supported: use a sub-account for DNS without one";
         return Err(Error::Client(remedy.to_owned()));
     }
     let (user, password) = (v.need("INWX_USERNAME"), v.need("INWX_PASSWORD"));

@@ -22,12 +22,15 @@ impl Element {
         let mut reader = Reader::from_str(text);
         let mut open = vec![Self::default()];
         loop {
-            match reader.read_event().map_err(|error| format!("the answer is no XML: {error}"))? {
+            match reader
+                .read_event()
+                .map_err(|error| format!("the response is not XML: {error}"))?
+            {
                 Event::Start(tag) if open.len() < DEPTH_MAX => {
                     let name = tag.local_name().as_ref().to_owned();
                     open.push(Self { name, ..Self::default() });
                 }
-                Event::Start(_) => return Err("the answer is nested too deeply".to_owned()),
+                Event::Start(_) => return Err("the response is nested too deeply".to_owned()),
                 Event::Empty(tag) => {
                     let name = tag.local_name().as_ref().to_owned();
                     if let Some(parent) = open.last_mut() {
@@ -39,7 +42,7 @@ impl Element {
                     let done = Self { text: done.text.trim().to_owned(), ..done };
                     match open.last_mut() {
                         Some(parent) => parent.children.push(done),
-                        None => return Err("the answer ends too early".to_owned()),
+                        None => return Err("the response is incomplete".to_owned()),
                     }
                 }
                 Event::Text(text) => {
@@ -60,10 +63,10 @@ impl Element {
             }
         }
         if open.len() > 1 {
-            return Err("the answer is cut off".to_owned());
+            return Err("the response is truncated".to_owned());
         }
         let mut document = open.pop().unwrap_or_default();
-        document.children.pop().ok_or_else(|| "the answer is empty".to_owned())
+        document.children.pop().ok_or_else(|| "the response is empty".to_owned())
     }
 
     /// This one and all below it.

@@ -30,24 +30,36 @@ use super::strip_credentials;
 use crate::caller::Caller;
 use crate::keys::{GROUP, Key, KeyOptions, Keys};
 
+/// Requires an API key, and removes it from the request.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
+    /// Where the key is read from. Default: `Authorization: Bearer`, `X-Api-Key`, `Api-Key` or `X-Goog-Api-Key`.
     key_source: KeySource,
+    /// Accepts keys created with this `--group`. Default: `default`; none if `keys` or `secretValues` is set. Pontoon extension.
     group: String,
+    /// Keys defined in the configuration. Default: none. Pontoon extension.
     keys: Vec<KeyOptions>,
+    /// Accepted keys, as `htpasswd` hashes. Default: none.
     secret_values: Vec<Secret>,
+    /// Clients send the keys of `secretValues` as is, instead of in Base64. Default: false.
     secret_non_base64_encoded: bool,
+    /// Request header that is set to the key's name. Default: none. Pontoon extension.
     header_field: String,
+    /// As for `ai-quota`, for the limits of keys. Default: `share`. Pontoon extension.
     on_no_quorum: OnNoQuorum,
 }
 
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct KeySource {
+    /// Name of a request header.
     header: String,
+    /// Scheme that precedes the key in `header`, such as `Bearer`.
     header_auth_scheme: String,
+    /// Name of a query parameter.
     query: String,
+    /// Name of a cookie.
     cookie: String,
 }
 

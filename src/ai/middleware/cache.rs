@@ -35,24 +35,40 @@ const ANSWER_BYTES_MAX: usize = 512 << 10;
 /// Models of embeddings cut a text without a word, some after 256 tokens; so what follows this much must be equal.
 const COMPARED_BYTES_MAX: usize = 1000;
 
+/// Serves repeated or similar model requests from a cache.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
+    /// Embedding model for similarity, under the name of a provider or `infinity`. Default: none, only identical requests match.
     vectorizer: BTreeMap<String, vectorizer::Options>,
+    /// Maximum cosine distance of a hit. Default: 0.05.
     max_distance: Option<f32>,
+    /// Lifetime of an entry; 0 never expires. Default: 1h.
     ttl: Option<value::Duration>,
+    /// Only its `maxDistance` and `ttl` are used: the peers hold the cache themselves.
     #[serde(rename = "vectorDB")]
     vector_db: BTreeMap<String, Value>,
+    /// Reports and counts hits without serving them. Default: false. Pontoon extension.
     shadow: bool,
+    /// Stores nothing. Default: false.
     read_only: bool,
+    /// Honors `Cache-Control: no-cache`. Default: false.
     allow_bypass: bool,
+    /// If false, hits report zero usage. Default: true.
     include_cached_usage: Option<bool>,
+    /// Go template for the text to compare; required for other formats. Default: none.
     content_template: Option<Template>,
+    /// Ignored: the system prompt must always match.
     ignore_system: bool,
+    /// Earlier assistant messages can differ. Default: false.
     ignore_assistant: bool,
+    /// Earlier tool messages can differ. Default: false.
     ignore_tool: bool,
+    /// Number of earlier messages that must match. Default: all.
     message_history: usize,
+    /// Further request headers that can differ. Default: none. Pontoon extension.
     ignore_headers: Vec<String>,
+    /// Format of requests. Default: detected from the path.
     client_request_format: ClientFormat,
 }
 

@@ -19,9 +19,13 @@ const IDLE_CONNECTIONS: i64 = 64;
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
+    /// Extra request headers. Default: none.
     pub(super) headers: BTreeMap<String, Secret>,
+    /// Timeout of a request in seconds. Default: 5.
     timeout_seconds: u16,
+    /// Retries of a failed request. Default: 1.
     max_retries: u8,
+    /// TLS settings.
     tls: ClientTls,
 }
 

@@ -25,39 +25,66 @@ use crate::{body, credentials};
 
 const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 
+/// Restricts a service to one API format (others get 400), sets defaults and counts tokens.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
+    /// The provider's API key. Default: the client's.
     token: Secret,
+    /// File that contains the API key; only in configuration files. Pontoon extension.
     token_file: String,
+    /// Environment variable that contains the API key; only in configuration files. Pontoon extension.
     token_env: String,
+    /// Model to use. Default: the client's.
     model: String,
+    /// Lets clients request another model. Default: false.
     allow_model_override: Option<bool>,
+    /// If false, `params`, `instructions` and `system` override the client's values. Default: true.
     allow_params_override: Option<bool>,
+    /// Default request parameters.
     params: Params,
+    /// Instructions, for `responses-api`. Default: none.
     instructions: Option<String>,
+    /// System prompt, for `messages-api`. Default: none.
     system: Option<String>,
+    /// Maximum number of tools in a request. Default: unlimited. Pontoon extension.
     max_tools: Option<usize>,
+    /// API version, for `messages-api`. Default: the client's.
     anthropic_version: Option<String>,
+    /// `messages-api` marks the last block for the provider's cache, unless the client marked one. Default: true. Pontoon
+    /// extension.
     prompt_caching: Option<bool>,
     // Some charts write these beside `model`.
+    /// Alias of `params.temperature`.
     temperature: Option<f64>,
+    /// Alias of `params.topP`.
     top_p: Option<f64>,
+    /// Alias of `params.maxTokens`.
     max_tokens: Option<u64>,
+    /// Alias of `params.frequencyPenalty`.
     frequency_penalty: Option<f64>,
+    /// Alias of `params.presencePenalty`.
     presence_penalty: Option<f64>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Params {
+    /// Sampling temperature.
     temperature: Option<f64>,
+    /// Nucleus sampling probability.
     top_p: Option<f64>,
+    /// Number of most likely tokens to sample from.
     top_k: Option<u64>,
+    /// Maximum output tokens.
     max_tokens: Option<u64>,
+    /// Maximum output tokens, as chat completions name it.
     max_completion_tokens: Option<u64>,
+    /// Maximum output tokens, as the Responses API names it.
     max_output_tokens: Option<u64>,
+    /// Penalty for frequent tokens.
     frequency_penalty: Option<f64>,
+    /// Penalty for repeated tokens.
     presence_penalty: Option<f64>,
 }
 

@@ -22,30 +22,43 @@ use crate::stream_filter::{Filter, Flow, filter};
 /// Larger bodies are searched off the core, which has other requests.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
+/// Masks or blocks personal data and secrets in prompts and responses.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
+    /// Ignored: detection is built in.
     engine: Value,
+    /// Format of requests. Default: detected from the path.
     client_request_format: ClientFormat,
+    /// Rules for requests.
     request: SideOptions,
+    /// Rules for responses.
     response: SideOptions,
+    /// Bytes of a stream that are held back, 32 to 4096; an expression must match within them. Default: 64. Pontoon extension.
     window: Option<usize>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct SideOptions {
+    /// What to detect, and whether to mask or block it.
     rules: Vec<RuleOptions>,
+    /// Response to a blocked request. Default: 403.
     on_deny_response: Deny,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct RuleOptions {
+    /// Fields to inspect, such as `.messages[].content`. In streams and other formats, all text is inspected. Default: all text.
     json_queries: Vec<Query>,
+    /// Regular expressions, or names of built-in entities such as `CREDIT_CARD`. Default: all built-in entities.
     entities: Vec<String>,
+    /// Blocks instead of masking. Default: false.
     block: bool,
+    /// How matches are masked. A masked JSON number, as in tool arguments, becomes a string.
     mask: Mask,
+    /// Reason reported for a block.
     reason: Option<String>,
 }
 

@@ -35,7 +35,9 @@ impl ClientFormat {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Deny {
+    /// Response status. With 200, `message` is returned as the model's output.
     status_code: Option<u16>,
+    /// Text of the response.
     message: Option<String>,
 }
 

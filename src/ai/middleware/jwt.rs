@@ -31,30 +31,48 @@ use crate::caller::{Caller, member};
 
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 
+/// Requires a valid JSON Web Token; others get 401. `exp` and `nbf` are checked if present.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
+    /// Secret for HS256 to HS512. Default: none.
     signing_secret: Secret,
+    /// `signingSecret` is in Base64. Default: false.
     signing_secret_base64_encoded: bool,
+    /// Public key for RS, PS and ES 256 to 512, or `EdDSA`: PEM or, in a configuration file, a path. Default: none.
     public_key: String,
+    /// A JSON Web Key Set: the content or, in a configuration file, a path. Default: none.
     jwks_file: String,
+    /// URL of a JSON Web Key Set. Keys are cached for 5 minutes, and while the issuer is down. Default: none.
     jwks_url: String,
+    /// Key sets by issuer. Default: none.
     trusted_issuers: Vec<Trusted>,
+    /// HTTP client settings for fetching key sets.
     client_config: client::Options,
+    /// Required `iss`. Default: any. Pontoon extension.
     issuer: String,
+    /// Required `aud`. Default: any. Pontoon extension.
     audience: String,
+    /// Allowed clock skew. Default: 0s. Pontoon extension.
     leeway: Duration,
+    /// Condition on the claims; 403 if it is false. Default: none.
     claims: Option<Predicate>,
+    /// Query parameter that can carry the token. Default: none.
     token_key: String,
+    /// Keeps the token in the upstream request. Default: false.
     forward_authorization: bool,
+    /// Maps request headers to the claims that they are set to. Default: none.
     forward_headers: BTreeMap<String, String>,
+    /// Claim for the user in the access log. Default: `sub`.
     username_claim: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Trusted {
+    /// Value of `iss`.
     issuer: String,
+    /// URL of the issuer's key set.
     jwks_url: String,
 }
 

@@ -31,29 +31,46 @@ use crate::statistics::Kind;
 /// A limit on output below this is one that every model takes.
 const SMALL_OUTPUT: u64 = 4096;
 
+/// Limits tokens or cost: `ai-rate-limit` with a bucket that refills over its period, `ai-quota` with a sliding window.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
+    /// Limit on prompt tokens.
     input_token_limit: Option<LimitOptions>,
+    /// Limit on output tokens.
     output_token_limit: Option<LimitOptions>,
+    /// Limit on all tokens.
     total_token_limit: Option<LimitOptions>,
+    /// Limit on cost; a model without a price gets 400. Pontoon extension.
     cost_limit: Option<LimitOptions>,
+    /// Prices by model, such as `gpt-4o*`; in labels, write `*` for a dot. Default: those of the targets. Pontoon extension.
     prices: BTreeMap<String, Price>,
+    /// How requests are grouped into budgets. Default: by API key, else the JWT's `sub`, else the client address.
     source_criterion: Criterion,
+    /// Tokens reserved for a non-streamed response without `max_tokens`. Default: 1024. Pontoon extension.
     output_estimate: Option<u64>,
+    /// What a peer admits after 2.5 s without a quorum; the AI gateway guide has the bounds. Default: `share`. Pontoon extension.
     on_no_quorum: OnNoQuorum,
+    /// Response to a rejected request. Default: 429.
     on_deny_response: Deny,
+    /// Format of requests. Default: detected from the path.
     client_request_format: ClientFormat,
+    /// Ignored, with a warning: the peers hold the budgets themselves.
     store: Option<Value>,
 }
 
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Criterion {
+    /// Groups by client address.
     ip_strategy: Option<IpStrategy>,
+    /// Groups by the value of this request header.
     request_header_name: String,
+    /// Groups by the request's host. Default: false.
     request_host: bool,
+    /// Groups by this claim. Pontoon extension.
     jwt_claim: String,
+    /// Uses one budget for all requests. Default: false. Pontoon extension.
     global: bool,
 }
 

@@ -24,51 +24,76 @@ use super::step::{Context, Halt, Place, Step};
 use crate::statistics::Kind;
 use crate::{body, credentials};
 
+/// Has another model judge prompts or responses.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
+    /// Full URL of the judge model.
     endpoint: String,
+    /// Name of the judge model.
     model: String,
+    /// The judge's API key. Default: none. Pontoon extension.
     token: Secret,
+    /// File that contains the API key; only in configuration files. Pontoon extension.
     token_file: String,
+    /// Environment variable that contains the API key; only in configuration files. Pontoon extension.
     token_env: String,
+    /// The judge's API: `{ccr: {model: …}}` for chat completions, or `{responsesAPI: {model: …}}`.
     format: Value,
+    /// HTTP client settings.
     client_config: client::Options,
+    /// Format of requests. Default: detected from the path.
     client_request_format: ClientFormat,
+    /// Judges requests. Default: off.
     request: Option<Side>,
+    /// Judges responses; this buffers whole streams. Default: off.
     response: Option<Side>,
+    /// Returns the reason of the blocking condition to the client. Default: false.
     send_reason_as_error: bool,
+    /// Without a verdict, `closed` responds with 503, and `open` passes the request. Default: `closed`. Pontoon extension.
     on_failure: OnFailure,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Side {
+    /// System prompt of the judge. Default: none.
     system_prompt: Option<String>,
+    /// Go template over the body, for the text to judge. Default: all text.
     prompt_template: Option<Template>,
+    /// Go template for the whole JSON body, for a judge of another format; values inserted into strings are escaped. Default: none.
     template: Option<Template>,
+    /// Verdicts that block. Default: none.
     block_conditions: Vec<Condition>,
+    /// Verdicts that are only counted. Default: none.
     trace_conditions: Vec<Condition>,
+    /// Returns the reason of the blocking condition to the client. Default: false.
     send_reason_as_error: bool,
+    /// Response to a blocked request. Default: 403.
     on_deny_response: Deny,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Condition {
+    /// Reason reported if the condition is true.
     reason: Option<String>,
+    /// `Contains("unsafe")` tests the verdict's text, `JSONGt(".score", "0.85")` and similar its JSON, ignoring case. Required.
     condition: Predicate,
 }
 
+/// Runs several `llm-guard` middlewares concurrently.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct ParallelOptions {
+    /// The guards to run.
     middlewares: Vec<Named>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Named {
+    /// Name of an `llm-guard` middleware. Required.
     name: String,
 }
 

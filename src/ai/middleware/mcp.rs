@@ -29,14 +29,22 @@ const SESSION: HeaderName = HeaderName::from_static("mcp-session-id");
 const INVALID: i32 = -32_600;
 const FORBIDDEN: i32 = -32_003;
 
+/// Authorizes Model Context Protocol calls, and keeps a session on one server.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
+    /// Served at `/.well-known/oauth-protected-resource`. Default: none.
     resource_metadata: Option<resource::Options>,
+    /// Rules for calls; the first match decides. Default: none.
     policies: Vec<Policy>,
+    /// Action if no policy matches. `initialize`, `server/discover`, `ping` and notifications pass unless a policy denies them.
+    /// Default: `deny` if there are policies.
     default_action: Option<Action>,
+    /// Rules that `show` or `hide` list entries, by `mcp.params.name` or `mcp.params.uri`. Default: list what can be called.
     list_policies: Vec<Policy>,
+    /// `show` or `hide`, if no list policy matches.
     list_default_action: Option<Action>,
+    /// Rejects with a JSON-RPC error and 200, instead of 403. Default: false.
     graceful_errors: bool,
 }
 

@@ -16,9 +16,13 @@ const WELL_KNOWN: &str = "/.well-known/oauth-protected-resource";
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
+    /// URL of the protected resource.
     resource: String,
+    /// URLs of its authorization servers.
     authorization_servers: Vec<String>,
+    /// Supported OAuth scopes. Default: none.
     scopes_supported: Vec<String>,
+    /// URL of its documentation. Default: none.
     resource_documentation: Option<String>,
 }
 

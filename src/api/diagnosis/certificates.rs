@@ -44,7 +44,7 @@ pub(super) fn look(pairs: &[Arc<Pair>], orders: &State, findings: &mut Findings)
                 let name = names.first().map(String::as_str).unwrap_or_default();
                 let title = format!("There is no certificate for {name}");
                 let detail =
-                    format!("The resolver {resolver} cannot get it: {}", record.last_error);
+                    format!("The resolver {resolver} cannot obtain it: {}", record.last_error);
                 let finding = Finding::new(Severity::Bad, "certificates", name, "order");
                 Finding { since: failed_at(record), ..finding.saying(title, detail, again(record)) }
             });
@@ -59,9 +59,9 @@ fn failed_at(record: &Record) -> Option<i64> {
 /// What to do about an order that fails.
 fn again(record: &Record) -> String {
     let next = i64::try_from(record.next_try).ok().filter(|time| *time > now());
-    let next = next.map(|time| format!(" The next try is at {}.", instant(time)));
+    let next = next.map(|time| format!(" The next retry is at {}.", instant(time)));
     format!(
-        "See that its names lead here, and that the authority can be reached.{}",
+        "Check that its names resolve to this cluster, and that the CA is reachable.{}",
         next.unwrap_or_default()
     )
 }
@@ -76,12 +76,12 @@ fn served(
     let name = pair.names.first().cloned().unwrap_or_else(|| pair.common_name());
     let (left, life) = ((end - now()) / DAY, (end - start) / DAY);
     let left = match end - now() {
-        ..=0 => "It has ended: clients refuse it.".to_owned(),
+        ..=0 => "It has expired: clients reject it.".to_owned(),
         1..DAY => "Less than a day is left.".to_owned(),
         _ => format!("Days left: {left} of {life}."),
     };
     let what = |text: &str| format!("The certificate of {name} {text}");
-    let ends = if end <= now() { "has ended" } else { "ends soon" };
+    let ends = if end <= now() { "has expired" } else { "expires soon" };
     let (title, detail, hint, since) = match order {
         Some((_, record)) if record.failures > 0 => {
             let detail = format!("{left} {}", record.last_error);
@@ -89,13 +89,13 @@ fn served(
         }
         Some((resolver, _)) => {
             let hint = format!(
-                "The resolver {resolver} renews it: look at the log of the leader if it does not."
+                "The resolver {resolver} should renew it; if it does not, check the leader's log."
             );
             (what(ends), left, hint, None)
         }
         None => {
             let detail = format!("{left} No resolver renews it.");
-            (what(ends), detail, "Put a new one in its place.".to_owned(), None)
+            (what(ends), detail, "Replace it with a new one.".to_owned(), None)
         }
     };
     let fingerprint = fingerprint(pair).unwrap_or_default();

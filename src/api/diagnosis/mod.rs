@@ -63,7 +63,9 @@ impl Inner {
         let size = match head.query.get("per_page").map(str::parse::<usize>) {
             None => SHOWN_MAX,
             Some(Ok(size @ 1..)) => size.min(SHOWN_MAX),
-            Some(_) => return Err(Problem::bad_request("`per_page` is a number from 1 on")),
+            Some(_) => {
+                return Err(Problem::bad_request("`per_page` must be a number of at least 1"));
+            }
         };
         let found = self.diagnose().await?;
         let shown: Vec<Value> = found.iter().take(size).map(Finding::to_json).collect();

@@ -38,7 +38,7 @@ pub(super) fn look(compiled: &Compiled, sources: &Sources) -> Findings {
         let kind = if problem.kind == "tls/certificates" { "certificates" } else { problem.kind };
         findings.add(Severity::Bad, || {
             let title = match problem.name.as_str() {
-                "" => "The TLS configuration has a mistake".to_owned(),
+                "" => "The TLS configuration has an error".to_owned(),
                 name => format!("{name} cannot be used for TLS"),
             };
             let hint = advice(split(&problem.name).1);
@@ -81,7 +81,7 @@ fn object(
     let near = near.map(|near| format!("Did you mean `{near}`? ")).unwrap_or_default();
     let title = match severity {
         Severity::Bad => format!("The {protocol}{word} {} is disabled", one.name),
-        Severity::Warn => format!("The {protocol}{word} {} has a mistake", one.name),
+        Severity::Warn => format!("The {protocol}{word} {} has an error", one.name),
     };
     let finding = Finding::new(severity, kind.plural(), one.name, "status");
     let source = one.errors().iter().find_map(|reason| place_in(reason));
@@ -105,10 +105,10 @@ fn unread(provider: &str, key: &str, error: &str) -> Finding {
 /// Where to mend what a provider said.
 pub(super) fn advice(provider: &str) -> String {
     match provider {
-        "file" => "Change it in its file: every peer follows.".to_owned(),
-        "cluster" => "Change it through the API, or go back to an earlier revision.".to_owned(),
+        "file" => "Change it in its file; all peers pick up the change.".to_owned(),
+        "cluster" => "Change it through the API, or roll back to an earlier revision.".to_owned(),
         INTERNAL | "" => "Change it in the startup configuration.".to_owned(),
-        other => format!("Change it where the provider {other} reads it."),
+        other => format!("Change it in the source of the provider {other}."),
     }
 }
 

@@ -27,24 +27,21 @@ pub(super) fn look(status: &Status, before: Revision) -> Vec<Finding> {
             continue;
         }
         if let Some(trouble) = &peer.trouble {
-            let title = format!("{} is in trouble", peer.name);
-            let hint = format!("Look at {}: its log says more.", peer.name);
+            let title = format!("{} has failed", peer.name);
+            let hint = format!("Check the log of {}.", peer.name);
             found.push(of(peer, Severity::Bad, "trouble").saying(title, trouble.clone(), hint));
         } else if !peer.ready {
-            let title = format!("{} takes no traffic", peer.name);
-            let detail = "It starts, drains, or has nothing to serve.".to_owned();
-            let hint = format!("`/ready` of {} says why.", peer.name);
+            let title = format!("{} is not ready", peer.name);
+            let detail = "It is starting, draining, or has nothing to serve.".to_owned();
+            let hint = format!("`/ready` of {} gives the reason.", peer.name);
             let finding = of(peer, Severity::Warn, "ready").saying(title, detail, hint);
             found.push(Finding { settles: START, ..finding });
         }
         if peer.revision < before {
             let title = format!("{} is behind", peer.name);
-            let detail = format!(
-                "It proxies by revision {}; the newest is {}.",
-                peer.revision,
-                newest(status)
-            );
-            let hint = "Look at its disk and its network before it has to lead.".to_owned();
+            let detail =
+                format!("It serves revision {}; the latest is {}.", peer.revision, newest(status));
+            let hint = "Check its disk and network before it becomes the leader.".to_owned();
             found.push(of(peer, Severity::Warn, "behind").saying(title, detail, hint));
         }
         if let Some(leader) = leader.filter(|leader| leader.name != peer.name) {
@@ -70,14 +67,13 @@ fn quorum(status: &Status) -> Option<Finding> {
     let finding = Finding::new(Severity::Bad, "peers", &status.name, "quorum");
     let (title, detail, hint) = if there < needed {
         let detail = format!(
-            "{there} of {all} voters can be reached, {needed} are needed. Requests go on; nothing can be changed."
+            "{there} of {all} voters are reachable, {needed} are needed. Traffic continues; the configuration cannot be changed."
         );
         ("The cluster has lost its quorum", detail, format!("Bring {} back.", gone.join(" or ")))
     } else {
-        let detail =
-            "The peers have not agreed on one yet. Requests go on; nothing can be changed.";
+        let detail = "The peers have not elected one yet. Traffic continues; the configuration cannot be changed.";
         let hint =
-            "Wait a moment; if it lasts, look at the clocks, disks and network of the peers.";
+            "Wait a moment; if it persists, check the clocks, disks and network of the peers.";
         ("The cluster has no leader", detail.to_owned(), hint.to_owned())
     };
     let settles = if there < needed { 0 } else { ELECTION };
@@ -88,11 +84,11 @@ fn away(peer: &PeerStatus) -> Finding {
     let seconds = peer.last_contact_ms.map(|ms| i64::try_from(ms / 1000).unwrap_or(0));
     let title = format!("{} cannot be reached", peer.name);
     let detail = match seconds {
-        Some(seconds) => format!("It was last heard of {seconds} s ago, at {}.", peer.address),
-        None => format!("Nothing has been heard of it, at {}.", peer.address),
+        Some(seconds) => format!("It was last seen {seconds} s ago, at {}.", peer.address),
+        None => format!("It has not been seen at {}.", peer.address),
     };
     let hint = format!(
-        "Start it, or look at the network. If it is lost for good: `pontoon cluster remove {}`.",
+        "Start it, or check the network. If it is permanently lost: `pontoon cluster remove {}`.",
         peer.name
     );
     let since = seconds.map(|seconds| now() - seconds);
@@ -108,10 +104,11 @@ fn files(peer: &PeerStatus, leader: &PeerStatus) -> Option<Finding> {
     let provider = peer.files.iter().find_map(differs)?;
     let title = format!("{} has other files than the leader", peer.name);
     let detail = format!(
-        "What the provider {provider} reads there differs. In force is what {} has.",
+        "The files of the provider {provider} differ there. Those of {} apply.",
         leader.name
     );
-    let hint = "Make the files of all peers equal. While they are being rolled out, this passes by itself.".to_owned();
+    let hint =
+        "Deploy the same files to all peers. During a rollout, this resolves itself.".to_owned();
     Some(of(peer, Severity::Warn, "files").saying(title, detail, hint))
 }
 

@@ -11,17 +11,16 @@ pub(super) fn look(troubles: &BTreeMap<String, Trouble>) -> Vec<Finding> {
         let since = i64::try_from(trouble.since).ok();
         let new = |what| Finding::new(Severity::Warn, "providers", provider, what);
         if trouble.texts.is_empty() {
-            let title = format!("The provider {provider} has said nothing yet");
+            let title = format!("The provider {provider} has not published a configuration yet");
             let detail =
-                "There is nothing of it to serve, or what was there before stays.".to_owned();
+                "Nothing is served from it, or its previous configuration stays active.".to_owned();
             let hint =
-                "If that lasts, look whether its source answers, and whether it holds anything."
-                    .to_owned();
+                "If this persists, check that its source responds and is not empty.".to_owned();
             return vec![Finding { since, ..new("silent").saying(title, detail, hint) }];
         }
         let each = trouble.texts.iter().map(|text| {
             let title = format!("The provider {provider} cannot use all of its source");
-            let hint = "Mend it. Until then, what could be used last stays in force.".to_owned();
+            let hint = "Fix it. Until then, the last valid configuration stays active.".to_owned();
             let finding = new("source").saying(title, text.clone(), hint);
             Finding { since, source: place_in(text), ..finding }
         });

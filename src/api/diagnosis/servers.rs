@@ -58,21 +58,25 @@ fn since(statuses: &[ServerStatus], last: bool) -> Option<i64> {
 fn nobody(kind: Kind, service: Item<'_>) -> Finding {
     let statuses = service.server_statuses().unwrap_or_default();
     let refused = if kind == Kind::HttpService {
-        "Its requests are answered 503."
+        "Its requests get 503."
     } else {
         "Its connections are closed."
     };
     let (title, reason, hint) = if service.type_name() != "loadbalancer" {
-        ("has no service left", String::new(), "Look at the services that it is made of.")
+        ("has no service left", String::new(), "Check its child services.")
     } else if statuses.is_empty() {
-        ("has no servers", String::new(), "Give it a server, or look why its provider finds none.")
+        ("has no servers", String::new(), "Add a server, or check why its provider finds none.")
     } else if !statuses.iter().any(fails) {
-        ("has no server left", "All are drained or down. ".to_owned(), "Put one of them back in.")
+        (
+            "has no server left",
+            "All are drained or down. ".to_owned(),
+            "Put one of them back into rotation.",
+        )
     } else {
         (
             "has no server left",
             words(&statuses) + ". ",
-            "Start one of them, or look at what is checked.",
+            "Start one of them, or review the health check.",
         )
     };
     let finding = Finding::new(Severity::Bad, "services", service.name, "no server");
@@ -86,7 +90,7 @@ fn some(kind: Kind, service: Item<'_>, statuses: &[ServerStatus]) -> Finding {
     let (failing, all) = (statuses.iter().filter(|one| fails(one)).count(), statuses.len());
     let verb = if failing == 1 { "fails" } else { "fail" };
     let title = format!("{}: {failing} of {all} servers {verb}", service.name);
-    let hint = "Start what fails, or take it down until it is mended.".to_owned();
+    let hint = "Start the failing servers, or take them down until they are fixed.".to_owned();
     let finding = Finding::new(Severity::Warn, "services", service.name, "servers");
     let finding = finding.saying(title, words(statuses), hint);
     Finding { of: Some(kind), since: since(statuses, false), ..finding }

@@ -60,7 +60,7 @@ impl Installation {
         match &loaded.origin {
             Origin::File(path) => self.read_both(path),
             Origin::Defaults => {
-                let text = "a start would find no configuration here: name files, or `-` for standard input";
+                let text = "no configuration found in the standard locations: specify files, or `-` for standard input";
                 self.findings.warnings.push(Error::unplaced(text.to_owned()));
             }
             Origin::Flags | Origin::Environment => {}

@@ -29,7 +29,7 @@ impl Files {
             let name = parts.next().unwrap_or_default();
             let first = self.entry(&kind, name).map(|(document, _)| &*document.source.name);
             let other = first.unwrap_or("another file");
-            let text = format!("{key} is in {other} already, which counts");
+            let text = format!("{key} is already defined in {other}, which takes precedence");
             let here = object(&looked.document, &kind, name).map(|entry| entry.position);
             findings.warnings.push(at(&looked.document, here.unwrap_or_default(), text));
         }

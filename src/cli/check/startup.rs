@@ -10,14 +10,16 @@ pub(super) fn log_formats(startup: &Startup) -> Vec<String> {
     if let Some(log) = &startup.log
         && !observe::log::is_format(&log.format)
     {
-        sentences
-            .push(format!("log.format: `{}` is none of common, json: common is used", log.format));
+        sentences.push(format!(
+            "log.format: `{}` is not one of common, json: common is used",
+            log.format
+        ));
     }
     if let Some(log) = &startup.access_log
         && !observe::is_access_log_format(&log.format)
     {
         sentences.push(format!(
-            "accessLog.format: `{}` is none of common, genericCLF, json: common is used",
+            "accessLog.format: `{}` is not one of common, genericCLF, json: common is used",
             log.format
         ));
     }
@@ -54,7 +56,7 @@ pub(super) fn ports(startup: &Startup) -> Vec<String> {
         });
         if let Some((other, ..)) = clash {
             problems.push(format!(
-                "entryPoints.{name}.address: `{}` is taken by the entry point `{other}`",
+                "entryPoints.{name}.address: `{}` is already used by the entry point `{other}`",
                 options.address
             ));
         }

@@ -73,7 +73,7 @@ A limit: {TOKENS} tokens a minute for all three peers together; the third is ref
 A cache hit: the second peer knows what the first was asked
   {}
 
-Ctrl-C ends it all.",
+Ctrl-C stops everything.",
         ask("chat", 1, "x-ai-target"),
         ask("limited", 3, "x-ratelimit-remaining|retry-after"),
         ask("cached", 2, "x-cache-status"),

@@ -24,7 +24,7 @@ const LOOK: Duration = Duration::from_millis(10);
 const LEADER_MAX: Duration = Duration::from_secs(15);
 /// Requests a second for each block of a bar.
 const BLOCK: f64 = 5.0;
-const KEYS: &str = "k kill the leader   r bring peers back   b break or mend a server   c change the route   q quit";
+const KEYS: &str = "k kill the leader   r bring peers back   b break or fix a server   c change the route   q quit";
 
 /// What an operation has to tell when it is done.
 type Operation = BoxFuture<'static, String>;
@@ -150,7 +150,7 @@ impl Live<'_> {
         peer.kill().await;
         if self.demo.peers.living() < 2 {
             return Some(format!(
-                "{name} is killed, one peer is left: it serves on, but takes no changes until r brings back another"
+                "{name} is killed, one peer is left: it keeps serving, but accepts no changes until r brings back another"
             ));
         }
         let (peers, traffic) = (self.apis(), self.traffic.clone());
@@ -192,8 +192,8 @@ impl Live<'_> {
         let broken = self.demo.samples.iter_mut().find(|sample| !sample.is_running());
         if let Some(sample) = broken {
             return Some(match sample.mend().await {
-                Ok(()) => format!("{} answers again", sample.name),
-                Err(error) => format!("{} cannot be mended: {error:#}", sample.name),
+                Ok(()) => format!("{} responds again", sample.name),
+                Err(error) => format!("{} cannot be fixed: {error:#}", sample.name),
             });
         }
         let sample = self.demo.samples.first_mut()?;
@@ -218,10 +218,10 @@ impl Live<'_> {
             match api.call("PUT", path, Some(&body)).await {
                 Ok((200..300, _)) => {
                     let took = begun.elapsed().as_millis();
-                    format!("changed through {name}, in force on all after {took} ms: {what}")
+                    format!("changed through {name}, active on all after {took} ms: {what}")
                 }
                 Ok((status, body)) => {
-                    format!("not changed: {name} answers {status} {}", body.trim())
+                    format!("not changed: {name} returned {status} {}", body.trim())
                 }
                 Err(error) => format!("not changed: {error:#}"),
             }

@@ -178,7 +178,7 @@ impl Peers {
             while !peer.ready.exists() {
                 let running = peer.running.as_mut();
                 if let Some(status) = running.and_then(|it| it.child.try_wait().ok()?) {
-                    bail!("{} ended at start with {status}\n{}", peer.name, peer.log());
+                    bail!("{} exited at startup with {status}\n{}", peer.name, peer.log());
                 }
                 if Instant::now() > deadline {
                     bail!("{} is not ready after {START_MAX:?}\n{}", peer.name, peer.log());
@@ -195,7 +195,10 @@ impl Peers {
         for peer in &self.all {
             while peer.api.leader().await.is_none() {
                 if Instant::now() > deadline {
-                    bail!("the peers have not chosen a leader after {START_MAX:?}\n{}", peer.log());
+                    bail!(
+                        "the peers have not elected a leader after {START_MAX:?}\n{}",
+                        peer.log()
+                    );
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -363,6 +366,6 @@ async fn asked(client: Client, call: Call<'static>) -> anyhow::Result<(u16, Stri
         anyhow::Ok((answer.status, answer.bytes()?))
     });
     let (status, body) =
-        tokio::time::timeout(ANSWER_MAX, asking).await.context("no answer in time")???;
+        tokio::time::timeout(ANSWER_MAX, asking).await.context("timed out")???;
     Ok((status, String::from_utf8_lossy(&body).into_owned()))
 }

@@ -42,7 +42,7 @@ impl Site {
         ensure!(port != Some(None), "`{text}`: a port is a number up to 65535");
         let port = port.flatten();
         if host.is_empty() {
-            ensure!(port.is_some(), "the host to serve is empty: leave it out to serve any");
+            ensure!(port.is_some(), "the host to serve is empty: omit it to serve any");
             return Ok(Self { host: None, address: None, port, secure });
         }
         if let Ok(address) = host.trim_matches(['[', ']']).parse() {
@@ -116,7 +116,7 @@ pub(super) fn server(text: &str) -> anyhow::Result<String> {
     });
     ensure!(
         is_good,
-        "`{text}` is no server: write `localhost:3000` or `https://10.0.0.5:8443`, without a path"
+        "`{text}` is not a server: write `localhost:3000` or `https://10.0.0.5:8443`, without a path"
     );
     Ok(url)
 }

@@ -172,11 +172,7 @@ impl<'a> Objects<'a> {
         let warnings = warnings.take();
         if !warnings.is_empty() {
             for problem in &warnings {
-                tracing::warn!(
-                    middleware = name,
-                    problem,
-                    "a middleware works, but not as it was meant"
-                );
+                tracing::warn!(middleware = name, problem, "a middleware is running with warnings");
             }
             self.built.borrow_mut().warnings.insert(name.into(), warnings.into());
         }

@@ -153,8 +153,7 @@ impl<'a> StructEntries<'a> {
                 return Err(Failure::custom(message).hinting(hint).at(entry.position));
             };
             if known.iter().any(|(name, _)| name == field) {
-                let message =
-                    format!("duplicate key `{}`: keys are the same in any case", entry.key);
+                let message = format!("duplicate key `{}`: keys are case-insensitive", entry.key);
                 return Err(Failure::custom(message).at(entry.position));
             }
             let silent = match &entry.node.value {

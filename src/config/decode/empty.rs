@@ -121,10 +121,10 @@ pub fn refusal(node: &Node, keys: &str) -> Option<String> {
         ),
         Some(key) => {
             format!(
-                "cannot be a standalone element: `{key}` has no value: give it one, or leave it out"
+                "cannot be a standalone element: `{key}` has no value: give it one, or remove it"
             )
         }
-        None => "cannot be a standalone element: give it an option, or leave it out".to_owned(),
+        None => "cannot be a standalone element: give it an option, or remove it".to_owned(),
     })
 }
 

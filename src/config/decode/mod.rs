@@ -185,7 +185,7 @@ impl<'a> Decoder<'a> {
         let hint = nearest(&entry.key, fields).map(|hint| format!("; did you mean `{hint}`?"));
         let hint = hint.unwrap_or_default();
         let text =
-            format!("`{keys}{dot}{}` is unknown and left out{hint}", without_value(&entry.key));
+            format!("`{keys}{dot}{}` is unknown and ignored{hint}", without_value(&entry.key));
         self.whole.warn(entry.position, text);
     }
 
@@ -217,7 +217,7 @@ impl<'a> Decoder<'a> {
     fn text(&self) -> Result<&'a str, Failure> {
         match self.node.value {
             Value::Null => Ok(""),
-            _ => self.scalar("a text").map(|scalar| scalar.text.as_str()),
+            _ => self.scalar("a string").map(|scalar| scalar.text.as_str()),
         }
     }
 
@@ -347,7 +347,7 @@ impl<'de> Deserializer<'de> for Decoder<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Failure> {
-        self.value("a text")?.deserialize_enum(name, variants, visitor)
+        self.value("a string")?.deserialize_enum(name, variants, visitor)
     }
 
     forward_to_deserialize_any! { bytes byte_buf identifier }
@@ -359,7 +359,7 @@ impl<'a> Decoder<'a> {
         Ok(match &self.node.value {
             Value::Null => Pieces::nodes(self, [].iter()),
             Value::Scalar(_) if self.is_removed() => {
-                self.warn(self.node, "a text in place of a list of objects is passed over");
+                self.warn(self.node, "a string instead of a list of objects is ignored");
                 Pieces::nodes(self, [].iter())
             }
             Value::Scalar(scalar) => Pieces::split(self, [scalar]),
@@ -371,7 +371,7 @@ impl<'a> Decoder<'a> {
                 for item in items.iter().filter(|item| is_gone(item)) {
                     let of_domains = self.whole.keys.borrow().last() == Some(&"domains");
                     let what = if of_domains { "`- main: NAME`" } else { "`- KEY: VALUE`" };
-                    let text = "a text in a list of objects is passed over: write";
+                    let text = "a string in a list of objects is ignored: write";
                     self.warn(item, &format!("{text} {what}"));
                 }
                 Pieces::nodes(self, items.iter().filter(|item| !is_gone(item)))
@@ -382,7 +382,7 @@ impl<'a> Decoder<'a> {
             }
             // As many elements as there are keys, in Traefik: those that are no objects have no options.
             Value::Map(entries) if self.whole.is_handmade => {
-                let what = "an object in place of a list: each key makes an element; write `- ` in front of an element";
+                let what = "an object instead of a list: each key becomes an element; write `- ` before each element";
                 self.warn(self.node, what);
                 let said = entries.iter().filter(|it| !matches!(it.node.value, Value::Null));
                 let element = |it: &'a Entry| match it.node.value {

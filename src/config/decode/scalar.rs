@@ -150,12 +150,12 @@ impl<'de> Deserializer<'de> for ScalarDecoder<'de> {
     ) -> Result<V::Value, Failure> {
         Err(match self.list {
             Some(list) => Failure::removal(list).at(self.position),
-            None => self.fail("expected an object, found a text".to_owned()),
+            None => self.fail("expected an object, found a string".to_owned()),
         })
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Failure> {
-        Err(self.fail("expected an object, found a text".to_owned()))
+        Err(self.fail("expected an object, found a string".to_owned()))
     }
 
     forward_to_deserialize_any! {

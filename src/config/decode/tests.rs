@@ -113,8 +113,8 @@ fn unknown_keys_of_a_pruned_document_are_warnings() {
     assert_eq!(
         texts,
         [
-            "`zzzz` is unknown and left out",
-            "`tls.optoins` is unknown and left out; did you mean `options`?",
+            "`zzzz` is unknown and ignored",
+            "`tls.optoins` is unknown and ignored; did you mean `options`?",
         ]
     );
 }
@@ -129,12 +129,12 @@ fn scalars_stand_for_each_other() {
         ("priority: x\n", "`x` is not a whole number"),
         ("pass: yes\n", "`yes` is not a boolean: write `true` or `false`"),
         ("port: 70000\n", "invalid value: integer `70000`, expected u16"),
-        ("rule: [a]\n", "expected a text, found a list"),
+        ("rule: [a]\n", "expected a string, found a list"),
         (
             "timeout: 5x\n",
             "`5x` is not a duration: write seconds (`30`) or units (`1m30s`, `250ms`)",
         ),
-        ("tls: maybe\n", "expected an object, found a text"),
+        ("tls: maybe\n", "expected an object, found a string"),
         ("entryPoints: {a: 1}\n", "expected a list, found an object"),
     ] {
         let error = yaml(text).unwrap_err();
@@ -191,7 +191,7 @@ fn keys_of_maps_of_texts_may_have_dots() {
     let error = yaml("headers: {a: {b: {}}}\n").unwrap_err();
     assert_eq!(
         (&*error.path, &*error.message),
-        ("headers.a.b", "expected a text, found an object")
+        ("headers.a.b", "expected a string, found an object")
     );
 }
 
@@ -211,13 +211,13 @@ fn handmade(text: &str) -> Result<(Options, Vec<Error>), Error> {
 #[test]
 fn what_somebody_wrote_has_no_empty_objects() {
     let refusal = |text| handmade(text).unwrap_err().to_string();
-    let alone = "a.yml:1:6: tls: cannot be a standalone element: give it an option, or leave it out\n     1 | tls: {}";
+    let alone = "a.yml:1:6: tls: cannot be a standalone element: give it an option, or remove it\n     1 | tls: {}";
     assert_eq!(refusal("tls: {}"), alone);
     for text in ["tls: true", "tls: false", "headers: {}", "domains: [{main: a}]\ntls: {}"] {
         assert!(refusal(text).contains("cannot be a standalone element: give it"), "{text}");
     }
     let nothing = refusal("tls:\n  options:\n");
-    assert!(nothing.contains("`options` has no value: give it one, or leave it out"), "{nothing}");
+    assert!(nothing.contains("`options` has no value: give it one, or remove it"), "{nothing}");
     assert!(handmade("tls:\ndomains: [{}]\n").is_ok());
     assert!(handmade("tls: {options: a}\n").is_ok());
 }

@@ -200,7 +200,7 @@ impl Node {
             Value::Null => "nothing",
             Value::Scalar(Scalar { kind: Kind::Bool, .. }) => "a boolean",
             Value::Scalar(Scalar { kind: Kind::Number, .. }) => "a number",
-            Value::Scalar(_) => "a text",
+            Value::Scalar(_) => "a string",
             Value::List(_) => "a list",
             Value::Map(_) => "an object",
         }

@@ -163,7 +163,7 @@ fn start(core: &Arc<Core>, incoming: Incoming, intake: &mut Intake) {
         return;
     }
     let Ok(permit) = core.places.free().clone().try_acquire_owned() else {
-        debug!(entry_point = %core.entry.name, "a QUIC connection is refused: too many connections");
+        debug!(entry_point = %core.entry.name, "QUIC connection refused: connection limit reached");
         incoming.refuse();
         return;
     };
@@ -211,12 +211,12 @@ async fn connection(
     let connection = match connected {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return debug!(%error, peer = %ends.remote, "connection refused"),
-        Err(_elapsed) => return debug!(peer = %ends.remote, "no handshake in time"),
+        Err(_elapsed) => return debug!(peer = %ends.remote, "handshake timed out"),
     };
     drop(handshake);
     let session = tls::quic::settled(connection.handshake_data(), connection.peer_identity());
     let Some(session) = session else {
-        return debug!(peer = %ends.remote, "a handshake has settled nothing");
+        return debug!(peer = %ends.remote, "the handshake negotiated no parameters");
     };
     let requests = Requests::over_quic(core.entry.clone(), ends, session);
     let settings = core.shared.settings.clone();

@@ -57,7 +57,7 @@ impl Sender {
             taken = submit(ring, batch, messages);
             if taken < messages.len() {
                 // Entries that the kernel has left in the ring must never be submitted.
-                warn!("io_uring has refused a batch; this core goes on without it");
+                warn!("io_uring rejected a batch; this core continues without it");
                 self.ring = None;
             }
         }

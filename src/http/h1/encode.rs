@@ -31,7 +31,7 @@ pub enum BodyEncoder {
 
 /// A body does not have the length that its head says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the body does not have the length that its head says")]
+#[error("the body length does not match its headers")]
 pub struct WrongLength;
 
 impl BodyEncoder {

@@ -61,7 +61,7 @@ const fn bad(reason: &'static str) -> Refusal {
 }
 
 const TOO_LARGE: Refusal =
-    refused(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the head is too large");
+    refused(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the request headers are too large");
 /// Its connection ends: a client that has not waited may have sent what was meant for the tunnel.
 const NO_TUNNEL: Refusal = refused(StatusCode::NOT_IMPLEMENTED, "CONNECT is refused");
 const NO_HOST: Refusal = Refusal { is_told: true, ..bad("missing required Host header") };
@@ -327,7 +327,7 @@ fn collect(
     room: usize,
 ) -> Result<(HeaderMap, Facts), &'static str> {
     let mut map = HeaderMap::try_with_capacity(fields.len() + room)
-        .map_err(|_error| "the head has too many fields")?;
+        .map_err(|_error| "the request has too many headers")?;
     let mut facts = Facts::default();
     for field in fields {
         let name = head.get(field.name.0..field.name.1).unwrap_or_default();
@@ -341,7 +341,7 @@ fn collect(
             .or_else(|_error| HeaderValue::from_bytes(&unfolded(value)))
             .map_err(|_error| "invalid header value")?;
         facts.note(&name, &value);
-        map.try_append(name, value).map_err(|_error| "the head has too many fields")?;
+        map.try_append(name, value).map_err(|_error| "the request has too many headers")?;
     }
     Ok((map, facts))
 }
@@ -500,7 +500,7 @@ pub fn response(
     } else {
         None
     };
-    let too_large = "the head of the response is too large";
+    let too_large = "the response headers are too large";
     let Some((used, status, version)) = line else {
         return if input.len() > limits.head_bytes_max { Err(too_large) } else { Ok(None) };
     };

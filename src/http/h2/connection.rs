@@ -57,9 +57,9 @@ pub(super) enum Error {
     Io(#[from] io::Error),
     #[error("the client has closed")]
     Closed,
-    #[error("no answer to a ping")]
+    #[error("ping timed out")]
     Dead,
-    #[error("the client did not close in time")]
+    #[error("timed out waiting for the client to close")]
     Lingers,
 }
 

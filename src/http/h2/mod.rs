@@ -82,7 +82,7 @@ where
         biased;
         begun = preface(&mut io) => begun,
         () = drain.begun_for_the_silent() => return,
-        () = poll_fn(|cx| timer.poll(cx)) => return debug!("HTTP/2 did not begin in time"),
+        () = poll_fn(|cx| timer.poll(cx)) => return debug!("timed out waiting for the HTTP/2 preface"),
     };
     let input = match begun {
         Ok(input) => input,
@@ -115,7 +115,7 @@ async fn preface<IO: AsyncRead + Unpin>(io: &mut IO) -> io::Result<BytesMut> {
     loop {
         let length = input.len().min(PREFACE.len());
         if input.get(..length) != PREFACE.get(..length) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "another preface"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid preface"));
         }
         if length == PREFACE.len() {
             input.advance(length);

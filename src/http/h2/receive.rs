@@ -40,12 +40,12 @@ const fn protocol(reason: &'static str) -> Fault {
     Fault::Connection(Code::PROTOCOL_ERROR, reason)
 }
 
-const WRONG_SIZE: Fault = Fault::Connection(Code::FRAME_SIZE_ERROR, "a frame of a wrong size");
-const IDLE: Fault = protocol("a frame for a stream that has not begun");
+const WRONG_SIZE: Fault = Fault::Connection(Code::FRAME_SIZE_ERROR, "invalid frame size");
+const IDLE: Fault = protocol("frame on an idle stream");
 
 impl From<Flood> for Fault {
     fn from(Flood: Flood) -> Self {
-        Self::Connection(Code::ENHANCE_YOUR_CALM, "the client asks for too much")
+        Self::Connection(Code::ENHANCE_YOUR_CALM, "excessive load from the client")
     }
 }
 
@@ -103,7 +103,7 @@ where
     fn read_frames_of(&mut self, input: &mut BytesMut) -> Result<(), Error> {
         while let Some(head) = Head::read(input) {
             if head.length > frame::PAYLOAD_MAX {
-                return Err(Error::Client(Code::FRAME_SIZE_ERROR, "a frame that is too large"));
+                return Err(Error::Client(Code::FRAME_SIZE_ERROR, "frame too large"));
             }
             if input.len() < HEAD_BYTES + head.length {
                 break;
@@ -162,7 +162,7 @@ where
         match (awaits, head.kind) {
             (Some(stream), frame::CONTINUATION) if stream == head.stream => Ok(()),
             (None, kind) if kind != frame::CONTINUATION => Ok(()),
-            _ => Err(protocol("a head in pieces, and something between them")),
+            _ => Err(protocol("expected a CONTINUATION frame")),
         }
     }
 
@@ -180,7 +180,7 @@ where
             _ => return self.line.guard.idle_frame().map_err(Into::into),
         };
         if is_for_stream.is_some_and(|wanted| wanted != (head.stream != 0)) {
-            return Err(protocol("a frame on a wrong stream"));
+            return Err(protocol("frame on an invalid stream"));
         }
         if size.is_some_and(|size| payload.len() != size) {
             return Err(WRONG_SIZE);
@@ -204,7 +204,7 @@ where
 
     fn data(&mut self, head: Head, mut payload: Bytes) -> Result<(), Fault> {
         if head.stream == 0 {
-            return Err(protocol("DATA on no stream"));
+            return Err(protocol("DATA on stream 0"));
         }
         if head.stream > self.last {
             return Err(IDLE);
@@ -216,7 +216,7 @@ where
         } else {
             self.line.guard.useful_frame(1);
         }
-        let too_much = Fault::Connection(Code::FLOW_CONTROL_ERROR, "more than the window");
+        let too_much = Fault::Connection(Code::FLOW_CONTROL_ERROR, "flow control window exceeded");
         self.line.intake.take(head.length).map_err(|_overflow| too_much)?;
         self.has_bodies = true;
         let Some(stream) = self.streams.get(head.stream).filter(|stream| stream.upload.is_open)
@@ -225,7 +225,7 @@ where
             if self.resets.contains(&head.stream) {
                 return Ok(());
             }
-            return Err(Fault::Stream(Code::STREAM_CLOSED, "DATA behind the end"));
+            return Err(Fault::Stream(Code::STREAM_CLOSED, "DATA after the end of the stream"));
         };
         payload.truncate(content.end);
         payload.advance(content.start);
@@ -244,7 +244,7 @@ where
 
     fn headers(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
         if head.stream.is_multiple_of(2) {
-            return Err(protocol("a head on a stream that clients do not have"));
+            return Err(protocol("HEADERS on a server-initiated stream"));
         }
         let block = payload.get(head.content(payload)?).unwrap_or_default();
         let ends = head.has(frame::END_STREAM);
@@ -263,7 +263,7 @@ where
         // Fields count more than they are long. A head that is too long is read to its end, for the table; not for ever.
         let most = self.settings.head_bytes_max.saturating_mul(2);
         if unfinished.block.len() + payload.len() > usize::try_from(most).unwrap_or(usize::MAX) {
-            return Err(Fault::Connection(Code::ENHANCE_YOUR_CALM, "a head without end"));
+            return Err(Fault::Connection(Code::ENHANCE_YOUR_CALM, "unterminated header block"));
         }
         unfinished.block.extend_from_slice(payload);
         if head.has(frame::END_HEADERS) {
@@ -311,15 +311,15 @@ where
             if self.resets.contains(&id) {
                 return Ok(());
             }
-            return Err(Fault::Connection(Code::STREAM_CLOSED, "a head on a stream that is over"));
+            return Err(Fault::Connection(Code::STREAM_CLOSED, "HEADERS on a closed stream"));
         };
         if !stream.upload.is_open {
-            return Err(Fault::Stream(Code::STREAM_CLOSED, "a head behind the end"));
+            return Err(Fault::Stream(Code::STREAM_CLOSED, "HEADERS after the end of the stream"));
         }
         if !ends || !is_valid || !is_whole {
             return Err(Fault::Stream(
                 Code::PROTOCOL_ERROR,
-                "a head in a body that is no trailers",
+                "HEADERS in a body that are not trailers",
             ));
         }
         h1::clean_trailers(&mut trailers);
@@ -337,7 +337,7 @@ where
     ) -> Result<bool, Fault> {
         let bytes_max = usize::try_from(self.settings.head_bytes_max).unwrap_or(usize::MAX);
         self.decoder.decode(block, bytes_max, take).map_err(|Malformed| {
-            Fault::Connection(Code::COMPRESSION_ERROR, "a head that cannot be read")
+            Fault::Connection(Code::COMPRESSION_ERROR, "cannot decode the header block")
         })
     }
 
@@ -402,12 +402,12 @@ where
     fn priority(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
         self.line.guard.idle_frame()?;
         if head.stream == 0 || frame::number(payload, 0) & 0x7fff_ffff == head.stream {
-            return Err(protocol("a priority that cannot be"));
+            return Err(protocol("invalid PRIORITY frame"));
         }
         match payload.len() {
             5 => Ok(()),
             _ if head.stream > self.last => Err(WRONG_SIZE),
-            _ => Err(Fault::Stream(Code::FRAME_SIZE_ERROR, "a priority of a wrong size")),
+            _ => Err(Fault::Stream(Code::FRAME_SIZE_ERROR, "invalid PRIORITY frame size")),
         }
     }
 
@@ -463,16 +463,19 @@ where
         }
         if id == 0 {
             if by == 0 {
-                return Err(protocol("WINDOW_UPDATE by nothing"));
+                return Err(protocol("WINDOW_UPDATE with an increment of 0"));
             }
             return self.line.allowance.change(by.into()).map_err(|_overflow| OVERFLOW);
         }
         let Some(stream) = self.streams.get(id) else { return Ok(()) };
         if by == 0 {
-            return Err(Fault::Stream(Code::PROTOCOL_ERROR, "WINDOW_UPDATE by nothing"));
+            return Err(Fault::Stream(
+                Code::PROTOCOL_ERROR,
+                "WINDOW_UPDATE with an increment of 0",
+            ));
         }
         let had_room = stream.allowance.room() > 0;
-        let too_much = Fault::Stream(Code::FLOW_CONTROL_ERROR, "a window that overflows");
+        let too_much = Fault::Stream(Code::FLOW_CONTROL_ERROR, "flow control window overflow");
         stream.allowance.change(by.into()).map_err(|_overflow| too_much)?;
         if !had_room {
             self.streams.wake(id);
@@ -481,7 +484,7 @@ where
     }
 }
 
-const OVERFLOW: Fault = Fault::Connection(Code::FLOW_CONTROL_ERROR, "a window that overflows");
+const OVERFLOW: Fault = Fault::Connection(Code::FLOW_CONTROL_ERROR, "flow control window overflow");
 
 /// What a client gets whose request no handler sees.
 fn refusal(status: StatusCode) -> Response {

@@ -28,7 +28,7 @@ impl Refusal {
 
     pub(super) const TOO_LARGE: Self = Self {
         status: StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-        reason: "the head is too large",
+        reason: "the request headers are too large",
     };
 }
 
@@ -250,28 +250,28 @@ mod tests {
     #[test]
     fn what_could_be_read_in_two_ways_is_refused() {
         for (problem, result) in [
-            ("about the connection", with(&[("connection", "close")])),
-            ("about the connection", with(&[("transfer-encoding", "chunked")])),
-            ("about the connection", with(&[("upgrade", "websocket")])),
+            ("connection-specific", with(&[("connection", "close")])),
+            ("connection-specific", with(&[("transfer-encoding", "chunked")])),
+            ("connection-specific", with(&[("upgrade", "websocket")])),
             ("not `trailers`", with(&[("te", "gzip")])),
-            ("name of a header", with(&[("X-Capital", "1")])),
-            ("name of a header", with(&[("x y", "1")])),
-            ("name of a header", with(&[("", "1")])),
-            ("value of a header", with(&[("x", "1\r\nhost: b")])),
-            ("only once", with(&[("content-length", "1"), ("content-length", "1")])),
-            ("no length", with(&[("content-length", "+1")])),
-            ("behind others", with(&[("x", "1"), (":path", "/")])),
-            ("only once", with(&[(":path", "/")])),
+            ("header name", with(&[("X-Capital", "1")])),
+            ("header name", with(&[("x y", "1")])),
+            ("header name", with(&[("", "1")])),
+            ("header value", with(&[("x", "1\r\nhost: b")])),
+            ("duplicate", with(&[("content-length", "1"), ("content-length", "1")])),
+            ("invalid `content-length`", with(&[("content-length", "+1")])),
+            ("after regular fields", with(&[("x", "1"), (":path", "/")])),
+            ("duplicate", with(&[(":path", "/")])),
             ("unknown pseudo", with(&[(":protocol", "websocket")])),
             ("unknown pseudo", with(&[(":status", "200")])),
             ("no `:method`", without(":method", &[])),
             ("no `:scheme`", without(":scheme", &[])),
             ("neither `http`", without(":scheme", &[(":scheme", "ftp")])),
             ("no `:path`", without(":path", &[])),
-            ("no path", without(":path", &[(":path", "")])),
-            ("no path", without(":path", &[(":path", "http://b.test/")])),
-            ("no path", without(":path", &[(":path", "*")])),
-            ("no path", without(":path", &[(":path", "/a#b")])),
+            ("invalid `:path`", without(":path", &[(":path", "")])),
+            ("invalid `:path`", without(":path", &[(":path", "http://b.test/")])),
+            ("invalid `:path`", without(":path", &[(":path", "*")])),
+            ("invalid `:path`", without(":path", &[(":path", "/a#b")])),
         ] {
             let refusal = result.map(|_| ()).unwrap_err();
             assert_eq!(refusal.status, StatusCode::BAD_REQUEST);

@@ -142,7 +142,7 @@ impl<F: Future<Output = Response>> Stream<F> {
             }
         }
         if !self.is_sent() && self.timer.poll(cx).is_ready() {
-            debug!(reason = %Late, "a response is given up");
+            debug!(reason = %Late, "response abandoned");
             return Progress::Broken(Code::INTERNAL_ERROR);
         }
         if let Answer::Sending(sending) = &mut self.answer {
@@ -231,7 +231,7 @@ impl Sending {
                 Poll::Pending => return Progress::Waits,
                 Poll::Ready(Some(Ok(frame))) => frame,
                 Poll::Ready(Some(Err(error))) => {
-                    debug!(%error, "a response broke off");
+                    debug!(%error, "response aborted");
                     return Progress::Broken(code(&error));
                 }
                 Poll::Ready(None) => {

@@ -32,7 +32,7 @@ const DISCARDED_MAX: usize = 64 * 1024 * 1024;
 /// Why a body ends early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Broken {
-    #[error("the client has broken off the request")]
+    #[error("the client aborted the request")]
     Client,
     #[error("the request is over")]
     Over,
@@ -180,7 +180,8 @@ impl Upload {
         size: usize,
         line: &mut Line,
     ) -> Result<(), Fault> {
-        const TOO_MUCH: Fault = Fault::Stream(Code::FLOW_CONTROL_ERROR, "more than the window");
+        const TOO_MUCH: Fault =
+            Fault::Stream(Code::FLOW_CONTROL_ERROR, "flow control window exceeded");
         const TOO_LONG: Fault = Fault::Stream(Code::PROTOCOL_ERROR, "more than `content-length`");
         self.held += size;
         self.intake.take(size).map_err(|_overflow| TOO_MUCH)?;

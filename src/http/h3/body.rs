@@ -135,9 +135,9 @@ impl Received {
 }
 
 const WRONG_LENGTH: Error =
-    Error::Request(code::MESSAGE_ERROR, "the body is not as long as `content-length` says");
+    Error::Request(code::MESSAGE_ERROR, "the body length does not match `content-length`");
 const UNEXPECTED: Error =
-    Error::Connection(code::FRAME_UNEXPECTED, "a frame that a request may not have there");
+    Error::Connection(code::FRAME_UNEXPECTED, "unexpected frame on a request stream");
 
 impl HttpBody for Received {
     type Data = Bytes;

@@ -33,7 +33,7 @@ impl Opened {
         if before & bit == 0 {
             return Ok(());
         }
-        Err(Error::Connection(code::STREAM_CREATION_ERROR, "a second stream of one kind"))
+        Err(Error::Connection(code::STREAM_CREATION_ERROR, "duplicate stream type"))
     }
 }
 
@@ -74,7 +74,7 @@ fn put_frame(out: &mut Vec<u8>, kind: u64, payload: &[u8]) {
 }
 
 const CLOSED: Error =
-    Error::Connection(code::CLOSED_CRITICAL_STREAM, "a stream was closed that has to stay open");
+    Error::Connection(code::CLOSED_CRITICAL_STREAM, "a critical stream was closed");
 
 /// Follows a stream of the client's to its end. Gives true for one that means nothing.
 pub(super) async fn receive(shared: Arc<Shared>, stream: RecvStream) -> Result<bool, Error> {
@@ -87,7 +87,7 @@ pub(super) async fn receive(shared: Arc<Shared>, stream: RecvStream) -> Result<b
         CONTROL => control(&mut frames).await,
         ENCODER => encoder(&mut frames).await,
         DECODER => decoder(&mut frames).await,
-        PUSH => Err(Error::Connection(code::STREAM_CREATION_ERROR, "a push of the client's")),
+        PUSH => Err(Error::Connection(code::STREAM_CREATION_ERROR, "push stream from a client")),
         _ => {
             frames.stop(code::STREAM_CREATION_ERROR);
             Ok(true)
@@ -108,7 +108,10 @@ async fn control(frames: &mut Frames) -> Result<bool, Error> {
                 begun = true;
             }
             _ if !begun => {
-                return Err(Error::Connection(code::MISSING_SETTINGS, "settings come first"));
+                return Err(Error::Connection(
+                    code::MISSING_SETTINGS,
+                    "the first frame is not SETTINGS",
+                ));
             }
             frames::GOAWAY | frames::MAX_PUSH_ID => {
                 let bytes = payload(frames, head, FRAME_BYTES_MAX).await?;
@@ -124,7 +127,7 @@ async fn control(frames: &mut Frames) -> Result<bool, Error> {
             {
                 return Err(Error::Connection(
                     code::FRAME_UNEXPECTED,
-                    "a frame that a control stream may not have there",
+                    "unexpected frame on the control stream",
                 ));
             }
             // The next head passes over the payload.
@@ -159,7 +162,7 @@ fn check_settings(bytes: &[u8]) -> Result<(), &'static str> {
             return Err("a setting of HTTP/2");
         }
         if !seen.insert(id) {
-            return Err("a setting that is there twice");
+            return Err("duplicate setting");
         }
     }
     if rest.is_empty() { Ok(()) } else { Err("a setting without its value") }
@@ -193,7 +196,7 @@ async fn decoder(frames: &mut Frames) -> Result<bool, Error> {
 }
 
 fn wrong(code: VarInt) -> Error {
-    Error::Connection(code, "an instruction about a table that is not there")
+    Error::Connection(code, "unexpected QPACK dynamic table instruction")
 }
 
 /// A reset of such a stream is an error, unless the whole connection is gone, which is seen elsewhere.

@@ -26,7 +26,7 @@ pub(super) const MAX_PUSH_ID: u64 = 0xd;
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) enum Error {
     /// The client does not want an answer any more, or is gone.
-    #[error("the client has gone")]
+    #[error("the client disconnected")]
     Gone,
     /// An error of this request alone.
     #[error("{1}")]
@@ -35,7 +35,7 @@ pub(super) enum Error {
     #[error("{1}")]
     Connection(VarInt, &'static str),
     /// The head is longer than allowed.
-    #[error("the head is too long")]
+    #[error("the headers are too large")]
     TooLong,
 }
 
@@ -267,7 +267,7 @@ impl Section {
         let count = u32::try_from(piece.len()).unwrap_or(u32::MAX);
         let share = self.budget.clone().try_acquire_many_owned(count);
         let share = share.map_err(|_spent| {
-            Error::Request(code::EXCESSIVE_LOAD, "too many heads come in pieces at once")
+            Error::Request(code::EXCESSIVE_LOAD, "too many incomplete header blocks")
         })?;
         match &mut self.share {
             Some(all) => all.merge(share),

@@ -254,7 +254,7 @@ where
             End::Answered => self.cancels.saturating_sub(1),
         };
         if self.cancels > CANCELS_MAX {
-            self.shared.close(code::EXCESSIVE_LOAD, "too many requests are taken back");
+            self.shared.close(code::EXCESSIVE_LOAD, "too many requests were canceled");
         }
         if self.requests.is_empty() {
             self.idle_since = Instant::now();
@@ -282,7 +282,7 @@ where
 
     fn goaway(&mut self, id: u64) {
         if self.goaways.try_send(id).is_err() {
-            debug!("the client takes no GOAWAY: it will see the end of the connection");
+            debug!("cannot send GOAWAY; closing the connection");
         }
     }
 

@@ -86,12 +86,12 @@ where
             shared.pause.over().await;
             reply.send(response, is_head).await
         } => if let Err(failure) = sent {
-            debug!(%failure, "a response broke off");
+            debug!(%failure, "response aborted");
             return End::Answered;
         },
         _ = stopped.as_mut() => return End::Answered,
         () = late => {
-            debug!(reason = %Late, "a response is given up");
+            debug!(reason = %Late, "response abandoned");
             return End::Answered;
         }
         never = incoming.discard() => match never {},
@@ -105,8 +105,10 @@ where
 }
 
 const TOO_LONG: StatusCode = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-const LATE: Error = Error::Request(code::REQUEST_INCOMPLETE, "the head did not come in time");
-const UNEXPECTED: Error = Error::Connection(code::FRAME_UNEXPECTED, "a request begins with a head");
+const LATE: Error =
+    Error::Request(code::REQUEST_INCOMPLETE, "timed out reading the request headers");
+const UNEXPECTED: Error =
+    Error::Connection(code::FRAME_UNEXPECTED, "a request must begin with HEADERS");
 
 /// Reads a request as far as it takes to hand it on.
 async fn read(
@@ -132,7 +134,7 @@ async fn read_head(shared: &Arc<Shared>, incoming: &Incoming) -> Result<head::Re
     let bytes_max = shared.settings.head_bytes_max;
     loop {
         let Some(begun) = poll_fn(|cx| incoming.with(|it| it.poll_head(cx))).await? else {
-            return Err(Error::Request(code::REQUEST_INCOMPLETE, "there is no head"));
+            return Err(Error::Request(code::REQUEST_INCOMPLETE, "missing HEADERS frame"));
         };
         if begun.kind == frames::HEADERS {
             // No encoding makes fields longer than they count.
@@ -170,9 +172,9 @@ impl Drop for Reply {
 /// Why a response was not sent to its end.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    #[error("the client has gone: {0}")]
+    #[error("the client disconnected: {0}")]
     Client(#[from] quinn::WriteError),
-    #[error("the body broke off: {0}")]
+    #[error("the body was aborted: {0}")]
     Body(crate::BodyError),
 }
 

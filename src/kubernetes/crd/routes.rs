@@ -50,7 +50,7 @@ impl Spot<'_> {
     fn tell_unknown(self, draft: &mut Draft) {
         let of_services = self.route.services.iter().flat_map(|service| service.unknown.keys());
         for key in self.spec.unknown.keys().chain(self.route.unknown.keys()).chain(of_services) {
-            self.tell(format!("`{key}` is unknown and left out"), draft);
+            self.tell(format!("`{key}` is unknown and ignored"), draft);
         }
     }
 }
@@ -101,7 +101,7 @@ impl Context<'_> {
     ) -> Result<Value, String> {
         let Spot { meta, spec, route, .. } = spot;
         if !matches!(route.kind.as_str(), "" | "Rule") {
-            return Err(format!("`{}` is no kind of route: use Rule", route.kind));
+            return Err(format!("`{}` is not a kind of route: use Rule", route.kind));
         }
         if route.rule.is_empty() {
             return Err("has no `match`".to_owned());

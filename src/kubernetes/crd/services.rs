@@ -45,7 +45,9 @@ impl Context<'_> {
                 Ok(Target::New(namespace.to_owned(), self.load_balancer(namespace, backend)?))
             }
             "TraefikService" => Ok(Target::Known(self.traefik_name(namespace, &backend.name))),
-            other => Err(format!("`{other}` is no kind of service: use Service or TraefikService")),
+            other => {
+                Err(format!("`{other}` is not a kind of service: use Service or TraefikService"))
+            }
         }
     }
 
@@ -230,7 +232,7 @@ pub(crate) fn servers(found: &Found, scheme: &str) -> Result<Value, String> {
     let scheme = match scheme {
         "" => found.scheme(),
         "http" | "https" | "h2c" => scheme,
-        other => return Err(format!("`{other}` is no scheme: use http, https or h2c")),
+        other => return Err(format!("`{other}` is not a scheme: use http, https or h2c")),
     };
     Ok(found.servers(scheme))
 }

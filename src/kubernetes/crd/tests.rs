@@ -306,7 +306,7 @@ spec:
     services: [{name: web, port: 80, responseForwarding: {flushInterval: ''}, sticky: {cookie: {name: c, partitioned: true}}}]
 "),
     );
-    let problem = "http.services.default-r-ea3e18f6ac2df301c2eb: `loadBalancer.sticky.cookie.partitioned` is unknown and left out";
+    let problem = "http.services.default-r-ea3e18f6ac2df301c2eb: `loadBalancer.sticky.cookie.partitioned` is unknown and ignored";
     assert_eq!(made.problems, [problem]);
     assert_eq!(urls(&made.configuration), ["http://10.0.0.1:80"]);
 }
@@ -354,7 +354,7 @@ spec: {dialTimeout: 5, tls: {rootCAsSecrets: [pair]}}
     assert_eq!(
         made.problems,
         [
-            "TLSStore `other/default`: does not count: that of `default` is older, and there is only one default",
+            "TLSStore `other/default`: is ignored: that of `default` is older, and there is only one default",
             "TLSOption `default/open`: secret `default/gone` not found",
         ]
     );
@@ -579,7 +579,7 @@ fn the_older_of_two_keeps_a_name_and_nobody_gets_the_others() {
     // A service of Kubernetes that is referred to, and one of ours that is called like it and its port.
     assert!(http.services["a-web-80"].load_balancer.is_none(), "it has a date, and the other none");
     assert!(http.services["a_web_80"].load_balancer.is_some());
-    let told = "Middleware `a-b/c`: its name `a-b-c` is that of Middleware `a/b-c`, which is older: it is called `a-b_c` here";
+    let told = "Middleware `a-b/c`: its name `a-b-c` is already used by Middleware `a/b-c`, which is older: it is renamed to `a-b_c`";
     assert!(made.problems.iter().any(|problem| problem == told), "{:?}", made.problems);
 }
 

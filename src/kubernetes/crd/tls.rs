@@ -40,11 +40,11 @@ impl Context<'_> {
         match self.default::<T>() {
             Some(default) if default.meta == object.meta => Ok(DEFAULT.to_owned()),
             Some(default) if self.default_namespace.is_empty() => Err(format!(
-                "does not count: that of `{}` is older, and there is only one default",
+                "is ignored: that of `{}` is older, and there is only one default",
                 default.meta.namespace
             )),
             _ => Err(format!(
-                "does not count: `defaultTLSResourcesNamespace` is `{}`",
+                "is ignored: `defaultTLSResourcesNamespace` is `{}`",
                 self.default_namespace
             )),
         }

@@ -34,7 +34,7 @@ impl Range {
     pub(super) fn of(told: &StatusAddress) -> Result<Option<Self>, String> {
         if !told.range.is_empty() {
             let network: IpNet = told.range.trim().parse().map_err(|_error| {
-                format!("range: `{}` is no network: write `192.0.2.8/29`", told.range)
+                format!("range: `{}` is not a network: write `192.0.2.8/29`", told.range)
             })?;
             let first = network.hosts().next().unwrap_or_else(|| network.addr());
             return Ok(Some(Self { first, network }));
@@ -174,7 +174,11 @@ fn addresses(wanted: &[Address], outside: &[Outside]) -> Result<Vec<Value>, Cond
             ours["type"] == kind(one) && (one.value.is_empty() || ours["value"] == *one.value)
         };
         let Some(address) = ours().find(fits) else {
-            let why = format!("{} `{}` is none of ours: see statusAddress", kind(one), one.value);
+            let why = format!(
+                "{} `{}` is not an address of this proxy: see statusAddress",
+                kind(one),
+                one.value
+            );
             return Err(Condition::fails("Programmed", "AddressNotUsable", why));
         };
         if !found.contains(&address) {
@@ -255,7 +259,7 @@ mod tests {
         let told = StatusAddress { range: "192.0.2.8-12".to_owned(), ..Default::default() };
         assert_eq!(
             Range::of(&told).unwrap_err(),
-            "range: `192.0.2.8-12` is no network: write `192.0.2.8/29`"
+            "range: `192.0.2.8-12` is not a network: write `192.0.2.8/29`"
         );
     }
 }

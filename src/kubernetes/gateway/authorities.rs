@@ -33,7 +33,7 @@ pub(super) fn authority(
         }
         ("" | "core", "Secret") => secrets::authorities(objects, namespace, &to.name),
         (_, other) => {
-            let why = format!("`{other}` holds no authorities: use ConfigMap or Secret");
+            let why = format!("`{other}` cannot hold CA certificates: use ConfigMap or Secret");
             return Err(Unusable::Kind(why));
         }
     };

@@ -48,7 +48,8 @@ pub(super) fn wanted(
     let namespace = gateway.meta.namespace.as_str();
     let known = objects.get::<Service>(namespace, &name).map(|known| &known.meta);
     if known.is_some_and(|known| !known.annotations.contains_key(MADE_OF)) {
-        let why = format!("infrastructure: the service `{name}` is there, and is not ours");
+        let why =
+            format!("infrastructure: the service `{name}` exists, and is not managed by Pontoon");
         draft.problem("Gateway", namespace, &gateway.meta.name, why);
         return Vec::new();
     }

@@ -56,7 +56,7 @@ pub(super) fn transport(
     }
     if route.streams() {
         if let Some(option) = policy.spec.options.keys().find(|key| is_ours(key)) {
-            return Err(format!("option `{option}` does not count for a {}", route.kind));
+            return Err(format!("option `{option}` does not apply to a {}", route.kind));
         }
         let transport = json!({"tls": tls});
         return Ok(draft.share(TCP_TRANSPORTS, name.to_owned(), transport));

@@ -126,7 +126,7 @@ impl Any<'_> {
         finder: &Finder<'_>,
     ) -> Option<(&'static str, &'static str)> {
         if !open.allows(finder.objects, &self.meta.namespace, self.kind.name) {
-            let why = "no listener takes routes of this namespace and kind";
+            let why = "no listener allows routes of this namespace and kind";
             return Some(("NotAllowedByListeners", why));
         }
         let common = common(&open.listener.hostname, &self.spec.hostnames);
@@ -144,7 +144,7 @@ impl Any<'_> {
     ) -> Value {
         let Parent { written: written_ref, reference: parent, listeners: ours } = *parent;
         let Listeners { all: listeners, attached } = listeners;
-        let mut accepted = Condition::fails("Accepted", "NoMatchingParent", "no listener is meant");
+        let mut accepted = Condition::fails("Accepted", "NoMatchingParent", "no listener matches");
         let mut resolved = Condition::holds("ResolvedRefs", "ResolvedRefs");
         let mut is_tried = false;
         for &place in ours {

@@ -21,7 +21,7 @@ pub(super) fn keep(
     let age = Some(asked.absolute_timeout.as_str()).filter(|text| is_permanent && !text.is_empty());
     let age = age.map(str::parse::<Duration>).transpose();
     let age = age.map_err(|_error| {
-        format!("sessionPersistence.absoluteTimeout `{}` is no duration", asked.absolute_timeout)
+        format!("sessionPersistence.absoluteTimeout `{}` is not a duration", asked.absolute_timeout)
     })?;
     let age = age.map_or(0, |age| std::time::Duration::from(age).as_secs());
     let cookie = |name: String| json!({"cookie": {"name": name, "maxAge": age, "httpOnly": true}});

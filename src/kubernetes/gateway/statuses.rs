@@ -29,7 +29,7 @@ impl Site<'_> {
             Shown::Nothing | Shown::Pair(..) => Condition::holds("ResolvedRefs", "ResolvedRefs"),
         });
         if is_insecure(gateway) {
-            let why = "clients are let in without a certificate that was checked";
+            let why = "clients are accepted without a verified certificate";
             let insecure =
                 Condition::holds("InsecureFrontendValidationMode", "ConfigurationChanged");
             conditions.push(insecure.saying(why));
@@ -107,7 +107,9 @@ pub(super) fn set_statuses(
         };
         let is_allowed = site.sets.iter().any(|one| std::ptr::eq(*one, set));
         let conditions = match &site.refused {
-            _ if !is_allowed => both("NotAllowed", "the gateway takes no listeners from here"),
+            _ if !is_allowed => {
+                both("NotAllowed", "the gateway does not allow listeners from this namespace")
+            }
             Some(_) => both("ParentNotAccepted", "the gateway is not accepted"),
             None => summary(&own, "ListenerSet successfully scheduled"),
         };

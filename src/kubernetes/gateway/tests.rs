@@ -1219,7 +1219,7 @@ fn a_gateway_with_labels_for_its_infrastructure_gets_a_service() {
     assert_eq!(
         foreign.problems,
         [
-            "Gateway `default/edge`: infrastructure: the service `edge-pontoon` is there, and is not ours"
+            "Gateway `default/edge`: infrastructure: the service `edge-pontoon` exists, and is not managed by Pontoon"
         ]
     );
 }

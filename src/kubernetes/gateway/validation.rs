@@ -56,7 +56,7 @@ pub(super) fn clients(
     }
     let is_closed = found.is_empty();
     let options = if is_closed {
-        let why = "no authority of the validation of clients can be used";
+        let why = "no CA for client validation can be used";
         problems.push(Condition::fails("Accepted", "NoValidCACertificate", why));
         closed()
     } else {

@@ -82,7 +82,7 @@ impl<'a> Annotations<'a> {
         digits.parse::<i64>().ok()?.checked_mul(unit)
     }
 
-    /// The scheme of servers. What is not spoken here is HTTP, as in Traefik.
+    /// The scheme of servers. What is not supported here is HTTP, as in Traefik.
     pub(super) fn scheme(self) -> Option<&'static str> {
         match self.text("backend-protocol").map(str::to_ascii_uppercase).as_deref() {
             None | Some("HTTP" | "AUTO_HTTP") => Some("http"),
@@ -97,7 +97,7 @@ impl<'a> Annotations<'a> {
         match IMPOSSIBLE.iter().find(|name| self.text(name).is_some_and(|value| value != "false")) {
             None => Ok(()),
             Some(name) => Err(format!(
-                "annotation `{name}` cannot be obeyed: use a middleware, and take the annotation away"
+                "annotation `{name}` is not supported: use a middleware, and remove the annotation"
             )),
         }
     }
@@ -114,12 +114,11 @@ impl<'a> Annotations<'a> {
             set(&WITHOUT_EFFECT).map(|(name, _)| (name, "has no effect".to_owned()));
         let sentence = |problem| move |(name, text)| (name, format!("`{text}` {problem}"));
         let all = numbers
-            .map(sentence("is no number"))
-            .chain(sizes.map(sentence("is no size: write `8k` or `1m`")))
-            .chain(protocol.map(sentence("is not spoken")))
+            .map(sentence("is not a number"))
+            .chain(sizes.map(sentence("is not a size: write `8k` or `1m`")))
+            .chain(protocol.map(sentence("is not supported")))
             .chain(without_effect);
-        all.map(|(name, problem)| format!("annotation `{name}` is passed over: {problem}"))
-            .collect()
+        all.map(|(name, problem)| format!("annotation `{name}` is ignored: {problem}")).collect()
     }
 }
 
@@ -148,9 +147,9 @@ mod tests {
         assert_eq!(
             annotations.passed_over(),
             [
-                "annotation `limit-rps` is passed over: `x` is no number",
-                "annotation `proxy-buffer-size` is passed over: `x` is no size: write `8k` or `1m`",
-                "annotation `backend-protocol` is passed over: `FCGI` is not spoken",
+                "annotation `limit-rps` is ignored: `x` is not a number",
+                "annotation `proxy-buffer-size` is ignored: `x` is not a size: write `8k` or `1m`",
+                "annotation `backend-protocol` is ignored: `FCGI` is not supported",
             ]
         );
     }

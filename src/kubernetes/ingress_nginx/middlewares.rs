@@ -190,11 +190,13 @@ fn ask(place: &Place<'_>) -> Result<Vec<Named>, String> {
     let url = place.filled(url);
     let host = url.split(['/', '?']).nth(2).unwrap_or_default();
     if host.contains('$') && (place.host.is_empty() || !HOSTS.contains(&host)) {
-        return Err(format!("annotation `auth-url`: `{url}`: clients must not say who is asked"));
+        return Err(format!(
+            "annotation `auth-url`: `{url}`: the host must not depend on the client"
+        ));
     }
     let method = annotations.text("auth-method");
     if method.is_some_and(|method| !method.chars().all(|letter| letter.is_ascii_uppercase())) {
-        return Err("annotation `auth-method`: is no method".to_owned());
+        return Err("annotation `auth-method`: is not a method".to_owned());
     }
     let sign_in = annotations.text("auth-signin").map(|url| {
         let mark = if url.contains('?') { '&' } else { '?' };
@@ -357,7 +359,7 @@ fn host(place: &Place<'_>) -> Result<Vec<Named>, String> {
     let host = place.filled(host);
     if host.contains('$') {
         return Err(format!(
-            "annotation `upstream-vhost`: `{host}`: variables of requests are not known here"
+            "annotation `upstream-vhost`: `{host}`: request variables are not supported"
         ));
     }
     Ok(vec![("vhost", json!({"headers": {"customRequestHeaders": {"Host": host}}}))])

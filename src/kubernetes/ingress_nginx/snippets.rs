@@ -49,7 +49,7 @@ fn directives(text: &str) -> Result<Vec<Vec<String>>, String> {
                 }
             }
             '#' if word.is_none() => drop(letters.find(|letter| *letter == '\n')),
-            '{' | '}' => return Err("blocks are not known here".to_owned()),
+            '{' | '}' => return Err("blocks are not supported".to_owned()),
             ';' => {
                 words.extend(word.take());
                 all.push(std::mem::take(&mut words));
@@ -71,13 +71,13 @@ fn directive(
 ) -> Result<(), String> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     if words.iter().any(|word| word.contains('$')) {
-        return Err(format!("`{}`: variables of requests are not known here", words.join(" ")));
+        return Err(format!("`{}`: request variables are not supported", words.join(" ")));
     }
     match words.as_slice() {
         [] => {}
         ["add_header", name, value] | ["add_header", name, value, "always"] => {
             if response.add.insert((*name).to_owned(), (*value).to_owned()).is_some() {
-                return Err(format!("`add_header {name}` stands there twice"));
+                return Err(format!("duplicate `add_header {name}`"));
             }
         }
         ["more_set_headers", headers @ ..] if headers.iter().all(|header| header.contains(':')) => {
@@ -94,7 +94,7 @@ fn directive(
                 put(response, name, "");
             }
         }
-        [name, ..] => return Err(format!("`{name}` is not known here, or not like this")),
+        [name, ..] => return Err(format!("`{name}` is not supported, or not in this form")),
     }
     Ok(())
 }

@@ -326,7 +326,7 @@ fn all_paths_of_a_host_ask_for_the_same_certificates() {
 fn a_path_without_its_service_is_served_by_nobody() {
     let cluster = ingress("a", "web", "/", &[]) + &ingress("b", "missing", "/admin", &[]);
     let made = translated(KubernetesIngressNginx::default(), &cluster);
-    let problem = "`default-b-missing-80` answers 503: service `default/missing` not found";
+    let problem = "`default-b-missing-80` returns 503: service `default/missing` not found";
     assert_eq!(made.problems, [problem]);
     let http = made.configuration.http.unwrap();
     assert!(http.routers["default-b-rule-0-path-0"].rule.contains("/admin"));
@@ -436,7 +436,7 @@ fn ingresses_whose_names_read_the_same_stay_apart() {
     let rule = |name: &str| &*http.routers[name].rule;
     assert!(rule("a-b-c-rule-0-path-0").contains("/1"));
     assert!(rule("a_b-c-rule-0-path-0").contains("/2"));
-    let told = "Ingress `a/b-c`: its name `a-b-c` is that of Ingress `a-b/c`";
+    let told = "Ingress `a/b-c`: its name `a-b-c` is already used by Ingress `a-b/c`";
     assert!(made.problems.iter().any(|one| one.starts_with(told)), "{:?}", made.problems);
 }
 

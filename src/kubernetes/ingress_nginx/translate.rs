@@ -422,7 +422,7 @@ impl Context<'_> {
         // As nginx does: without its service, a path answers 503, and not what another path has.
         let found = self.servers_or_default(place, backend).map(|found| found.servers(scheme));
         let servers = found.unwrap_or_else(|problem| {
-            draft.problems.push(format!("`{name}` answers 503: {problem}"));
+            draft.problems.push(format!("`{name}` returns 503: {problem}"));
             json!([])
         });
         let transport = format!("{}-{}", place.namespace, place.name);

@@ -74,7 +74,7 @@ fn term(parser: &mut Parser<'_>) -> Result<Term, String> {
             Ok(Term::RequestMethod { wanted: false, method: method.to_owned() })
         }
         ("RequestMethod", ..) => {
-            Err("RequestMethod is compared by == or != with a text, such as \"GET\"".to_owned())
+            Err("RequestMethod is compared by == or != with a string, such as \"GET\"".to_owned())
         }
         (name, ..) => Err(format!("{name} is compared with an integer, such as 2")),
     }

@@ -182,7 +182,7 @@ fn mistakes_are_refused() {
         ),
         (
             r#"{"includedContentTypes": ["text/"]}"#,
-            "option `includedContentTypes`: `text/` is no media type",
+            "option `includedContentTypes`: `text/` is not a media type",
         ),
     ] {
         assert_eq!(refused(json), wanted);

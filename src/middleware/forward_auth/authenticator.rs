@@ -26,7 +26,7 @@ pub(super) struct Authenticator {
 impl Authenticator {
     pub(super) fn new(address: &str, transport: Arc<Transport>) -> Result<Self, BuildError> {
         let wrong = |problem: String| BuildError::option(ADDRESS, problem);
-        let uri: Uri = address.parse().map_err(|_error| wrong("is no URL".to_owned()))?;
+        let uri: Uri = address.parse().map_err(|_error| wrong("is not a URL".to_owned()))?;
         if !matches!(uri.scheme_str(), Some("http" | "https")) {
             return Err(wrong("must begin with `http://` or `https://`".to_owned()));
         }

@@ -43,7 +43,9 @@ impl Copied {
             for name in given.iter() {
                 for value in answer.get_all(name) {
                     headers.try_append(name.clone(), value.clone()).map_err(|_error| {
-                        ProxyError::Internal("the authenticator's headers are too many".to_owned())
+                        ProxyError::Internal(
+                            "the authentication response has too many headers".to_owned(),
+                        )
                     })?;
                 }
             }
@@ -142,8 +144,11 @@ impl Refusal {
         }
         let location = headers.get(header::LOCATION).filter(|value| !value.is_empty());
         if let Some(location) = location.filter(|_| !self.keeps_location) {
-            let unusable =
-                || ProxyError::Internal("the authenticator's Location is no URL".to_owned());
+            let unusable = || {
+                ProxyError::Internal(
+                    "the authentication response's Location is not a URL".to_owned(),
+                )
+            };
             let text = location.to_str().map_err(|_error| unusable())?;
             let absolute = base.resolve(text).ok_or_else(unusable)?;
             let value = HeaderValue::try_from(absolute).map_err(|_error| unusable())?;

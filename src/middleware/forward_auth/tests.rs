@@ -356,7 +356,7 @@ fn refuses_what_cannot_work() {
         ),
         (
             r#"{"address": "http://a", "tls": {"cert": "x"}}"#,
-            "option `tls`: `cert` and `key` go together",
+            "option `tls`: `cert` and `key` must be set together",
         ),
         (r#"{"address": "http://a", "tls": {"ca": "x"}}"#, "option `tls`: option `rootCAs`: "),
     ] {
@@ -372,7 +372,10 @@ async fn without_a_usable_address_nobody_may_pass() {
         let options = ForwardAuth { address: address.to_owned(), ..ForwardAuth::default() };
         assert_eq!(response(&options, request("GET", "/", &[])).await.status(), 500, "{address}");
         let warnings = warnings(&options);
-        assert!(warnings[0].starts_with("nobody may pass: option `address`: "), "{warnings:?}");
+        assert!(
+            warnings[0].starts_with("all requests are rejected: option `address`: "),
+            "{warnings:?}"
+        );
     }
 }
 

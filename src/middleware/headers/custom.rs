@@ -26,7 +26,7 @@ pub(super) fn edits<'a>(
 pub(super) fn can_be_sent(option: &str, name: &str, context: &BuildContext<'_>) -> bool {
     let can = HeaderName::try_from(name).is_ok();
     if !can {
-        context.warn(format!("option `{option}`: no header can be named `{name}`"));
+        context.warn(format!("option `{option}`: `{name}` is not a valid header name"));
     }
     can
 }

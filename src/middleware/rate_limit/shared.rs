@@ -85,7 +85,7 @@ impl SharedBuckets {
                     if self.failing.load(Ordering::Relaxed)
                         && self.failing.swap(false, Ordering::Relaxed)
                     {
-                        info!(prefix = %self.prefix, "redis keeps the rate limits again");
+                        info!(prefix = %self.prefix, "redis is available for rate limits again");
                     }
                     return Some(taken);
                 }
@@ -94,7 +94,7 @@ impl SharedBuckets {
             Err(error) => error.to_string(),
         };
         if !self.failing.swap(true, Ordering::Relaxed) {
-            warn!(error = problem, prefix = %self.prefix, "redis cannot keep the rate limits");
+            warn!(error = problem, prefix = %self.prefix, "redis is unavailable for rate limits");
         }
         None
     }
@@ -159,7 +159,7 @@ fn number<T: TryFrom<i64>>(option: &'static str, given: i64) -> Result<T, BuildE
 fn tls(options: &Options) -> Result<Option<upstream::Options>, BuildError> {
     let Some(tls) = options.tls.clone() else { return Ok(None) };
     if tls.cert.is_empty() != tls.key.is_empty() {
-        return Err(BuildError::option("redis.tls", "`cert` and `key` go together"));
+        return Err(BuildError::option("redis.tls", "`cert` and `key` must be set together"));
     }
     let mut made =
         upstream::Options { insecure_skip_verify: tls.insecure_skip_verify, ..Default::default() };

@@ -153,7 +153,7 @@ impl HttpBody for Try {
         let this = &mut *self;
         let mut kept = this.kept.lock();
         if kept.tries != this.number {
-            return Poll::Ready(Some(Err("the request is sent again".into())));
+            return Poll::Ready(Some(Err("the request is being retried".into())));
         }
         if let Some(part) = kept.frames.get(this.position) {
             this.position += 1;

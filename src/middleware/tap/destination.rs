@@ -39,11 +39,11 @@ pub(super) struct Destination {
 /// Why a record was not taken.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    #[error("it has answered {0}")]
+    #[error("it returned {0}")]
     Status(u16),
     #[error("{0}")]
     Unreachable(String),
-    #[error("it has not answered within {0:?}")]
+    #[error("it did not respond within {0:?}")]
     Late(Duration),
 }
 
@@ -57,7 +57,7 @@ impl Destination {
         }
         let path = options.path.strip_prefix('/').unwrap_or(&options.path);
         let target = PathAndQuery::try_from(format!("/{path}"))
-            .map_err(|_error| BuildError::option("path", "is no path"))?;
+            .map_err(|_error| BuildError::option("path", "is not a path"))?;
         Ok(Self {
             name: context.name.into(),
             service_name: options.service.as_str().into(),
@@ -87,7 +87,7 @@ impl Destination {
     fn log(&self, kind: &str, cause: &str) {
         let (middleware, service) = (&*self.name, &*self.service_name);
         if let Some(left_out) = log_throttle::due(middleware, cause) {
-            error!(middleware, service, kind, error = cause, left_out, "a record was not taken");
+            error!(middleware, service, kind, error = cause, left_out, "a record was not accepted");
         }
     }
 
@@ -97,7 +97,7 @@ impl Destination {
         let size = u32::try_from(record.json.len() / 1024).unwrap_or(u32::MAX);
         let permits = size.clamp(PERMITS_MIN, WAITING_MAX);
         let Ok(room) = Arc::clone(&self.waiting).try_acquire_many_owned(permits) else {
-            self.log(record.kind, "too many wait for the service");
+            self.log(record.kind, "too many records are queued for the service");
             return;
         };
         // None while the program ends.

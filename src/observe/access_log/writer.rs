@@ -346,7 +346,7 @@ impl Writing {
         if let Output::File(file) = &mut self.output
             && let Err(error) = file.reopen()
         {
-            warn!(%error, "cannot open the access log again");
+            warn!(%error, "cannot reopen the access log");
         }
     }
 }

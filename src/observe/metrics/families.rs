@@ -120,7 +120,7 @@ impl Families {
             }
             self.add(
                 name("request_duration_seconds"),
-                "Time from the head of a request to the end of its response, in seconds.",
+                "Time from the request headers to the end of the response, in seconds.",
                 calls().map(|((scope, call), counts)| Point {
                     labels: call_labels(scope, call),
                     value: Value::Durations(durations(counts, bounds)),
@@ -128,12 +128,12 @@ impl Families {
             );
             self.add(
                 name("requests_bytes_total"),
-                "Bytes of the bodies of requests.",
+                "Bytes of request bodies.",
                 counted(|counts| counts.request_bytes),
             );
             self.add(
                 name("responses_bytes_total"),
-                "Bytes of the bodies of responses.",
+                "Bytes of response bodies.",
                 counted(|counts| counts.response_bytes),
             );
             self.tls(totals, kind);
@@ -142,7 +142,7 @@ impl Families {
             .retries
             .iter()
             .map(|(service, count)| counter(labels([("service", &**service)]), *count as f64));
-        self.add("traefik_service_retries_total", "Tries after the first, by service.", retries);
+        self.add("traefik_service_retries_total", "Retries, by service.", retries);
     }
 
     /// Durations by OpenTelemetry's conventions.

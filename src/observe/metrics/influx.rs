@@ -112,7 +112,7 @@ impl Sink for Influx {
             if !reply.status.is_success() {
                 let text = String::from_utf8_lossy(&reply.body);
                 let shown: String = text.chars().take(ANSWER_SHOWN_MAX).collect();
-                return Err(format!("the server answers {}: {}", reply.status, shown.trim()));
+                return Err(format!("the server returned {}: {}", reply.status, shown.trim()));
             }
         }
         Ok(())

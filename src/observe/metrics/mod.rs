@@ -147,7 +147,7 @@ impl Metrics {
         for (label, header) in headers {
             let name = HeaderName::try_from(header.as_str()).ok();
             if name.is_none() {
-                warn!(label, header, "metrics.prometheus.headerLabels: no header has this name");
+                warn!(label, header, "metrics.prometheus.headerLabels: invalid header name");
             }
             names.push(name);
             let usable = label_name(label).filter(|label| !header_labels.contains(label));
@@ -250,10 +250,10 @@ impl Metrics {
         let Some(reader) = readers.get_mut(reader.0) else { return Vec::new() };
         let changes = reader.keeps == Keeps::Changes;
         let told = if changes { std::mem::replace(&mut reader.reloads, *reloads) } else { 0 };
-        families.counter(RELOADS, "Configurations that were put in force.", *reloads - told);
+        families.counter(RELOADS, "Configuration reloads.", *reloads - told);
         families.gauge(
             LAST_RELOAD,
-            "When a configuration was last put in force, in seconds since the Unix epoch.",
+            "Time of the last successful configuration reload, in seconds since the Unix epoch.",
             *last_reload,
         );
         let by_header = reader.wanted.by_header;

@@ -47,7 +47,7 @@ impl Exposition {
         // The registry asks for one description; names and labels of the others come and go.
         let description = Desc::new(
             RELOADS.to_owned(),
-            "Counts of requests.".to_owned(),
+            "Request counts.".to_owned(),
             Vec::new(),
             Default::default(),
         )?;

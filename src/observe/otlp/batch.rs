@@ -165,7 +165,7 @@ impl<T: Send + 'static> Batches<T> {
             }
             if not_taken > 0 {
                 let items = not_taken;
-                warn!(sink, items, "telemetry was dropped: the collector did not take it");
+                warn!(sink, items, "telemetry was dropped: the collector did not accept it");
             }
             if !goes_on {
                 return;

@@ -172,7 +172,7 @@ impl Exporter {
             let (items, error) = (refused.items, refused.message);
             warn!(
                 signal = self.uri.path(),
-                items, error, left_out, "a collector has refused a part of what it got"
+                items, error, left_out, "a collector rejected part of the telemetry"
             );
         }
         Ok(())
@@ -216,7 +216,7 @@ fn http_result(reply: &Reply) -> Result<&[u8], Failure> {
     let text = String::from_utf8_lossy(&reply.body);
     let shown: String = text.chars().take(ANSWER_SHOWN_MAX).collect();
     Err(Failure {
-        reason: format!("the collector answers {}: {}", reply.status, shown.trim()),
+        reason: format!("the collector returned {}: {}", reply.status, shown.trim()),
         again: again(reply),
     })
 }
@@ -224,7 +224,7 @@ fn http_result(reply: &Reply) -> Result<&[u8], Failure> {
 /// What a collector says to a call over gRPC.
 fn grpc_result(reply: &Reply) -> Result<&[u8], Failure> {
     if reply.status != StatusCode::OK {
-        let reason = format!("the collector answers {}", reply.status);
+        let reason = format!("the collector returned {}", reply.status);
         return Err(Failure { reason, again: again(reply) });
     }
     let status = grpc::Status::new(&reply.headers, Some(&reply.trailers));
@@ -236,7 +236,7 @@ fn grpc_result(reply: &Reply) -> Result<&[u8], Failure> {
         }
         code => Err(Failure {
             reason: format!(
-                "the collector answers gRPC status {code}: {}",
+                "the collector returned gRPC status {code}: {}",
                 header_text(status.message())
             ),
             again: match (code, partial::delay(header_text(status.details()))) {

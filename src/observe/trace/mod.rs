@@ -157,7 +157,7 @@ fn propagates(variable: Option<&str>) -> bool {
     let Some(list) = variable.map(str::trim).filter(|list| !list.is_empty()) else { return true };
     for unknown in list.split(',').map(str::trim) {
         if !matches!(unknown, "tracecontext" | "baggage" | "none") {
-            warn!(propagator = unknown, "OTEL_PROPAGATORS: unknown, and without effect");
+            warn!(propagator = unknown, "OTEL_PROPAGATORS: unknown, and ignored");
         }
     }
     list.split(',').any(|name| name.trim() == "tracecontext")
@@ -167,7 +167,7 @@ fn propagates(variable: Option<&str>) -> bool {
 fn names(list: &[String]) -> Vec<HeaderName> {
     let names = list.iter().filter_map(|name| {
         let parsed = HeaderName::try_from(name.as_str());
-        parsed.map_err(|_invalid| warn!(name, "tracing: no header can have this name")).ok()
+        parsed.map_err(|_invalid| warn!(name, "tracing: invalid header name")).ok()
     });
     names.filter(|name| *name != ::http::header::USER_AGENT).collect()
 }

@@ -2,21 +2,33 @@
 
 use serde::Deserialize;
 
+/// A web application firewall that runs the OWASP Core Rule Set and your own rules.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Coraza {
+    /// `SecLang` directives; the other options override them. `Include` accepts `@owasp_crs/…`, `@crs-setup.conf.example` and
+    /// `@coraza.conf-recommended`. Default: none.
     directives: Vec<String>,
-    /// Default: true without `directives`, and where one of them includes the rule set.
+    /// Loads the whole rule set, unless `directives` include only parts. Default: true without `directives`, or if they include
+    /// `@owasp_crs/…`.
     crs_enabled: Option<bool>,
+    /// Also inspects responses. Default: false.
     response_check: bool,
-    /// Default: `block` without `directives`, else what they say.
+    /// Whether matches are ignored, only recorded, or blocked. Default: `block`; with `directives`, their `SecRuleEngine`.
     mode: Option<Mode>,
+    /// 1 to 4: higher levels have more rules and more false positives. Default: 1.
     paranoia_level: Option<u8>,
+    /// Score at which a request is blocked; a critical match adds 5. Default: 5.
     inbound_threshold: Option<u32>,
+    /// Score at which a response is blocked. Default: 4.
     outbound_threshold: Option<u32>,
+    /// Allowed request methods. Default: GET, HEAD, POST, OPTIONS, PUT, PATCH, DELETE.
     allowed_methods: Vec<String>,
+    /// Exceptions for false positives; all given fields of an entry must match. Default: none.
     exclusions: Vec<Exclusion>,
+    /// How much of a form, upload, JSON or XML body is inspected. Default: 13,107,200, of which at most 1 MiB can be non-file data.
     max_body_bytes: Option<usize>,
+    /// With `refuse`, a longer body gets 413; with `pass`, the rest is not inspected. Both record an incident. Default: `refuse`.
     over_limit: Option<OverLimit>,
 }
 
@@ -40,9 +52,13 @@ enum OverLimit {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Exclusion {
+    /// Id of a rule.
     rule: Option<u32>,
+    /// Tag of rules.
     tag: Option<String>,
+    /// A path, and everything below it.
     path: Option<String>,
+    /// A parameter, such as `q` or `REQUEST_COOKIES:id`.
     parameter: Option<String>,
 }
 

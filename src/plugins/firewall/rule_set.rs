@@ -139,7 +139,7 @@ impl Loader {
         let slot = &self.loaded.firewalls.rule_set;
         match result {
             Err(error) if slot.load().is_ok() => {
-                error!(%error, "the new rule set cannot be loaded; the one before stays");
+                error!(%error, "the new rule set cannot be loaded; keeping the previous one");
             }
             result => {
                 slot.store(Arc::new(result.map_err(|error| error.to_string())));

@@ -30,7 +30,7 @@ pub enum LoadError {
     Imports(String),
     #[error("invalid mount `{0}`: write src[:dst][:ro]")]
     MountSyntax(String),
-    #[error("cannot open the folder `{folder}` of a mount: {cause}")]
+    #[error("cannot open the directory `{folder}` of a mount: {cause}")]
     MountFolder { folder: String, cause: std::io::Error },
     #[error(
         "mounts need the system call openat2: use Linux 5.6 or later, and under systemd RestrictSUIDSGID=no"

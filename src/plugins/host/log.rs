@@ -39,10 +39,10 @@ impl Log {
         let text = printable(text);
         let text = text.trim_end();
         match level {
-            DEBUG => debug!(%middleware, text, "plugin says"),
-            INFO => info!(%middleware, text, "plugin says"),
-            WARN => warn!(%middleware, text, "plugin says"),
-            _ => error!(%middleware, text, "plugin says"),
+            DEBUG => debug!(%middleware, text, "plugin log"),
+            INFO => info!(%middleware, text, "plugin log"),
+            WARN => warn!(%middleware, text, "plugin log"),
+            _ => error!(%middleware, text, "plugin log"),
         }
     }
 

@@ -78,7 +78,7 @@ impl Meter {
 
     fn exceeded(&self) -> Error {
         let allowed = Duration::from_nanos(self.allowed.load(Relaxed));
-        format_err!("the time limit of {allowed:?} is exceeded")
+        format_err!("the timeout of {allowed:?} is exceeded")
     }
 }
 

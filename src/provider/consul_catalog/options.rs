@@ -12,41 +12,42 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ConsulCatalog {
-    /// Expression over tags that services must meet. Default: none.
+    /// Expression that a service's tags must satisfy. Default: none.
     pub constraints: String,
-    /// Where Consul answers.
+    /// Connection to Consul.
     pub endpoint: Option<Endpoint>,
-    /// What tags begin with. Default: traefik.
+    /// Prefix of tags. Default: traefik.
     #[default("traefik".to_owned())]
     pub prefix: String,
-    /// Time between two looks. Default: 15 s.
+    /// Polling interval. Default: 15 s.
     #[default(Duration::from_secs(15))]
     pub(crate) refresh_interval: Duration,
-    /// Reads through the leader, checked with a quorum. Default: false.
+    /// Uses consistent reads, which the leader confirms with a quorum. Default: false.
     pub(crate) require_consistent: bool,
-    /// Reads from any server. Default: false.
+    /// Allows stale reads from any server. Default: false.
     pub(crate) stale: bool,
-    /// Reads the agent's cache. Default: false.
+    /// Uses the agent's cache. Default: false.
     pub cache: bool,
-    /// Services are used unless a tag says no. Default: true.
+    /// Exposes services unless they have the tag `traefik.enable=false`. Default: true.
     #[default(true)]
     pub(crate) exposed_by_default: bool,
-    /// Template of the rule of routers that have none.
+    /// Go template for the rule of routers that have none.
     #[default("Host(`{{ normalize .Name }}`)".to_owned())]
     pub(crate) default_rule: String,
-    /// Uses Consul Connect. Default: false.
+    /// Enables Consul Connect: Pontoon presents a certificate for `serviceName` and verifies the upstream's identity. Default:
+    /// false.
     pub(crate) connect_aware: bool,
-    /// Services are in Connect unless a tag says no. Default: false.
+    /// Treats services as Connect services unless a tag disables that. Default: false.
     pub(crate) connect_by_default: bool,
-    /// Our own name in Connect. Default: traefik.
+    /// Pontoon's service name in Connect. Default: traefik.
     #[default("traefik".to_owned())]
     pub service_name: String,
-    /// Follows changes. Default: false.
+    /// Watches for changes instead of polling. Default: false.
     pub watch: bool,
-    /// Check results with which a service is used. Default: passing, warning.
+    /// Health check states in which an instance is used. Default: passing, warning.
     #[default(vec!["passing".to_owned(), "warning".to_owned()])]
     pub(crate) strict_checks: Vec<String>,
-    /// Each becomes a provider of its own, `consulcatalog-NAME`. Default: none.
+    /// Namespaces to read; each becomes a provider `consulcatalog-NAME`. Default: none.
     pub namespaces: Vec<String>,
 }
 
@@ -57,19 +58,19 @@ pub struct ConsulCatalog {
 #[schemars(rename = "ConsulCatalogEndpoint")]
 #[expect(clippy::struct_field_names, reason = "Traefik's names")]
 pub struct Endpoint {
-    /// `host:port` or `unix:///PATH`. Default: that of `CONSUL_HTTP_ADDR`, or 127.0.0.1:8500.
+    /// `host:port` or `unix:///PATH`. Default: `CONSUL_HTTP_ADDR`, or 127.0.0.1:8500.
     pub address: String,
     /// `http` or `https`. Default: https with `tls` or `CONSUL_HTTP_SSL`, otherwise http.
     pub scheme: String,
-    /// Data centre. Default: the agent's.
+    /// Datacenter. Default: the agent's.
     pub(crate) datacenter: String,
-    /// Token to show. Default: that of `CONSUL_HTTP_TOKEN_FILE` or `CONSUL_HTTP_TOKEN`, or none.
+    /// ACL token. Default: `CONSUL_HTTP_TOKEN_FILE` or `CONSUL_HTTP_TOKEN`.
     pub token: Secret,
-    /// TLS towards Consul. Default: as `CONSUL_CACERT`, `CONSUL_CLIENT_CERT` and their like say.
+    /// TLS settings for Consul. Default: from `CONSUL_CACERT`, `CONSUL_CLIENT_CERT` and related variables.
     pub tls: Option<ClientTls>,
-    /// HTTP basic authentication. Default: that of `CONSUL_HTTP_AUTH`, or none.
+    /// HTTP basic authentication. Default: `CONSUL_HTTP_AUTH`.
     pub(crate) http_auth: Option<HttpAuth>,
-    /// How long a blocking query may wait. Default: 0, which means a minute.
+    /// Maximum duration of a blocking query. Default: 0, which means one minute.
     pub(crate) endpoint_wait_time: Duration,
 }
 
@@ -78,7 +79,7 @@ pub struct Endpoint {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct HttpAuth {
-    /// User.
+    /// User name.
     pub username: String,
     /// Password.
     pub password: Secret,

@@ -34,7 +34,7 @@ const EVENT_BYTES_MAX: usize = 1 << 20;
 pub enum Error {
     #[error("{source}{}", hint(source))]
     Fetch { source: FetchError },
-    #[error("{path}: answered {status}: {message}")]
+    #[error("{path}: returned {status}: {message}")]
     Status { path: String, status: StatusCode, message: String },
     #[error("{path}: not understood: {source}")]
     Answer { path: String, source: serde_json::Error },
@@ -51,7 +51,7 @@ impl From<FetchError> for Error {
 fn hint(error: &FetchError) -> &'static str {
     match error {
         FetchError::Connect { reason, .. } if reason.kind == io::ErrorKind::PermissionDenied => {
-            ": let our user read the socket (group `docker`), or put a proxy before it that allows GET"
+            ": give Pontoon's user access to the socket (group `docker`), or put a proxy in front of it that allows GET"
         }
         _ => "",
     }
@@ -174,8 +174,9 @@ fn server(endpoint: &str, tls: Option<&ClientTls>) -> Result<Server, String> {
         "https" => endpoint.to_owned(),
         "ssh" => {
             return Err(format!(
-                "`{endpoint}`: ssh is not spoken: forward the socket (`ssh -nNT -L /run/engine.sock:/var/run/docker.sock \
-                 HOST`) and set `unix:///run/engine.sock`, or use `tcp://` with `tls`"
+                "`{endpoint}`: ssh is not supported: forward the socket (`ssh -nNT -L \
+                 /run/engine.sock:/var/run/docker.sock HOST`) and set `unix:///run/engine.sock`, or use `tcp://` \
+                 with `tls`"
             ));
         }
         _ => return Err(format!("`{endpoint}`: use `unix://`, `tcp://`, `http://` or `https://`")),
@@ -284,7 +285,7 @@ mod tests {
             assert_eq!(&**client(endpoint, tls).unwrap().server.url(), expected);
         }
         for (endpoint, part) in [
-            ("ssh://me@host", "ssh is not spoken"),
+            ("ssh://me@host", "ssh is not supported"),
             ("/var/run/docker.sock", "has no scheme"),
             ("npipe:////./pipe/docker_engine", "use `unix://`"),
             ("tcp://host:port", "host:port"),

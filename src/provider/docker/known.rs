@@ -120,7 +120,10 @@ impl<'a> Known<'a> {
             return Vec::new();
         }
         for (name, holder) in &holders {
-            error!(name, holder, "several services come to one name: the others get longer ones");
+            error!(
+                name,
+                holder, "several services normalize to the same name: the others are renamed"
+            );
         }
         let before = std::mem::replace(&mut self.holders, holders);
         let is_other = |container: &Container| {

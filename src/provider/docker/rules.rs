@@ -84,7 +84,7 @@ impl Rules {
         around: &Around<'_>,
     ) -> Result<String, String> {
         let port = match port.filter(|port| !port.is_empty()) {
-            Some(port) => port.parse().map_err(|_error| format!("`{port}` is no port"))?,
+            Some(port) => port.parse().map_err(|_error| format!("`{port}` is not a port"))?,
             None => lowest_port(container)?,
         };
         if self.use_bind_port_ip

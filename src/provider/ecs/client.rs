@@ -19,7 +19,7 @@ pub(super) enum Error {
     Credentials(#[from] aws::Error),
     #[error("{call}: {source}")]
     Call { call: &'static str, source: aws::Error },
-    #[error("{call}: answered {status}: {message}")]
+    #[error("{call}: returned {status}: {message}")]
     Status { call: &'static str, status: StatusCode, message: String },
     #[error("{call}: not understood: {problem}")]
     Answer { call: &'static str, problem: String },

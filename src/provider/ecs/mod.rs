@@ -44,7 +44,9 @@ impl EcsProvider {
         let named = |error: String| ProviderError::Source(format!("providers.ecs: {error}"));
         let seconds = u64::try_from(options.refresh_seconds).ok().filter(|seconds| *seconds > 0);
         if options.access_key_id.is_empty() != options.secret_access_key.is_empty() {
-            return Err(named("accessKeyID: goes together with `secretAccessKey`".to_owned()));
+            return Err(named(
+                "accessKeyID: must be set together with `secretAccessKey`".to_owned(),
+            ));
         }
         let (constraints, default_rule) = (&options.constraints, &options.default_rule);
         let rules = Rules::parse("traefik", constraints, default_rule, About::Labels);

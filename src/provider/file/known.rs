@@ -196,7 +196,7 @@ impl Known {
             let (entries, kept) = stand_in.complete(&self.merged, partly, &unread);
             if kept > 0 {
                 problems.push(format!(
-                    "objects that stay as they are in force, since files cannot be used: {kept}"
+                    "objects that keep their active version, because files cannot be used: {kept}"
                 ));
                 return entries;
             }
@@ -243,14 +243,16 @@ impl Known {
             let first = holders.next().map(|(path, _)| path.display());
             for ((path, _), first) in holders.zip(first.iter().cycle()) {
                 let (path, shown) = (path.display(), shown(key));
-                problems.push(format!("{path}: {shown} is in {first} already, which counts"));
+                problems.push(format!(
+                    "{path}: {shown} is already defined in {first}, which takes precedence"
+                ));
             }
         }
         let unsettled = self.files.values().any(|file| file.empty.is_some());
         let never = |file: &File| !file.good && !file.problems.is_empty();
         let unknown = self.stand_in.is_none() && self.files.values().any(never);
         if unknown {
-            problems.push("until that is mended, nothing new from files counts".to_owned());
+            problems.push("until that is fixed, no changes from files are applied".to_owned());
         }
         let entries = self.complete(partly, &mut problems);
         Ok(Found { entries, problems, unsettled, unknown })
@@ -294,7 +296,7 @@ impl Known {
                     {
                         let (file_name, shown) = (path.display(), shown(&key));
                         file.problems.push(format!(
-                            "{file_name}: {shown} names files that cannot be used now; it stays as it was"
+                            "{file_name}: {shown} refers to files that cannot be used now; it keeps its last valid version"
                         ));
                         bytes = before.clone();
                     }
@@ -314,7 +316,7 @@ impl Known {
             Err(found) => {
                 let file = self.files.entry(path.to_owned()).or_default();
                 (file.mark, file.empty) = (None, None);
-                let kept = if file.good { "; its last content stays" } else { "" };
+                let kept = if file.good { "; its last valid content is kept" } else { "" };
                 let told = found.iter().map(|problem| format!("{}{kept}", problem.line()));
                 file.problems = told.collect();
             }

@@ -130,7 +130,7 @@ impl Provider for FileProvider {
                 }
                 Err(error) if self.watch => {
                     if !told.contains(&error) {
-                        error!(%error, "cannot read the configuration; the last one stays");
+                        error!(%error, "cannot read the configuration; keeping the last one");
                     }
                     told = vec![error];
                     source_errors::note(self.name(), &told);
@@ -157,7 +157,7 @@ impl Provider for FileProvider {
         let (known, in_force) = (self.known.clone(), in_force.clone());
         let resume = move || known.lock().resume(&in_force);
         if let Err(error) = tokio::task::spawn_blocking(resume).await {
-            error!(%error, "cannot take over what is in force");
+            error!(%error, "cannot take over the active configuration");
         }
     }
 

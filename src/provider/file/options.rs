@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct File {
-    /// Folder whose `.toml`, `.yaml` and `.yml` files are read, with its sub-folders.
+    /// Directory whose `.toml`, `.yaml` and `.yml` files are read, recursively.
     pub directory: String,
-    /// The one file that is read.
+    /// A single file to read.
     pub filename: String,
-    /// Follows changes. Default: true.
+    /// Watches for changes. Default: true.
     #[default(true)]
     pub watch: bool,
-    /// Logs files before and after templating, at level DEBUG, whenever they change. They may hold secrets. Default: false.
+    /// Logs files before and after templating, at level DEBUG, whenever they change. They may contain secrets. Default: false.
     pub debug_log_generated_template: bool,
 }

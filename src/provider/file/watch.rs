@@ -35,13 +35,13 @@ impl Watch {
             Ok(mut watcher) => {
                 for (path, mode) in paths {
                     if let Err(error) = watcher.watch(path, *mode) {
-                        warn!(%error, path = %path.display(), "cannot watch; looking every 5 s instead");
+                        warn!(%error, path = %path.display(), "cannot watch; polling every 5 s instead");
                     }
                 }
                 Some(watcher)
             }
             Err(error) => {
-                warn!(%error, "cannot watch files; looking every 5 s instead");
+                warn!(%error, "cannot watch files; polling every 5 s instead");
                 None
             }
         };

@@ -8,30 +8,30 @@ use serde::{Deserialize, Serialize};
 with_api_options! {
     /// `providers.kubernetesGateway`.
     pub struct KubernetesGateway {
-        /// Namespaces to look at. Default: all.
+        /// Namespaces to watch. Default: all.
         pub namespaces: Vec<String>,
-        /// Selects classes by label. Deprecated: use `gatewayClass`, which excludes it. Default: all.
+        /// Selects gateway classes by label. Deprecated: use `gatewayClass`; the two cannot be combined. Default: all.
         pub label_selector: String,
-        /// Name of the only `GatewayClass` that is served. Default: all of our controller.
+        /// The only `GatewayClass` to serve. Default: all with Pontoon's controller name.
         pub gateway_class: String,
-        /// The only gateways that are served, with their routes. Default: all.
+        /// The only gateways to serve, with their routes. Default: all.
         pub gateways: Vec<GatewayRef>,
-        /// Time between two updates. Default: 0.
+        /// Minimum interval between updates. Default: 0.
         pub throttle_duration: Duration,
-        /// Was for `TCPRoute`, which is always served now. It has no effect. Default: false.
+        /// Ignored: `TCPRoute` is always served. Default: false.
         pub experimental_channel: bool,
-        /// What is written to the status of gateways.
+        /// The address written to the status of gateways.
         pub status_address: Option<StatusAddress>,
-        /// Opens the port of a listener that no entry point has, on all addresses. Default: true. Our own.
+        /// Opens a listener's port on all addresses if no entry point has it. Default: true. Pontoon extension.
         #[default(true)]
         pub open_ports: bool,
-        /// Lets Kubernetes balance unless an annotation says no. Default: false.
+        /// Uses Kubernetes' own load balancing unless an annotation disables it. Default: false.
         #[serde(rename = "nativeLBByDefault")]
         pub native_lb_by_default: bool,
-        /// Calls a second to the API, on average. Default: 50.
+        /// Average requests per second to the API server. Default: 50.
         #[default(50.0)]
         pub qps: f64,
-        /// Calls to the API at once. Default: 100.
+        /// Maximum burst of requests to the API server. Default: 100.
         #[default(100)]
         pub burst: i64,
         /// Namespaces whose objects may refer to other providers. Default: all.
@@ -46,7 +46,7 @@ with_api_options! {
 pub struct GatewayRef {
     /// Name of the gateway. Required.
     pub name: String,
-    /// Its namespace. Required.
+    /// Namespace of the gateway. Required.
     pub namespace: String,
 }
 
@@ -55,12 +55,12 @@ pub struct GatewayRef {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StatusAddress {
-    /// Address.
+    /// IP address.
     pub ip: String,
     /// Host name.
     pub hostname: String,
-    /// Network of addresses that machines answer at, such as `192.0.2.8/29`: each gateway gets one, where its routes come before
-    /// those of others. Default: none; with an `ip` in 127.0.0.0/8, those behind it. Our own.
+    /// A network routed to the peers, such as `192.0.2.8/29`. Each gateway gets one address, where its routes take precedence.
+    /// Default: none; with an `ip` in 127.0.0.0/8, the addresses that follow it. Pontoon extension.
     pub range: String,
     /// Service whose status is copied.
     pub service: Option<ServiceRef>,

@@ -9,23 +9,23 @@ with_api_and_watch_options! {
     /// `providers.kubernetesIngress`.
     #[derive(Default)]
     pub struct KubernetesIngress {
-        /// Ingress class to use. Default: those of our controller.
+        /// Ingress class to serve. Default: all with Pontoon's controller name.
         pub ingress_class: String,
-        /// What is written to the status of ingresses.
+        /// The address written to the status of ingresses.
         pub ingress_endpoint: Option<IngressEndpoint>,
-        /// Writes the internal addresses of all nodes to the status of ingresses; excludes `ingressEndpoint` and
+        /// Writes the internal addresses of all nodes to the status of ingresses. Cannot be combined with `ingressEndpoint` or
         /// `disableClusterScopeResources`. Default: false.
         #[serde(rename = "reportNodeInternalIPs")]
         pub report_node_internal_ips: bool,
         /// Keeps services without endpoints. Default: false.
         pub allow_empty_services: bool,
-        /// Follows services of type `ExternalName`. Default: false.
+        /// Allows services of type `ExternalName`. Default: false.
         pub allow_external_name_services: bool,
         /// Does not read `IngressClass` objects. Deprecated. Default: false.
         pub disable_ingress_class_lookup: bool,
-        /// Reads nothing that has no namespace. Default: false.
+        /// Does not read cluster-scoped resources. Default: false.
         pub disable_cluster_scope_resources: bool,
-        /// Lets Kubernetes balance unless an annotation says no. Default: false.
+        /// Uses Kubernetes' own load balancing unless an annotation disables it. Default: false.
         #[serde(rename = "nativeLBByDefault")]
         pub native_lb_by_default: bool,
         /// Prefixes match whole segments only. Default: false.
@@ -40,7 +40,7 @@ with_api_and_watch_options! {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct IngressEndpoint {
-    /// Address.
+    /// IP address.
     pub ip: String,
     /// Host name.
     pub hostname: String,

@@ -9,13 +9,13 @@ with_api_and_watch_options! {
     /// `providers.knative`. Needs `experimental.knative`.
     #[derive(Default)]
     pub struct Knative {
-        /// Entry points of public services. Default: the default ones.
+        /// Entry points of public services. Default: the default entry points.
         pub public_entrypoints: Vec<String>,
-        /// Our service for public traffic.
+        /// Pontoon's Kubernetes service for public traffic.
         pub public_service: Option<KnativeService>,
-        /// Entry points of private services. Default: the default ones.
+        /// Entry points of private services. Default: the default entry points.
         pub private_entrypoints: Vec<String>,
-        /// Our service for private traffic.
+        /// Pontoon's Kubernetes service for private traffic.
         pub private_service: Option<KnativeService>,
     }
 }

@@ -15,11 +15,11 @@ macro_rules! with_api_options {
         #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
         #[serde(rename_all = "camelCase", default)]
         $visibility struct $name {
-            /// Address of the Kubernetes API. Default: that of the cluster we run in.
+            /// Address of the Kubernetes API server. Default: in-cluster configuration.
             pub endpoint: String,
-            /// Token to show: a path or the token. Default: that of our service account.
+            /// Bearer token, or a path to it. Default: the service account's.
             pub token: FileOrContent,
-            /// Authority that signs the API's certificate. Default: that of our service account.
+            /// CA certificate that verifies the API server. Default: the service account's.
             pub cert_auth_file_path: String,
             $($fields)*
         }
@@ -44,11 +44,11 @@ macro_rules! with_api_and_watch_options {
         with_api_options! {
             $(#[$($attribute)*])*
             $visibility struct $name {
-                /// Namespaces to look at. Default: all.
+                /// Namespaces to watch. Default: all.
                 pub namespaces: Vec<String>,
-                /// Which objects are used. Default: all.
+                /// Selects objects by label. Default: all.
                 pub label_selector: String,
-                /// Time between two updates. Default: 0.
+                /// Minimum interval between updates. Default: 0.
                 pub throttle_duration: Duration,
                 $($fields)*
             }

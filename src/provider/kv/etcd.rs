@@ -242,7 +242,7 @@ impl Known {
     fn apply(&mut self, answer: WatchResponse) -> Result<usize, GrpcError> {
         if answer.canceled || answer.compact_revision > 0 {
             let message = match answer.cancel_reason.as_str() {
-                "" => "the changes since the last look are gone".to_owned(),
+                "" => "the changes since the last read have been compacted".to_owned(),
                 reason => reason.to_owned(),
             };
             return Err(GrpcError::Refused { call: WATCH, code: "cancelled".to_owned(), message });

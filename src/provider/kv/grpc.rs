@@ -20,11 +20,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) enum Error {
     #[error(transparent)]
     Fetch(#[from] FetchError),
-    #[error("{call}: answered {status}")]
+    #[error("{call}: returned {status}")]
     Status { call: &'static str, status: StatusCode },
     #[error("{call}: refused with gRPC status {code}: {message}")]
     Refused { call: &'static str, code: String, message: String },
-    #[error("{call}: its answer is not understood: {problem}")]
+    #[error("{call}: invalid response: {problem}")]
     Answer { call: &'static str, problem: String },
     #[error("{call}: the stream has ended")]
     Ended { call: &'static str },
@@ -97,7 +97,7 @@ impl Stream {
             let Some(frame) = self.body.frame().await else { return Err(Error::Ended { call }) };
             let frame = frame.map_err(|error| Error::Answer {
                 call,
-                problem: format!("it broke off: {error}"),
+                problem: format!("it was interrupted: {error}"),
             })?;
             match frame.into_data() {
                 Ok(data) => self.received.extend_from_slice(&data),

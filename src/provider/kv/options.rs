@@ -12,16 +12,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Consul {
-    /// What all keys begin with. Default: traefik.
+    /// Prefix of all keys. Default: traefik.
     #[default("traefik".to_owned())]
     pub(crate) root_key: String,
-    /// Where the store answers, `host:port` or `unix:///PATH`. Default: that of `CONSUL_HTTP_ADDR`, or 127.0.0.1:8500.
+    /// Addresses of the store, as `host:port` or `unix:///PATH`. Default: `CONSUL_HTTP_ADDR`, or 127.0.0.1:8500.
     pub endpoints: Vec<String>,
-    /// Token to show. Default: that of `CONSUL_HTTP_TOKEN_FILE` or `CONSUL_HTTP_TOKEN`, or none.
+    /// ACL token. Default: `CONSUL_HTTP_TOKEN_FILE` or `CONSUL_HTTP_TOKEN`.
     pub token: Secret,
-    /// TLS towards the store. Default: as `CONSUL_HTTP_SSL`, `CONSUL_CACERT` and their like say.
+    /// TLS settings for the store. Default: from `CONSUL_HTTP_SSL`, `CONSUL_CACERT` and related variables.
     pub tls: Option<ClientTls>,
-    /// Each becomes a provider of its own, `consul-NAME`. Default: none.
+    /// Namespaces to read; each becomes a provider `consul-NAME`. Default: none.
     pub namespaces: Vec<String>,
 }
 
@@ -30,17 +30,17 @@ pub struct Consul {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Etcd {
-    /// What all keys begin with. Default: traefik.
+    /// Prefix of all keys. Default: traefik.
     #[default("traefik".to_owned())]
     pub(crate) root_key: String,
-    /// Where the store answers, `host:port`. Default: 127.0.0.1:2379.
+    /// Addresses of the store, as `host:port`. Default: 127.0.0.1:2379.
     #[default(vec!["127.0.0.1:2379".to_owned()])]
     pub endpoints: Vec<String>,
-    /// User. Default: none.
+    /// User name. Default: none.
     pub username: String,
     /// Password. Default: none.
     pub password: Secret,
-    /// TLS towards the store.
+    /// TLS settings for the store.
     pub tls: Option<ClientTls>,
 }
 
@@ -49,19 +49,19 @@ pub struct Etcd {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Redis {
-    /// What all keys begin with. Default: traefik.
+    /// Prefix of all keys. Default: traefik.
     #[default("traefik".to_owned())]
     pub(crate) root_key: String,
-    /// Where the store answers, `host:port`. Default: 127.0.0.1:6379.
+    /// Addresses of the store, as `host:port`. Default: 127.0.0.1:6379.
     #[default(vec!["127.0.0.1:6379".to_owned()])]
     pub endpoints: Vec<String>,
-    /// User. Default: none.
+    /// User name. Default: none.
     pub username: String,
     /// Password. Default: none.
     pub password: Secret,
-    /// Number of the database. Default: 0.
+    /// Database number. Default: 0.
     pub db: i64,
-    /// TLS towards the store.
+    /// TLS settings for the store.
     pub tls: Option<ClientTls>,
     /// Finds the server through Redis Sentinel.
     pub(crate) sentinel: Option<Sentinel>,
@@ -74,13 +74,13 @@ pub struct Redis {
 pub struct Sentinel {
     /// Name of the master. Required.
     pub(crate) master_name: String,
-    /// User of the sentinels. Default: none.
+    /// User name for the sentinels. Default: none.
     pub username: String,
-    /// Password of the sentinels. Default: none.
+    /// Password for the sentinels. Default: none.
     pub password: Secret,
     /// Reads from the nearest server. Default: false.
     pub(crate) latency_strategy: bool,
-    /// Reads from any server. Default: false.
+    /// Allows stale reads from any server. Default: false.
     pub(crate) random_strategy: bool,
     /// Reads from replicas only. Default: false.
     pub(crate) replica_strategy: bool,
@@ -93,13 +93,13 @@ pub struct Sentinel {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ZooKeeper {
-    /// What all keys begin with. Default: traefik.
+    /// Prefix of all keys. Default: traefik.
     #[default("traefik".to_owned())]
     pub(crate) root_key: String,
-    /// Where the store answers, `host:port`. Default: 127.0.0.1:2181.
+    /// Addresses of the store, as `host:port`. Default: 127.0.0.1:2181.
     #[default(vec!["127.0.0.1:2181".to_owned()])]
     pub endpoints: Vec<String>,
-    /// User. Default: none.
+    /// User name. Default: none.
     pub username: String,
     /// Password. Default: none.
     pub password: Secret,

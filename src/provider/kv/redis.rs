@@ -141,7 +141,7 @@ impl RedisStore {
             return Ok((master, true));
         }
         let Reply::Array(replicas) = line.ask(&[b"SENTINEL", b"replicas", name]).await? else {
-            return Err(Error::Sentinel(format!("{endpoint} tells no replicas")));
+            return Err(Error::Sentinel(format!("{endpoint} reports no replicas")));
         };
         let usable = |reply| replica(&texts(reply), sentinel.use_disconnected_replicas);
         let mut servers: Vec<String> = replicas.into_iter().filter_map(usable).collect();
@@ -188,7 +188,7 @@ fn check(sentinel: &Sentinel) -> Result<(), String> {
 fn tls_options(tls: &ClientTls) -> Result<Options, String> {
     let tls = tls.read()?;
     if tls.cert.is_empty() != tls.key.is_empty() {
-        return Err("`cert` and `key` go together".to_owned());
+        return Err("`cert` and `key` must be set together".to_owned());
     }
     let pair =
         (!tls.cert.is_empty()).then_some(Certificate { cert_file: tls.cert, key_file: tls.key });
@@ -216,7 +216,7 @@ impl Store for RedisStore {
             Ok(_) => Some(notices),
             // Since Redis 7, users may use no channel unless an ACL names it.
             Err(error) if error.code().is_some() => {
-                info!(%error, every = ?LOOK_OFTEN, "no notifications of changes: all keys are read again and again");
+                info!(%error, every = ?LOOK_OFTEN, "no change notifications: polling all keys");
                 None
             }
             Err(error) => return Err(error.into()),

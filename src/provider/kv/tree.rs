@@ -98,8 +98,8 @@ impl Tree {
         known.names_files = inlined.any;
         for problem in problems.iter().chain(&inlined.problems).filter(|_| changed) {
             let outcome = match (stays, known.is_unknown) {
-                (true, _) => "; the object stays as it was",
-                (_, true) => "; until that is mended, nothing new of this provider counts",
+                (true, _) => "; the object keeps its last valid version",
+                (_, true) => "; until that is fixed, no changes from this provider are applied",
                 _ if known.is_mistaken => "; the object is disabled",
                 _ => "",
             };

@@ -138,10 +138,10 @@ impl Session {
     async fn begin(&mut self) -> Result<(), Error> {
         self.send(jute::connect(SESSION_MS, self.seen.load(Ordering::Relaxed))).await?;
         let greeting = timeout(TIMEOUT, self.message()).await;
-        let greeting = greeting.map_err(|_elapsed| self.error("it does not answer"))??;
+        let greeting = greeting.map_err(|_elapsed| self.error("it does not respond"))??;
         let agreed = jute::agreed_timeout(greeting).and_then(|time| u64::try_from(time).ok());
         let agreed = agreed.filter(|time| *time > 0);
-        let agreed = agreed.ok_or_else(|| self.error("it refuses a session"))?;
+        let agreed = agreed.ok_or_else(|| self.error("it rejected the session"))?;
         self.limit = Duration::from_millis(agreed);
         Ok(())
     }
@@ -161,7 +161,7 @@ impl Session {
         match timeout(TIMEOUT, sending).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(self.error(error.to_string())),
-            Err(_elapsed) => Err(self.error("it takes no request")),
+            Err(_elapsed) => Err(self.error("it does not accept requests")),
         }
     }
 
@@ -216,13 +216,15 @@ impl Session {
 
     async fn answer_to(&mut self, number: i32) -> Result<Answer, Error> {
         let answer = timeout(TIMEOUT, self.answer()).await;
-        let answer = answer.map_err(|_elapsed| self.error("it does not answer"))??;
+        let answer = answer.map_err(|_elapsed| self.error("it does not respond"))??;
         match answer.error {
-            jute::AUTHENTICATION_FAILED => Err(self.error("it refuses name and password")),
-            jute::NO_AUTHENTICATION => Err(self.error("it does not let us read the keys")),
+            jute::AUTHENTICATION_FAILED => {
+                Err(self.error("it rejected the user name and password"))
+            }
+            jute::NO_AUTHENTICATION => Err(self.error("it denies read access to the keys")),
             0 | jute::NO_NODE if answer.number == number => Ok(answer),
             0 | jute::NO_NODE => Err(self.misunderstood()),
-            code => Err(self.error(format!("it answers with error {code}"))),
+            code => Err(self.error(format!("it returned error {code}"))),
         }
     }
 
@@ -340,7 +342,7 @@ impl Watch for Watched {
             let limit = self.session.limit;
             self.session.listen(Instant::now() + (limit / PINGS).min(PING_EVERY_MAX)).await?;
             if self.session.heard.elapsed() > limit.min(TIMEOUT) {
-                return Err(self.session.error("it has fallen silent"));
+                return Err(self.session.error("it stopped responding"));
             }
             self.session.send(jute::ping()).await?;
         }

@@ -144,7 +144,7 @@ impl Parser<'_> {
     fn one(&mut self) -> Result<Expression, String> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return Err("too many parentheses or negations in each other".to_owned());
+            return Err("parentheses or negations are nested too deeply".to_owned());
         }
         let found = match self.peek() {
             Some('!') => {
@@ -201,7 +201,7 @@ impl Parser<'_> {
 
     fn quoted(&mut self) -> Result<String, String> {
         let Some(quote @ ('`' | '"')) = self.peek() else {
-            return Err(self.unexpected("a text in back-quotes or double quotes"));
+            return Err(self.unexpected("a string in back-quotes or double quotes"));
         };
         self.rest.next();
         let mut text = String::new();
@@ -215,7 +215,7 @@ impl Parser<'_> {
                 _ => text.push(letter),
             }
         }
-        Err(format!("a text has no closing {quote}"))
+        Err(format!("a string has no closing {quote}"))
     }
 }
 
@@ -285,7 +285,7 @@ mod tests {
             ("Label(`a`)", "wrong number of arguments"),
             ("Label(`a`, `b`) & Label(`a`, `b`)", "write `&&`"),
             ("Label(`a`, `b`) Label(`a`, `b`)", "expected `&&`, `||` or the end at byte 16"),
-            ("Label(a, `b`)", "a text in back-quotes"),
+            ("Label(a, `b`)", "a string in back-quotes"),
             ("(Label(`a`, `b`)", "expected `)`"),
             ("Label(`a", "no closing `"),
             ("LabelRegex(`a`, `(`)", "LabelRegex: "),

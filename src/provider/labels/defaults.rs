@@ -193,7 +193,7 @@ fn url(given: &str, said: &ServerLabels, place: &Place<'_>) -> Result<String, St
         return Ok(format!("{scheme}://{}", place(said.port.as_deref())?));
     }
     if said.port.is_some() || said.scheme.is_some() {
-        return Err("`server.url` has a scheme and a port: leave `port` and `scheme` out".into());
+        return Err("`server.url` has a scheme and a port: remove `port` and `scheme`".into());
     }
     Ok(given.to_owned())
 }

@@ -33,7 +33,7 @@ impl Extras {
         for name in ["network", "lbswarm"] {
             let (old, new) = (format!("traefik.docker.{name}"), format!("traefik.swarm.{name}"));
             if text(labels, &old).is_some() && text(labels, &new).is_some() {
-                return Err(format!("`{old}` and `{new}` are the same label: leave the first out"));
+                return Err(format!("`{old}` and `{new}` are the same label: remove the first"));
             }
         }
         let lb_swarm = match flag(labels, "traefik.swarm.lbswarm")? {

@@ -92,7 +92,7 @@ impl Merged {
             let kind = key.rsplit_once('/').map_or("", |(kind, _)| kind).trim_end_matches('s');
             let name = key.rsplit('/').next().unwrap_or_default();
             Some(format!(
-                "{} `{name}` is defined multiple times with different configurations and left out: {}",
+                "{} `{name}` is defined multiple times with different configurations and skipped: {}",
                 kind.replace('/', " "),
                 instances.join(", ")
             ))

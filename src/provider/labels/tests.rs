@@ -127,7 +127,7 @@ fn a_server_has_port_scheme_and_weight_or_a_url() {
     assert_eq!(server(&all["http"]["services"]["s"])["url"], "http://elsewhere:1");
     let both = [(&*format!("{service}.url"), "http://e:1"), (&*format!("{service}.port"), "1")];
     let (_, problems) = read_with(RULE, &both);
-    assert!(problems[0].contains("leave `port` and `scheme` out"), "{problems:?}");
+    assert!(problems[0].contains("remove `port` and `scheme`"), "{problems:?}");
 }
 
 #[test]

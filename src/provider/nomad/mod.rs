@@ -126,7 +126,7 @@ impl NomadProvider {
     fn new(options: &Nomad, name: &'static str, namespace: &str) -> Result<Self, ProviderError> {
         let named = |error: String| ProviderError::Source(format!("providers.nomad: {error}"));
         if namespace == "*" {
-            return Err(named("namespaces: `*` is none: name each".to_owned()));
+            return Err(named("namespaces: `*` is not supported: list each namespace".to_owned()));
         }
         if options.throttle_duration.positive().is_some() && !options.watch {
             return Err(named("throttleDuration: needs `watch`".to_owned()));

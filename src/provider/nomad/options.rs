@@ -12,31 +12,31 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Nomad {
-    /// Template of the rule of routers that have none.
+    /// Go template for the rule of routers that have none.
     #[default("Host(`{{ normalize .Name }}`)".to_owned())]
     pub(crate) default_rule: String,
-    /// Expression over tags that services must meet. Default: none.
+    /// Expression that a service's tags must satisfy. Default: none.
     pub constraints: String,
-    /// Where Nomad answers.
+    /// Connection to Nomad.
     pub endpoint: Option<Endpoint>,
-    /// What tags begin with. Default: traefik.
+    /// Prefix of tags. Default: traefik.
     #[default("traefik".to_owned())]
     pub prefix: String,
-    /// Reads from any server. Default: false.
+    /// Allows stale reads from any server. Default: false.
     pub(crate) stale: bool,
-    /// Services are used unless a tag says no. Default: true.
+    /// Exposes services unless they have the tag `traefik.enable=false`. Default: true.
     #[default(true)]
     pub(crate) exposed_by_default: bool,
-    /// Time between two looks. Default: 15 s.
+    /// Polling interval. Default: 15 s.
     #[default(Duration::from_secs(15))]
     pub(crate) refresh_interval: Duration,
     /// Keeps services without a server. Default: false.
     pub allow_empty_services: bool,
-    /// Follows changes. Default: false.
+    /// Watches for changes instead of polling. Default: false.
     pub watch: bool,
-    /// Time between two updates, with `watch`. Default: 0.
+    /// Minimum interval between updates, with `watch`. Default: 0.
     pub throttle_duration: Duration,
-    /// Each becomes a provider of its own, `nomad-NAME`. Default: none.
+    /// Namespaces to read; each becomes a provider `nomad-NAME`. Default: none.
     pub namespaces: Vec<String>,
 }
 
@@ -47,14 +47,14 @@ pub struct Nomad {
 #[schemars(rename = "NomadEndpoint")]
 #[expect(clippy::struct_field_names, reason = "Traefik's names")]
 pub struct Endpoint {
-    /// URL, or `unix:///PATH`. Default: that of the environment variable `NOMAD_ADDR`, or `http://127.0.0.1:4646`.
+    /// URL, or `unix:///PATH`. Default: `NOMAD_ADDR`, or `http://127.0.0.1:4646`.
     pub address: String,
-    /// Region. Default: that of `NOMAD_REGION`, or the agent's.
+    /// Region. Default: `NOMAD_REGION`, or the agent's.
     pub(crate) region: String,
-    /// Token to show. Default: that of `NOMAD_TOKEN`, or none.
+    /// ACL token. Default: `NOMAD_TOKEN`.
     pub token: Secret,
-    /// TLS towards Nomad. Default: that of `NOMAD_CACERT`, `NOMAD_CLIENT_CERT`, `NOMAD_CLIENT_KEY` and their like.
+    /// TLS settings for Nomad. Default: from `NOMAD_CACERT`, `NOMAD_CLIENT_CERT`, `NOMAD_CLIENT_KEY` and related variables.
     pub tls: Option<ClientTls>,
-    /// How long a blocking query may wait. Default: 0, which means a minute.
+    /// Maximum duration of a blocking query. Default: 0, which means one minute.
     pub(crate) endpoint_wait_time: Duration,
 }

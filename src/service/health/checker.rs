@@ -141,7 +141,7 @@ impl Checker {
         let (service, url) = (&self.service, probe.server());
         let news = health.set_up(result.is_ok());
         match &result {
-            Ok(()) => health.set_checked(&format!("well, in {} ms", took.as_millis()), news),
+            Ok(()) => health.set_checked(&format!("healthy, in {} ms", took.as_millis()), news),
             Err(reason) => health.set_checked(reason, news),
         }
         match result {
@@ -186,7 +186,7 @@ mod tests {
         assert_eq!(&*health.checked().unwrap().said, "refused");
         assert_eq!(built.interval_of(health), Duration::from_secs(2));
         built.note(&*built.targets[0].0, health, Ok(()), took);
-        assert_eq!(&*health.checked().unwrap().said, "well, in 3 ms");
+        assert_eq!(&*health.checked().unwrap().said, "healthy, in 3 ms");
         assert!(health.is_up());
     }
 

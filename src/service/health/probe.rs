@@ -95,7 +95,7 @@ impl HttpProbe {
         match tokio::time::timeout(self.timeout, answer).await {
             Ok(Ok(answer)) => judge(self.mode, &answer),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_elapsed) => Err(format!("no answer within {:?}", self.timeout)),
+            Err(_elapsed) => Err(format!("no response within {:?}", self.timeout)),
         }
     }
 
@@ -206,7 +206,7 @@ fn target(base: &Uri, reference: &str) -> Result<Uri, BuildError> {
     let reference = reference.split('#').next().unwrap_or_default();
     let scheme = reference.split(['/', '?']).next().is_some_and(|first| first.contains(':'));
     if scheme || reference.starts_with("//") {
-        return Err(bad(format!("`{reference}` is no relative URL")));
+        return Err(bad(format!("`{reference}` is not a relative URL")));
     }
     let (path, query) = match reference.split_once('?') {
         Some((path, query)) => (path, Some(query)),

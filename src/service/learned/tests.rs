@@ -52,7 +52,7 @@ fn a_session_is_known_by_what_is_configured() {
         (json!({}), "set one of"),
         (json!({"header": "a", "query": "b"}), "set only one of"),
         (json!({"cookie": "a", "clientIP": true}), "set only one of"),
-        (json!({"header": "a b"}), "no name of a header"),
+        (json!({"header": "a b"}), "not a valid header name"),
     ] {
         assert!(found(options).unwrap_err().contains(problem), "{problem}");
     }

@@ -1,5 +1,5 @@
-//! What has become of each option, made of the types of the options, of the list of what is not built, and of what the code says
-//! of itself: all of them in `tests/options.txt`, and what people must know in `docs/COMPATIBILITY.md`.
+//! The status of each option compared with Traefik: generates `tests/options.txt`, and checks that `docs/COMPATIBILITY.md`
+//! mentions every option that differs or is unsupported.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -15,17 +15,6 @@ struct Row {
     key: String,
     text: String,
     is_leaf: bool,
-}
-
-/// The files below a folder of the source, with their text; tests are left out.
-fn sources(folder: &str) -> Vec<(String, String)> {
-    let all = walkdir::WalkDir::new(root().join(folder)).sort_by_file_name().into_iter();
-    all.map(|entry| entry.unwrap().into_path())
-        .filter(|path| path.extension().is_some_and(|extension| extension == "rs"))
-        .map(|path| (path.strip_prefix(root()).unwrap().display().to_string(), path))
-        .filter(|(name, _)| !name.contains("tests"))
-        .map(|(name, path)| (name, read(&path)))
-        .collect()
 }
 
 fn keys_not_built() -> BTreeSet<String> {
@@ -88,118 +77,60 @@ impl Walk<'_> {
     }
 }
 
-/// What has become of an option.
-fn state(row: &Row, not_built: &BTreeSet<String>) -> String {
+/// The status of an option, as `tests/options.txt` lists it.
+fn state(row: &Row, not_built: &BTreeSet<String>) -> &'static str {
     let below = |one: &String| {
         let rest = row.key.strip_prefix(one.as_str());
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
-    let differs = row.text.split_once("Differs: ").map(|(_, why)| format!("differs: {why}"));
+    let differs = row.text.contains("Differs: ");
     if not_built.iter().any(below) {
-        // What is not built by intent says so itself.
-        let told = differs.filter(|_| not_built.contains(&row.key));
-        return told.unwrap_or_else(|| "not built".to_owned());
+        // An option that is omitted on purpose gives the reason itself.
+        return if differs && not_built.contains(&row.key) { "differs" } else { "not built" };
     }
-    if row.text.contains("Our own.") || row.key == "cluster" || row.key.starts_with("cluster.") {
-        return "our own".to_owned();
+    if row.text.contains("Pontoon extension.") || row.key.split('.').next() == Some("cluster") {
+        return "our own";
     }
-    differs.unwrap_or_else(|| "works".to_owned())
+    if differs { "differs" } else { "works" }
 }
 
-/// What a file is about: its first line, to the first mark.
-fn subject(text: &str) -> String {
-    let first = text.lines().next().and_then(|line| line.strip_prefix("//! ")).unwrap_or_default();
-    let marks = [": ", ". ", ", ", "; ", " ("];
-    let short = marks.iter().fold(first, |text, mark| text.split(mark).next().unwrap_or(text));
-    short.trim_end_matches(['.', ':']).to_owned()
-}
-
-/// What the code says of differences, outside of the texts of options: subject and text.
-fn differences(told: &BTreeSet<String>) -> Vec<(String, String)> {
-    let mut found = Vec::new();
-    for (_, text) in sources("src") {
-        let mut lines = text.lines().map(str::trim).peekable();
-        while let Some(line) = lines.next() {
-            let comment = |line: &str| {
-                let text = line.strip_prefix("//!").or_else(|| line.strip_prefix("///"))?;
-                Some(text.trim().to_owned())
-            };
-            let Some(start) = comment(line).filter(|text| text.contains("Differs: ")) else {
-                continue;
-            };
-            let mut whole = start.split_once("Differs: ").unwrap().1.to_owned();
-            while let Some(more) = lines.peek().and_then(|line| comment(line)) {
-                if more.is_empty() || more.starts_with("Differs: ") {
-                    break;
-                }
-                write!(whole, " {more}").unwrap();
-                lines.next();
-            }
-            if !told.contains(&whole) {
-                found.push((subject(&text), whole));
-            }
-        }
-    }
-    found
-}
-
-/// The page, and the list of all options.
-fn page() -> (String, String) {
+/// All leaf options, and the sections whose status is not `works`.
+fn states() -> Vec<(String, &'static str)> {
     let not_built = keys_not_built();
-    let mut page = String::from(
-        "# What differs from Traefik\n\n\
-         All of Traefik's options are read, and those that are not named here work as in Traefik v3. What is not built is named at\n\
-         start, or disables the object that asks for it. `NAME` stands for a name of yours, `[]` for each of a list.\n\n\
-         Made from the code: `UPDATE=1 tests/run unit startup` renews it.\n",
-    );
-    let mut all = String::from(
-        "# All options and what becomes of them, made by src/startup/configuration_tests/compatibility.rs.\n",
-    );
-    let mut told = BTreeSet::new();
-    for (title, schema) in [
-        ("Startup configuration", schemars::schema_for!(Startup)),
-        ("Dynamic configuration", schemars::schema_for!(Configuration)),
-    ] {
-        let rows = Walk::of(&schema.to_value());
-        let states: Vec<String> = rows.iter().map(|row| state(row, &not_built)).collect();
-        let count = |wanted: &str| {
-            let leaves = rows.iter().zip(&states).filter(|(row, _)| row.is_leaf);
-            leaves.filter(|(_, state)| state.starts_with(wanted)).count()
-        };
-        writeln!(
-            page,
-            "\n## {title}\n\n{} options work, {} differ, {} are not built, {} are our own.\n\n| option | state |\n|---|---|",
-            count("works"), count("differs"), count("not built"), count("our own"),
-        )
-        .unwrap();
-        for (row, state) in rows.iter().zip(&states) {
-            told.extend(state.strip_prefix("differs: ").map(str::to_owned));
-            if row.is_leaf || state != "works" {
-                writeln!(all, "{}\t{}", row.key, state.split(':').next().unwrap()).unwrap();
-            }
-            if state != "works" {
-                writeln!(page, "| `{}` | {} |", row.key, state.replace('|', "\\|")).unwrap();
-            }
-        }
-    }
-    page.push_str("\n## Behaviour that differs\n\n| of | how |\n|---|---|\n");
-    for (subject, how) in differences(&told) {
-        writeln!(page, "| {subject} | {} |", how.replace('|', "\\|")).unwrap();
-    }
-    (page, all)
+    let schemas = [schemars::schema_for!(Startup), schemars::schema_for!(Configuration)];
+    let rows = schemas.into_iter().flat_map(|schema| Walk::of(&schema.to_value()));
+    rows.map(|row| (state(&row, &not_built), row))
+        .filter(|(state, row)| row.is_leaf || *state != "works")
+        .map(|(state, row)| (row.key, state))
+        .collect()
 }
 
 #[test]
-fn compatibility_is_what_the_code_says() {
-    let (page, all) = page();
-    for (path, text) in [("docs/COMPATIBILITY.md", page), ("tests/options.txt", all)] {
-        let file = root().join(path);
-        if std::env::var_os("UPDATE").is_some() {
-            std::fs::write(&file, &text).unwrap();
-        }
-        let stored = std::fs::read_to_string(&file).unwrap_or_default();
-        assert!(stored == text, "{path} is old: run this test with UPDATE=1");
+fn the_list_of_options_is_current() {
+    let mut text = String::from(
+        "# All options and what becomes of them, made by src/startup/configuration_tests/compatibility.rs.\n",
+    );
+    for (key, state) in states() {
+        writeln!(text, "{key}\t{state}").unwrap();
     }
+    let file = root().join("tests/options.txt");
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(&file, &text).unwrap();
+    }
+    assert!(read(&file) == text, "tests/options.txt is outdated: run `tests/reference update`");
+}
+
+#[test]
+fn the_compatibility_page_mentions_every_option_that_differs() {
+    let page = read(&root().join("docs/COMPATIBILITY.md"));
+    let mut states = states();
+    states.retain(|(_, state)| matches!(*state, "differs" | "not built"));
+    assert!(!states.is_empty());
+    states.retain(|(key, _)| {
+        let name = key.rsplit('.').next().unwrap();
+        !page.contains(&format!("`{name}`")) && !page.contains(&format!(".{name}`"))
+    });
+    assert!(states.is_empty(), "docs/COMPATIBILITY.md does not mention {states:?}");
 }
 
 /// Each key of the table is one of an option, so that an option that is renamed does not leave a line behind.

@@ -164,6 +164,8 @@ impl Rewriter<'_> {
                 rules["examples"] = json!(listed);
             }
             let shown = if self.is_object(field) { rules } else { with(rules, field, "default") };
+            // A field without a description, such as a middleware, takes that of its type.
+            let shown = with(shown, self.resolved(field), "description");
             object["properties"][key] = with(shown, field, "description");
         }
         object

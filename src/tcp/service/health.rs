@@ -83,7 +83,7 @@ impl Talk {
         let mut heard = vec![0; self.expect.len()];
         stream.read_exact(&mut heard).await?;
         if heard != self.expect.as_bytes() {
-            return Ok(Err("the answer is not the expected one".to_owned()));
+            return Ok(Err("unexpected response".to_owned()));
         }
         Ok(Ok(()))
     }
@@ -99,7 +99,7 @@ impl Probe for Talk {
         match timeout(self.timeout, self.run()).await {
             Ok(Ok(judged)) => judged,
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_elapsed) => Err(format!("no answer within {:?}", self.timeout)),
+            Err(_elapsed) => Err(format!("no response within {:?}", self.timeout)),
         }
     }
 }
@@ -142,7 +142,7 @@ mod tests {
         };
         let probes = async {
             assert_eq!(good.ask().await, Ok(()));
-            assert!(bad.ask().await.unwrap_err().contains("not the expected one"));
+            assert!(bad.ask().await.unwrap_err().contains("unexpected response"));
             assert_eq!(open.ask().await, Ok(()), "a connection is enough");
         };
         tokio::join!(server, probes);

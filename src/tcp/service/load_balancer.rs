@@ -126,8 +126,9 @@ impl LoadBalancer {
         let lost = |server: &Server, error: Option<Error>| {
             // Told once, and again when it has worked in between: clients must not fill the log.
             if server.rest.begin() {
-                let error = error.as_ref().map_or("no answer so far".to_owned(), Error::to_string);
-                error!(error, server = %server.address, "a server cannot be reached");
+                let error =
+                    error.as_ref().map_or("no response so far".to_owned(), Error::to_string);
+                error!(error, server = %server.address, "a server is unreachable");
             }
             failure = failure.take().or(error);
         };

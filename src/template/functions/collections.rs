@@ -84,7 +84,7 @@ pub(super) fn looks(name: &str, arguments: &Arguments<'_>) -> Result<Option<Valu
             let texts = texts(arguments.get(1)?)?;
             let length: usize = texts.iter().map(|text| text.len() + separator.len()).sum();
             if length > TEXT_BYTES_MAX + separator.len() {
-                return Err(format!("a text of more than {TEXT_BYTES_MAX} bytes"));
+                return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
             }
             Value::text(texts.join(&separator))?
         }

@@ -167,7 +167,7 @@ fn formatted(format: &str, values: &[Value]) -> Result<String, String> {
             write!(out, "%!{verb}({wrong})").expect("writing to a string does not fail");
         }
         if out.len() > TEXT_BYTES_MAX {
-            return Err(format!("a text of more than {TEXT_BYTES_MAX} bytes"));
+            return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
         }
     }
     out.push_str(rest);
@@ -305,7 +305,7 @@ fn put(verb: char, flags: Flags, value: &Value, out: &mut String) -> Result<(), 
     };
     flags.pad(&text, out);
     if out.len() > TEXT_BYTES_MAX {
-        return Err(format!("a text of more than {TEXT_BYTES_MAX} bytes"));
+        return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
     }
     Ok(())
 }

@@ -111,7 +111,7 @@ fn call_if_known(
     let name = plain_name(name);
     match (name, context.dialect) {
         ("env" | "expandenv" | "getHostByName", Dialect::Body { .. }) => {
-            return Err("it is not for templates of middlewares".to_owned());
+            return Err("it is not available in middleware templates".to_owned());
         }
         ("split", Dialect::Rule | Dialect::Body { .. }) => {
             return text::numbered(text::parts(&arguments.text(1)?, &arguments.text(0)?)).map(Some);

@@ -26,7 +26,7 @@ pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value
 /// and default rules cannot.
 pub(super) fn address(host: &str, dialect: Dialect) -> Result<Value, String> {
     if dialect == Dialect::Rule {
-        return Err("there is no time for it in a default rule".to_owned());
+        return Err("it is too slow for a default rule".to_owned());
     }
     let found = (host, 0).to_socket_addrs().map_err(|error| error.to_string())?;
     // IPv4 first.

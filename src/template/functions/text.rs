@@ -42,7 +42,7 @@ pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value
         "repeat" => {
             let (count, text) = (arguments.size(0)?, text(1)?);
             if text.len().checked_mul(count).is_none_or(|length| length > TEXT_BYTES_MAX) {
-                return Err(format!("a text of more than {TEXT_BYTES_MAX} bytes"));
+                return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
             }
             text.repeat(count)
         }
@@ -106,7 +106,7 @@ pub(super) fn parts<'a>(text: &'a str, separator: &'a str) -> Vec<&'a str> {
 fn replaced(text: &str, old: &str, new: &str) -> Result<String, String> {
     let growth = text.matches(old).count().saturating_mul(new.len());
     if growth.saturating_add(text.len()) > TEXT_BYTES_MAX {
-        return Err(format!("a text of more than {TEXT_BYTES_MAX} bytes"));
+        return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
     }
     Ok(text.replace(old, new))
 }
@@ -114,7 +114,7 @@ fn replaced(text: &str, old: &str, new: &str) -> Result<String, String> {
 fn indented(text: &str, width: usize) -> Result<String, String> {
     let lines = text.matches('\n').count() + 1;
     if lines.saturating_mul(width).saturating_add(text.len()) > TEXT_BYTES_MAX {
-        return Err(format!("a text of more than {TEXT_BYTES_MAX} bytes"));
+        return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
     }
     let space = " ".repeat(width);
     Ok(format!("{space}{}", text.replace('\n', &format!("\n{space}"))))
@@ -150,7 +150,9 @@ pub(crate) fn from_json(json: serde_json::Value) -> Result<Value, String> {
 /// What was encoded. As for sprig, a mistake is a text, too.
 fn decoded(bytes: Option<Vec<u8>>, encoding: &str) -> Result<Value, String> {
     let Some(bytes) = bytes else { return Value::text(format!("illegal {encoding} data")) };
-    Value::text(String::from_utf8(bytes).map_err(|_binary| "the result is not a text".to_owned())?)
+    Value::text(
+        String::from_utf8(bytes).map_err(|_binary| "the result is not a string".to_owned())?,
+    )
 }
 
 const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";

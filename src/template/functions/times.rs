@@ -90,7 +90,7 @@ fn moment(value: &Value) -> Result<(OffsetDateTime, String), String> {
         Value::Record(record) => record.moment.clone(),
         _ => None,
     };
-    moment.ok_or_else(|| format!("a {} is no time", value.type_name()))
+    moment.ok_or_else(|| format!("a {} is not a time", value.type_name()))
 }
 
 /// The moment that a value stands for: seconds since the epoch, or now.

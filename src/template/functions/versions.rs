@@ -39,7 +39,7 @@ pub(super) fn compared(one: &str, other: &str) -> Result<Value, String> {
 
 impl Version {
     fn parse(text: &str) -> Result<Self, String> {
-        let invalid = || format!("`{text}` is no version");
+        let invalid = || format!("`{text}` is not a version");
         let (rest, build) = cut(text.strip_prefix('v').unwrap_or(text), '+');
         let (rest, before) = cut(rest, '-');
         let mut numbers = [0; 3];

@@ -263,7 +263,7 @@ fn wrapped(text: &str, width: usize, end: &str, cuts: bool) -> Result<String, St
         out.push_str(line.unwrap_or_default());
         out.push_str(end);
         if out.len() > TEXT_BYTES_MAX {
-            return Err(format!("a text of more than {TEXT_BYTES_MAX} bytes"));
+            return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
         }
         let Some(behind) = behind else {
             // A last word that is too long ends its line without a new one.

@@ -143,13 +143,13 @@ async fn find(region: &str) -> Result<Known, Error> {
         Origin::Environment => of_environment().ok_or_else(|| {
             Error::at(
                 "AWS_ACCESS_KEY_ID",
-                "it is not set, and the profile wants keys of the environment",
+                "it is not set, and the profile requires credentials from the environment",
             )
         })?,
         Origin::Container => of_container().await?.ok_or_else(|| {
             Error::at(
                 "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-                "it is not set, and the profile wants it",
+                "it is not set, and the profile requires it",
             )
         })?,
         Origin::Machine => of_machine().await?,
@@ -159,7 +159,7 @@ async fn find(region: &str) -> Result<Known, Error> {
         Origin::Surroundings => match of_container().await? {
             Some(known) => known,
             None => of_machine().await.map_err(|error| {
-                let remedy = "give keys by options or AWS_ACCESS_KEY_ID, or the machine a role";
+                let remedy = "set credentials in the options or AWS_ACCESS_KEY_ID, or give the machine a role";
                 Error::at("no credentials", format!("{remedy} ({error})"))
             })?,
         },
@@ -179,7 +179,10 @@ pub async fn region(own: &str) -> Result<String, Error> {
     }
     let asked = async { Machine::find().await?.ask("/latest/meta-data/placement/region").await };
     asked.await.map_err(|error| {
-        Error::at("region", format!("set it, since the machine does not tell it: {error}"))
+        Error::at(
+            "region",
+            format!("set it, because the instance metadata does not provide it: {error}"),
+        )
     })
 }
 
@@ -226,10 +229,11 @@ async fn of_process(command: &str) -> Result<Known, Error> {
         Ok::<_, std::io::Error>((child.wait().await?, printed))
     };
     let ended = tokio::time::timeout(PROCESS_TIMEOUT, run).await;
-    let ended = ended.map_err(|_elapsed| failed(format!("it takes over {PROCESS_TIMEOUT:?}")))?;
+    let ended =
+        ended.map_err(|_elapsed| failed(format!("it timed out after {PROCESS_TIMEOUT:?}")))?;
     let (status, printed) = ended.map_err(|error| failed(error.to_string()))?;
     if !status.success() {
-        return Err(failed(format!("it ended with {status}")));
+        return Err(failed(format!("it exited with {status}")));
     }
     let lent: Lent = serde_json::from_slice(&printed)
         .map_err(|error| failed(format!("what it prints is not understood: {error}")))?;
@@ -260,8 +264,7 @@ async fn of_sso(sso: &Sso) -> Result<Known, Error> {
     }
     let name = format!("{}.json", hex::lower(&Sha1::digest(sso.token_of.as_bytes())));
     let file = folder().unwrap_or_default().join("sso/cache").join(name);
-    let sign_in =
-        || Error::at(file.display().to_string(), "no token that lasts: run `aws sso login`");
+    let sign_in = || Error::at(file.display().to_string(), "no valid token: run `aws sso login`");
     let token = std::fs::read(&file).ok().and_then(|text| serde_json::from_slice(&text).ok());
     let token: Token = token.ok_or_else(sign_in)?;
     let end = OffsetDateTime::parse(&token.expires_at, &Rfc3339).ok();
@@ -427,7 +430,7 @@ fn prepared(
     let transport = Transport::of_client(&ClientTls::default(), 1);
     let server = transport.and_then(|transport| Server::new(url, false, true, transport));
     let server = server.map_err(|error| failed(error.to_string().replace(url, shown(url))))?;
-    let uri: Uri = url.parse().map_err(|_error| failed("is no URL".to_owned()))?;
+    let uri: Uri = url.parse().map_err(|_error| failed("is not a URL".to_owned()))?;
     let target = uri.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/"));
     let mut request = Request::new(Bytes::new());
     *request.method_mut() = method;
@@ -444,7 +447,7 @@ fn prepared(
 fn text(url: &str, answer: &Response<Bytes>) -> Result<String, Error> {
     match answer.status() {
         StatusCode::OK => Ok(String::from_utf8_lossy(answer.body()).into_owned()),
-        status => Err(Error::at(shown(url), format!("it answered {status}"))),
+        status => Err(Error::at(shown(url), format!("it returned {status}"))),
     }
 }
 

@@ -121,7 +121,7 @@ impl Service {
     pub fn at(url: &str, name: &'static str, region: &str) -> Result<Self, Error> {
         let host = url.split("://").nth(1).unwrap_or_default().split('/').next();
         let host = HeaderValue::try_from(host.unwrap_or_default())
-            .map_err(|_error| Error::at("region", format!("`{region}` is none")))?;
+            .map_err(|_error| Error::at("region", format!("`{region}` is invalid")))?;
         let transport = Transport::of_client(&ClientTls::default(), 1);
         let server = transport.and_then(|transport| Server::new(url, false, true, transport));
         let server = server.map_err(|error| Error::at("region", error))?;

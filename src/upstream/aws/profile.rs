@@ -106,7 +106,9 @@ impl Profiles {
             let role = value("role_arn").filter(|_| is_new);
             let source = value("source_profile").filter(|_| role.is_some());
             if role.is_some() && value("mfa_serial").is_some() {
-                return Err(wrong("`mfa_serial` asks for a code that nobody can type here"));
+                return Err(wrong(
+                    "`mfa_serial` requires an interactive code, which is not supported",
+                ));
             }
             let role = role.map(|arn| Role {
                 arn,

@@ -32,7 +32,7 @@ where
         let is_sent = match talk.sending.poll(cx, &mut talk.wire) {
             Ok(is_sent) => is_sent,
             Err(error) => {
-                tracing::debug!(%error, "a request that is answered was not sent to its end");
+                tracing::debug!(%error, "the response arrived before the request was fully sent");
                 return Poll::Ready(false);
             }
         };

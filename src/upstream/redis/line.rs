@@ -72,7 +72,7 @@ impl Line {
         match timeout(self.timeout, sending).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(self.error(error.to_string())),
-            Err(_elapsed) => Err(self.error("it takes no command")),
+            Err(_elapsed) => Err(self.error("it does not accept commands")),
         }
     }
 
@@ -81,7 +81,7 @@ impl Line {
         match timeout(limit, self.next()).await {
             Ok(Ok(Reply::Error(text))) => Err(self.error(text).into_reply()),
             Ok(reply) => reply,
-            Err(_elapsed) => Err(self.error("it does not answer")),
+            Err(_elapsed) => Err(self.error("it does not respond")),
         }
     }
 

@@ -345,7 +345,7 @@ mod tests {
         let node = redis.endpoints.first().unwrap();
         // More than the buffers between the two hold.
         let error = node.call(&vec![b'x'; 32 << 20], 1).await.err().unwrap();
-        assert!(error.to_string().ends_with("it takes no command"), "{error}");
+        assert!(error.to_string().ends_with("it does not accept commands"), "{error}");
     }
 
     #[test]

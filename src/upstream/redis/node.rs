@@ -84,7 +84,7 @@ impl Node {
         let _slot: SemaphorePermit<'_> = timeout(waiting, cell.slots.acquire())
             .await
             .map_err(|_elapsed| self.error("all connections are in use"))?
-            .map_err(|_closed| self.error("it is used no longer"))?;
+            .map_err(|_closed| self.error("it is no longer in use"))?;
         if let Some(mut connection) = self.idle(&cell) {
             let lease = Open { cell: &cell, kept: false };
             if let Ok(reply) = self.exchange(&mut connection, commands, count).await {
@@ -168,7 +168,7 @@ impl Node {
             connection.stream.flush().await
         })
         .await
-        .map_err(|_elapsed| self.error("it takes no command"))?
+        .map_err(|_elapsed| self.error("it does not accept commands"))?
         .map_err(|error| self.error(error.to_string()))?;
         let replies = async {
             let mut last = connection.reply().await?;
@@ -179,7 +179,7 @@ impl Node {
         };
         timeout(self.settings.read_timeout, replies)
             .await
-            .map_err(|_elapsed| self.error("it does not answer"))?
+            .map_err(|_elapsed| self.error("it does not respond"))?
             .map_err(|error: std::io::Error| self.error(error.to_string()))
     }
 

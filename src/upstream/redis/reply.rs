@@ -23,7 +23,7 @@ pub enum Reply {
 
 /// The other side does not speak Redis's protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the reply is no reply of Redis")]
+#[error("the reply is not a valid Redis reply")]
 pub(crate) struct Broken;
 
 /// Adds a command to `out`.

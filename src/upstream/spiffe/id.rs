@@ -72,8 +72,9 @@ impl Allowed {
     pub(crate) fn parse(options: &options::Spiffe) -> Result<Self, String> {
         if !options.ids.is_empty() {
             let parsed = options.ids.iter().map(|text| {
-                Id::parse(text)
-                    .ok_or_else(|| format!("`{text}` is no SPIFFE id: write spiffe://DOMAIN/PATH"))
+                Id::parse(text).ok_or_else(|| {
+                    format!("`{text}` is not a SPIFFE id: write spiffe://DOMAIN/PATH")
+                })
             });
             return parsed.collect::<Result<_, _>>().map(Self::OneOf);
         }
@@ -83,7 +84,7 @@ impl Allowed {
         let domain = options.trust_domain.strip_prefix(SCHEME).unwrap_or(&options.trust_domain);
         let domain = domain.split('/').next().unwrap_or_default();
         if !is_trust_domain(domain) {
-            return Err(format!("`{}` is no trust domain", options.trust_domain));
+            return Err(format!("`{}` is not a trust domain", options.trust_domain));
         }
         Ok(Self::Member(domain.to_owned()))
     }

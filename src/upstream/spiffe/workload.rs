@@ -60,17 +60,17 @@ struct SvidMessage {
 /// Why the stream has ended, or never began.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    #[error("`{0}` is no address of it: write unix:///PATH or tcp://IP:PORT")]
+    #[error("`{0}` is not a valid address: write unix:///PATH or tcp://IP:PORT")]
     Address(String),
     #[error("connecting: {0}")]
     Connect(#[source] io::Error),
-    #[error("no answer within {CONNECT_MAX:?}")]
+    #[error("no response within {CONNECT_MAX:?}")]
     Timeout,
     #[error("talking: {0}")]
     Protocol(#[from] h2::Error),
-    #[error("it answers with status {0}")]
+    #[error("it returned status {0}")]
     Status(StatusCode),
-    #[error("it refuses: gRPC status {code} {message}")]
+    #[error("it rejected the request: gRPC status {code} {message}")]
     Refused { code: String, message: String },
     #[error("a message of {0} bytes")]
     TooLarge(usize),
@@ -191,10 +191,10 @@ fn read(message: &[u8]) -> Result<(Svid, String), Error> {
     let response =
         SvidResponse::decode(message).map_err(|error| Error::Message(error.to_string()))?;
     let svid = response.svids.into_iter().next().ok_or_else(|| wrong("there is no identity"))?;
-    let id = id::Id::parse(&svid.spiffe_id).ok_or_else(|| wrong("its id is none"))?;
-    let chain = certificates(&svid.x509_svid).ok_or_else(|| wrong("its chain is none"))?;
+    let id = id::Id::parse(&svid.spiffe_id).ok_or_else(|| wrong("its id is invalid"))?;
+    let chain = certificates(&svid.x509_svid).ok_or_else(|| wrong("its chain is invalid"))?;
     if chain.first().and_then(|leaf| id::of_certificate(leaf)).as_ref() != Some(&id) {
-        return Err(wrong("its certificate is of another id"));
+        return Err(wrong("its certificate is for another id"));
     }
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(svid.x509_svid_key));
     let key = CertifiedKey::from_der(chain, key, provider())
@@ -205,7 +205,7 @@ fn read(message: &[u8]) -> Result<(Svid, String), Error> {
         let name = domain.strip_prefix("spiffe://").unwrap_or(&domain).trim_end_matches('/');
         bundles.insert(name.to_owned(), roots(&bundle).ok_or_else(|| wrong("a federated bundle"))?);
     }
-    let own = roots(&svid.bundle).ok_or_else(|| wrong("its bundle is none"))?;
+    let own = roots(&svid.bundle).ok_or_else(|| wrong("its bundle is invalid"))?;
     bundles.insert(id.trust_domain().to_owned(), own);
     Ok((Svid { key: Arc::new(key), bundles }, svid.spiffe_id))
 }

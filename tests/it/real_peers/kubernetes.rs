@@ -297,11 +297,15 @@ providers:
     .await;
 
     // A server that starts again refuses everybody for a moment.
-    assert!(!running.output().contains("we may not"), "rights are missing: {}", running.output());
+    assert!(
+        !running.output().contains("no permission to"),
+        "rights are missing: {}",
+        running.output()
+    );
     api.stop().await;
     running.until("/crd", |answer| answer.status == 200).await;
     eventually("a complaint", || async {
-        running.output().contains("what is known stays").then_some(())
+        running.output().contains("keeping the last known state").then_some(())
     })
     .await;
     running.until("/ingress", |answer| answer.status == 200).await;
@@ -360,7 +364,7 @@ providers:
         assert_eq!(backend.hits(0)[0].target, format!("{path}{path}"));
     }
     eventually("the other name", || async {
-        running.output().contains("its name `a-b-c` is that of Middleware").then_some(())
+        running.output().contains("its name `a-b-c` is already used by Middleware").then_some(())
     })
     .await;
     let ingress = "/apis/networking.k8s.io/v1/namespaces/default/ingresses/two";
@@ -459,7 +463,7 @@ providers:
     })
     .await;
     let output = running.output();
-    assert!(!output.contains("we may not") && !output.contains("not written"), "{output}");
+    assert!(!output.contains("no permission to") && !output.contains("not written"), "{output}");
 }
 
 /// Such objects were taken, and not served.
@@ -551,7 +555,11 @@ providers:
         told.then_some(())
     })
     .await;
-    assert!(!running.output().contains("we may not"), "rights are missing: {}", running.output());
+    assert!(
+        !running.output().contains("no permission to"),
+        "rights are missing: {}",
+        running.output()
+    );
     assert!(!running.output().contains("TCPRoute"), "it has one version: {}", running.output());
     a_newer_route_takes_nothing(&api, &running).await;
 }

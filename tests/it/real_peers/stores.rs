@@ -78,7 +78,7 @@ pub(super) async fn is_followed(store: &impl Store, provider: &str) {
     until(&running, "/second", 200).await;
     assert_eq!(status(&running, "/first").await, 404);
 
-    let (lost, found) = ("the last configuration stays", "the source answers again");
+    let (lost, found) = ("keeping the last configuration", "the source is reachable again");
     let (losses, finds) = (told(&running, lost), told(&running, found));
     child.kill().await.unwrap();
     told_again(&running, lost, losses).await;
@@ -221,7 +221,7 @@ async fn etcd_is_reached_over_tls() {
         let endpoint = format!("{host}:{}", port(&store.address));
         let running =
             running(&format!("etcd: {{endpoints: ['{endpoint}'], tls: {{{tls}}}}}")).await;
-        let told = if works { "configuration published" } else { "cannot follow the source" };
+        let told = if works { "configuration published" } else { "cannot watch the source" };
         eventually(told, || async { running.output().contains(told).then_some(()) }).await;
     }
 }
@@ -317,7 +317,7 @@ async fn a_redis_that_lets_nobody_listen_is_followed_too() {
     until(&running, "/first", 418).await;
     store.put("traefik/http/routers/r/rule", "Path(`/second`)").await;
     until(&running, "/second", 418).await;
-    assert_eq!(told(&running, "cannot follow the source"), 0, "{}", running.output());
+    assert_eq!(told(&running, "cannot watch the source"), 0, "{}", running.output());
 }
 
 /// `username`, `password`, `db`, `tls`, `rootKey`.
@@ -366,7 +366,7 @@ async fn redis_is_reached_as_its_options_say() {
         let endpoint = format!("{host}:{}", port(&secure));
         let running = running(&format!("redis: {{endpoints: ['{endpoint}'], {options}}}")).await;
         if status == 404 {
-            let told = "cannot follow the source";
+            let told = "cannot watch the source";
             eventually(told, || async { running.output().contains(told).then_some(()) }).await;
         }
         until(&running, "/", status).await;
@@ -589,7 +589,7 @@ async fn zookeeper_may_want_a_password() {
     .await;
     let options = format!("endpoints: ['{}'], rootKey: /edge/", store.address);
     let refused = running(&format!("zooKeeper: {{{options}}}")).await;
-    let told = "it does not let us read the keys";
+    let told = "it denies read access to the keys";
     eventually(told, || async { refused.output().contains(told).then_some(()) }).await;
     let login = "username: ann, password: top-secret";
     let running = running(&format!("zooKeeper: {{{options}, {login}}}")).await;

@@ -385,6 +385,6 @@ async fn what_a_collector_refuses_is_told() {
     collector.answer_with(answer.encode_to_vec());
     let options = format!("otlp: {{http: {{endpoint: 'http://{}'}}}}", collector.address);
     let running = running(&options, &server).await;
-    let line = running.logged("a collector has refused a part of what it got").await;
+    let line = running.logged("a collector rejected part of the telemetry").await;
     assert!(line.contains("items=2") && line.contains("too old"), "{line}");
 }

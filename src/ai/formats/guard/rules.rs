@@ -25,9 +25,11 @@ pub struct Rule {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Mask {
-    /// Default: `*`.
+    /// Replacement character. Default: `*`.
     pub char: String,
+    /// Leading characters that stay visible. Default: 0.
     pub unmask_from_left: usize,
+    /// Trailing characters that stay visible. Default: 0.
     pub unmask_from_right: usize,
 }
 

@@ -17,13 +17,20 @@ const DIMENSIONS_MAX: usize = 8192;
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
+    /// URL of the provider. Default: its public URL.
     base_url: String,
+    /// Embedding model.
     model: String,
+    /// Size of the embeddings. Default: the model's.
     dimensions: Option<u32>,
+    /// The provider's API key; `apiKey` is an alias. Default: none.
     #[serde(alias = "apiKey")]
     token: Secret,
+    /// File that contains the API key; only in configuration files.
     token_file: String,
+    /// Environment variable that contains the API key; only in configuration files.
     token_env: String,
+    /// HTTP client settings.
     client_config: client::Options,
 }
 

@@ -29,9 +29,12 @@ pub(super) enum Action {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Policy {
+    /// Condition over `mcp.*`, `jwt.*` and `key`. Required.
     #[serde(rename = "match")]
     matches: Predicate,
+    /// What to do on a match; `show` and `hide` are aliases. Required.
     action: Action,
+    /// Reason reported for a rejection.
     reason: Option<String>,
 }
 

@@ -23,7 +23,7 @@ export const setToken = value => { token = value; };
 export class Refusal extends Error {
   /** @param {{status: number, detail?: string, errors?: object[], revision?: number}} answer */
   constructor(answer) {
-    super(answer.detail ?? `the answer was ${answer.status}`);
+    super(answer.detail ?? `the response was ${answer.status}`);
     Object.assign(this, answer);
   }
 }
@@ -38,13 +38,13 @@ const ask = async (path, query, {headers, ...options} = {}) => {
   }
   const signal = AbortSignal.timeout(options.method ? PATIENCE_TO_WRITE : PATIENCE);
   const answer = await fetch(url, {signal, redirect: 'manual', headers: {accept: 'application/json', ...token && {'pontoon-token': token}, ...headers}, ...options})
-    .catch(cause => { throw new Unreachable('This peer does not answer.', {cause}); });
+    .catch(cause => { throw new Unreachable('This peer does not respond.', {cause}); });
   if (answer.ok) return answer;
-  if (answer.type === 'opaqueredirect') throw new Refusal({status: 0, detail: 'Somebody before the API wants a new login: reload this page.'});
+  if (answer.type === 'opaqueredirect') throw new Refusal({status: 0, detail: 'A proxy in front of the API requires a new login: reload this page.'});
   const body = await answer.json().catch(() => null);
   // Said by a proxy before the peer.
-  if (!body && [502, 504].includes(answer.status)) throw new Unreachable('This peer does not answer.');
-  const older = answer.status === 404 && !body && 'This peer does not tell that: it may be of an older release.';
+  if (!body && [502, 504].includes(answer.status)) throw new Unreachable('This peer does not respond.');
+  const older = answer.status === 404 && !body && 'This peer does not provide that: it may run an older release.';
   throw new Refusal({detail: body?.message ?? (older || undefined), ...body, status: answer.status});
 };
 

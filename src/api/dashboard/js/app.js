@@ -41,7 +41,7 @@ import * as write from './pages/write.js';
  */
 
 const lost = {title: () => 'No such page', load: async () => null, view: () => [h('h1', {}, 'There is no such page'),
-  h('p', {}, h('a', {href: '#/'}, 'To the overview'))]};
+  h('p', {}, h('a', {href: '#/'}, 'Go to the overview'))]};
 /** @type {Record<string, Page[]>} By the first part of the address; with a name behind it, the second one. */
 const KNOWN = {'': [overview], problems: [problems], routers: [routers, router], services: [services, service], middlewares: [middlewares, middleware], firewall: [firewall, incident], ai: [ai],
   certificates: [certificates, certificate], entrypoints: [entryPoints], tls: [tls], peers: [peers], history: [history], explain: [explain], edit: [edit, edit], write: [lost, write]};
@@ -75,7 +75,7 @@ const place = () => {
 };
 
 const refused = error => [h('h1', {}, isolate(title)), error.status === 401
-  ? h('div', {class: 'empty large'}, h('h2', {}, 'This needs a token'), h('p', {}, 'It shows more than routes. Any token of api.tokenFile will do.'), h('button', {class: 'main', onclick: signIn}, 'Sign in'))
+  ? h('div', {class: 'empty large'}, h('h2', {}, 'This needs a token'), h('p', {}, 'This page shows more than routes. Use any token in api.tokenFile.'), h('button', {class: 'main', onclick: signIn}, 'Sign in'))
   : h('p', {class: 'notice'}, badge('bad', isolate(error.message)))];
 
 /** The health line and the rail. What was shown last stays, grey, while nothing is heard. */
@@ -89,7 +89,7 @@ const frame = () => {
   children(document.getElementById('bar'), bar(summary, quiet));
   children(document.getElementById('rail'), rail(summary, here, version));
   main.classList.toggle('stale', quiet !== '');
-  document.title = `${quiet ? 'No answer · ' : level === 'bad' ? `✕ ${text} · ` : ''}${title} · ${version.dashboardName || 'Pontoon'}`;
+  document.title = `${quiet ? 'No response · ' : level === 'bad' ? `✕ ${text} · ` : ''}${title} · ${version.dashboardName || 'Pontoon'}`;
 };
 
 /** `moved`: the address has changed, and lists begin anew. */
@@ -136,7 +136,7 @@ const poll = async () => {
     failed = false;
   } catch {
     failed = true;
-    if (!summary) main.replaceChildren(h('p', {class: 'empty large'}, 'No answer from this peer. Trying again.'));
+    if (!summary) main.replaceChildren(h('p', {class: 'empty large'}, 'No response from this peer. Retrying.'));
   }
   polling = false;
   if (summary) frame();

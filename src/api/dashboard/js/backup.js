@@ -18,12 +18,12 @@ export const saveBackup = () => withToken(async () => {
   setTimeout(() => URL.revokeObjectURL(url), 60000);
 });
 
-const mayReplace = file => dialog('Replace all that the cluster holds?',
-  h('p', {}, 'Routes and certificates become those of ', isolate(file.name), ', at every peer. To keep what is there now, download a backup first.'),
+const mayReplace = file => dialog('Replace all data in the cluster?',
+  h('p', {}, 'Routes and certificates become those of ', isolate(file.name), ', on every peer. To keep the current data, download a backup first.'),
   [['', 'Cancel'], ['force', 'Replace all', 'main']]);
 
 export const restoreBackup = () => withToken(async () => {
-  const file = await chooseFile('Restore a backup', 'The cluster needs the secret that the backup was made with. Its members stay as they are.', 'Restore');
+  const file = await chooseFile('Restore a backup', 'The cluster needs the secret that the backup was created with. Its membership does not change.', 'Restore');
   if (!file) return;
   try {
     await upload('cluster/restore', file, {wait: 'all'});
@@ -37,10 +37,10 @@ export const restoreBackup = () => withToken(async () => {
 });
 
 export const importCertificates = () => withToken(async () => {
-  const file = await chooseFile('Import certificates', 'The acme.json of a Traefik. A certificate that is here already and ends later stays.', 'Import');
+  const file = await chooseFile('Import certificates', 'Traefik’s acme.json. Existing certificates that expire later are kept.', 'Import');
   if (!file) return;
   const {taken, left, warnings} = await upload('certificates/import', file);
-  const notes = [...warnings, ...left.map(one => `Left out: ${one.id}: ${one.reason}`)];
+  const notes = [...warnings, ...left.map(one => `Skipped: ${one.id}: ${one.reason}`)];
   refresh();
   await dialog(`${plural(taken.length, 'certificate')} imported`, notes.length > 0
     && h('ul', {class: 'plain-list scroll', tabindex: 0}, notes.map(note => h('li', {}, isolate(note)))), [['', 'Close']]);

@@ -21,8 +21,8 @@ export const left = one => {
   return value <= 0 ? `ended ${duration(-value * 86400)} ago` : `${value < 10 ? value.toFixed(1) : Math.round(value)} of ${plural(Math.round(lifetime(one)), 'day')}`;
 };
 const from = time => duration(Math.max(0, days(time) * 86400));
-export const next = one => one.state === 'ordering' ? 'being ordered' : one.lastError ? h('span', {class: 'badge warn', title: one.lastError}, one.nextTry ? `failed, again in ${from(one.nextTry)}` : 'failed')
-  : one.renewAt ? `renews in ${from(one.renewAt)}` : one.resolver ? 'by its resolver' : 'by hand';
+export const next = one => one.state === 'ordering' ? 'being ordered' : one.lastError ? h('span', {class: 'badge warn', title: one.lastError}, one.nextTry ? `failed, retry in ${from(one.nextTry)}` : 'failed')
+  : one.renewAt ? `renews in ${from(one.renewAt)}` : one.resolver ? 'by its resolver' : 'manually';
 
 const renew = one => withToken(async () => {
   await send('POST', `certificates/${path(one.name)}/renew`);

@@ -31,4 +31,4 @@ export const lines = (before, after) => h('pre', {}, diffLines(text(before), tex
 /** @param {{path: string, change: string, before?: object, after?: object}[]} changes An older peer tells no more than the path. */
 export const diff = changes => changes.map(({path, change, before, after, omitted, hiddenChanges}) => h('section', {class: 'diff'},
   h('h3', {}, isolate(path.replace(/^http\./, '')), h('span', {class: 'tag'}, change)), (before || after) && lines(before, after),
-  hiddenChanges && h('p', {class: 'hint'}, 'Changed, and hidden as it may be a secret: ', isolate(hiddenChanges.join(', '))), omitted && h('p', {class: 'hint'}, 'It is too large to be shown here.')));
+  hiddenChanges && h('p', {class: 'hint'}, 'Changed, but hidden because it may be a secret: ', isolate(hiddenChanges.join(', '))), omitted && h('p', {class: 'hint'}, 'It is too large to be shown here.')));

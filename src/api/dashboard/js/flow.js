@@ -65,11 +65,11 @@ export const flowView = (flow, router, at, {rates, service, through = []} = {}) 
   const provider = router.name.split('@').at(-1);
   const {service: end} = flow;
   const parts = service ? partsOf(service) : (end?.services ?? []).map(one => ({name: one.name, share: 1 / end.services.length, text: ''}));
-  return h('ol', {class: 'flow', 'aria-label': 'The way of a request'},
+  return h('ol', {class: 'flow', 'aria-label': 'Request path'},
     entry(flow, (router.using?.length ?? 1) - 1),
-    through.map(one => stop('Router above', h('p', {}, link(kindAt(at, 'routers'), one.name)), h('p', {}, rule(one.rule)))),
+    through.map(one => stop('Parent router', h('p', {}, link(kindAt(at, 'routers'), one.name)), h('p', {}, rule(one.rule)))),
     stop('Router', h('p', {}, router.rule ? rule(router.rule) : 'everything'), h('p', {}, `priority ${router.priorityStr ?? router.priority ?? 0}`)), passes(flow, at),
-    !end ? stop('Routers', h('p', {}, 'that stand below it')) : stop('Service', end.type === 'internal' ? h('b', {}, name(end.name))
+    !end ? stop('Routers', h('p', {}, 'its child routers')) : stop('Service', end.type === 'internal' ? h('b', {}, name(end.name))
       : link(kindAt(at, 'services'), end.name, {}, shortName(end.name, provider)), h('p', {}, about(end))),
     parts.length > 0 ? partsView(parts, {...at, provider}, end?.services) : end?.servers?.length > 0 && servers(end.servers, rates, end.omitted));
 };

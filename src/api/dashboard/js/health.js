@@ -11,34 +11,34 @@ const names = (peers, word) => peers.map(one => one.name).join(peers.length === 
 
 /** @param {import('./api.js').Summary} summary @returns {{level: 'ok'|'warn'|'bad', text: string, more: string, remedy?: string}} */
 export const verdict = ({peers, leader, member, name, leaderlessMs, refused}) => {
-  if (refused) return {level: 'warn', text: 'State not known', more: refused};
+  if (refused) return {level: 'warn', text: 'State unknown', more: refused};
   if (member === false) {
-    return {level: 'bad', text: `${name} is not in the cluster`, more: 'It serves what it has, and hears no news.', remedy: 'Start the peers that it waits for, or let it join on the page of the peers.'};
+    return {level: 'bad', text: `${name} is not in the cluster`, more: 'It serves its last configuration, and receives no updates.', remedy: 'Start the peers that it is waiting for, or join the cluster on the Peers page.'};
   }
   const gone = peers.filter(peer => !peer.reachable);
   const up = peers.filter(peer => peer.reachable);
   const late = up.find(lags);
   const deaf = up.find(peer => peer.trouble);
-  const leads = up.some(peer => peer.leader) ? `${leader} leads` : 'choosing a leader';
+  const leads = up.some(peer => peer.leader) ? `${leader} leads` : 'electing a leader';
   const voters = peers.filter(peer => peer.role !== 'learner');
   // Who has lost the others may not have noticed yet that it leads nobody.
   if (2 * voters.filter(peer => peer.reachable).length <= voters.length) {
-    return {level: 'bad', text: `No quorum: ${up.length} of ${peers.length} peers`, more: 'Traffic goes on. Nothing can be changed.',
-      remedy: `Start ${names(gone, 'or')} again, or mend the network between the peers. One is enough if that makes more than half.`};
+    return {level: 'bad', text: `No quorum: ${up.length} of ${peers.length} peers`, more: 'Traffic continues. The configuration cannot be changed.',
+      remedy: `Start ${names(gone, 'or')} again, or fix the network between the peers. One is enough if it restores a majority.`};
   }
   if (leaderlessMs > ELECTION) {
-    return {level: 'bad', text: 'No leader', more: 'Traffic goes on. Nothing can be changed.', remedy: 'The peers do not agree on a leader. Look at their disks and at the network between them.'};
+    return {level: 'bad', text: 'No leader', more: 'Traffic continues. The configuration cannot be changed.', remedy: 'The peers cannot elect a leader. Check their disks and the network between them.'};
   }
-  if (deaf) return {level: 'bad', text: `${deaf.name} hears no news`, more: 'It serves by the configuration that it has.', remedy: `${deaf.name}: ${deaf.trouble}.`};
+  if (deaf) return {level: 'bad', text: `${deaf.name} receives no updates`, more: 'It serves its last configuration.', remedy: `${deaf.name}: ${deaf.trouble}.`};
   if (gone.length) {
     return {level: 'warn', text: `${names(gone.slice(0, 3), 'and')} ${gone.length > 1 ? 'are' : 'is'} out of reach`, more: `${up.length} of ${peers.length} peers, ${leads}`,
-      remedy: `The others go on. Start ${gone.map(one => one.name).join(' and ')} again, or mend the network: a peer catches up by itself. One that will not come back can be taken out.`};
+      remedy: `The others continue. Start ${gone.map(one => one.name).join(' and ')} again, or fix the network: a peer catches up automatically. Remove a peer that will not return.`};
   }
-  if (!leader) return {level: 'warn', text: 'Choosing a leader', more: 'Traffic goes on. Changes wait for a moment.'};
+  if (!leader) return {level: 'warn', text: 'Electing a leader', more: 'Traffic continues. Changes wait briefly.'};
   if (late) {
     return {level: 'warn', text: `${late.name} is ${duration(late.behindMs / 1000)} behind`, more: `${plural(peers.length, 'peer')}, ${leads}`,
-      remedy: 'It serves by an older configuration. Look at its disk and its network before it has to lead.'};
+      remedy: 'It serves an older configuration. Check its disk and network before it becomes the leader.'};
   }
-  if (peers.length < 2) return {level: 'ok', text: 'Well', more: 'one peer: nobody takes over when it ends'};
+  if (peers.length < 2) return {level: 'ok', text: 'Healthy', more: 'one peer: no failover'};
   return {level: 'ok', text: `${plural(peers.length, 'peer')} in step`, more: leads};
 };

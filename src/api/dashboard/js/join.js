@@ -11,8 +11,8 @@ const field = (id, label, placeholder) => h('label', {class: 'field'}, label,
 
 /** The startup configuration of a new machine. */
 export const oneMore = ({peers}) => h('div', {class: 'halves edit'},
-  h('section', {}, h('h2', {}, 'One more peer'), field('name', 'Its name', 'NAME'), field('advertise', 'Where the others reach it', 'HOST:7300'),
-    peers.some(one => one.name === draft.name) && h('p', {class: 'notice warn'}, 'A peer has this name. Take it only to replace one that is lost.'),
+  h('section', {}, h('h2', {}, 'One more peer'), field('name', 'Its name', 'NAME'), field('advertise', 'Its address for other peers', 'HOST:7300'),
+    peers.some(one => one.name === draft.name) && h('p', {class: 'notice warn'}, 'A peer already has this name. Reuse it only to replace a lost peer.'),
     h('p', {class: 'hint'}, 'Copy the secret and the startup configuration of this peer there, replace its part ', h('code', {}, 'cluster'),
       ', and start it. It appears above, catches up, and then votes.')),
   h('section', {}, h('h2', {}, 'In its startup configuration'), h('pre', {class: 'whole'}, written({cluster: {name: draft.name || 'NAME',
@@ -29,4 +29,4 @@ const ask = event => {
 
 /** For a peer that was taken out, or has not found the others yet. */
 export const joinForm = () => h('div', {class: 'halves edit'}, h('form', {onsubmit: ask}, h('h2', {}, 'Join the cluster'),
-  field('member', 'Address of a member; without one, those that this peer knows are asked', 'HOST:7300'), h('button', {class: 'main'}, 'Join')));
+  field('member', 'Address of a member; if empty, the known members are tried', 'HOST:7300'), h('button', {class: 'main'}, 'Join')));

@@ -46,7 +46,7 @@ export const listPage = ({title, kind, protocols, path, hint, filters, choices =
   const counted = total => {
     document.getElementById('total').textContent = number(total);
     const narrowed = [...parameters().keys()].some(name => !['sort', 'turned'].includes(name));
-    Object.assign(document.getElementById('none'), {hidden: total > 0, textContent: narrowed ? 'Nothing fits. Fewer words find more.' : 'There are none yet.'});
+    Object.assign(document.getElementById('none'), {hidden: total > 0, textContent: narrowed ? 'No matches. Try fewer words.' : 'There are none yet.'});
   };
   return {
     title: () => title,

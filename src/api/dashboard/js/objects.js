@@ -32,11 +32,11 @@ export const partsOf = service => {
   const parts = weighted || highestRandomWeight ? shares((weighted ?? highestRandomWeight).services ?? [])
     : mirroring ? [{name: mirroring.service, share: 1, text: 'answers'},
       ...(mirroring.mirrors ?? []).map(one => ({name: one.name, share: (one.percent ?? 0) / 100, text: `copies of ${one.percent ?? 0} %`}))]
-      : failover ? [{name: failover.service, share: 1, text: 'while it is well'}, {name: failover.fallback, share: 0, text: 'if it is not'}] : [];
+      : failover ? [{name: failover.service, share: 1, text: 'while it is healthy'}, {name: failover.fallback, share: 0, text: 'if it is not'}] : [];
   return parts.filter(one => one.name).map(one => ({...one, name: qualified(one.name, service.provider)}));
 };
 
-const HOW = {ai: 'asks models', weighted: 'splits requests', highestrandomweight: 'splits clients', mirroring: 'copies requests', failover: 'has a second one', internal: 'part of this program', missing: 'does not exist'};
+const HOW = {ai: 'AI gateway', weighted: 'splits requests', highestrandomweight: 'splits clients', mirroring: 'copies requests', failover: 'has a fallback', internal: 'built in', missing: 'does not exist'};
 export const howOf = type => HOW[type] ?? type;
 
 /** `tcp/services`; HTTP goes without saying. */
@@ -57,6 +57,6 @@ export const usedBy = (object, at, kind = 'routers') => h('section', {}, h('h2',
   object.usedBy?.length > 50 && h('p', {class: 'hint'}, `and ${number(object.usedBy.length - 50)} more`));
 
 export const source = ({name, source}) => source?.file ? [h('p', {}, h('code', {}, isolate(source.file), source.line > 0 && `:${source.line}`)),
-  h('p', {class: 'hint'}, 'Change it there; every peer follows.')]
-  : h('p', {}, {cluster: 'In the cluster. It can be changed here.', internal: 'It is a part of this program.'}[providerOf(name)]
+  h('p', {class: 'hint'}, 'Change it there; all peers pick up the change.')]
+  : h('p', {}, {cluster: 'In the cluster. It can be changed here.', internal: 'It is built in.'}[providerOf(name)]
     ?? `By the provider ${providerOf(name)}. Change it there.`);

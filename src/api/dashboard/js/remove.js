@@ -10,10 +10,10 @@ import {toast} from './ui.js';
 export const remove = place => withToken(async () => {
   const {changes, warnings = []} = await send('DELETE', `config/${place}`, undefined, {dryRun: true});
   const name = decodeURIComponent(place.split('/').at(-1));
-  const answer = await dialog(`Remove ${name}?`, [h('p', {}, 'The history keeps it, so this can be taken back.'), warnings.map(one => h('p', {class: 'notice'}, isolate(one))),
+  const answer = await dialog(`Remove ${name}?`, [h('p', {}, 'The history keeps it, so this can be undone.'), warnings.map(one => h('p', {class: 'notice'}, isolate(one))),
     h('div', {class: 'scroll', tabindex: 0}, diff(changes))], [['', 'Cancel'], ['remove', 'Remove', 'main']]);
   if (answer !== 'remove') return;
   const done = await send('DELETE', `config/${place}`, undefined, {wait: 'all'});
-  toast(`${name} is gone${everywhere(done ?? {})}.`);
+  toast(`${name} is removed${everywhere(done ?? {})}.`);
   location.hash = '#/history';
 });

@@ -12,14 +12,14 @@ export const stored = place => tagged(`config/${place}`).catch(error => { if (er
 const whoever = async place => {
   const path = place.split('/').map(decodeURIComponent).join('.');
   const last = (await orElse(get('config/history', {limit: 100}), [])).find(one => one.objects.some(object => object.path === path));
-  return last ? [isolate(last.author || 'Somebody'), ' changed it ', ago(last.time), '.'] : 'Somebody has changed it.';
+  return last ? [isolate(last.author || 'Another user'), ' changed it ', ago(last.time), '.'] : 'Another user has changed it.';
 };
 
 /** Shows both. @returns {Promise<string>} `mine`, `theirs`, or nothing. */
-const choose = async (place, began, theirs, mine) => dialog('It is another one now', [h('p', {}, await whoever(place), ' Nothing of yours is in force yet.'),
+const choose = async (place, began, theirs, mine) => dialog('It has changed meanwhile', [h('p', {}, await whoever(place), ' Your change has not been applied.'),
   h('div', {class: 'scroll', tabindex: 0},
     h('h3', {}, 'What was changed meanwhile'), lines(began.body, theirs.body),
-    h('h3', {}, 'What yours would make of it'), lines(theirs.body, mine))],
+    h('h3', {}, 'What your version would change'), lines(theirs.body, mine))],
 [['', 'Cancel'], ['theirs', 'Begin again with theirs'], ['mine', 'Put mine in force', 'main']]);
 
 /**

@@ -19,7 +19,7 @@ const ask = event => {
 };
 
 const urlBox = () => h('form', {class: 'ask', role: 'search', onsubmit: ask},
-  h('input', {name: 'url', 'aria-label': 'Paste a URL to see who takes it', placeholder: 'Paste a URL: who takes it?', ...EXACT}),
+  h('input', {name: 'url', 'aria-label': 'Paste a URL to see which router matches', placeholder: 'Paste a URL to test routing', ...EXACT}),
   h('kbd', {'aria-hidden': 'true'}, 'u'));
 
 const fact = (value, unit, kind = '') => h('span', {class: `fact ${kind}`}, h('b', {}, value), ' ', unit);
@@ -30,9 +30,9 @@ export const bar = (summary, silence) => {
   const {traffic} = summary;
   document.body.dataset.level = silence ? 'silent loud' : level === 'bad' ? 'bad loud' : level;
   return [
-    h('p', {class: 'verdict'}, silence ? icon('gone', 'no answer') : icon(level === 'ok' ? 'well' : level),
+    h('p', {class: 'verdict'}, silence ? icon('gone', 'no response') : icon(level === 'ok' ? 'well' : level),
       h('strong', {}, silence ? `${summary.name || 'This peer'} does not answer` : text), ' ',
-      h('span', {class: 'more'}, silence ? `Last seen ${silence} ago. Open this page at another peer.` : more)),
+      h('span', {class: 'more'}, silence ? `Last seen ${silence} ago. Open this page on another peer.` : more)),
     traffic && h('p', {class: 'facts'}, fact(rate(traffic.rate), 'req/s'), fact(percent(traffic.errors, traffic.rate), 'errors'),
       fact(number(traffic.p99), 'ms p99', 'wide')),
     urlBox(),

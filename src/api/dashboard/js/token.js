@@ -17,7 +17,7 @@ export const dialog = (title, content, buttons) => new Promise(resolve => {
 
 const ROLES = {read: 'may read', write: 'may read and change', admin: 'may do everything'};
 
-const welcome = ({name, role, writable}) => `Signed in as ${name}, who ${ROLES[role]}${role !== 'read' && !writable ? '; but this peer takes no changes: api.writable is false' : ''}.`;
+const welcome = ({name, role, writable}) => `Signed in as ${name}, who ${ROLES[role]}${role !== 'read' && !writable ? '; but this peer accepts no changes: api.writable is false' : ''}.`;
 
 /** Says why a token is not taken; asks until one is, or nobody wants to. */
 export const signIn = async () => {
@@ -32,7 +32,7 @@ export const signIn = async () => {
     const answer = await dialog('Sign in', [
       h('label', {class: 'field'}, 'Token', field),
       wrong && h('p', {}, badge('bad', isolate(wrong))),
-      h('p', {id: 'token-hint', class: 'hint'}, 'Make one with ', h('code', {}, 'pontoon token NAME --role write'),
+      h('p', {id: 'token-hint', class: 'hint'}, 'Generate one with ', h('code', {}, 'pontoon token NAME --role write'),
         '. It stays in this tab and is forgotten when you close or reload it.'),
     ], [['', 'Cancel'], ['in', 'Sign in', 'main']]);
     if (answer !== 'in') return false;
@@ -58,7 +58,7 @@ export const signOut = () => {
 
 const told = error => error instanceof Refusal ? [h('p', {}, isolate(error.message)),
   error.errors?.length > 0 && h('ul', {class: 'plain-list'}, error.errors.map(one => h('li', {}, isolate(one.message), one.hint && [': ', isolate(one.hint)])))]
-  : h('p', {}, 'The peer ended or the way to it broke before it answered. Look at the history: the change may have been made.');
+  : h('p', {}, 'The peer exited or the connection failed before it responded. Check the history: the change may have been applied.');
 
 /** Does `work` with a token; asks for one where there is none. `undefined` where nothing was done. */
 export const withToken = async work => {
@@ -76,5 +76,5 @@ export const withToken = async work => {
 };
 
 /** Where a write is in force, in words: peers that are out of reach follow later. */
-export const everywhere = ({applied, peers = []}) => applied === false ? ` at ${peers.filter(one => one.applied).length || 'none'} of the peers; the others follow when they are back`
-  : peers.length > 1 ? ', at every peer' : '';
+export const everywhere = ({applied, peers = []}) => applied === false ? ` at ${peers.filter(one => one.applied).length || 'none'} of the peers; the others catch up when they return`
+  : peers.length > 1 ? ', on every peer' : '';

@@ -35,14 +35,14 @@ export const trial = write => {
 
 /** @param {any} tried @param {Node} mistakes What is said where there are some. */
 export const outcome = (tried, mistakes) => h('section', {'aria-label': 'What it would change'}, h('h2', {}, 'What it would change'),
-  !holdsToken() ? [h('p', {class: 'hint'}, 'With a token, this is tried out while you type.'), h('button', {onclick: signIn}, 'Sign in')]
+  !holdsToken() ? [h('p', {class: 'hint'}, 'With a token, this is validated as you type.'), h('button', {onclick: signIn}, 'Sign in')]
     : !tried ? h('p', {class: 'empty'}, 'Nothing yet.')
       : tried.errors ? mistakes
-        : !tried.changes ? h('p', {}, badge('bad', tried.status === 412 ? 'There is one of this name already.' : isolate(tried.message)))
-          : !tried.changes.length ? h('p', {class: 'empty'}, 'Nothing: it is like this already.')
+        : !tried.changes ? h('p', {}, badge('bad', tried.status === 412 ? 'This name is already in use.' : isolate(tried.message)))
+          : !tried.changes.length ? h('p', {class: 'empty'}, 'No changes.')
             : [h('p', {}, badge('ok', 'It would be accepted.')), (tried.warnings ?? []).map(one => h('p', {}, badge('warn', isolate(one)))), diff(tried.changes)]);
 
 /** The button below a form. Without a token nothing could be tried: then it asks for one. */
 export const putButton = (tried, name, {quorum}) => [
   h('button', {class: 'main', disabled: !quorum || !name || holdsToken() && !tried?.changes?.length}, 'Put in force'),
-  h('p', {class: 'hint'}, quorum ? holdsToken() ? 'All peers follow at once.' : 'You will be asked for a token.' : 'Without a quorum nothing can be changed.')];
+  h('p', {class: 'hint'}, quorum ? holdsToken() ? 'All peers apply it immediately.' : 'You will be asked for a token.' : 'Without a quorum nothing can be changed.')];

@@ -7,11 +7,11 @@ pub enum Error {
     #[error("cannot read `{}`: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
     #[error(
-        "no rule set found: it is a folder with `rules/*.conf`, as a release of the Core Rule Set has"
+        "no rule set found: it is a directory with `rules/*.conf`, as a release of the Core Rule Set has"
     )]
     NoRuleSet,
     #[error(
-        "the rule set has more than {files} files or {bytes} bytes: keep only rules in its folder"
+        "the rule set has more than {files} files or {bytes} bytes: keep only rules in its directory"
     )]
     TooLarge { files: usize, bytes: usize },
     #[error("the Core Rule Set {version} is too old: use version 4")]
@@ -51,7 +51,7 @@ impl fmt::Display for Place {
 /// What is wrong with a directive.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
-    #[error("unknown or unsupported {kind} `{name}`: correct it or take it out")]
+    #[error("unknown or unsupported {kind} `{name}`: correct or remove it")]
     Unknown { kind: &'static str, name: String },
     #[error("found `{found}`: write {expected}")]
     Invalid { found: String, expected: &'static str },
@@ -63,7 +63,7 @@ pub enum Problem {
     NoId,
     #[error("id {id} is taken ({first}): give each rule an id of its own")]
     DuplicateId { id: u32, first: Place },
-    #[error("no `SecRule` follows `chain`: add one, or take `chain` out")]
+    #[error("no `SecRule` follows `chain`: add one, or remove `chain`")]
     OpenChain,
     #[error(
         "id, phase, skips and disruptive actions belong to the first rule of a chain: move them there"

@@ -33,7 +33,7 @@ impl Exclusion {
             return Err("give a `rule`, `tag`, `path` or `parameter`");
         }
         if self.tag.as_deref() == Some("") || self.parameter.as_deref() == Some("") {
-            return Err("leave out `tag` or `parameter` where it is empty");
+            return Err("omit `tag` or `parameter` if it is empty");
         }
         if self
             .path

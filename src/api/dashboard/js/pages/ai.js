@@ -16,7 +16,7 @@ const firstToken = row => row.streams ? `${number(1000 * row.firstTokenSeconds /
 const hits = row => count('cacheHits')(row) + (row.shadowHits ? ` (${number(row.shadowHits)} in shadow)` : '');
 const OF_CALLS = [['Cost', row => money(row.cost ?? 0)], ['Calls', count('requests')], ['Errors', count('errors')], ['Tokens in', count('inputTokens')], ['Tokens out', count('outputTokens')],
   ['First token', firstToken]];
-const OF_CLIENTS = [...OF_CALLS, ['Cache hits', hits], ['Refused', count('refused')]];
+const OF_CLIENTS = [...OF_CALLS, ['Cache hits', hits], ['Rejected', count('refused')]];
 
 const part = (heading, length, content) => length ? [h('section', {class: 'part'}, h('h2', {}, heading, h('span', {class: 'count'}, length)), content)] : [];
 const table = (heading, first, rows, columns) => {
@@ -28,12 +28,12 @@ const table = (heading, first, rows, columns) => {
 };
 const list = (heading, rows) => part(heading, rows.length, h('ul', {class: 'problems'}, rows));
 const budget = ({owner, source, kind, unit, period, used, limit}) => {
-  const [state, word] = used >= 0.95 * limit ? ['bad', 'used up'] : used >= 0.8 * limit ? ['warn', 'near its limit'] : ['ok', 'has room'];
+  const [state, word] = used >= 0.95 * limit ? ['bad', 'used up'] : used >= 0.8 * limit ? ['warn', 'near its limit'] : ['ok', 'within its limit'];
   const amounts = unit === 'money' ? `cost ${money(used)} of ${money(limit)}` : `${number(used)} of ${number(limit)} ${unit}`;
   return h('li', {}, icon(state, word), h('div', {}, isolate(source), h('p', {}, `${percent(used, limit)}: ${amounts} in ${period}, as a ${kind}; set by `, isolate(owner))));
 };
 const rest = ([name, target]) => h('li', {}, icon('warn', 'has failed'),
-  h('div', {}, isolate(name), h('p', {}, `Has failed, and is asked last for another ${duration(target.restsSeconds)}`)));
+  h('div', {}, isolate(name), h('p', {}, `Has failed, and is in cooldown for another ${duration(target.restsSeconds)}`)));
 
 export const view = ({usage, targets, budgets}) => {
   if (!usage.models && !Object.keys(targets).length && !budgets.length) return [h('h1', {}, title()), h('div', {class: 'empty large'}, h('h2', {}, 'No model is served'),
@@ -43,7 +43,7 @@ export const view = ({usage, targets, budgets}) => {
   return [h('h1', {}, title()),
     h('dl', {class: 'figures'}, figure('Tokens', number(tokens(sum)), ''), figure('Cost', money(sum.cost ?? 0), ''), figure('First token', firstToken(sum), sum.streams ? 'mean' : ''),
       figure('Errors', count('errors')(sum), `of ${plural(sum.requests ?? 0, 'call')}`)),
-    h('p', {class: 'hint'}, 'All peers in reach, since each has started. Each try at a target is a call.'),
+    h('p', {class: 'hint'}, 'All reachable peers, since each started. Each attempt at a target is a call.'),
     ...list('Failing targets', Object.entries(targets).filter(([, target]) => target.restsSeconds).map(rest)),
     ...list('Nearest to a limit', budgets.slice(0, 10).map(budget)),
     ...table('By model', 'Model', usage.models, OF_CLIENTS),

@@ -6,7 +6,7 @@ import {icon} from '../icons.js';
 import {isolate, link} from '../text.js';
 import {left, life, next, renewButton, state} from '../certificate.js';
 
-const WORDS = {ok: 'well', warn: 'needs you', bad: 'ended'};
+const WORDS = {ok: 'well', warn: 'needs attention', bad: 'ended'};
 const names = one => h('span', {title: one.sans.join(' ')}, link('certificates', one.name, {}, isolate(one.sans[0] ?? one.commonName)),
   one.sans.length > 1 && h('span', {class: 'provider'}, ` and ${one.sans.length - 1} more`));
 
@@ -17,7 +17,7 @@ export const {title, load, view, open} = listPage({
   columns: () => [
     {title: 'Names', sort: 'name', kind: 'first', cell: one => [icon(state(one), WORDS[state(one)]), names(one)]},
     {title: 'Lifetime', kind: 'line', cell: one => one.notAfter && life(one)},
-    {title: 'Left', sort: 'urgency', kind: 'rate', cell: one => one.notAfter ? left(one) : 'not there yet'},
+    {title: 'Left', sort: 'urgency', kind: 'rate', cell: one => one.notAfter ? left(one) : 'not issued yet'},
     {title: 'Next', kind: 'takes', cell: next},
     {title: 'Issuer', kind: 'to', cell: one => isolate(one.issuerCN || one.issuerOrg || '')},
     {title: 'Renew', kind: 'act', cell: renewButton},

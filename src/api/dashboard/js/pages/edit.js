@@ -31,7 +31,7 @@ const begin = async at => {
   if (at.name && !holdsToken()) throw new Refusal({status: 401});
   entryPoints = (await orElse(get('entrypoints', {per_page: 1000}), [])).filter(one => !one.address.endsWith('/udp'));
   began = at.name ? await stored(`http/routers/${path(own(at.name))}`) : {body: null, tag: '*'};
-  if (at.name && !began.body) throw new Refusal({status: 404, detail: `${at.name} is not there any more.`});
+  if (at.name && !began.body) throw new Refusal({status: 404, detail: `${at.name} no longer exists.`});
   const {rule = '', service = '', middlewares = [], priority = '', tls, ...more} = began.body ?? empty(at.query.get('url'), entryPoints);
   draft = {name: own(at.name), rule, service, middlewares: middlewares.join(' '), entryPoints: (more.entryPoints ?? []).join(' '), priority: String(priority),
     tls: Boolean(tls), certResolver: tls?.certResolver ?? ''};
@@ -94,7 +94,7 @@ const put = event => {
     if (!done) return;
     about = null;
     if (done === 'theirs') return void refresh();
-    toast(`Revision ${done.revision} is in force${everywhere(done)}.`);
+    toast(`Revision ${done.revision} is active${everywhere(done)}.`);
     location.hash = `#/routers/${encodeURIComponent(`${draft.name}@cluster`)}`;
   });
 };
@@ -104,13 +104,13 @@ export const view = (tried, at) => {
   return [h('h1', {}, isolate(title(at))), h('div', {class: 'halves edit'},
     h('form', {onsubmit: put},
       field('name', 'Name', 'It becomes NAME@cluster.', errors, {readonly: Boolean(at.name), required: true, pattern: '[^@]+'}),
-      field('rule', 'Takes requests with', 'Traefik’s rules: Host(`shop.example`) && PathPrefix(`/cart`)', errors),
-      field('service', 'Sends them to', 'A service, with @provider where it is not of the cluster; or addresses of servers: http://10.0.0.5:8080', errors),
-      field('entryPoints', 'On the entry points', `None for all. There are: ${entryPoints.map(one => one.name).join(' ')}`, errors),
-      field('middlewares', 'Through the middlewares', 'In this order; none is fine.', errors),
-      h('div', {class: 'field'}, h('label', {class: 'check'}, h('input', {type: 'checkbox', checked: draft.tls, onchange: take('tls', one => one.checked)}), ' Takes requests over TLS')),
-      draft.tls && field('certResolver', 'Certificate from the resolver', 'Its name; none for certificates that are there.', errors),
-      field('priority', 'Priority', 'The higher one is tried first; none: the longer rule.', errors, {inputmode: 'numeric', pattern: '-?[0-9]*'}),
+      field('rule', 'Rule', 'Traefik’s rules: Host(`shop.example`) && PathPrefix(`/cart`)', errors),
+      field('service', 'Service or servers', 'A service, with @provider unless it belongs to the cluster; or server URLs: http://10.0.0.5:8080', errors),
+      field('entryPoints', 'Entry points', `Empty means all. Available: ${entryPoints.map(one => one.name).join(' ')}`, errors),
+      field('middlewares', 'Middlewares', 'Optional; run in this order.', errors),
+      h('div', {class: 'field'}, h('label', {class: 'check'}, h('input', {type: 'checkbox', checked: draft.tls, onchange: take('tls', one => one.checked)}), ' Serve over TLS')),
+      draft.tls && field('certResolver', 'Certificate resolver', 'Its name; leave empty to use existing certificates.', errors),
+      field('priority', 'Priority', 'Higher is tried first; by default, the length of the rule.', errors, {inputmode: 'numeric', pattern: '-?[0-9]*'}),
       putButton(tried, draft.name, at.summary)),
-    outcome(tried, h('p', {}, badge('bad', 'It would be refused. The fields say why.'))))];
+    outcome(tried, h('p', {}, badge('bad', 'It would be rejected. See the errors at the fields.'))))];
 };

@@ -5,7 +5,7 @@ import {badge, icon} from '../icons.js';
 import {isolate, link, number, rule} from '../text.js';
 import {flowView} from '../flow.js';
 
-export const title = () => 'Who takes a URL';
+export const title = () => 'Test a URL';
 /** The form stays when the URL is refused. */
 const refusal = error => { if (error instanceof Refusal) return {refusal: error}; throw error; };
 export const load = ({query}) => query.get('url') ? get('explain', {url: query.get('url'), method: query.get('method'), model: query.get('model')}).catch(refusal) : null;
@@ -21,7 +21,7 @@ const form = (query, explained) => h('form', {class: 'question', onsubmit: ask},
   h('select', {name: 'method', 'aria-label': 'Method'}, METHODS.map(one => h('option', {selected: one === query.get('method')}, one))),
   h('input', {name: 'url', type: 'search', 'aria-label': 'URL', value: query.get('url') ?? '', placeholder: 'https://shop.example/cart', ...EXACT}),
   (query.has('model') || explained?.entryPoints?.some(asksModel))
-    && h('input', {name: 'model', 'aria-label': 'Model that the body names', value: query.get('model') ?? '', placeholder: 'Model', ...EXACT}),
+    && h('input', {name: 'model', 'aria-label': 'Model in the request body', value: query.get('model') ?? '', placeholder: 'Model', ...EXACT}),
   h('button', {class: 'main'}, 'Show the way'));
 
 /** Those of the program itself have priorities that no number here can hold. */
@@ -35,14 +35,14 @@ const isNear = one => one.near ?? !/^(Host|takes)/.test(one.reason);
 const others = ({others: all, omitted}) => {
   const near = all.filter(isNear);
   const far = all.length - near.length + omitted;
-  return [near.length > 0 && [h('h3', {}, 'Nearly, but not'), h('ol', {class: 'others'}, near.map(other))],
-    far > 0 && h('details', {}, h('summary', {}, `${number(far)} ${far === 1 ? 'asks' : 'ask'} for another host`), h('ol', {class: 'others'}, all.filter(one => !isNear(one)).map(other)))];
+  return [near.length > 0 && [h('h3', {}, 'Near matches'), h('ol', {class: 'others'}, near.map(other))],
+    far > 0 && h('details', {}, h('summary', {}, `${number(far)} ${far === 1 ? 'is' : 'are'} for another host`), h('ol', {class: 'others'}, all.filter(one => !isNear(one)).map(other)))];
 };
 
 const flowOf = one => one.flow ?? {entryPoint: {name: one.entryPoint}, middlewares: one.middlewares, service: one.service};
 const answer = (one, url) => h('section', {class: 'answer'},
   h('h2', {}, one.router ? [icon('ok', 'taken'), ' ', link('routers', one.router.name), ' takes it']
-    : [icon('bad', 'not taken'), ' Nobody takes it: 404'], h('span', {class: 'hint'}, ' on ', isolate(one.entryPoint))),
+    : [icon('bad', 'no match'), ' No router matches: 404'], h('span', {class: 'hint'}, ' on ', isolate(one.entryPoint))),
   one.router ? flowView(flowOf(one), {...one.router, priority: order(one.router.priority)}, {protocol: 'http'}, {through: one.through})
     : h('a', {class: 'button', href: `#/edit?${new URLSearchParams({url})}`}, 'New router for it'), others(one));
 
@@ -54,4 +54,4 @@ const answers = ({entryPoints, url}) => {
 };
 
 export const view = (explained, {query}) => [h('h1', {}, title()), form(query, explained),
-  explained?.refusal ? h('p', {}, badge('bad', isolate(explained.refusal.message))) : explained ? answers(explained) : h('p', {class: 'empty'}, 'Nothing is sent: the routers are only asked about it.')].flat();
+  explained?.refusal ? h('p', {}, badge('bad', isolate(explained.refusal.message))) : explained ? answers(explained) : h('p', {class: 'empty'}, 'No request is sent: only the routing rules are evaluated.')].flat();

@@ -13,7 +13,7 @@ const ask = event => {
   location.hash = `#/firewall/${encodeURIComponent(new FormData(event.target).get('incident').trim())}`;
 };
 const form = () => h('form', {class: 'question', onsubmit: ask},
-  h('input', {name: 'incident', type: 'search', 'aria-label': 'Id of a refusal', placeholder: 'Paste the id of a refusal', ...EXACT}), h('button', {class: 'main'}, 'Explain'));
+  h('input', {name: 'incident', type: 'search', 'aria-label': 'Incident id', placeholder: 'Paste the id of a blocked request', ...EXACT}), h('button', {class: 'main'}, 'Explain'));
 
 const part = (heading, rows, hint) => rows.length ? [h('section', {class: 'part'}, h('h2', {}, heading, h('span', {class: 'count'}, rows.length)),
   hint && h('p', {class: 'hint'}, hint), h('ul', {class: 'problems'}, rows))] : [];
@@ -29,7 +29,7 @@ const proposal = one => h('li', {}, icon('warn', 'proposal'), h('div', {}, link(
 export const view = ({ruleSet, middlewares, incidents, proposals}) => [h('h1', {}, title()),
   h('p', {}, ruleSet.missing ? badge('warn', isolate(`No rule set: ${ruleSet.missing}`)) : isolate(`Core Rule Set ${ruleSet.version ?? ''}`)),
   Object.keys(middlewares).length || incidents.length ? form() : h('div', {class: 'empty large'}, h('h2', {}, 'No firewall runs'),
-    h('p', {}, 'Give a router a middleware with ', h('code', {}, 'plugin: {coraza: {mode: detect}}'), ' to see what it would refuse.')),
+    h('p', {}, 'Give a router a middleware with ', h('code', {}, 'plugin: {coraza: {mode: detect}}'), ' to see what it would block.')),
   ...part('Firewalls', Object.entries(middlewares).map(guard)),
-  ...part('Proposed exclusions', proposals.map(proposal), 'What would have been refused. Attacks are among it: take only what you know to be harmless.'),
+  ...part('Proposed exclusions', proposals.map(proposal), 'Requests that would have been blocked. These may include attacks: adopt only what you know to be harmless.'),
   ...part('Latest incidents', incidents.map(incident))];

@@ -26,8 +26,8 @@ export const load = async ({query}) => {
 
 const back = revision => withToken(async () => {
   const {changes, warnings = []} = await send('POST', 'config/rollback', undefined, {revision, dryRun: true});
-  if (!changes.length) return void toast(`All is as at revision ${revision} already.`);
-  const answer = await dialog(`Back to revision ${revision}?`, [h('p', {}, `${plural(changes.length, 'object')} will change. This is written as a new revision, so it can be taken back, too.`),
+  if (!changes.length) return void toast(`The configuration already equals revision ${revision}.`);
+  const answer = await dialog(`Back to revision ${revision}?`, [h('p', {}, `${plural(changes.length, 'object')} will change. This is written as a new revision, so it can be undone.`),
     warnings.map(one => h('p', {class: 'notice'}, isolate(one))),
     h('div', {class: 'scroll', tabindex: 0}, diff(changes))], [['', 'Cancel'], ['back', `Back to ${revision}`, 'main']]);
   if (answer !== 'back') return;
@@ -40,13 +40,13 @@ const SHOWN = 3;
 const what = objects => objects.slice(0, SHOWN).map(one => `${one.path.split('.').slice(2).join('.')} ${one.change}`).join(', ')
   + (objects.length > SHOWN ? `, ${objects.length - SHOWN} more` : '');
 const entry = (one, chosen) => h('li', {}, h('a', {href: `#/history?revision=${one.revision}`, 'aria-current': one === chosen && 'true'},
-  h('b', {}, one.revision), h('span', {class: 'what'}, isolate(what(one.objects))), h('span', {class: 'who'}, isolate(one.author || 'somebody')), ago(one.time)));
+  h('b', {}, one.revision), h('span', {class: 'what'}, isolate(what(one.objects))), h('span', {class: 'who'}, isolate(one.author || 'an unknown user')), ago(one.time)));
 
 export const view = ({history, chosen, changes}) => !history.length
   ? [h('h1', {}, 'History'), h('p', {class: 'empty'}, 'Nothing has been changed through the cluster yet. Changes of files and other providers are not kept here.')]
   : [h('h1', {}, 'History'),
     h('div', {class: 'history'},
       h('ol', {class: 'revisions'}, history.map(one => entry(one, chosen))),
-      h('section', {}, h('div', {class: 'tools'}, h('h2', {}, `Revision ${chosen.revision}`), h('span', {class: 'hint'}, 'by ', isolate(chosen.author || 'somebody'), ', ', ago(chosen.time)),
-        chosen === history[0] ? h('span', {class: 'tag'}, 'in force') : h('button', {onclick: () => back(chosen.revision)}, 'Back to this')),
+      h('section', {}, h('div', {class: 'tools'}, h('h2', {}, `Revision ${chosen.revision}`), h('span', {class: 'hint'}, 'by ', isolate(chosen.author || 'an unknown user'), ', ', ago(chosen.time)),
+        chosen === history[0] ? h('span', {class: 'tag'}, 'active') : h('button', {onclick: () => back(chosen.revision)}, 'Back to this')),
         diff(changes)))];

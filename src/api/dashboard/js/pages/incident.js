@@ -7,7 +7,7 @@ import {ago, isolate, link} from '../text.js';
 export const title = at => `Incident ${at.name}`;
 export const load = at => get(path('waf', 'incidents', at.name));
 
-export const outcome = one => one.refused ? `Refused with ${one.status}` : one.status ? `Would be refused with ${one.status}` : 'Passed';
+export const outcome = one => one.refused ? `Blocked with ${one.status}` : one.status ? `Would be blocked with ${one.status}` : 'Passed';
 export const request = one => isolate(`${one.method} ${one.host}${one.path}`);
 
 const finding = one => h('li', {}, icon('warn', 'matched'), h('div', {}, h('b', {}, `Rule ${one.rule}: `, isolate(one.message)),
@@ -15,6 +15,6 @@ const finding = one => h('li', {}, icon('warn', 'matched'), h('div', {}, h('b', 
 
 export const view = one => [h('h1', {}, icon(one.refused ? 'bad' : 'warn', ''), ` ${outcome(one)}, score ${one.score}`),
   h('p', {}, request(one), ` from ${one.client}, `, ago(new Date(one.timeMs).toISOString()), ', router ', isolate(one.router)),
-  h('section', {class: 'part'}, h('h2', {}, 'What the rules have found'), h('ul', {class: 'problems'}, one.findings.map(finding))),
+  h('section', {class: 'part'}, h('h2', {}, 'Matched rules'), h('ul', {class: 'problems'}, one.findings.map(finding))),
   h('section', {class: 'part'}, h('h2', {}, 'If it is harmless, add to ', link('middlewares', one.middleware)),
     h('pre', {class: 'source-text', tabindex: 0}, 'exclusions:\n', one.findings.map(({exclusion}) => [isolate(`  - ${exclusion}`), '\n'])))];

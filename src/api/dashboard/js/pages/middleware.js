@@ -15,7 +15,7 @@ export const load = async at => {
 };
 
 const usageOf = usage => h('section', {class: 'traffic', 'aria-label': 'The plugin on all peers'}, h('dl', {class: 'figures'},
-  figure('Calls', number(usage.calls), ''), figure('Traps', number(usage.traps), ''), figure('Turned away', number(usage.refused), ''),
+  figure('Calls', number(usage.calls), ''), figure('Traps', number(usage.traps), ''), figure('Rejected', number(usage.refused), ''),
   figure('Time', number(1e6 * usage.seconds / (usage.calls || 1)), 'µs a call'), figure('Instances', number(usage.instances), ''),
   figure('Memory', (usage.memoryBytes / 2 ** 20).toFixed(1), 'MiB')));
 
@@ -23,9 +23,9 @@ export const view = ({one, usage}, at) => [
   h('div', {class: 'tools'}, h('h1', {}, icon(objectState(one), one.status), ' ', name(one.name), one.type && h('span', {class: 'tag'}, one.type)), writable(one, at, 'middlewares', remove)),
   ...faults(one, 'Routers that use it are disabled, too.'),
   ...usage ? [usageOf(usage)] : [],
-  ...one.type === 'coraza' ? [h('p', {}, h('a', {class: 'button', href: '#/firewall'}, 'What the firewall has found'))] : [],
+  ...one.type === 'coraza' ? [h('p', {}, h('a', {class: 'button', href: '#/firewall'}, 'Firewall incidents'))] : [],
   h('div', {class: 'halves'},
-    h('section', {}, h('h2', {}, 'As it is in force'), h('pre', {class: 'source-text'}, written(optionsOf(one)))),
+    h('section', {}, h('h2', {}, 'Active configuration'), h('pre', {class: 'source-text'}, written(optionsOf(one)))),
     usedBy(one, at),
     h('section', {}, h('h2', {}, 'Where it is written'), source(one))),
 ];

@@ -25,12 +25,12 @@ const busy = (router, series) => h('tr', {},
   h('td', {class: 'line'}, series && sparkline(series)), h('td', {class: 'number'}, series ? rateOf(series) : '–'),
   h('td', {class: 'number'}, series ? errorsOf(series) : '–'), h('td', {class: 'number slow'}, series?.rate.at(-1) > 0 ? number(series.p99) : '–'));
 
-const worst = wrong => !wrong ? h('p', {class: 'empty'}, 'This peer does not tell them.') : list(wrong);
+const worst = wrong => !wrong ? h('p', {class: 'empty'}, 'This peer does not report them.') : list(wrong);
 const list = ({body, total}) => !total ? h('p', {class: 'empty'}, icon('well', ''), ' Nothing is wrong.')
   : h('ul', {class: 'problems short'}, body.slice(0, 5).map(one => entry(one, true)),
     total > 5 && h('li', {}, h('span'), h('a', {href: '#/problems'}, `${total - 5} more`)));
 
-const advice = ({level, remedy}) => remedy && h('p', {class: `notice ${level}`}, icon(level, ''), h('span', {}, remedy), h('a', {href: '#/peers'}, 'To the peers'));
+const advice = ({level, remedy}) => remedy && h('p', {class: `notice ${level}`}, icon(level, ''), h('span', {}, remedy), h('a', {href: '#/peers'}, 'Go to Peers'));
 
 export const view = ({empty, all, wrong, busiest, rates}, at) => {
   const {summary} = at;

@@ -17,8 +17,8 @@ export const load = () => get('cluster').catch(error => { if (error instanceof R
 
 const ACTS = {
   transfer: ({name}) => [`Hand the lead over to ${name}?`, 'Writes wait for about a second; traffic does not.', 'Hand over', `${name} leads.`],
-  promote: ({name}) => [`Let ${name} vote?`, 'It then counts for the quorum: one more peer has to be there for changes.', 'Let it vote', `${name} votes.`],
-  demote: ({name}) => [`Take the vote of ${name}?`, 'It goes on serving and following, and no longer counts for the quorum.', 'Take its vote', `${name} follows without a vote.`],
+  promote: ({name}) => [`Let ${name} vote?`, 'It then counts toward the quorum, so changes may need one more running peer.', 'Let it vote', `${name} votes.`],
+  demote: ({name}) => [`Take the vote of ${name}?`, 'It keeps serving and receiving updates, but no longer counts toward the quorum.', 'Take its vote', `${name} follows without a vote.`],
   remove: ({name}) => [`Take ${name} out of the cluster?`, 'Do this with a peer that will not come back. If it does, it can join again from its own page.', 'Take it out', `${name} is out of the cluster.`],
 };
 /** What the cluster would refuse is said before anybody is asked. */
@@ -51,7 +51,7 @@ const differing = ({peers}) => {
   return leader ? peers.filter(one => one.reachable && Object.entries(one.files ?? {}).some(([provider, digest]) => (leader.files?.[provider] ?? digest) !== digest)) : [];
 };
 
-const alone = () => [h('p', {class: 'part'}, 'This peer is alone. Others can join it once it is restarted with this in its configuration:'),
+const alone = () => [h('p', {class: 'part'}, 'This peer is standalone. Others can join it once it is restarted with this in its configuration:'),
   h('pre', {class: 'whole'}, 'cluster:\n  dataDir: /var/lib/pontoon\n  advertise: HOST:7300')];
 
 /** A peer that only keeps its data on disk has no port for others. */
@@ -65,7 +65,7 @@ export const view = (cluster, {summary}) => {
     ...peerList(summary),
     ...cluster ? [h('table', {class: 'server-table peer-table'}, tableHead({Peer: '', State: '', Address: '', Vote: 'number', Revision: 'number', Release: 'number'}, h('td')),
       h('tbody', {}, cluster.peers.map(one => row(one, cluster)))),
-    ...differing(cluster).map(one => h('p', {class: 'notice warn'}, icon('warn', ''), h('span', {}, 'The files of ', isolate(one.name), ' differ from the leader’s, which are in force. Make them equal.'))),
-    level === 'bad' && summary.member && h('p', {class: 'hint'}, 'If most peers are lost for good, make one that is left a cluster of its own: ', h('code', {}, 'pontoon cluster recover'))] : []),
+    ...differing(cluster).map(one => h('p', {class: 'notice warn'}, icon('warn', ''), h('span', {}, 'The files of ', isolate(one.name), ' differ from the leader’s, which apply. Deploy the same files to all peers.'))),
+    level === 'bad' && summary.member && h('p', {class: 'hint'}, 'If most peers are permanently lost, recover the cluster from a survivor: ', h('code', {}, 'pontoon cluster recover'))] : []),
   h('div', {}, more(cluster, summary))];
 };

@@ -13,7 +13,7 @@ const address = ({kind, name, protocol}) => kind === 'peers' ? '#/peers'
   : PAGES.includes(kind) ? `#/${['tcp', 'udp'].includes(protocol) ? `${protocol}/` : ''}${kind}/${encodeURIComponent(name)}` : undefined;
 
 export const entry = (one, short) => h('li', {},
-  icon(one.severity, one.severity === 'bad' ? 'stops requests' : 'needs you soon'),
+  icon(one.severity, one.severity === 'bad' ? 'stops requests' : 'needs attention'),
   h('div', {}, h('a', {href: address(one.object)}, isolate(one.title)), h('p', {}, isolate(one.detail)),
     !short && one.hint && h('p', {class: 'hint'}, sentence(one.hint)),
     !short && one.source?.file && h('code', {class: 'source'}, isolate(one.source.file), one.source.line > 0 && `:${one.source.line}`)),
@@ -25,7 +25,7 @@ const part = (title, problems) => problems.length > 0 && h('section', {class: 'p
 export const view = problems => [
   h('h1', {}, 'Problems'),
   problems.length ? [part('Stops requests', problems.filter(one => one.severity === 'bad')),
-    part('Needs you soon', problems.filter(one => one.severity === 'warn'))].filter(Boolean)
+    part('Needs attention', problems.filter(one => one.severity === 'warn'))].filter(Boolean)
     : h('div', {class: 'empty large'}, icon('well', ''), h('h2', {}, 'Nothing is wrong'),
-      h('p', {}, 'What needs you appears here.')),
+      h('p', {}, 'Problems that need attention appear here.')),
 ].flat();

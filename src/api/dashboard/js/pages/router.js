@@ -30,10 +30,10 @@ const open = ({rule = '', tls}) => {
 
 export const view = ({router, flow, service, rates, series}, at) => [
   h('div', {class: 'tools'}, h('h1', {}, icon(objectState(router), router.status), ' ', name(router.name)), at.protocol === 'http' && open(router), writable(router, at, 'routers', remove)),
-  faults(router, 'Its requests go to the next router that fits, or get 404.'),
+  faults(router, 'Its requests go to the next matching router, or get 404.'),
   flowView(flow, router, at, {rates, service}),
   series && figures(series),
   h('div', {class: 'halves'},
-    h('section', {}, h('h2', {}, 'As it is in force'), h('pre', {class: 'source-text'}, written(optionsOf(router)))),
+    h('section', {}, h('h2', {}, 'Active configuration'), h('pre', {class: 'source-text'}, written(optionsOf(router)))),
     h('section', {}, h('h2', {}, 'Where it is written'), source(router))),
 ].flat().filter(Boolean);

@@ -16,7 +16,7 @@ export const {title, load, view, open} = listPage({
   action: ({protocol}) => h('a', {class: 'button', href: protocol === 'http' ? '#/edit' : `#/write/${protocol}/routers`}, 'New router'),
   columns: at => [
     {title: 'Name', sort: 'name', kind: 'first', cell: first(at)},
-    {title: 'Takes', kind: 'takes', cell: asks},
+    {title: 'Matches', kind: 'takes', cell: asks},
     {title: 'Service', sort: 'service', kind: 'to', cell: router => shortName(router.service ?? '', router.provider)},
     ...TRAFFIC_COLUMNS,
   ],

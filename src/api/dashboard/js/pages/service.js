@@ -35,7 +35,7 @@ export const load = async at => {
 };
 
 const WORDS = {ok: 'ready', warn: 'fails', bad: 'fails', drain: 'drains', down: 'taken down'};
-const TOLD = {ready: 'is back in', drain: 'takes no new sessions', down: 'is taken down'};
+const TOLD = {ready: 'is back in rotation', drain: 'gets no new sessions', down: 'is taken down'};
 const ACTS = {ok: [['drain', 'Drain']], warn: [['drain', 'Drain'], ['down', 'Take down']], bad: [['down', 'Take down']], drain: [['ready', 'Back in'], ['down', 'Take down']], down: [['ready', 'Back in']]};
 
 /** Asks first where nobody would be left to take requests. */
@@ -43,7 +43,7 @@ const rule = (service, {server}, state) => withToken(async () => {
   const call = `servers/${path(service.name, server)}/state`;
   if (state !== 'ready') {
     const {warnings = []} = await send('PUT', call, state, {dryRun: true});
-    if (warnings.length && !await dialog('Is that meant?', warnings.map(one => h('p', {}, isolate(one))), [['', 'Cancel'], ['on', state === 'drain' ? 'Drain it' : 'Take it down', 'main']])) return;
+    if (warnings.length && !await dialog('Are you sure?', warnings.map(one => h('p', {}, isolate(one))), [['', 'Cancel'], ['on', state === 'drain' ? 'Drain it' : 'Take it down', 'main']])) return;
   }
   const done = await send('PUT', call, state, {wait: 'all'});
   toast(`${bare(server)} ${TOLD[state]}${everywhere(done)}.`);
@@ -54,8 +54,8 @@ const says = server => {
   const state = serverState(server);
   if (server.configured === false) return 'not configured any more';
   if (state === 'drain') return server.sessions > 0 ? `no new sessions, ${number(server.sessions)} to go` : ['no new sessions', server.since && [', ', ago(server.since)]];
-  if (state !== 'down' && server.failingAt) return ['at ', isolate(server.failingAt.join(', ')), server.healthy ? '; it answers this peer' : server.check && [': ', isolate(server.check)]];
-  return state === 'down' ? ['by ', isolate(server.by ?? 'somebody'), ', ', ago(server.since)] : isolate(server.check ?? '');
+  if (state !== 'down' && server.failingAt) return ['at ', isolate(server.failingAt.join(', ')), server.healthy ? '; it responds to this peer' : server.check && [': ', isolate(server.check)]];
+  return state === 'down' ? ['by ', isolate(server.by ?? 'an unknown user'), ', ', ago(server.since)] : isolate(server.check ?? '');
 };
 
 const row = (service, server, series) => h('tr', {},
@@ -76,12 +76,12 @@ export const view = ({service, servers: all, parts, trees, rates, series}, at) =
   h('div', {class: 'tools'}, h('h1', {}, icon(serviceState(service), serviceState(service)), ' ', name(service.name), service.type && h('span', {class: 'tag'}, service.type)),
     writable(service, at, 'services', remove)),
   faults(service, 'Routers that use it are disabled, too.'),
-  parts.length > 0 && h('ol', {class: 'flow parts', 'aria-label': 'What it is made of'}, h('li', {class: 'stop'}, h('p', {class: 'label'}, service.type), h('b', {}, name(service.name))),
+  parts.length > 0 && h('ol', {class: 'flow parts', 'aria-label': 'Child services'}, h('li', {class: 'stop'}, h('p', {class: 'label'}, service.type), h('b', {}, name(service.name))),
     partsView(parts, {...at, provider: service.provider}, trees)),
   all.length > 0 && servers(service, all, rates),
   service.loadBalancer && !all.length && h('p', {class: 'notice'}, 'It has no servers: its requests get 503.'),
   series && figures(series),
   h('div', {class: 'halves'}, usedBy(service, at),
-    h('section', {}, h('h2', {}, 'As it is in force'), h('pre', {class: 'source-text'}, written(optionsOf(service)))),
+    h('section', {}, h('h2', {}, 'Active configuration'), h('pre', {class: 'source-text'}, written(optionsOf(service)))),
     h('section', {}, h('h2', {}, 'Where it is written'), source(service))),
 ].flat().filter(Boolean);

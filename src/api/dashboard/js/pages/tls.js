@@ -9,10 +9,10 @@ export const title = () => 'TLS options';
 export const load = () => page('tls/options', {per_page: 200});
 
 const card = one => h('section', {class: 'tls-options'}, h('div', {class: 'tools'}, h('h2', {}, name(one.name)), writable(one, {protocol: 'tls'}, 'options', remove)),
-  faults(one), h('pre', {}, Object.keys(one.options).length ? written(one.options) : 'All as by default.'), source(one));
+  faults(one), h('pre', {}, Object.keys(one.options).length ? written(one.options) : 'All defaults.'), source(one));
 
 export const view = ({body, total}) => [
   h('div', {class: 'tools'}, h('h1', {}, 'TLS options'), h('a', {class: 'button', href: '#/write/tls/options'}, 'New TLS options')),
-  total ? h('div', {class: 'halves'}, body.map(card)) : h('p', {class: 'empty'}, 'There are none: all routers take TLS 1.2 and newer, and ask for no client certificate.'),
+  total ? h('div', {class: 'halves'}, body.map(card)) : h('p', {class: 'empty'}, 'There are none: all routers accept TLS 1.2 and newer, and request no client certificate.'),
   total > body.length && h('p', {class: 'hint'}, `and ${number(total - body.length)} more`),
 ].filter(Boolean);

@@ -66,7 +66,7 @@ const put = event => {
     if (!done) return;
     about = null;
     if (done === 'theirs') return void refresh();
-    toast(`Revision ${done.revision} is in force${everywhere(done)}.`);
+    toast(`Revision ${done.revision} is active${everywhere(done)}.`);
     const [section, kind] = draft.kind.split('/');
     location.hash = section === 'tls' ? '#/tls' : `#/${section === 'http' ? '' : `${section}/`}${kind}/${encodeURIComponent(`${draft.name}@cluster`)}`;
   });

@@ -24,7 +24,7 @@ async fn a_call_ends_at_its_time_and_its_instance_is_thrown_away() {
     let sleep = "(i64.store #24 (i64.const -1)) (drop (call $poll_oneoff #0 #64 #1 #128))";
     for (before, after) in [(SPIN, ""), ("", SPIN), (sleep, "")] {
         let pool = limited(&module(before, after, ""), |limits| limits.call_time = SHORT);
-        assert_traps(&pool, "the time limit of 20ms is exceeded").await;
+        assert_traps(&pool, "the timeout of 20ms is exceeded").await;
         let stats = pool.stats();
         assert_eq!((stats.calls, stats.traps, stats.instances, stats.memory_bytes), (1, 1, 0, 0));
         assert!(stats.time >= SHORT);
@@ -138,7 +138,7 @@ async fn trimming_drops_what_was_unused_but_one() {
 async fn a_start_has_more_time_but_not_all() {
     let module = module("", "", &format!(r#"(func (export "_start") {SPIN})"#));
     let pool = limited(&module, |limits| limits.call_time = Duration::from_micros(100));
-    assert_traps(&pool, "does not start: the time limit of 30ms").await;
+    assert_traps(&pool, "does not start: the timeout of 30ms").await;
 }
 
 #[tokio::test]

@@ -43,7 +43,7 @@ async fn lines_have_levels_and_limits() {
         (loop (call $log #0 'again') (br_if 0 (i32.lt_u (call $count) #5000)))";
     said(code).await;
     let lines = LINES.lock();
-    assert_eq!(lines[0], r#"ERROR plugin says test@file "two lines""#);
-    assert_eq!(lines[1], format!(r#"WARN plugin says test@file "{}""#, "z".repeat(4096)));
+    assert_eq!(lines[0], r#"ERROR plugin log test@file "two lines""#);
+    assert_eq!(lines[1], format!(r#"WARN plugin log test@file "{}""#, "z".repeat(4096)));
     assert!(lines.len() < 2500 && lines.iter().any(|line| line.contains("logs too much")));
 }
