@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::timeout;
 
 use crate::base::Base;
@@ -14,7 +15,7 @@ use crate::codec::proto;
 use crate::contacts::Contacts;
 use crate::lead::Lead;
 use crate::membership::Identity;
-use crate::raft::state_machine::Shared;
+use crate::raft::replicated::Shared;
 use crate::raft::{Peer, Raft};
 use crate::reports::Reports;
 use crate::transport::client::Links;
@@ -54,7 +55,7 @@ impl Places {
         if *arrived || self.shared.applied().borrow().0 > 0 {
             // Raft tells a moment after its start.
             let mut told = self.raft.metrics();
-            let told = told.wait_for(|now| now.membership_config.nodes().next().is_some());
+            let told = told.wait_until(|now| now.membership_config.nodes().next().is_some());
             drop(timeout(LOOK_TIMEOUT, told).await);
         }
         let known = self.contacts.members().remove(id).map(|(peer, _)| peer.address);

@@ -25,8 +25,9 @@ use crate::health::{Health, Hold};
 use crate::lead::Lead;
 use crate::members::{ChangeError, Changes, Newcomer, Tried};
 use crate::membership::Identity;
+use crate::platform::{Host, Work};
 use crate::raft::log::LogStore;
-use crate::raft::state_machine::Shared;
+use crate::raft::replicated::{ClusterIds, Shared};
 use crate::raft::{Peer, Raft};
 use crate::status::{Role, Standing};
 use crate::transport::client::{Failure, Links};
@@ -57,6 +58,7 @@ enum Round {
 pub(crate) struct Arrival {
     options: Options,
     identity: Identity,
+    host: Arc<dyn Host>,
     raft: Raft,
     log: LogStore,
     shared: Arc<Shared>,
@@ -91,6 +93,7 @@ impl Arrival {
         Self {
             options: base.options.clone(),
             identity: base.identity.clone(),
+            host: Arc::clone(&base.host),
             raft: base.raft.clone(),
             log: base.log.clone(),
             shared: Arc::clone(&base.shared),
@@ -130,7 +133,6 @@ impl Arrival {
 
     /// Asks until this peer is a member; later only when no leader is known, which may be because it was removed.
     pub(crate) async fn run(self: Arc<Self>) {
-        self.health.hold_elections(Hold::Twin, true);
         if let Some(reason) = self.places.twin().await {
             tracing::error!(%reason, "this peer takes no part in the cluster");
             loop {
@@ -265,7 +267,7 @@ impl Arrival {
         self.health.hold_elections(Hold::Removed, false);
         let identity = Identity { arrived: true, ..self.identity.clone() };
         let directory = self.options.data_dir.clone();
-        let saved = tokio::task::spawn_blocking(move || identity.save(&directory)).await;
+        let saved = self.host.run(Work::Sync, move || identity.save(&directory)).await;
         let reason = match saved {
             Ok(Ok(())) => {
                 self.arrived.store(true, Ordering::Relaxed);
@@ -292,7 +294,10 @@ impl Arrival {
     /// Asks all others at once. The first that is in a cluster decides.
     async fn announce(&self, joins: bool) -> Round {
         let applied = self.shared.read().applied.filter(|_| joins);
+        let own_cluster = self.shared.progress().cluster;
         let request = proto::ArriveRequest {
+            cluster: own_cluster.current,
+            former_cluster: own_cluster.former,
             peer: Some(self.own_address()),
             joins,
             level: level::OWN,
@@ -310,7 +315,7 @@ impl Arrival {
         let mut calls: FuturesUnordered<_> = calls.collect();
         let mut others = BTreeMap::new();
         let mut reason = "no other peer answers".to_owned();
-        let mut leaderless = None;
+        let mut leaderless = BTreeSet::new();
         while let Some((address, answer)) = calls.next().await {
             match answer {
                 Ok(answer) => match answer.result() {
@@ -320,6 +325,11 @@ impl Arrival {
                         return noted.map_or_else(Round::Waiting, |()| Round::Moved);
                     }
                     Answer::Stranger => return Round::Removed,
+                    Answer::OtherCluster => {
+                        reason = format!(
+                            "the peer at {address} has the same secret, but belongs to another cluster"
+                        );
+                    }
                     Answer::Refused => return Round::Waiting(answer.reason),
                     Answer::New => {
                         let Some(peer) = answer.peer else { continue };
@@ -333,7 +343,7 @@ impl Arrival {
                             );
                         }
                     }
-                    Answer::Unspecified | Answer::Later => leaderless = Some(address),
+                    Answer::Unspecified | Answer::Later => _ = leaderless.insert(address),
                 },
                 Err(error) if error.is_unimplemented() => {
                     reason =
@@ -346,16 +356,30 @@ impl Arrival {
                 Err(_) => {}
             }
         }
-        if let Some(address) = leaderless {
-            return Round::Waiting(format!(
-                "the cluster of the peer at {address} has no leader with a quorum: start its other peers. If most of them are \
-                 lost for good, `pontoon cluster recover` makes that one a cluster of its own"
-            ));
+        if !leaderless.is_empty() {
+            return Round::Waiting(self.why_leaderless(&leaderless));
         }
         if !self.is_new() || self.founders().is_empty() {
             return Round::Waiting(reason);
         }
         self.gather(others, reason).await
+    }
+
+    /// What to do about a cluster whose peers at `addresses` answer, but have no leader.
+    fn why_leaderless(&self, addresses: &BTreeSet<String>) -> String {
+        let members = self.contacts.members();
+        let voters = members.iter().filter(|(_, (_, role))| *role == Role::Voter);
+        let runs = voters
+            .map(|(id, (peer, _))| *id == self.identity.id || addresses.contains(&peer.address));
+        let (running, stopped): (Vec<bool>, Vec<bool>) = runs.partition(|runs| *runs);
+        if running.len() > stopped.len() {
+            return "most voters run, but have elected no leader: check the links between them, and their disks".to_owned();
+        }
+        let address = addresses.first().map_or("", String::as_str);
+        format!(
+            "the cluster of the peer at {address} has no leader with a quorum: start its other peers. If most of them are \
+             lost for good, `pontoon cluster recover` makes that one a cluster of its own"
+        )
     }
 
     /// Forms a cluster, if all are there and it is for this peer to do so.
@@ -408,6 +432,10 @@ impl Arrival {
         let Some(peer) = request.peer.clone() else {
             return answer(Answer::Refused, "the question does not say who asks".to_owned());
         };
+        let theirs = ClusterIds { current: request.cluster, former: request.former_cluster };
+        if self.shared.progress().cluster.exclude(theirs) {
+            return answer(Answer::OtherCluster, String::new());
+        }
         if self.is_new() {
             self.contacts.note_name(&peer);
             let initial = self.founders();

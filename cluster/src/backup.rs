@@ -76,7 +76,8 @@ mod tests {
     fn says_what_is_wrong_with_a_backup() {
         let (ours, theirs) = (keyring(), keyring());
         let entries = vec![("http/routers/api".to_owned(), "{}".into())];
-        let restore = Restore { documents: vec![("cluster".to_owned(), entries)], force: false };
+        let documents = vec![("cluster".to_owned(), entries)];
+        let restore = Restore { documents, force: false, revision: pontoon_state::Revision(7) };
         let bytes = encode(&ours, &restore).unwrap();
         assert_eq!(decode(&ours, &bytes).unwrap(), restore);
         assert_eq!(decode(&theirs, &bytes), Err(Error::Sealed(secret::Error::Unknown)));

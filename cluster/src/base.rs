@@ -7,16 +7,20 @@ use crate::contacts::Contacts;
 use crate::lead::Lead;
 use crate::membership::{Acquaintances, Identity};
 use crate::metrics::Counters;
+use crate::peer_clocks::PeerClocks;
+use crate::platform::Host;
 use crate::raft::Raft;
 use crate::raft::log::LogStore;
-use crate::raft::state_machine::Shared;
+use crate::raft::replicated::Shared;
 use crate::timing::Timing;
 use crate::transport::client::Links;
 
 pub(crate) struct Base {
     pub(crate) options: Options,
     pub(crate) identity: Identity,
-    pub(crate) timing: Timing,
+    pub(crate) timing: Arc<Timing>,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) clocks: Arc<PeerClocks>,
     pub(crate) raft: Raft,
     pub(crate) log: LogStore,
     pub(crate) shared: Arc<Shared>,

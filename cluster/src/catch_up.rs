@@ -1,19 +1,16 @@
-//! What a peer waits for that has just started, or whose disk takes writes again: until it has what is newest it would answer
-//! from the past.
+//! What a peer waits for that has just started: until it has what is newest it would answer from the past.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_state::command::Revision;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::base::Base;
-use crate::health::{Health, Hold};
+use crate::health::Health;
 use crate::lead::Lead;
-use crate::raft::log::LogStore;
-use crate::raft::state_machine::Shared;
-use crate::raft::{LogId, Raft};
+use crate::raft::LogId;
+use crate::raft::replicated::Shared;
 use crate::reads::Reads;
 use crate::status::Start;
 use crate::timing::{RETRY_PAUSE, Timing};
@@ -22,9 +19,7 @@ use crate::timing::{RETRY_PAUSE, Timing};
 const CATCH_UP_MAX: Duration = Duration::from_mins(1);
 
 pub(crate) struct CatchUp {
-    timing: Timing,
-    raft: Raft,
-    log: LogStore,
+    timing: Arc<Timing>,
     shared: Arc<Shared>,
     lead: Arc<Lead>,
     health: Arc<Health>,
@@ -37,9 +32,7 @@ pub(crate) struct CatchUp {
 impl CatchUp {
     pub(crate) fn new(base: &Base, health: Arc<Health>, reads: Arc<Reads>) -> Self {
         Self {
-            timing: base.timing,
-            raft: base.raft.clone(),
-            log: base.log.clone(),
+            timing: Arc::clone(&base.timing),
             shared: Arc::clone(&base.shared),
             lead: Arc::clone(&base.lead),
             health,
@@ -75,10 +68,6 @@ impl CatchUp {
     /// Finds out what is newest, and waits for it.
     async fn catch_up(&self) {
         let now = self.await_newest().await;
-        if self.log.has_trouble() {
-            // There will be more to wait for once there is room.
-            return;
-        }
         if now == Start::Alone {
             tracing::warn!("this peer does not know what is newest, and goes on with what it has");
         }
@@ -97,11 +86,11 @@ impl CatchUp {
             }
             sleep(RETRY_PAUSE).await;
         };
-        self.start.send_replace(Start::Hearing(Revision(newest)));
+        self.start.send_replace(Start::Hearing(self.shared.progress().revision_at(newest)));
         let deadline = Instant::now() + CATCH_UP_MAX;
         // What this peer has applied may be of another history, which shows with the first entries of the leader.
         let mut matched = self.matched.subscribe();
-        let mut leadership = self.lead.subscribe();
+        let mut leadership = self.lead.view();
         while *matched.borrow_and_update() < newest && !self.lead.leads() {
             let news = async {
                 tokio::select! {
@@ -113,38 +102,7 @@ impl CatchUp {
                 return Start::Alone;
             }
         }
-        if self.shared.wait_applied(newest, deadline).await {
-            Start::Heard(Revision(newest))
-        } else {
-            Start::Alone
-        }
-    }
-
-    /// While the disk takes nothing Raft stands still, and its clock with it: otherwise all ticks would wait in memory, and a
-    /// peer that comes back would have the others elect anew.
-    pub(crate) async fn watch_disk(self: Arc<Self>) {
-        let mut trouble = self.log.trouble();
-        loop {
-            if trouble.wait_for(Option::is_some).await.is_err() {
-                return;
-            }
-            self.raft.runtime_config().tick(false);
-            self.health.hold_elections(Hold::Disk, true);
-            // By then what it has is old.
-            self.start.send_replace(Start::Asking);
-            self.health.tell_news();
-            if trouble.wait_for(Option::is_none).await.is_err() {
-                return;
-            }
-            self.raft.runtime_config().tick(true);
-            self.health.tell_news();
-            let mut heard = self.matched.subscribe();
-            heard.mark_unchanged();
-            let listening = async {
-                drop(timeout(4 * self.timing.election, heard.changed()).await);
-                self.health.hold_elections(Hold::Disk, false);
-            };
-            tokio::join!(listening, self.catch_up());
-        }
+        let applied = self.shared.wait_for(deadline, |applied| applied.index() >= newest).await;
+        applied.map_or(Start::Alone, Start::Heard)
     }
 }

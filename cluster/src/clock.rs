@@ -1,18 +1,9 @@
-//! The wall clock, read in one place, and the time of commands.
-
-use std::time::UNIX_EPOCH;
+//! The time of commands.
 
 use tokio::time::Instant;
 
 /// While the wall clock is behind the stamps, they are slower than it by this share, so that it catches up.
 const SLOWER: u64 = 16;
-
-/// Milliseconds since 1970.
-#[expect(clippy::disallowed_methods, reason = "this is the clock")]
-pub(crate) fn now_ms() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
 
 /// The time of a command.
 pub(crate) struct Stamp {

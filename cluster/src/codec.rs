@@ -6,9 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openraft::{
-    CommittedLeaderId, EntryPayload, LogId, Membership, StoredMembership, Vote as RaftVote,
-};
+use openraft::EntryPayload;
 use pontoon_state::command::{
     Command, Expected, Idempotency, Operation, Outcome, PatchDocument, Proposal, Proposer,
     PutDocument, Refusal, Reply, Restore, Revision,
@@ -16,12 +14,12 @@ use pontoon_state::command::{
 use pontoon_state::level;
 use pontoon_state::value::Value;
 use pontoon_state::{
-    Answers, Change, ChangeKind, Document, Entry, History, KeyChange, PeerAnswers, Remembered,
-    State, Store,
+    Answers, Change, ChangeKind, Document, Entry, History, KeyChange, Lineage, PeerAnswers,
+    Remembered, State, Store,
 };
 use prost::Message as _;
 
-use crate::raft::{Peer, RaftEntry};
+use crate::raft::{LogId, Membership, Peer, RaftEntry, StoredMembership, Vote, log_id};
 
 /// Messages as prost makes them; `tests/generated.rs` regenerates the file.
 #[expect(
@@ -134,6 +132,7 @@ pub(crate) fn restore_to(restore: &Restore) -> proto::Restore {
     proto::Restore {
         documents: restore.documents.iter().map(document).collect(),
         force: restore.force,
+        revision: restore.revision.0,
     }
 }
 
@@ -142,6 +141,7 @@ pub(crate) fn restore_of(restore: proto::Restore) -> Restore {
     Restore {
         documents: documents.map(|put| (put.provider, put.entries)).collect(),
         force: restore.force,
+        revision: Revision(restore.revision),
     }
 }
 
@@ -171,7 +171,7 @@ fn operation_of(operation: proto::command::Operation) -> Result<Operation, Error
 }
 
 pub(crate) fn proposal_to(proposal: &Proposal) -> proto::Proposal {
-    let Proposal { command, stamp_ms, wall_ms, passed_ms, proposer } = proposal;
+    let Proposal { command, stamp_ms, wall_ms, passed_ms, nonce, proposer } = proposal;
     proto::Proposal {
         command: Some(proto::Command {
             operation: Some(operation_to(&command.operation)),
@@ -186,6 +186,7 @@ pub(crate) fn proposal_to(proposal: &Proposal) -> proto::Proposal {
         stamp_ms: *stamp_ms,
         wall_ms: *wall_ms,
         passed_ms: *passed_ms,
+        nonce: *nonce,
         proposer: Some(proto::Proposer {
             peer: proposer.peer,
             boot: proposer.boot,
@@ -215,6 +216,7 @@ pub(crate) fn proposal_of(bytes: Bytes) -> Result<Proposal, Error> {
         stamp_ms: message.stamp_ms,
         wall_ms: message.wall_ms,
         passed_ms: message.passed_ms,
+        nonce: message.nonce,
         proposer: Proposer {
             peer: proposer.peer,
             boot: proposer.boot,
@@ -267,28 +269,28 @@ pub(crate) fn outcome_of(outcome: proto::Outcome) -> Result<Outcome, Error> {
     Ok(Outcome { reply, revision: Revision(outcome.revision), term: outcome.term })
 }
 
-pub(crate) fn log_id_to(id: &LogId<u64>) -> proto::LogId {
+pub(crate) fn log_id_to(id: &LogId) -> proto::LogId {
     proto::LogId { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
 }
 
-pub(crate) fn log_id_of(id: &proto::LogId) -> LogId<u64> {
-    LogId::new(CommittedLeaderId::new(id.term, id.leader), id.index)
+pub(crate) fn log_id_of(id: &proto::LogId) -> LogId {
+    log_id(id.term, id.leader, id.index)
 }
 
-pub(crate) fn vote_to(vote: &RaftVote<u64>) -> proto::Vote {
+pub(crate) fn vote_to(vote: &Vote) -> proto::Vote {
     let leader = &vote.leader_id;
     proto::Vote { term: leader.term, peer: leader.node_id, committed: vote.committed }
 }
 
-pub(crate) fn vote_of(vote: &proto::Vote) -> RaftVote<u64> {
+pub(crate) fn vote_of(vote: &proto::Vote) -> Vote {
     if vote.committed {
-        RaftVote::new_committed(vote.term, vote.peer)
+        Vote::new_committed(vote.term, vote.peer)
     } else {
-        RaftVote::new(vote.term, vote.peer)
+        Vote::new(vote.term, vote.peer)
     }
 }
 
-fn membership_to(membership: &Membership<u64, Peer>) -> proto::Membership {
+fn membership_to(membership: &Membership) -> proto::Membership {
     let voters =
         |set: &BTreeSet<u64>| proto::Voters { peers: set.iter().copied().collect::<Vec<_>>() };
     let peer = |(id, peer): (&u64, &Peer)| proto::PeerAddress {
@@ -302,28 +304,29 @@ fn membership_to(membership: &Membership<u64, Peer>) -> proto::Membership {
     }
 }
 
-fn membership_of(message: proto::Membership) -> Membership<u64, Peer> {
-    let peers: BTreeMap<u64, Peer> = message
+fn membership_of(message: proto::Membership) -> Membership {
+    let mut peers: BTreeMap<u64, Peer> = message
         .peers
         .into_iter()
         .map(|peer| (peer.id, Peer { name: peer.name, address: peer.address }))
         .collect();
     let sets = message.configurations.into_iter();
-    Membership::new(sets.map(|set| set.peers.into_iter().collect()).collect(), peers)
+    let sets: Vec<BTreeSet<u64>> = sets.map(|set| set.peers.into_iter().collect()).collect();
+    // openraft rejects a voter without an address, which no release has written.
+    for id in sets.iter().flatten() {
+        peers.entry(*id).or_default();
+    }
+    Membership::new(sets, peers).unwrap_or_default()
 }
 
-pub(crate) fn stored_membership_to(
-    membership: &StoredMembership<u64, Peer>,
-) -> proto::StoredMembership {
+pub(crate) fn stored_membership_to(membership: &StoredMembership) -> proto::StoredMembership {
     proto::StoredMembership {
         id: membership.log_id().as_ref().map(log_id_to),
         membership: Some(membership_to(membership.membership())),
     }
 }
 
-pub(crate) fn stored_membership_of(
-    message: proto::StoredMembership,
-) -> StoredMembership<u64, Peer> {
+pub(crate) fn stored_membership_of(message: proto::StoredMembership) -> StoredMembership {
     let membership = message.membership.map(membership_of).unwrap_or_default();
     StoredMembership::new(message.id.as_ref().map(log_id_of), membership)
 }
@@ -444,6 +447,18 @@ fn answers_of(
     Ok(answers)
 }
 
+fn lineage_to(lineage: &Lineage) -> proto::Lineage {
+    let Lineage { cluster, former_cluster, generation, offset, ref gaps } = *lineage;
+    let gaps = gaps.iter().map(|gap| proto::RevisionGap { first: *gap.start(), last: *gap.end() });
+    proto::Lineage { cluster, former_cluster, generation, offset, gaps: gaps.collect() }
+}
+
+fn lineage_of(message: proto::Lineage) -> Lineage {
+    let proto::Lineage { cluster, former_cluster, generation, offset, gaps } = message;
+    let gaps = gaps.into_iter().map(|gap| gap.first..=gap.last).collect();
+    Lineage { cluster, former_cluster, generation, offset, gaps }
+}
+
 pub(crate) fn state_to(state: &State) -> proto::State {
     let document = |(provider, document): (&String, &Arc<Document>)| proto::StoredDocument {
         provider: provider.clone(),
@@ -466,6 +481,7 @@ pub(crate) fn state_to(state: &State) -> proto::State {
         remembered,
         fences: state.fences.iter().map(fence).collect(),
         level: state.level,
+        lineage: Some(lineage_to(&state.lineage)),
         sessions: Some(sessions::sessions_to(&state.sessions)),
     }
 }
@@ -486,6 +502,7 @@ pub(crate) fn state_of(message: proto::State) -> Result<State, Error> {
         answers: answers_of(message.answers, message.remembered)?,
         fences: message.fences.into_iter().map(|fence| (fence.provider, fence.term)).collect(),
         level: message.level,
+        lineage: message.lineage.map(lineage_of).unwrap_or_default(),
         sessions: message.sessions.map(sessions::sessions_of).transpose()?.unwrap_or_default(),
     })
 }

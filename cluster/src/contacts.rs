@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::codec::proto;
-use crate::raft::{Peer, Raft};
+use crate::raft::{Peer, Raft, membership, observe};
 use crate::status::Role;
+use crate::timing::Timing;
 use crate::transport::client::{Link, Links, Purpose};
 
 /// Most names of peers that are no members.
@@ -16,6 +18,9 @@ const NAMES_MAX: usize = 128;
 pub(crate) struct Contacts {
     raft: Raft,
     links: Arc<Links>,
+    timing: Arc<Timing>,
+    /// The leader whose message arrived last, and when.
+    heard: Mutex<Option<(u64, Instant)>>,
     /// See [`crate::membership::Identity::initial`].
     initial: BTreeMap<u64, Peer>,
     /// Names of peers that have called before this one knew who is in the cluster.
@@ -23,21 +28,32 @@ pub(crate) struct Contacts {
 }
 
 impl Contacts {
-    pub(crate) fn new(raft: Raft, links: Arc<Links>, initial: BTreeMap<u64, Peer>) -> Self {
-        Self { raft, links, initial, names: Mutex::default() }
+    pub(crate) fn new(
+        raft: Raft,
+        links: Arc<Links>,
+        timing: Arc<Timing>,
+        initial: BTreeMap<u64, Peer>,
+    ) -> Self {
+        Self { raft, links, timing, heard: Mutex::default(), initial, names: Mutex::default() }
     }
 
     pub(crate) fn members(&self) -> BTreeMap<u64, (Peer, Role)> {
-        let metrics = self.raft.metrics();
-        let membership = Arc::clone(&metrics.borrow().membership_config);
+        let membership = membership(&self.raft);
         let voters: Vec<u64> = membership.voter_ids().collect();
         let role = |id| if voters.contains(id) { Role::Voter } else { Role::Learner };
         membership.nodes().map(|(id, peer)| (*id, (peer.clone(), role(id)))).collect()
     }
 
-    /// Who leads, as far as this peer knows.
+    pub(crate) fn note_leader(&self, leader: u64) {
+        *self.heard.lock() = Some((leader, Instant::now()));
+    }
+
+    /// Who leads: this peer, or one that it has heard recently. Because of pre-vote, Raft itself names a lost leader for as
+    /// long as no other can be elected.
     pub(crate) fn leader(&self) -> Option<u64> {
-        self.raft.metrics().borrow().current_leader
+        let (own, leader) = observe(&self.raft, |metrics| (metrics.id, metrics.current_leader));
+        let heard = self.heard.lock().filter(|(_, at)| at.elapsed() <= 2 * self.timing.election());
+        leader.filter(|leader| *leader == own || heard.is_some_and(|(heard, _)| heard == *leader))
     }
 
     pub(crate) fn link(&self, id: u64) -> Option<Link> {
@@ -45,8 +61,7 @@ impl Contacts {
     }
 
     pub(crate) fn way(&self, purpose: Purpose, id: u64) -> Option<Link> {
-        let metrics = self.raft.metrics();
-        let membership = Arc::clone(&metrics.borrow().membership_config);
+        let membership = membership(&self.raft);
         let peer = membership.membership().get_node(&id)?;
         Some(self.links.kept(purpose, id, peer))
     }

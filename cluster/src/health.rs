@@ -1,4 +1,4 @@
-//! Whether this peer hears the news of its cluster, and if not, why: told to whoever asks it, and to the other peers.
+//! What is wrong with this peer, and what follows from it: whether it may lead, and whether it may take traffic.
 
 use std::sync::Arc;
 
@@ -6,24 +6,36 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::base::Base;
-use crate::codec::proto;
 use crate::contacts::Contacts;
 use crate::histories::Histories;
 use crate::lead::Lead;
+use crate::peer_clocks::ClockVerdict;
+use crate::raft::Raft;
 use crate::raft::log::LogStore;
-use crate::raft::{LogId, Raft};
 use crate::status::PeerReport;
+use crate::store::writer::DiskTrouble;
 
 /// Why a peer does not stand for election.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Hold {
     /// Whether another one with its data runs is not known yet, or there is one.
     Twin = 1,
-    /// It was removed: as far as it knows it votes, and hears of no leader. With each election its term would rise, and each
-    /// leader that takes it in would find a higher term than its own, and step down.
+    /// It was removed, though its own log may still say that it votes.
     Removed = 2,
-    /// It has heard nothing while its disk took nothing, and a leader may be there.
-    Disk = 4,
+    /// See [`Health::unfit`].
+    Unfit = 4,
+}
+
+/// What [`crate::monitor`] has measured.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Findings {
+    /// A peer that has been ahead of this one for too long.
+    pub(crate) behind: Option<String>,
+    /// Some leader has had a quorum recently.
+    pub(crate) quorum_exists: bool,
+    pub(crate) clock: ClockVerdict,
+    /// This peer is shutting down.
+    pub(crate) stopping: bool,
 }
 
 pub(crate) struct Health {
@@ -34,6 +46,7 @@ pub(crate) struct Health {
     histories: Arc<Histories>,
     /// Bits of [`Hold`].
     holds: Mutex<u8>,
+    findings: watch::Sender<Findings>,
     /// What the user of this package tells of this peer.
     report: watch::Sender<PeerReport>,
     /// See [`Health::tell_news`].
@@ -48,7 +61,8 @@ impl Health {
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
             histories,
-            holds: Mutex::new(0),
+            holds: Mutex::new(Hold::Twin as u8),
+            findings: watch::Sender::default(),
             report: watch::Sender::default(),
             condition: watch::Sender::default(),
         }
@@ -63,11 +77,66 @@ impl Health {
         self.raft.runtime_config().elect(*holds == 0);
     }
 
-    /// Why this peer hears no news.
-    pub(crate) fn trouble(&self) -> Option<String> {
-        if let Some(reason) = &*self.log.trouble().borrow() {
-            return Some(format!("no news until there is room on its disk: {reason}"));
+    pub(crate) fn findings(&self) -> watch::Receiver<Findings> {
+        self.findings.subscribe()
+    }
+
+    pub(crate) fn change_findings(&self, change: impl FnOnce(&mut Findings)) {
+        let changed = self.findings.send_if_modified(|findings| {
+            let before = findings.clone();
+            change(findings);
+            *findings != before
+        });
+        if changed {
+            self.tell_news();
         }
+    }
+
+    /// Why this peer should not lead.
+    pub(crate) fn unfit(&self) -> Option<String> {
+        let Findings { clock, stopping, .. } = *self.findings.borrow();
+        if stopping {
+            return Some("it is shutting down".to_owned());
+        }
+        if self.log.has_trouble() {
+            return Some("it cannot write to its disk".to_owned());
+        }
+        let seconds = clock.skew_ms() / 1000;
+        let direction = if seconds > 0 { "ahead of" } else { "behind" };
+        (seconds != 0)
+            .then(|| format!("its clock is {} s {direction} the other voters'", seconds.abs()))
+    }
+
+    /// Why this peer receives no updates.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        self.lasting_trouble().or_else(|| self.disk_trouble()).or_else(|| self.lag())
+    }
+
+    /// Why this peer must not take traffic. Without a quorum anywhere no peer has newer state to offer, and all of them
+    /// keep proxying.
+    pub(crate) fn unready(&self) -> Option<String> {
+        let quorum_exists = self.findings.borrow().quorum_exists;
+        if quorum_exists { self.trouble() } else { self.lasting_trouble() }
+    }
+
+    fn disk_trouble(&self) -> Option<String> {
+        Some(match self.log.trouble().borrow().as_ref()? {
+            DiskTrouble::Failing(reason) => {
+                format!("no news until there is room on its disk: {reason}")
+            }
+            DiskTrouble::Hanging => {
+                "it receives no updates because a write to its disk does not finish".to_owned()
+            }
+        })
+    }
+
+    fn lag(&self) -> Option<String> {
+        let ahead = self.findings.borrow().behind.clone()?;
+        Some(format!("it has fallen behind `{ahead}`: check its link to the leader, and its disk"))
+    }
+
+    /// Trouble that ends only by an operator's action.
+    fn lasting_trouble(&self) -> Option<String> {
         if let Some(others) = self.histories.others() {
             return Some(format!(
                 "it holds writes that the cluster has lost: `{others}` were put back from older data, or recovered without \
@@ -97,18 +166,8 @@ impl Health {
         }
     }
 
-    /// Looks at what `leader` wants this peer to take. False: it contradicts what was applied here.
-    pub(crate) fn follows_from(
-        &self,
-        leader: u64,
-        ids: impl IntoIterator<Item = LogId>,
-        openings: &[proto::Opening],
-    ) -> bool {
-        let contradicts = self.histories.contradict(ids, openings);
-        if contradicts {
-            self.note_history(leader, true);
-        }
-        !contradicts
+    pub(crate) fn has_other_history(&self, peer: u64) -> bool {
+        self.histories.is_stranger(peer)
     }
 
     /// Has the other peers, and whoever watches this one, hear at once how it is.

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use crate::base::Base;
 use crate::codec::{self, proto};
 use crate::contacts::Contacts;
-use crate::raft::LogId;
-use crate::raft::state_machine::Shared;
+use crate::raft::replicated::Shared;
+use crate::raft::running_hash::Checkpoint;
 use crate::status::Role;
 
 pub(crate) struct Histories {
@@ -32,18 +32,12 @@ impl Histories {
 
     /// Whether this peer has applied something else than another one that reports this.
     pub(crate) fn contradicts(&self, report: &proto::Report) -> bool {
-        self.contradict(report.applied.as_ref().map(codec::log_id_of), report.opening.as_slice())
-    }
-
-    /// Whether one of `ids` or `openings` contradicts what this peer has applied.
-    pub(crate) fn contradict(
-        &self,
-        ids: impl IntoIterator<Item = LogId>,
-        openings: &[proto::Opening],
-    ) -> bool {
+        let applied = report.applied.as_ref().map(codec::log_id_of);
+        let applied = applied.map(|id| Checkpoint { id, hash: report.hash });
+        let mut theirs =
+            applied.into_iter().chain(report.checkpoint.as_ref().and_then(Checkpoint::of));
         let replicated = self.shared.read();
-        ids.into_iter().any(|id| replicated.contradicts(id))
-            || openings.iter().any(|opening| replicated.openings.contradict(opening))
+        theirs.any(|checkpoint| replicated.hashes.contradicts(checkpoint))
     }
 
     /// Notes whether the history of `peer` contradicts that of this one; says whether that is news.

@@ -1,42 +1,76 @@
-//! Who leads, and whether this peer does so for certain.
+//! Who leads, and how certain this peer is that it does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::contacts::Contacts;
-use crate::raft::Raft;
 use crate::raft::log::LogStore;
+use crate::raft::runtime::RaftClock;
+use crate::raft::{LogId, Raft, observe};
 use crate::status::Leadership;
 use crate::timing::Timing;
+
+/// A leader that no quorum has confirmed for this many election timeouts ends its duties. openraft keeps it in office until
+/// it hears of a later term, but by then the others have long elected another, if they can.
+const ABANDONED_AFTER: u32 = 12;
+
+/// What decides where a write goes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct View {
+    pub(crate) leader: Option<u64>,
+    pub(crate) term: u64,
+    /// See [`Lead::leads`].
+    pub(crate) confirmed: bool,
+    /// The entry with the newest membership.
+    pub(crate) membership: Option<LogId>,
+}
+
+/// A handover in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Handover {
+    /// The leader takes no writes.
+    Paused,
+    /// It sends no heartbeats either.
+    Silent,
+}
 
 pub(crate) struct Lead {
     raft: Raft,
     log: LogStore,
     contacts: Arc<Contacts>,
-    timing: Timing,
-    /// The term in which this peer leads, and when a quorum last confirmed it.
-    confirmed: Mutex<Option<(u64, Instant)>>,
-    /// It leads, but is about to hand that over.
-    yielding: AtomicBool,
-    told: watch::Sender<Leadership>,
+    timing: Arc<Timing>,
+    /// With the term that it is about.
+    handover: Mutex<Option<(u64, Handover)>>,
+    /// Its wall clock is wrong, so that it runs no duties even while it leads.
+    mistrusted: AtomicBool,
+    ended: AtomicBool,
+    view: watch::Sender<View>,
+    leadership: watch::Sender<Leadership>,
 }
 
 impl Lead {
-    pub(crate) fn new(raft: Raft, log: LogStore, contacts: Arc<Contacts>, timing: Timing) -> Self {
+    pub(crate) fn new(
+        raft: Raft,
+        log: LogStore,
+        contacts: Arc<Contacts>,
+        timing: Arc<Timing>,
+    ) -> Self {
         Self {
             raft,
             log,
             contacts,
             timing,
-            confirmed: Mutex::default(),
-            yielding: AtomicBool::new(false),
-            told: watch::Sender::default(),
+            handover: Mutex::default(),
+            mistrusted: AtomicBool::new(false),
+            ended: AtomicBool::new(false),
+            view: watch::Sender::default(),
+            leadership: watch::Sender::default(),
         }
     }
 
@@ -46,116 +80,142 @@ impl Lead {
     }
 
     pub(crate) fn ended(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let failed = metrics.borrow().running_state.is_err();
-        // After a panic its last word stands, and says that all is well.
-        failed || metrics.has_changed().is_err()
+        // After a panic its last metrics still say that all is well.
+        self.ended.load(Ordering::Relaxed)
+            || observe(&self.raft, |metrics| metrics.running_state.is_err())
     }
 
-    /// This peer was elected, and knows of no later leader.
-    pub(crate) fn is_elected(&self) -> bool {
-        self.raft.metrics().borrow().state == ServerState::Leader
+    /// The term in which this peer was elected, if it knows of no later one.
+    pub(crate) fn elected_term(&self) -> Option<u64> {
+        observe(&self.raft, |metrics| {
+            (metrics.state == ServerState::Leader).then_some(metrics.current_term)
+        })
     }
 
-    /// This peer leads, as far as it knows, and is not about to hand that over.
-    pub(crate) fn is_leader(&self) -> bool {
-        self.is_elected() && !self.failed() && !self.is_yielding()
+    fn handover(&self, term: u64) -> Option<Handover> {
+        self.handover.lock().filter(|(of, _)| *of == term).map(|(_, handover)| handover)
     }
 
-    /// This peer leads, and nobody else can: the others wait for as long after the leader's last sign of life before they
-    /// elect another.
-    pub(crate) fn leads(&self) -> bool {
-        if !self.is_leader() {
-            return false;
+    /// Pauses writes; false if leadership in this term has been given up already.
+    pub(crate) fn begin_handover(&self, term: u64) -> bool {
+        let mut handover = self.handover.lock();
+        let is_first = handover.is_none_or(|(of, _)| of != term);
+        if is_first {
+            *handover = Some((term, Handover::Paused));
         }
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let limit = self.timing.election;
-        let alone = metrics.membership_config.voter_ids().count() == 1;
-        let confirmed =
-            metrics.millis_since_quorum_ack.is_some_and(|ms| u128::from(ms) <= limit.as_millis());
-        alone || confirmed
+        is_first
     }
 
-    /// Notes when a quorum last confirmed this leader. What Raft tells is a time before it told so, which may be long ago
-    /// when its disk is slow; it was after `told_after`.
-    fn note_confirmed(&self, told_after: Instant) {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let ago = match metrics.millis_since_quorum_ack {
-            _ if metrics.state != ServerState::Leader => None,
-            _ if metrics.membership_config.voter_ids().count() == 1 => Some(0),
-            ago => ago,
-        };
-        let at = ago.and_then(|ms| told_after.checked_sub(Duration::from_millis(ms)));
-        *self.confirmed.lock() = at.map(|at| (metrics.current_term, at));
+    pub(crate) fn set_handover(&self, term: u64, handover: Option<Handover>) {
+        *self.handover.lock() = handover.map(|handover| (term, handover));
     }
 
-    /// The term in which this peer leads, if a quorum has certainly confirmed it within one election timeout: no other one can
-    /// have been elected before.
+    /// This peer was elected, can write, and is not handing over.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.elected_term().is_some_and(|term| self.handover(term).is_none()) && !self.failed()
+    }
+
+    /// When the last request that a quorum has answered was sent.
+    fn confirmed_at(&self) -> Option<Instant> {
+        observe(&self.raft, |metrics| {
+            if metrics.membership_config.voter_ids().eq([metrics.id]) {
+                return Some(Instant::now());
+            }
+            metrics.last_quorum_acked.map(|acked| acked.real)
+        })
+    }
+
+    /// This peer leads, and a quorum has confirmed that within one election timeout.
+    pub(crate) fn leads(&self) -> bool {
+        self.is_leader()
+            && self.confirmed_at().is_some_and(|at| at.elapsed() <= self.timing.election())
+    }
+
+    /// The term in which [`Self::leads`] holds.
     pub(crate) fn confirmed_term(&self) -> Option<u64> {
-        let confirmed = *self.confirmed.lock();
-        confirmed.filter(|(_, at)| at.elapsed() <= self.timing.election).map(|(term, _)| term)
+        self.elected_term().filter(|term| self.leads() && self.elected_term() == Some(*term))
     }
 
-    pub(crate) fn is_yielding(&self) -> bool {
-        self.yielding.load(Ordering::SeqCst)
+    pub(crate) fn set_mistrusted(&self, mistrusted: bool) {
+        self.mistrusted.store(mistrusted, Ordering::Relaxed);
     }
 
-    /// Until the result is dropped, this peer takes no commands and tells nobody that it leads.
-    pub(crate) fn fall_silent(&self) -> Silence<'_> {
-        self.yielding.store(true, Ordering::SeqCst);
-        Silence(self)
+    pub(crate) fn view(&self) -> watch::Receiver<View> {
+        self.view.subscribe()
+    }
+
+    /// Resolves when a leader is known that `view` does not name.
+    pub(crate) async fn replaced(&self, view: View) {
+        let is_new =
+            |now: &View| now.leader.is_some() && (now.leader, now.term) != (view.leader, view.term);
+        // The sender lives as long as `self`.
+        drop(self.view().wait_for(is_new).await);
     }
 
     /// Changes with who leads.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Leadership> {
-        self.told.subscribe()
+        self.leadership.subscribe()
     }
 
-    /// Tells who leads, whenever that changes, until raft ends.
-    pub(crate) async fn run(self: Arc<Self>) {
-        let mut changes = self.raft.metrics();
-        let mut told_after = None;
+    /// Sends the heartbeats, whose interval is not to stretch with Raft's clock, and keeps that clock running.
+    pub(crate) async fn beat(self: Arc<Self>, clock: Arc<RaftClock>) {
         loop {
-            let looked = Instant::now();
-            let leader = changes.borrow_and_update().current_leader;
-            if let Some(after) = told_after {
-                self.note_confirmed(after);
+            sleep(self.timing.heartbeat).await;
+            clock.now();
+            let Some(term) = self.elected_term() else { continue };
+            // A leader that cannot write lets the others elect another.
+            if self.handover(term) != Some(Handover::Silent) && !self.failed() {
+                drop(timeout(self.timing.heartbeat, self.raft.trigger().heartbeat()).await);
             }
-            let leader = leader.map(|id| self.contacts.name(id));
-            let term = changes.borrow().current_term;
-            let now = Leadership { leader, term, me: self.leads() };
-            self.told.send_if_modified(|last| {
-                let changed = *last != now;
-                if last.leader != now.leader || last.me != now.me {
-                    let leader = now.leader.as_deref().unwrap_or("none");
-                    tracing::info!(leader, term, "leadership changed");
-                }
-                *last = now;
-                changed
-            });
-            // What only the leader does must end within a heartbeat of its lease.
-            let ended = timeout(self.timing.heartbeat, changes.changed()).await;
-            // What is read next was told after we had looked, or it is what we know.
-            told_after = match ended {
-                Ok(Ok(())) => Some(looked),
-                Ok(Err(_)) => {
-                    self.told.send_replace(Leadership { leader: None, term, me: false });
-                    return;
-                }
-                Err(_elapsed) => None,
-            };
         }
     }
-}
 
-/// See [`Lead::fall_silent`].
-pub(crate) struct Silence<'a>(&'a Lead);
+    /// Publishes who leads, whenever that changes, until Raft ends.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut changes = self.raft.metrics();
+        // The term in which a quorum has confirmed this peer, and when it did so last.
+        let mut confirmed: Option<(u64, Instant)> = None;
+        loop {
+            let (term, membership) = {
+                let metrics = changes.borrow_and_update();
+                (metrics.current_term, *metrics.membership_config.log_id())
+            };
+            let view =
+                View { leader: self.contacts.leader(), term, confirmed: self.leads(), membership };
+            if view.confirmed {
+                confirmed = Some((term, Instant::now()));
+            }
+            let in_office = confirmed.is_some_and(|(of, at)| {
+                self.elected_term() == Some(of)
+                    && at.elapsed() <= ABANDONED_AFTER * self.timing.election()
+            });
+            let changed = self.view.send_if_modified(|last| std::mem::replace(last, view) != view);
+            let me = in_office && !self.mistrusted.load(Ordering::Relaxed);
+            if changed || self.leadership.borrow().me != me {
+                self.publish(Leadership {
+                    leader: view.leader.map(|id| self.contacts.name(id)),
+                    term,
+                    me,
+                });
+            }
+            if let Ok(Err(_closed)) = timeout(self.timing.heartbeat, changes.changed()).await {
+                self.ended.store(true, Ordering::Relaxed);
+                self.view.send_replace(View { leader: None, confirmed: false, ..view });
+                self.publish(Leadership { leader: None, term, me: false });
+                return;
+            }
+        }
+    }
 
-impl Drop for Silence<'_> {
-    fn drop(&mut self) {
-        self.0.raft.runtime_config().heartbeat(true);
-        self.0.yielding.store(false, Ordering::SeqCst);
+    fn publish(&self, now: Leadership) {
+        self.leadership.send_if_modified(|last| {
+            if last.leader != now.leader || last.me != now.me {
+                let leader = now.leader.as_deref().unwrap_or("none");
+                tracing::info!(leader, term = now.term, "leadership changed");
+            }
+            let changed = *last != now;
+            *last = now;
+            changed
+        });
     }
 }

@@ -12,6 +12,7 @@ mod base;
 mod catch_up;
 mod clock;
 mod codec;
+mod compaction;
 mod contacts;
 mod health;
 mod histories;
@@ -19,8 +20,11 @@ mod lead;
 mod members;
 mod membership;
 mod metrics;
+mod monitor;
 mod numbering;
 mod peer;
+mod peer_clocks;
+pub mod platform;
 mod proposals;
 mod questions;
 mod raft;
@@ -70,6 +74,9 @@ pub use self::membership::Error as MembershipError;
 pub use self::metrics::{Histogram, Metrics};
 
 use self::peer::Core;
+use self::platform::Work;
+
+pub use self::peer_clocks::ClockVerdict;
 
 pub use self::proposals::{Applied, ProposeError};
 
@@ -104,6 +111,8 @@ pub use self::transport::tls::Error as TlsError;
 
 pub use pontoon_state::value::Value;
 
+/// Longest wait of a stopping leader for its successor.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest wait for the peer port to close and the files to be let go.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -127,8 +136,9 @@ pub struct Options {
     pub join: Vec<String>,
     /// How often the leader says that it is there. Usual: 100 ms.
     pub heartbeat_interval: Duration,
-    /// A follower that hears nothing for this to twice this long calls an election. Usual: 500 ms.
-    pub election_timeout: Duration,
+    /// A follower that hears nothing for this to twice this long calls an election. None: 500 ms, plus an allowance for
+    /// the measured round trips and disk syncs.
+    pub election_timeout: Option<Duration>,
     /// Longest wait of a write. Usual: 5 s.
     pub request_timeout: Duration,
     /// Entries of the log between two state snapshots. Usual: 10,000.
@@ -179,6 +189,16 @@ impl Cluster {
     /// The future is boxed so that all of Raft is compiled here, and not again in each crate that awaits it.
     pub fn start(options: Options) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async { start::start(options).await.map(|inner| Self(Arc::new(inner))) })
+    }
+
+    /// Starts a peer on the current runtime, with a simulated machine. `options.address` is not used.
+    pub fn start_on(
+        options: Options,
+        platform: platform::Platform,
+    ) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(async {
+            start::start_on(options, platform).await.map(|inner| Self(Arc::new(inner)))
+        })
     }
 
     /// Runs on the peer's own threads, so that a busy caller stalls no election.
@@ -282,8 +302,15 @@ impl Cluster {
     /// says which have.
     pub async fn wait_all(&self, revision: Revision, timeout: Duration) -> Vec<(String, bool)> {
         let core = Arc::clone(&self.0.core);
-        let result = self.run(async move { core.reports.wait_all(revision, timeout).await }).await;
-        result.unwrap_or_default()
+        let waited = async move { core.reports.wait_all(revision, timeout, false).await };
+        self.run(waited).await.unwrap_or_default()
+    }
+
+    /// As [`Self::wait_all`], without the peers that report that they receive no updates: they take no traffic.
+    pub async fn wait_serving(&self, revision: Revision, timeout: Duration) -> Vec<(String, bool)> {
+        let core = Arc::clone(&self.0.core);
+        let waited = async move { core.reports.wait_all(revision, timeout, true).await };
+        self.run(waited).await.unwrap_or_default()
     }
 
     /// The cluster as this peer sees it.
@@ -337,6 +364,26 @@ impl Cluster {
         self.0.core.health.trouble()
     }
 
+    /// Why this peer must not take traffic: its trouble, unless no quorum exists that could offer newer state.
+    pub fn unready(&self) -> Option<String> {
+        self.0.core.health.unready()
+    }
+
+    /// How this peer's wall clock compares with the other voters'. [`Self::condition`] changes with it.
+    pub fn clock(&self) -> ClockVerdict {
+        self.0.core.health.findings().borrow().clock
+    }
+
+    /// The time that the cluster goes by, in milliseconds since 1970: the wall clock, unless that is off.
+    pub fn now_ms(&self) -> u64 {
+        self.0.core.base.clocks.now_ms()
+    }
+
+    /// Says that this peer is about to stop: it hands leadership over, and leaves elections to the others.
+    pub fn resign(&self) {
+        self.0.core.health.change_findings(|findings| findings.stopping = true);
+    }
+
     /// Figures of this peer.
     pub fn metrics(&self) -> Metrics {
         self.0.core.metrics()
@@ -344,8 +391,11 @@ impl Cluster {
 
     /// All documents, sealed, with a checksum.
     pub fn backup(&self) -> Result<Vec<u8>, BackupError> {
-        let documents = pontoon_state::exported(&self.0.core.base.shared.read().state.store);
-        backup::encode(&self.0.keyring, &Restore { documents, force: false })
+        let (documents, revision) = {
+            let replicated = self.0.core.base.shared.read();
+            (pontoon_state::exported(&replicated.state.store), replicated.revision())
+        };
+        backup::encode(&self.0.keyring, &Restore { documents, force: false, revision })
     }
 
     /// Replaces all documents with those of a backup; without `force` only if there are none.
@@ -372,23 +422,32 @@ impl Cluster {
         }
     }
 
-    /// Stops the peer and lets go of its port and files. Every later call says so.
+    /// Hands leadership over, stops the peer, and lets go of its port and files. Every later call says so.
     pub async fn shutdown(&self) {
+        self.resign();
+        let transfer = Arc::clone(&self.0.core.transfer);
+        drop(
+            tokio::time::timeout(
+                HANDOVER_TIMEOUT,
+                self.run(async move { transfer.resign().await }),
+            )
+            .await,
+        );
         let inner = Arc::clone(&self.0);
         self.0.stop.cancel();
         let core = Arc::clone(&self.0.core);
+        let close = move || inner.backend.close();
         let stop = async move {
             if core.base.log.has_trouble() {
                 // What waits for room would wait for ever.
-                inner.backend.close();
+                drop(core.base.host.run(Work::Compute, close.clone()).await);
             } else if let Err(error) = core.base.log.flush().await {
                 tracing::warn!(%error, "cannot store what is committed");
             }
             if let Err(error) = core.base.raft.shutdown().await {
                 tracing::warn!(%error, "raft did not stop cleanly");
             }
-            let close = move || inner.backend.close();
-            if let Err(error) = tokio::task::spawn_blocking(close).await {
+            if let Err(error) = core.base.host.run(Work::Compute, close).await {
                 tracing::warn!(%error, "the store did not close");
             }
         };

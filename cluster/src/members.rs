@@ -12,7 +12,7 @@ use crate::contacts::Contacts;
 use crate::lead::Lead;
 use crate::membership::PEERS_MAX;
 use crate::raft::changes::{self, Missed, Step};
-use crate::raft::state_machine::Shared;
+use crate::raft::replicated::Shared;
 use crate::raft::{Peer, Raft};
 use crate::reports::Reports;
 use crate::status::Role;
@@ -263,30 +263,30 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
 pub(crate) struct Changes {
     /// The id of this peer.
     own: u64,
-    timing: Timing,
+    timing: Arc<Timing>,
     raft: Raft,
     shared: Arc<Shared>,
     links: Arc<Links>,
     contacts: Arc<Contacts>,
     lead: Arc<Lead>,
     reports: Arc<Reports>,
-    transfer: Transfer,
+    transfer: Arc<Transfer>,
     /// Held by whoever changes the members, if this peer leads.
     one: tokio::sync::Mutex<()>,
 }
 
 impl Changes {
-    pub(crate) fn new(base: &Base, reports: Arc<Reports>) -> Self {
+    pub(crate) fn new(base: &Base, reports: Arc<Reports>, transfer: Arc<Transfer>) -> Self {
         Self {
             own: base.identity.id,
-            timing: base.timing,
+            timing: Arc::clone(&base.timing),
             raft: base.raft.clone(),
             shared: Arc::clone(&base.shared),
             links: Arc::clone(&base.links),
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
             reports,
-            transfer: Transfer::new(base),
+            transfer,
             one: tokio::sync::Mutex::default(),
         }
     }
@@ -313,11 +313,10 @@ impl Changes {
     /// Carries a wish to the leader, until it is done or refused. `dry`: only asks whether it would be.
     pub(crate) async fn change(&self, change: Change, dry: bool) -> Result<(), ChangeError> {
         let mut deadline = Instant::now() + self.timing.request;
-        let mut changes = self.raft.metrics();
+        let mut changes = self.lead.view();
         let (mut begun, mut asked) = (false, BTreeSet::new());
         loop {
-            changes.mark_unchanged();
-            let leader = changes.borrow().current_leader;
+            let leader = changes.borrow_and_update().leader;
             // A leader that is to go hands over first: the next one has as long.
             if leader.is_some_and(|id| asked.insert(id)) && asked.len() <= LEADERS_ASKED {
                 deadline = Instant::now() + self.timing.request;
@@ -427,7 +426,7 @@ impl Changes {
         } else {
             let others = self.judged().await.into_iter();
             let others = others.filter(|one| one.votes && one.reachable && one.id != self.own);
-            others.min_by_key(|one| one.behind.unwrap_or(u64::MAX)).map(|one| one.id)
+            self.transfer.best(others.map(|one| one.id))
         };
         let Some(successor) = successor else {
             return Tried::Refused("no other voter is reachable to lead".to_owned());
@@ -447,7 +446,12 @@ impl Changes {
             let report = Some(self.reports.own_report());
             let request = proto::ExchangeRequest { caller: None, report, removed: true };
             // One that does not run hears it when it starts.
-            drop(self.links.at(id, &peer.address).exchange(request, RETRY_PAUSE * 10).await);
+            drop(
+                self.links
+                    .at(id, &peer.address)
+                    .exchange(request, 2 * self.timing.election())
+                    .await,
+            );
         });
         futures_util::future::join_all(calls).await;
     }

@@ -14,13 +14,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pontoon_state::level;
 use serde::{Deserialize, Serialize};
 
-use crate::clock;
 use crate::codec::proto;
+use crate::platform::Host;
 use crate::raft::Peer;
-use crate::raft::state_machine::Shared;
-use crate::secret;
+use crate::raft::replicated::{ClusterIds, Shared};
 use crate::store::disk::Owed;
 use crate::store::writer::Writer;
 use crate::store::{self, Backend, Error as StoreError, Step, replace_file};
@@ -76,9 +76,6 @@ pub enum Error {
     /// Too many.
     #[error("more than {PEERS_MAX} peers")]
     TooMany,
-    /// No random numbers.
-    #[error(transparent)]
-    Secret(#[from] secret::Error),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -140,6 +137,7 @@ impl Identity {
         name: &str,
         peers: &BTreeMap<String, String>,
         joins: bool,
+        host: &dyn Host,
     ) -> Result<(Self, Option<Owed>), Error> {
         check_name(name)?;
         fs::DirBuilder::new()
@@ -161,7 +159,7 @@ impl Identity {
                 if peers.len() > PEERS_MAX {
                     return Err(Error::TooMany);
                 }
-                Self::new(name)?
+                Self::new(name, host.random())
             }
             None => return Err(Error::NotInitial(name.to_owned())),
         };
@@ -170,9 +168,7 @@ impl Identity {
             return Err(Error::OtherName { name, found });
         }
         // Two starts from copies of the same data must differ: by the clock, or by chance where that is behind the last start.
-        let (now, mut step) = (clock::now_ms(), [0; 2]);
-        secret::random(&mut step)?;
-        let step = 1 + u64::from(u16::from_be_bytes(step));
+        let (now, step) = (host.wall_clock_ms(), 1 + host.random() % (1 << 16));
         identity.boot = if now > identity.boot { now } else { identity.boot + step };
         match identity.save(directory) {
             Ok(()) => Ok((identity, None)),
@@ -226,13 +222,10 @@ impl Identity {
     }
 
     /// Somebody that nobody has met.
-    pub(crate) fn new(name: &str) -> Result<Self, Error> {
-        let mut incarnation = [0; 8];
-        secret::random(&mut incarnation)?;
-        let incarnation = u64::from_be_bytes(incarnation);
+    pub(crate) fn new(name: &str, incarnation: u64) -> Self {
         let id = peer_id(name, incarnation);
         let (initial, arrived) = (BTreeMap::new(), false);
-        Ok(Self { name: name.to_owned(), id, incarnation, boot: 0, initial, arrived })
+        Self { name: name.to_owned(), id, incarnation, boot: 0, initial, arrived }
     }
 }
 
@@ -245,6 +238,8 @@ pub(crate) enum Stranger {
     WrongTarget,
     #[error("peer {0:x} has another data directory than the one that is known")]
     Replaced(u64),
+    #[error("peer {0:x} has the same secret, but belongs to another cluster")]
+    OtherCluster(u64),
     #[error("cannot remember peer {peer:x}: {reason}")]
     Store { peer: u64, reason: String },
 }
@@ -255,6 +250,8 @@ pub(crate) struct Acquaintances {
     incarnation: u64,
     shared: Arc<Shared>,
     met: Mutex<BTreeMap<u64, u64>>,
+    /// The level that each peer's release understands, by its last message.
+    levels: Mutex<BTreeMap<u64, u32>>,
     meeting: tokio::sync::Mutex<()>,
     writer: Writer,
 }
@@ -281,13 +278,30 @@ impl Acquaintances {
             incarnation: identity.incarnation,
             shared,
             met: Mutex::new(pairs.iter().filter_map(pair).collect()),
+            levels: Mutex::default(),
             meeting: tokio::sync::Mutex::default(),
             writer,
         })
     }
 
     pub(crate) fn caller(&self, target: u64) -> proto::Caller {
-        proto::Caller { peer: self.id, incarnation: self.incarnation, target }
+        let ClusterIds { current: cluster, former: former_cluster } =
+            self.shared.progress().cluster;
+        let (peer, incarnation) = (self.id, self.incarnation);
+        proto::Caller { peer, incarnation, target, level: level::OWN, cluster, former_cluster }
+    }
+
+    /// The level that a peer's release understands; 0 if it has not said so.
+    pub(crate) fn level_of(&self, peer: u64) -> u32 {
+        self.levels.lock().get(&peer).copied().unwrap_or(0)
+    }
+
+    fn note_level(&self, caller: &proto::Caller) {
+        let mut levels = self.levels.lock();
+        if levels.len() > 4 * PEERS_MAX {
+            levels.clear();
+        }
+        levels.insert(caller.peer, caller.level);
     }
 
     /// Who sent a message. `from`: who should have.
@@ -300,6 +314,11 @@ impl Acquaintances {
         if caller.target != self.id || from.is_some_and(|from| from != caller.peer) {
             return Err(Stranger::WrongTarget);
         }
+        let theirs = ClusterIds { current: caller.cluster, former: caller.former_cluster };
+        if self.shared.progress().cluster.exclude(theirs) {
+            return Err(Stranger::OtherCluster(caller.peer));
+        }
+        self.note_level(caller);
         if let Some(known) = self.known(caller)? {
             return Ok(known);
         }
@@ -346,6 +365,7 @@ impl Acquaintances {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::platform::System;
 
     fn peers(names: &[&str]) -> BTreeMap<String, String> {
         names.iter().map(|name| ((*name).to_owned(), format!("{name}:7300"))).collect()
@@ -355,14 +375,14 @@ mod tests {
     fn identity_stays_with_the_data_and_numbers_the_starts() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("data");
-        let first = Identity::open(&path, "a", &peers(&["a", "b"]), false).unwrap().0;
-        let second = Identity::open(&path, "a", &BTreeMap::new(), false).unwrap().0;
+        let first = Identity::open(&path, "a", &peers(&["a", "b"]), false, &System).unwrap().0;
+        let second = Identity::open(&path, "a", &BTreeMap::new(), false, &System).unwrap().0;
         assert!(first.boot < second.boot);
         assert_eq!((first.id, first.incarnation), (second.id, second.incarnation));
-        let error = Identity::open(&path, "b", &peers(&["a", "b"]), false).unwrap_err();
+        let error = Identity::open(&path, "b", &peers(&["a", "b"]), false, &System).unwrap_err();
         assert!(matches!(error, Error::OtherName { .. }));
         fs::remove_dir_all(&path).unwrap();
-        let wiped = Identity::open(&path, "a", &peers(&["a", "b"]), false).unwrap().0;
+        let wiped = Identity::open(&path, "a", &peers(&["a", "b"]), false, &System).unwrap().0;
         assert_ne!(wiped.id, first.id, "it has forgotten what it voted");
     }
 
@@ -370,7 +390,7 @@ mod tests {
     #[test]
     fn a_damaged_identity_is_refused() {
         let directory = tempfile::tempdir().unwrap();
-        let open = || Identity::open(directory.path(), "a", &peers(&["a", "b"]), false);
+        let open = || Identity::open(directory.path(), "a", &peers(&["a", "b"]), false, &System);
         open().unwrap();
         let file = directory.path().join(FILE);
         let whole = fs::read(&file).unwrap();
@@ -402,9 +422,10 @@ mod tests {
     #[test]
     fn a_new_peer_must_be_among_the_initial_ones_or_join() {
         let directory = tempfile::tempdir().unwrap();
-        let error = Identity::open(directory.path(), "c", &peers(&["a", "b"]), false).unwrap_err();
+        let error =
+            Identity::open(directory.path(), "c", &peers(&["a", "b"]), false, &System).unwrap_err();
         assert!(matches!(error, Error::NotInitial(_)));
-        Identity::open(directory.path(), "c", &BTreeMap::new(), true).unwrap();
+        Identity::open(directory.path(), "c", &BTreeMap::new(), true, &System).unwrap();
     }
 
     /// As release 0.1 wrote it.

@@ -3,8 +3,6 @@
 //! A peer that was put back from a copy has forgotten numbers that it used, and its clock may be wrong. A number used again would
 //! get the answer of back then: the write would be acknowledged and never carried out. One below those would be ignored.
 
-use std::hash::{BuildHasher as _, RandomState};
-
 use pontoon_state::Answers;
 use pontoon_state::command::Proposer;
 
@@ -13,8 +11,8 @@ pub(crate) struct Numbering(Proposer);
 
 impl Numbering {
     /// Sequences begin at random, with room to rise: no two starts share one, even with the same `boot`.
-    pub(crate) fn new(peer: u64, boot: u64) -> Self {
-        Self(Proposer { peer, boot, sequence: RandomState::new().hash_one(boot) >> 1 })
+    pub(crate) fn new(peer: u64, boot: u64, random: u64) -> Self {
+        Self(Proposer { peer, boot, sequence: random >> 1 })
     }
 
     /// A number above all of this peer's that are among `answers`.
@@ -36,10 +34,11 @@ mod tests {
     use pontoon_state::PeerAnswers;
 
     use super::*;
+    use crate::platform::{Host as _, System};
 
     #[test]
     fn two_starts_with_one_boot_share_no_number() {
-        let first = || Numbering::new(1, 7).next(&Answers::default()).sequence;
+        let first = || Numbering::new(1, 7, System.random()).next(&Answers::default()).sequence;
         assert!(first().abs_diff(first()) > 1 << 20);
     }
 

@@ -11,14 +11,19 @@ use crate::health::Health;
 use crate::histories::Histories;
 use crate::members::Changes;
 use crate::metrics::Metrics;
+use crate::monitor::Monitor;
 use crate::proposals::Proposals;
+use crate::raft::observe;
+use crate::raft::receiver::Receiver;
 use crate::reads::Reads;
 use crate::reports::Reports;
+use crate::transfer::Transfer;
 use crate::upkeep::Upkeep;
 
 pub(crate) struct Core {
     pub(crate) base: Base,
-    pub(crate) histories: Arc<Histories>,
+    pub(crate) receiver: Arc<Receiver>,
+    pub(crate) transfer: Arc<Transfer>,
     pub(crate) health: Arc<Health>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) reads: Arc<Reads>,
@@ -33,18 +38,21 @@ impl Core {
     pub(crate) fn new(base: Base) -> Self {
         let histories = Arc::new(Histories::new(&base));
         let health = Arc::new(Health::new(&base, Arc::clone(&histories)));
-        let reports = Reports::new(&base, Arc::clone(&histories), Arc::clone(&health));
+        let reports = Reports::new(&base, histories, Arc::clone(&health));
         let reports = Arc::new(reports);
         let reads = Arc::new(Reads::new(&base));
-        let catch_up = CatchUp::new(&base, Arc::clone(&health), Arc::clone(&reads));
-        let changes = Arc::new(Changes::new(&base, Arc::clone(&reports)));
+        let catch_up = Arc::new(CatchUp::new(&base, Arc::clone(&health), Arc::clone(&reads)));
+        let receiver = Arc::new(Receiver::new(&base, Arc::clone(&health), Arc::clone(&catch_up)));
+        let transfer = Arc::new(Transfer::new(&base, Arc::clone(&reports)));
+        let changes = Arc::new(Changes::new(&base, Arc::clone(&reports), Arc::clone(&transfer)));
         let places = Places::new(&base, Arc::clone(&reports));
         let arrival = Arrival::new(&base, Arc::clone(&health), Arc::clone(&changes), places);
         Self {
-            histories,
+            receiver,
+            transfer,
             health,
             reads,
-            catch_up: Arc::new(catch_up),
+            catch_up,
             proposals: Arc::new(Proposals::new(&base)),
             questions: Questions::new(&base, Arc::clone(&reports)),
             reports,
@@ -59,10 +67,15 @@ impl Core {
         Upkeep::new(&self.base, reports, proposals, Arc::clone(&self.changes))
     }
 
+    pub(crate) fn monitor(&self) -> Monitor {
+        let (health, reports) = (Arc::clone(&self.health), Arc::clone(&self.reports));
+        Monitor::new(&self.base, health, reports, Arc::clone(&self.transfer))
+    }
+
     pub(crate) fn metrics(&self) -> Metrics {
         let Base { raft, shared, log, lead, counters, .. } = &self.base;
-        let raft = raft.metrics().borrow().clone();
-        let applied_index = shared.applied().borrow().0;
+        let raft = observe(raft, Clone::clone);
+        let applied_index = shared.progress().index();
         let mut metrics = Metrics {
             leader: lead.leads(),
             term: raft.current_term,

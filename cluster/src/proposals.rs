@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use openraft::errors::{ClientWriteError, RaftError};
 use parking_lot::Mutex;
 use pontoon_state::command::{COMMAND_BYTES_MAX, Command, Outcome, Proposal, Reply, Revision};
 use pontoon_state::level;
@@ -13,21 +15,24 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::base::Base;
-use crate::clock::{self, Stamps};
+use crate::clock::Stamps;
 use crate::codec::{self, proto};
 use crate::contacts::Contacts;
-use crate::lead::Lead;
+use crate::lead::{Lead, View};
 use crate::metrics::Counters;
 use crate::numbering::Numbering;
-use crate::raft::network::LARGE_BYTES;
-use crate::raft::state_machine::Shared;
+use crate::peer_clocks::PeerClocks;
+use crate::platform::Host;
+use crate::raft::replicated::Shared;
 use crate::raft::{Encoded, Raft};
 use crate::timing::{RETRY_PAUSE, Timing};
-use crate::transport::client::{Failure, Purpose};
+use crate::transport::client::{Failure, Link, Purpose};
 
 /// Memory that proposals on their way may hold, in units of [`UNIT`].
 const UNITS: usize = 4096;
 const UNIT: usize = 64 << 10;
+/// A larger proposal is paced, so that it does not delay other messages on a slow link.
+const LARGE_BYTES: usize = 32 << 10;
 
 /// A command that was carried out, or refused by the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,11 +87,13 @@ pub(crate) enum Attempt {
 pub(crate) struct Proposals {
     /// The id of this peer.
     own: u64,
-    timing: Timing,
+    timing: Arc<Timing>,
     raft: Raft,
     shared: Arc<Shared>,
     contacts: Arc<Contacts>,
     lead: Arc<Lead>,
+    clocks: Arc<PeerClocks>,
+    host: Arc<dyn Host>,
     counters: Arc<Counters>,
     numbering: Mutex<Numbering>,
     stamps: Mutex<Stamps>,
@@ -97,13 +104,19 @@ impl Proposals {
     pub(crate) fn new(base: &Base) -> Self {
         Self {
             own: base.identity.id,
-            timing: base.timing,
+            timing: Arc::clone(&base.timing),
             raft: base.raft.clone(),
             shared: Arc::clone(&base.shared),
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
+            clocks: Arc::clone(&base.clocks),
+            host: Arc::clone(&base.host),
             counters: Arc::clone(&base.counters),
-            numbering: Mutex::new(Numbering::new(base.identity.id, base.identity.boot)),
+            numbering: Mutex::new(Numbering::new(
+                base.identity.id,
+                base.identity.boot,
+                base.host.random(),
+            )),
             stamps: Mutex::default(),
             units: Semaphore::new(UNITS),
         }
@@ -127,6 +140,7 @@ impl Proposals {
             stamp_ms: 0,
             wall_ms: None,
             passed_ms: None,
+            nonce: 0,
             proposer,
         });
         let bytes = message.encoded_len();
@@ -140,7 +154,7 @@ impl Proposals {
         let Ok(Ok(_permit)) = permit else { return Err(ProposeError::NoQuorum { retry_after }) };
         self.counters.proposals.fetch_add(1, Ordering::Relaxed);
         let outcome = self.send(message, deadline).await?;
-        self.shared.wait_applied(outcome.revision.0, deadline).await;
+        self.shared.wait_for(deadline, |applied| applied.revision >= outcome.revision).await;
         self.counters.proposal.record(start.elapsed());
         let Outcome { reply, revision, term } = outcome;
         Ok(Applied { reply, revision, term })
@@ -152,7 +166,7 @@ impl Proposals {
         message: proto::Proposal,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        let mut changes = self.raft.metrics();
+        let mut changes = self.lead.view();
         let mut sent = false;
         let mut leaderless = Instant::now();
         loop {
@@ -166,9 +180,13 @@ impl Proposals {
             if self.lead.failed() {
                 return Err(if sent { ProposeError::Unknown } else { ProposeError::Shutdown });
             }
-            changes.mark_unchanged();
-            let leader = changes.borrow().current_leader;
-            match self.attempt(leader, &message, deadline).await {
+            let view = *changes.borrow_and_update();
+            let attempt = tokio::select! {
+                biased;
+                attempt = self.attempt(view.leader, &message, deadline) => attempt,
+                () = self.lead.replaced(view) => Attempt::Unknown,
+            };
+            match attempt {
                 Attempt::Done(outcome) => return Ok(outcome),
                 Attempt::NotLeader | Attempt::NoQuorum => {}
                 Attempt::Unknown => {
@@ -199,7 +217,7 @@ impl Proposals {
         let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
         let request =
             proto::ProposeRequest { caller: None, proposal: Some(message.clone()), timeout_ms };
-        let response = match link.propose(request, left).await {
+        let response = match forward(&link, request, large, left).await {
             Ok(response) => response,
             Err(Failure::Connect(_) | Failure::Untrusted(_) | Failure::Stranger(_)) => {
                 return Attempt::NotLeader;
@@ -225,24 +243,44 @@ impl Proposals {
         if !self.lead.is_leader() {
             return Attempt::NotLeader;
         }
-        // What is appended without a quorum would stay in the log, with an unknown outcome.
+        let deadline = Instant::now() + limit;
+        // What is appended without a quorum would stay in the log, with an unknown outcome. A new leader has one after a
+        // round trip.
         if !self.lead.leads() {
-            return Attempt::NoQuorum;
+            let mut view = self.lead.view();
+            let settled =
+                view.wait_for(|view: &View| view.confirmed || view.leader != Some(self.own));
+            drop(timeout(limit.min(self.timing.election()), settled).await);
+            if !self.lead.leads() {
+                return Attempt::NoQuorum;
+            }
         }
-        let stamp = self.stamp();
+        let (wall_ms, applied_ms) = (self.clocks.now_ms(), self.shared.read().state.stamp_ms);
+        let stamp = self.stamps.lock().next(wall_ms, Instant::now(), applied_ms);
         message.stamp_ms = stamp.ms;
         message.passed_ms = Some(stamp.passed_ms);
-        message.wall_ms = Some(clock::now_ms());
+        message.wall_ms = Some(wall_ms);
+        message.nonce = self.host.random();
         let proposal = Encoded(Bytes::from(message.encode_to_vec()));
-        match timeout(limit, self.raft.client_write(proposal)).await {
+        match timeout_at(deadline, self.raft.client_write(proposal)).await {
             Ok(Ok(response)) => response.data.map_or(Attempt::Unknown, Attempt::Done),
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+                Attempt::NotLeader
+            }
             Ok(Err(_)) | Err(_) => Attempt::Unknown,
         }
     }
+}
 
-    /// The leader's clock, made to rise with every command.
-    fn stamp(&self) -> clock::Stamp {
-        let applied = self.shared.read().state.stamp_ms;
-        self.stamps.lock().next(clock::now_ms(), Instant::now(), applied)
+async fn forward(
+    link: &Link,
+    request: proto::ProposeRequest,
+    is_large: bool,
+    limit: Duration,
+) -> Result<proto::ProposeResponse, Failure> {
+    if !is_large {
+        return link.propose(request, limit).await;
     }
+    let mut responses = link.propose_all(stream::iter([request]).boxed());
+    timeout(limit, responses.next()).await.ok().flatten().unwrap_or(Err(Failure::Timeout))
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::ReadPolicy;
 use pontoon_state::command::Revision;
 use pontoon_state::known_fault::{self, KnownFault};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -12,7 +13,7 @@ use crate::codec::proto;
 use crate::contacts::Contacts;
 use crate::lead::Lead;
 use crate::raft::Raft;
-use crate::raft::state_machine::Shared;
+use crate::raft::replicated::Shared;
 use crate::rounds::Rounds;
 use crate::timing::{RETRY_PAUSE, Timing};
 
@@ -33,27 +34,25 @@ pub enum ReadError {
 pub(crate) struct Reads {
     /// The id of this peer.
     own: u64,
-    timing: Timing,
+    timing: Arc<Timing>,
     raft: Raft,
     shared: Arc<Shared>,
     contacts: Arc<Contacts>,
     lead: Arc<Lead>,
-    /// Questions to the leader, and to a quorum where this peer leads.
+    /// Questions to the leader.
     asked: Rounds,
-    led: Rounds,
 }
 
 impl Reads {
     pub(crate) fn new(base: &Base) -> Self {
         Self {
             own: base.identity.id,
-            timing: base.timing,
+            timing: Arc::clone(&base.timing),
             raft: base.raft.clone(),
             shared: Arc::clone(&base.shared),
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
             asked: Rounds::default(),
-            led: Rounds::default(),
         }
     }
 
@@ -62,7 +61,7 @@ impl Reads {
         let deadline = Instant::now() + self.timing.request;
         let hopeless = Instant::now() + self.timing.patience();
         let retry_after = self.timing.retry_after();
-        let mut changes = self.raft.metrics();
+        let mut changes = self.lead.view();
         loop {
             if self.lead.failed() {
                 return Err(ReadError::Shutdown);
@@ -72,9 +71,10 @@ impl Reads {
             }
             changes.mark_unchanged();
             if let Some(index) = self.newest().await
-                && self.shared.wait_applied(index, deadline).await
+                && let Some(revision) =
+                    self.shared.wait_for(deadline, |applied| applied.index() >= index).await
             {
-                return Ok(*self.shared.applied().borrow());
+                return Ok(revision);
             }
             if Instant::now() >= hopeless {
                 return Err(ReadError::NoQuorum { retry_after });
@@ -86,31 +86,32 @@ impl Reads {
 
     /// The index that a linearizable read must see, as the leader says.
     pub(crate) async fn newest(&self) -> Option<u64> {
-        let leader = self.contacts.leader();
-        self.asked.join(self.ask(leader)).await
-    }
-
-    async fn ask(&self, leader: Option<u64>) -> Option<u64> {
-        let leader = leader?;
+        let view = *self.lead.view().borrow();
+        let leader = view.leader?;
         if leader == self.own {
             return self.confirm().await;
         }
-        let link = self.contacts.link(leader)?;
-        let limit = self.timing.election * 2;
-        link.read_index(proto::ReadIndexRequest::default(), limit).await.ok()?.index
+        let ask = async {
+            let (link, limit) = (self.contacts.link(leader)?, 4 * self.timing.election());
+            link.read_index(proto::ReadIndexRequest::default(), limit).await.ok()?.index
+        };
+        tokio::select! {
+            biased;
+            index = self.asked.join(ask) => index,
+            () = self.lead.replaced(view) => None,
+        }
     }
 
     /// The index that a linearizable read must see, confirmed by a quorum, if this peer leads.
     pub(crate) async fn confirm(&self) -> Option<u64> {
-        // It would be a sign of life, which keeps a successor from being elected.
-        if self.lead.is_yielding() {
+        // During a handover its heartbeats would keep the successor from being elected.
+        if !self.lead.is_leader() {
             return None;
         }
-        let limit = 2 * self.timing.election;
-        let round = async {
-            let read = timeout(limit, self.raft.get_read_log_id()).await.ok()?.ok()?;
-            Some(read.0.map_or(0, |id| id.index))
+        let read = async {
+            let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
+            Some(linearizer.await_ready(&self.raft).await.ok()?.read_log_id().index())
         };
-        self.led.join(round).await
+        timeout(3 * self.timing.election(), read).await.ok()?
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use pontoon_state::command::Revision;
 
 use crate::membership::{self, Identity};
+use crate::platform::{Host, System};
 use crate::raft::Peer;
 use crate::raft::recovery::Whole;
 use crate::secret::{self, Keyring};
@@ -40,6 +41,7 @@ pub struct Survivor {
     directory: PathBuf,
     identity: Identity,
     backend: Arc<dyn Backend>,
+    host: Arc<dyn Host>,
     whole: Whole,
 }
 
@@ -48,17 +50,29 @@ impl Survivor {
     pub fn open(directory: &Path, secrets: &[String]) -> Result<Self, Error> {
         let keyring = Arc::new(Keyring::new(secret::parse(secrets)?)?);
         let empty = || Error::Empty(directory.to_owned());
-        let identity = Identity::read(directory)?.ok_or_else(empty)?;
+        // Opening would create a database.
+        Identity::read(directory)?.ok_or_else(empty)?;
         let backend = match Disk::open(directory, keyring) {
             Ok(disk) => Arc::new(disk),
             Err(error) if error.is_locked() => return Err(Error::Running(directory.to_owned())),
             Err(error) => return Err(error.into()),
         };
+        Self::open_on(directory, backend, Arc::new(System))
+    }
+
+    /// As [`Self::open`], for the store of a [`Platform`](crate::platform::Platform).
+    pub fn open_on(
+        directory: &Path,
+        backend: Arc<dyn Backend>,
+        host: Arc<dyn Host>,
+    ) -> Result<Self, Error> {
+        let empty = || Error::Empty(directory.to_owned());
+        let identity = Identity::read(directory)?.ok_or_else(empty)?;
         let whole = Whole::read(backend.as_ref())?;
         if whole.last() == 0 {
             return Err(empty());
         }
-        Ok(Self { directory: directory.to_owned(), identity, backend, whole })
+        Ok(Self { directory: directory.to_owned(), identity, backend, host, whole })
     }
 
     /// Its name.
@@ -76,12 +90,13 @@ impl Survivor {
 
     /// The newest entry that it has.
     pub fn last(&self) -> Revision {
-        Revision(self.whole.last())
+        self.whole.replicated.revision()
     }
 
     /// The newest entry of which it knows that a majority had it.
     pub fn committed(&self) -> Revision {
-        Revision(self.whole.committed.min(self.whole.last()))
+        let unconfirmed = self.whole.last().saturating_sub(self.whole.committed);
+        Revision(self.last().0.saturating_sub(unconfirmed))
     }
 
     /// When something was last written, in milliseconds since 1970.
@@ -91,14 +106,14 @@ impl Survivor {
 
     /// Makes it a cluster of one. Interrupted, it can be done again.
     pub fn recover(self) -> Result<(), Error> {
-        let new = Identity::new(&self.identity.name)?;
+        let new = Identity::new(&self.identity.name, self.host.random());
         let identity = Identity { boot: self.identity.boot, arrived: true, ..new };
         let members = self.whole.replicated.membership.membership();
         let address = members.get_node(&self.identity.id).map(|peer| peer.address.clone());
         // Where there is none, it is told at the next start.
         let peer = Peer { name: identity.name.clone(), address: address.unwrap_or_default() };
-        let Self { directory, backend, whole, .. } = self;
-        whole.make_alone(&backend, identity.id, peer)?;
+        let Self { directory, backend, host, whole, .. } = self;
+        whole.make_alone(&backend, identity.id, peer, host.random())?;
         identity.save(&directory)?;
         backend.close();
         Ok(())

@@ -11,10 +11,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::Cluster;
-use crate::clock::{self, Stamps};
+use crate::clock::Stamps;
+use crate::platform::{Host as _, System};
 use crate::proposals::{Applied, ProposeError};
 use crate::raft::log_id;
-use crate::raft::state_machine::{Replicated, Shared};
+use crate::raft::replicated::{Replicated, Shared};
 use crate::reads::ReadError;
 
 /// The term of a peer without others.
@@ -110,7 +111,7 @@ impl Replica {
         provider: &str,
         revision: Revision,
     ) -> Result<Vec<Arc<Change>>, Compacted> {
-        self.shared().read().state.history.since(provider, revision)
+        self.shared().read().state.changes_since(provider, revision)
     }
 
     /// The entries of a document as of a revision.
@@ -145,8 +146,8 @@ impl Alone {
     fn apply(&self, command: Command) -> Applied {
         let mut stamps = self.stamps.lock();
         let mut replicated = self.shared.write();
-        let index = replicated.applied.map_or(0, |id| id.index) + 1;
-        let wall_ms = clock::now_ms();
+        let index = replicated.index() + 1;
+        let wall_ms = System.wall_clock_ms();
         let stamp = stamps.next(wall_ms, Instant::now(), replicated.state.stamp_ms);
         let proposer = Proposer { peer: 0, boot: 0, sequence: index };
         let proposal = Proposal {
@@ -154,10 +155,11 @@ impl Alone {
             stamp_ms: stamp.ms,
             wall_ms: Some(wall_ms),
             passed_ms: Some(stamp.passed_ms),
+            nonce: 0,
             proposer,
         };
         let outcome = replicated.state.apply(Position { index, term: TERM }, &proposal);
-        replicated.applied = Some(log_id(TERM, index));
+        replicated.applied = Some(log_id(TERM, 0, index));
         drop(replicated);
         self.shared.publish();
         let nothing = || Outcome { reply: Reply::Unchanged, revision: Revision(index), term: TERM };

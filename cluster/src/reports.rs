@@ -20,10 +20,13 @@ use crate::health::Health;
 use crate::histories::Histories;
 use crate::lead::Lead;
 use crate::membership::Identity;
-use crate::raft::Raft;
+use crate::peer_clocks::PeerClocks;
+use crate::platform::Host;
 use crate::raft::log::LogStore;
-use crate::raft::state_machine::Shared;
+use crate::raft::replicated::Shared;
+use crate::raft::{Raft, membership, observe};
 use crate::status::{PeerStatus, Role, Seen, Status, in_force, report_to};
+use crate::timing::{Slowest, Timing};
 use crate::transport::client::{Link, Links};
 
 /// A peer heard of this lately is reachable.
@@ -31,17 +34,19 @@ const REACHABLE: Duration = Duration::from_secs(3);
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two exchanges that [`Reports::probe`] asks for.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A peer is silent if it has not answered after this, plus one election timeout. A later answer still counts.
+const SILENT_AFTER: Duration = Duration::from_millis(500);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Shortest time between two exchanges, however often what this peer reports changes.
 const EXCHANGE_PAUSE: Duration = Duration::from_millis(10);
 /// How often whoever waits for all peers looks whether one has become unreachable.
 const LOOK: Duration = Duration::from_millis(200);
-/// A state snapshot is made when the commands since the last one have this size.
-const UNSAVED_BYTES_MAX: u64 = 64 << 20;
-
 pub(crate) struct Reports {
     identity: Identity,
     release: String,
+    timing: Arc<Timing>,
+    host: Arc<dyn Host>,
+    clocks: Arc<PeerClocks>,
     raft: Raft,
     log: LogStore,
     shared: Arc<Shared>,
@@ -64,6 +69,9 @@ impl Reports {
         Self {
             identity: base.identity.clone(),
             release: base.options.release.clone(),
+            timing: Arc::clone(&base.timing),
+            host: Arc::clone(&base.host),
+            clocks: Arc::clone(&base.clocks),
             raft: base.raft.clone(),
             log: base.log.clone(),
             shared: Arc::clone(&base.shared),
@@ -98,22 +106,93 @@ impl Reports {
     pub(crate) fn own_report(&self) -> proto::Report {
         // The number is taken first: what has a higher one is at least as new.
         let number = self.count.fetch_add(1, Ordering::Relaxed) + 1;
-        let revision = *self.shared.applied().borrow();
-        let report = report_to(&self.health.report().borrow(), &self.release, revision);
-        let (applied, opening) = {
-            let replicated = self.shared.read();
-            (replicated.applied, replicated.openings.newest())
-        };
-        let trouble = self.health.trouble().unwrap_or_default();
+        let progress = self.shared.progress();
+        let report = report_to(&self.health.report().borrow(), &self.release, progress.revision);
+        let (confirmed, clock) = (self.lead.leads(), self.health.findings().borrow().clock);
         proto::Report {
             boot: self.identity.boot,
             number,
-            ready: report.ready && trouble.is_empty(),
-            applied: applied.as_ref().map(codec::log_id_to),
-            opening,
-            trouble,
+            ready: report.ready && self.health.unready().is_none(),
+            applied: progress.applied.map(|applied| codec::log_id_to(&applied.id)),
+            hash: progress.applied.map_or(0, |applied| applied.hash),
+            checkpoint: progress.checkpoint.map(|checkpoint| checkpoint.message()),
+            trouble: self.health.trouble().unwrap_or_default(),
+            wall_ms: Some(self.host.wall_clock_ms()),
+            sync_us: u64::try_from(self.timing.sync().as_micros()).unwrap_or(u64::MAX),
+            confirmed,
+            sees_quorum: Some(confirmed || self.any_current(|report| report.confirmed)),
+            unfit: self.health.unfit().unwrap_or_default(),
+            clock_skew_ms: clock.skew_ms(),
+            election_timeout_ms: u64::try_from(self.timing.election().as_millis())
+                .unwrap_or(u64::MAX),
+            timing_warning: self.timing.warning().unwrap_or_default(),
             ..report
         }
+    }
+
+    /// Reads the recent reports of the members that share this peer's history.
+    fn current<T>(&self, read: impl Fn(u64, &Seen) -> Option<T>) -> Vec<T> {
+        let members = membership(&self.raft);
+        let seen = self.seen.lock();
+        let current = seen.iter().filter(|(id, seen)| {
+            seen.at.elapsed() <= REACHABLE
+                && members.get_node(id).is_some()
+                && !self.histories.is_stranger(**id)
+        });
+        current.filter_map(|(id, seen)| read(*id, seen)).collect()
+    }
+
+    fn any_current(&self, holds: impl Fn(&proto::Report) -> bool) -> bool {
+        !self.current(|_, seen| holds(&seen.report).then_some(())).is_empty()
+    }
+
+    /// Whether this peer, or one that it hears, knows of a leader with a quorum. An older release does not say.
+    pub(crate) fn quorum_exists(&self) -> bool {
+        self.lead.leads() || self.any_current(|report| report.sees_quorum.unwrap_or(report.ready))
+    }
+
+    /// The peer that has applied the most, and its index.
+    pub(crate) fn most_advanced(&self) -> Option<(u64, u64)> {
+        let applied = self.current(|id, seen| Some((id, seen.report.applied?.index)));
+        applied.into_iter().max_by_key(|(_, index)| *index)
+    }
+
+    pub(crate) fn slowest(&self) -> Slowest {
+        let voters: Vec<u64> = membership(&self.raft).voter_ids().collect();
+        let measured = self.current(|id, seen| {
+            let round_trip = seen.round_trips.median().unwrap_or_default();
+            voters.contains(&id).then(|| (round_trip, Duration::from_micros(seen.report.sync_us)))
+        });
+        let own = Slowest { round_trip: Duration::ZERO, sync: self.timing.sync() };
+        measured.into_iter().fold(own, |slowest, (round_trip, sync)| Slowest {
+            round_trip: slowest.round_trip.max(round_trip),
+            sync: slowest.sync.max(sync),
+        })
+    }
+
+    pub(crate) fn round_trip(&self, id: u64) -> Option<Duration> {
+        self.seen.lock().get(&id)?.round_trips.median()
+    }
+
+    /// Why a peer should not lead, by its last report.
+    pub(crate) fn unfit(&self, id: u64) -> Option<String> {
+        let seen = self.seen.lock();
+        let proto::Report { unfit, trouble, .. } = &seen.get(&id)?.report;
+        [unfit, trouble].into_iter().find(|reason| !reason.is_empty()).cloned()
+    }
+
+    /// Takes the report in another peer's request; returns whether it contradicts this peer's history.
+    pub(crate) fn receive(&self, peer: u64, report: proto::Report) -> bool {
+        let contradicts = self.histories.contradicts(&report);
+        if contradicts {
+            self.health.note_history(peer, true);
+        }
+        self.saw(peer, report);
+        contradicts
+    }
+
+    fn silent_after(&self) -> Duration {
+        SILENT_AFTER + self.timing.election()
     }
 
     /// Whether a peer answers now.
@@ -121,11 +200,12 @@ impl Reports {
         let Some(link) = self.contacts.link(id) else { return false };
         let request =
             proto::ExchangeRequest { report: Some(self.own_report()), ..Default::default() };
-        link.exchange(request, EXCHANGE_TIMEOUT).await.is_ok()
+        let answer = link.exchange(request, self.silent_after()).await;
+        answer.map(|response| response.report.map(|report| self.saw(id, report))).is_ok()
     }
 
     /// Notes what another peer reports. Requests and answers may overtake each other.
-    pub(crate) fn saw(&self, peer: u64, mut report: proto::Report) {
+    fn saw(&self, peer: u64, mut report: proto::Report) {
         // It has called itself, to see whether it runs twice.
         if peer == self.identity.id {
             return;
@@ -138,6 +218,8 @@ impl Reports {
         let silent = before
             .as_ref()
             .is_some_and(|before| before.silent && before.report.boot == report.boot);
+        let round_trips =
+            before.as_ref().map(|before| before.round_trips.clone()).unwrap_or_default();
         // Starts have no order: one from a copy of the data may have a lower number.
         if let Some(Seen { report: before, .. }) = before
             && before.boot == report.boot
@@ -145,7 +227,7 @@ impl Reports {
         {
             report = before;
         }
-        seen.insert(peer, Seen { report, at, reachable: true, silent });
+        seen.insert(peer, Seen { report, at, reachable: true, silent, round_trips });
         drop(seen);
         self.heard.send_replace(());
         if silent {
@@ -160,16 +242,33 @@ impl Reports {
     async fn exchange(&self, id: u64, link: Link) -> u64 {
         let report = Some(self.own_report());
         let request = proto::ExchangeRequest { report, ..Default::default() };
-        let answer = link.exchange(request, EXCHANGE_TIMEOUT).await;
-        if let Some(seen) = self.seen.lock().get_mut(&id) {
-            seen.silent = answer.is_err();
-        }
+        let set_silent = |silent| {
+            if let Some(seen) = self.seen.lock().get_mut(&id) {
+                seen.silent = silent;
+            }
+        };
+        let asked = Instant::now();
+        let mut call = std::pin::pin!(link.exchange(request, EXCHANGE_TIMEOUT));
+        let answer = match tokio::time::timeout(self.silent_after(), call.as_mut()).await {
+            Ok(answer) => answer,
+            Err(_late) => {
+                set_silent(true);
+                call.await
+            }
+        };
+        set_silent(answer.is_err());
         match answer {
             Ok(response) => {
                 if let Some(report) = response.report {
                     let differs = response.contradicts || self.histories.contradicts(&report);
                     self.health.note_history(id, differs);
+                    if let Some(wall_ms) = report.wall_ms {
+                        self.clocks.note(id, wall_ms, asked);
+                    }
                     self.saw(id, report);
+                    if let Some(seen) = self.seen.lock().get_mut(&id) {
+                        seen.round_trips.push(asked.elapsed());
+                    }
                 }
             }
             Err(error) => {
@@ -182,7 +281,7 @@ impl Reports {
     /// Tells the others how this peer is, at each change and each second, and hears how they are. Each peer has one
     /// exchange at a time, and none waits for that of another.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut report, mut cluster) = (self.health.report(), self.raft.server_metrics());
+        let (mut report, mut cluster) = (self.health.report(), self.lead.view());
         let mut running = FuturesUnordered::new();
         // Peers with an exchange on its way, and whether there has been news since.
         let mut busy: BTreeMap<u64, bool> = BTreeMap::new();
@@ -190,7 +289,12 @@ impl Reports {
             report.mark_unchanged();
             cluster.mark_unchanged();
             let round = Instant::now();
-            for id in self.contacts.members().into_keys() {
+            let members = self.contacts.members();
+            let voters = members.iter().filter(|(_, (_, role))| *role == Role::Voter);
+            self.clocks
+                .set_members(voters.map(|(id, _)| *id).collect(), |id| members.contains_key(&id));
+            for (id, (peer, _)) in members {
+                self.links.note_member(id, &peer);
                 if id == self.identity.id {
                     continue;
                 }
@@ -230,28 +334,6 @@ impl Reports {
             let members = self.contacts.members();
             self.links.keep(|id| members.contains_key(&id));
             self.note_lost();
-            self.cut_log().await;
-            if self.shared.unsaved_bytes.load(Ordering::Relaxed) > UNSAVED_BYTES_MAX
-                && let Err(error) = self.raft.trigger().snapshot().await
-            {
-                tracing::debug!(%error, "cannot make a state snapshot");
-            }
-        }
-    }
-
-    /// Deletes what a state snapshot holds and what is too much for the log.
-    async fn cut_log(&self) {
-        let Some(excess) = self.log.excess() else { return };
-        let (saved, purged) = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
-            (metrics.snapshot.map_or(0, |id| id.index), metrics.purged.map_or(0, |id| id.index))
-        };
-        let last = excess.min(saved);
-        if last > purged
-            && let Err(error) = self.raft.trigger().purge_log(last).await
-        {
-            tracing::debug!(%error, "cannot cut the log");
         }
     }
 
@@ -285,6 +367,7 @@ impl Reports {
         &self,
         revision: Revision,
         limit: Duration,
+        skip_troubled: bool,
     ) -> Vec<(String, bool)> {
         let deadline = Instant::now() + limit;
         let (mut heard, mut report) = (self.heard.subscribe(), self.health.report());
@@ -297,6 +380,7 @@ impl Reports {
                 }
                 if let Some(seen) = self.seen.lock().get(&id)
                     && seen.at.elapsed() <= REACHABLE
+                    && (seen.report.trouble.is_empty() || !skip_troubled)
                 {
                     peers.push((peer.name, in_force(&seen.report) >= revision));
                 }
@@ -318,7 +402,7 @@ impl Reports {
     /// Whose votes count whatever happens next. A change of voters takes two steps, and until both are committed a majority
     /// of the old ones is needed as well: who has come has no full vote yet, and who goes none any more.
     fn settled_voters(&self) -> BTreeSet<u64> {
-        let newest = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        let newest = membership(&self.raft);
         let mut sets = newest.membership().get_joint_config().clone();
         if self.lead.leads() {
             let committed = &self.shared.read().membership;
@@ -329,18 +413,19 @@ impl Reports {
     }
 
     pub(crate) fn status(&self) -> Status {
-        let metrics = self.raft.metrics().borrow().clone();
         let own = self.own_report();
         // Once Raft has ended, what it knew last stays there for ever; and who has lost the others leads until it hears of
         // another leader.
-        let leader = metrics
-            .current_leader
+        let leader = self
+            .contacts
+            .leader()
             .filter(|id| !self.lead.failed() && (*id != self.identity.id || self.lead.leads()));
         let mut peers = Vec::new();
         let voters = self.settled_voters();
         for (id, (peer, _)) in self.contacts.members() {
             let seen = self.seen.lock().get(&id).cloned();
             let silent = seen.as_ref().is_some_and(|seen| seen.silent);
+            let round_trip = seen.as_ref().and_then(|seen| seen.round_trips.median());
             let seen = seen.map(|seen| (seen.report, seen.at));
             let seen =
                 if id == self.identity.id { Some((own.clone(), Instant::now())) } else { seen };
@@ -348,7 +433,14 @@ impl Reports {
             let report = seen.map(|(report, _)| report).unwrap_or_default();
             let revision = in_force(&report);
             let files = report.files.into_iter().map(|file| (file.name, file.digest));
+            let says = report.wall_ms.is_some();
             peers.push(PeerStatus {
+                round_trip,
+                sync: says.then(|| Duration::from_micros(report.sync_us)),
+                election_timeout: says.then(|| Duration::from_millis(report.election_timeout_ms)),
+                timing_warning: Some(report.timing_warning).filter(|warning| !warning.is_empty()),
+                clock_offset_ms: self.clocks.offset_ms(id),
+                clock_skew_ms: Some(report.clock_skew_ms).filter(|skew| *skew != 0),
                 name: peer.name,
                 address: peer.address,
                 role: if voters.contains(&id) { Role::Voter } else { Role::Learner },
@@ -366,13 +458,16 @@ impl Reports {
             });
         }
         peers.sort_by(|one, other| one.name.cmp(&other.name));
+        let progress = self.shared.progress();
         Status {
+            id: progress.cluster_id(),
+            hash: (own.hash != 0).then(|| format!("{:016x}", own.hash)),
             name: self.identity.name.clone(),
             leader: leader.map(|id| self.contacts.name(id)),
-            term: metrics.current_term,
+            term: observe(&self.raft, |metrics| metrics.current_term),
             level: self.shared.level(),
             revision: in_force(&own),
-            committed: Revision(self.log.committed().max(own.revision)),
+            committed: progress.revision_at(self.log.committed()),
             plan_digest: own.plan_digest,
             ready: own.ready,
             peers,

@@ -4,8 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
+use pontoon_state::known_fault::{self, KnownFault};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
@@ -16,25 +19,31 @@ use crate::lead::Lead;
 use crate::membership::{self, Acquaintances, Identity};
 use crate::metrics::Counters;
 use crate::peer::Core;
+use crate::peer_clocks::PeerClocks;
+use crate::platform::{Host, Platform, System};
 use crate::raft::Raft;
 use crate::raft::log::LogStore;
 use crate::raft::network::Network;
+use crate::raft::runtime::RaftClock;
 use crate::raft::state_machine::StateMachine;
 use crate::secret::{self, Keyring};
-use crate::store::disk::Disk;
-use crate::store::writer::Writer;
-use crate::store::{self, Backend};
+use crate::store;
+use crate::store::disk::{Disk, Owed};
+use crate::store::writer::{Storage, Writer};
 use crate::timing::Timing;
 use crate::transport::client::Links;
+use crate::transport::refusals::Refusals;
 use crate::transport::server::serve;
+use crate::transport::sockets;
 use crate::transport::tls::{self, Tls};
-use crate::{Inner, Options};
+use crate::{Inner, Options, compaction};
 
 const THREADS: usize = 2;
 /// Entries kept in the log after a state snapshot, for followers that are a little behind.
 const KEPT_ENTRIES_MAX: u64 = 1000;
-const CHUNK_BYTES: u64 = 1 << 20;
-const INSTALL_TIMEOUT_MS: u64 = 30_000;
+/// For this many election timeouts at a time, a leader without a quorum sends no heartbeats. The followers that it still
+/// reaches need two before they campaign, and some time for the election.
+const QUIET_ELECTIONS: u64 = 3;
 
 /// Why a peer did not start.
 #[derive(Debug, thiserror::Error)]
@@ -71,24 +80,31 @@ pub enum Error {
     Raft(String),
 }
 
-fn config(options: &Options) -> Result<Config, Error> {
+fn config(options: &Options, timing: &Timing) -> Result<Config, Error> {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let heartbeat = ms(options.heartbeat_interval);
-    if heartbeat.saturating_add(2) > ms(options.election_timeout) {
+    let (heartbeat, election) = (ms(timing.heartbeat), ms(timing.base_election()));
+    if heartbeat == 0 || heartbeat.saturating_add(2) > election {
         return Err(Error::Timing("an election must wait for longer than a heartbeat".to_owned()));
     }
-    // A follower waits for the leader's lease, which is as long as the longest timeout, and then for a timeout of its
-    // own: together our option's time and three to five fifths of it.
-    let longest = ms(options.election_timeout);
-    let shortest = (longest / 5 * 3).clamp(heartbeat + 1, longest - 1);
+    // A follower waits for the leader's lease, which is as long as the longest timeout, and then for a timeout of its own.
+    let shortest = election.div_ceil(2);
+    let checks_quorum = !known_fault::has(KnownFault::NoCheckQuorum);
     let config = Config {
         cluster_name: "pontoon".to_owned(),
-        heartbeat_interval: heartbeat,
+        // `Lead::beat` sends the heartbeats. This only sets how often timeouts are checked: about five times as often.
+        heartbeat_interval: shortest - 1,
+        enable_heartbeat: false,
         election_timeout_min: shortest,
-        election_timeout_max: longest,
-        install_snapshot_timeout: INSTALL_TIMEOUT_MS,
+        election_timeout_max: election,
+        // `Health` turns them on.
+        enable_elect: false,
+        enable_pre_vote: Some(!known_fault::has(KnownFault::NoPreVote)),
+        quorum_loss_probe_interval: checks_quorum.then(|| election.saturating_mul(QUIET_ELECTIONS)),
+        // A restarted leader may have forgotten what is committed, and only an entry of a new term tells it.
+        enable_leader_restore: Some(false),
+        // A follower whose data is put back to an old copy must not stop its leader.
+        allow_log_reversion: Some(true),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_threshold),
-        snapshot_max_chunk_size: CHUNK_BYTES,
         max_in_snapshot_log_to_keep: options.snapshot_threshold.min(KEPT_ENTRIES_MAX),
         ..Config::default()
     };
@@ -117,12 +133,11 @@ pub(crate) async fn start(options: Options) -> Result<Inner, Error> {
     let handle = runtime.handle().clone();
     let mut threads = Threads(Some(runtime));
     let stop = CancellationToken::new();
-    let running = handle.spawn(run(options, stop.clone())).await;
-    let started = running.unwrap_or_else(|error| Err(Error::Raft(error.to_string())));
-    match started {
-        Ok((core, backend, keyring)) => {
-            let runtime = Mutex::new(threads.0.take());
-            Ok(Inner { core, backend, keyring, runtime, handle, stop })
+    let running = handle.spawn(run_on_system(options, stop.clone())).await;
+    match running.unwrap_or_else(|error| Err(Error::Raft(error.to_string()))) {
+        Ok(inner) => {
+            *inner.runtime.lock() = threads.0.take();
+            Ok(inner)
         }
         Err(error) => {
             stop.cancel();
@@ -131,58 +146,99 @@ pub(crate) async fn start(options: Options) -> Result<Inner, Error> {
     }
 }
 
-type Started = (Arc<Core>, Arc<dyn Backend>, Arc<Keyring>);
+/// Starts a peer on the current runtime.
+pub(crate) async fn start_on(options: Options, platform: Platform) -> Result<Inner, Error> {
+    let keyring = Arc::new(Keyring::new(secret::parse(&options.secrets)?)?);
+    let (identity, _owed) = open_identity(&options, platform.host.as_ref())?;
+    let counters = Arc::new(Counters::default());
+    let refusals = Arc::new(Refusals::new(Arc::clone(&counters)));
+    let stop = CancellationToken::new();
+    run(options, platform, Opened { identity, keyring, counters, refusals, read_only: false, stop })
+        .await
+}
 
-async fn run(options: Options, stop: CancellationToken) -> Result<Started, Error> {
+fn open_identity(options: &Options, host: &dyn Host) -> Result<(Identity, Option<Owed>), Error> {
+    let joins = !options.join.is_empty();
+    Ok(Identity::open(&options.data_dir, &options.name, &options.initial_peers, joins, host)?)
+}
+
+/// What exists before the platform is complete.
+struct Opened {
+    identity: Identity,
+    keyring: Arc<Keyring>,
+    counters: Arc<Counters>,
+    refusals: Arc<Refusals>,
+    /// The store could only be opened for reading.
+    read_only: bool,
+    stop: CancellationToken,
+}
+
+async fn run_on_system(options: Options, stop: CancellationToken) -> Result<Inner, Error> {
     let secrets = secret::parse(&options.secrets)?;
-    let config = Arc::new(config(&options)?);
+    config(&options, &timing(&options))?;
     let tls = Tls::new(&secrets)?;
     let keyring = Arc::new(Keyring::new(secrets)?);
     let address = options.address;
     let listener =
         TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
-    let joins = !options.join.is_empty();
-    let (identity, owed) =
-        Identity::open(&options.data_dir, &options.name, &options.initial_peers, joins)?;
+    let (identity, owed) = open_identity(&options, &System)?;
     let disk = Disk::open_in_any_case(&options.data_dir, Arc::clone(&keyring), owed)?;
-    let stale = disk.is_stale();
-    if !stale {
+    let read_only = disk.is_stale();
+    if !read_only {
         disk.reseal()?;
     }
-    let backend: Arc<dyn Backend> = Arc::new(disk);
     let counters = Arc::new(Counters::default());
-    let writer = Writer::start(Arc::clone(&backend), Arc::clone(&counters));
-    let writer = writer.map_err(Error::Threads)?;
-    let mut log = LogStore::open(Arc::clone(&backend), writer.clone())?;
-    let (machine, shared) = StateMachine::open(Arc::clone(&backend), Arc::clone(&counters))?;
+    let refusals = Arc::new(Refusals::new(Arc::clone(&counters)));
+    let platform = Platform {
+        host: Arc::new(System),
+        backend: Arc::new(disk),
+        incoming: sockets::incoming(listener, tls.clone(), Arc::clone(&refusals), stop.clone()),
+        dialer: Arc::new(tls),
+    };
+    run(options, platform, Opened { identity, keyring, counters, refusals, read_only, stop }).await
+}
+
+fn timing(options: &Options) -> Timing {
+    Timing::new(options.heartbeat_interval, options.election_timeout, options.request_timeout)
+}
+
+async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inner, Error> {
+    let Platform { host, backend, dialer, incoming } = platform;
+    let Opened { identity, keyring, counters, refusals, read_only, stop } = opened;
+    let timing = Arc::new(timing(&options));
+    let config = Arc::new(config(&options, &timing)?);
+    let storage = Storage { backend, host, counters };
+    let writer = Writer::start(storage.clone(), Arc::clone(&timing));
+    let log = LogStore::open(storage.clone(), writer.clone())?;
+    let (machine, shared) = StateMachine::open(storage.clone(), writer.durable())?;
+    let Storage { backend, host, counters } = storage;
     let acquaintances =
         Acquaintances::open(&identity, Arc::clone(&shared), backend.as_ref(), writer)?;
     let acquaintances = Arc::new(acquaintances);
-    let links = Arc::new(Links::new(tls.clone(), Arc::clone(&acquaintances)));
-    let network = Network {
-        links: Arc::clone(&links),
-        shared: Arc::clone(&shared),
-        heartbeat: options.heartbeat_interval,
-    };
-    log.step_down(identity.id).await.map_err(|error| Error::Raft(error.to_string()))?;
-    if stale {
+    let links = Arc::new(Links::new(dialer, Arc::clone(&acquaintances)));
+    let network =
+        Network { links: Arc::clone(&links), shared: Arc::clone(&shared), host: Arc::clone(&host) };
+    if read_only {
         log.try_disk().await.map_err(|error| Error::Raft(error.to_string()))?;
     }
-    let raft = Raft::new(identity.id, config, network, log.clone(), machine)
-        .await
-        .map_err(|error| Error::Raft(error.to_string()))?;
-    let timing = Timing {
-        heartbeat: options.heartbeat_interval,
-        election: options.election_timeout,
-        request: options.request_timeout,
-    };
-    let contacts = Contacts::new(raft.clone(), Arc::clone(&links), identity.initial.clone());
+    let clock = RaftClock::new(Arc::clone(&timing), Arc::clone(&host));
+    let raft = Box::pin(Raft::new(identity.id, config, network, log.clone(), machine));
+    let raft =
+        Arc::clone(&clock).scope(raft).await.map_err(|error| Error::Raft(error.to_string()))?;
+    let contacts = Contacts::new(
+        raft.clone(),
+        Arc::clone(&links),
+        Arc::clone(&timing),
+        identity.initial.clone(),
+    );
     let contacts = Arc::new(contacts);
-    let lead = Lead::new(raft.clone(), log.clone(), Arc::clone(&contacts), timing);
+    let lead = Lead::new(raft.clone(), log.clone(), Arc::clone(&contacts), Arc::clone(&timing));
     let core = Arc::new(Core::new(Base {
+        clocks: Arc::new(PeerClocks::new(identity.id, Arc::clone(&host))),
         options,
         identity,
         timing,
+        host,
         raft,
         log,
         shared,
@@ -192,30 +248,36 @@ async fn run(options: Options, stop: CancellationToken) -> Result<Started, Error
         contacts,
         lead: Arc::new(lead),
     }));
-    launch(&core, listener, tls, &stop);
-    Ok((core, backend, keyring))
+    let handle = tokio::runtime::Handle::current();
+    let serving = serve(Arc::clone(&core), incoming, refusals).boxed();
+    for task in tasks(&core, clock, &stop).into_iter().chain([serving]) {
+        handle.spawn(stop.clone().run_until_cancelled_owned(task));
+    }
+    Ok(Inner { core, backend, keyring, runtime: Mutex::default(), handle, stop })
 }
 
-/// Starts what runs until the peer stops.
-fn launch(core: &Arc<Core>, listener: TcpListener, tls: Tls, stop: &CancellationToken) {
-    let handle = tokio::runtime::Handle::current();
-    handle.spawn(serve(Arc::clone(core), listener, tls, stop.clone()));
-    let (stopping, exchanges) = (stop.clone(), Arc::clone(&core.reports).run());
-    handle.spawn(async move { stopping.run_until_cancelled(exchanges).await });
-    let (stopping, leadership) = (stop.clone(), Arc::clone(&core.base.lead).run());
-    handle.spawn(async move {
-        let ended = stopping.run_until_cancelled(leadership).await.is_some();
+/// What runs until the peer stops.
+fn tasks(
+    core: &Arc<Core>,
+    clock: Arc<RaftClock>,
+    stop: &CancellationToken,
+) -> [BoxFuture<'static, ()>; 8] {
+    let (lead, compacting, stop) = (Arc::clone(&core.base.lead), Arc::clone(core), stop.clone());
+    let leadership = async move {
+        lead.run().await;
         // Raft also ends when this peer is stopped, and may be noticed first.
-        if ended && !stopping.is_cancelled() {
+        if !stop.is_cancelled() {
             tracing::error!("raft has ended: no news from here on, until this peer is restarted");
         }
-    });
-    let (stopping, disk) = (stop.clone(), Arc::clone(&core.catch_up).watch_disk());
-    handle.spawn(async move { stopping.run_until_cancelled(disk).await });
-    let (stopping, start) = (stop.clone(), Arc::clone(&core.catch_up).run());
-    handle.spawn(async move { stopping.run_until_cancelled(start).await });
-    let (stopping, upkeep) = (stop.clone(), core.upkeep().run());
-    handle.spawn(async move { stopping.run_until_cancelled(upkeep).await });
-    let (stopping, arrival) = (stop.clone(), Arc::clone(&core.arrival).run());
-    handle.spawn(async move { stopping.run_until_cancelled(arrival).await });
+    };
+    [
+        leadership.boxed(),
+        Arc::clone(&core.base.lead).beat(clock).boxed(),
+        Arc::clone(&core.reports).run().boxed(),
+        core.monitor().run().boxed(),
+        Arc::clone(&core.catch_up).run().boxed(),
+        core.upkeep().run().boxed(),
+        Arc::clone(&core.arrival).run().boxed(),
+        async move { compaction::run(&compacting).await }.boxed(),
+    ]
 }

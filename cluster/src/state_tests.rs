@@ -15,7 +15,7 @@ fn position(index: u64) -> Position {
 
 fn proposal(sequence: u64, command: Command) -> Proposal {
     let proposer = Proposer { peer: 1, boot: 1, sequence };
-    Proposal { command, stamp_ms: 1000, wall_ms: None, passed_ms: None, proposer }
+    Proposal { command, stamp_ms: 1000, wall_ms: None, passed_ms: None, nonce: 0, proposer }
 }
 
 fn entries(list: &[(&str, &str)]) -> Vec<(String, Value)> {
@@ -216,7 +216,7 @@ fn internal_documents_have_no_history_and_do_not_stand_in_the_way_of_a_backup() 
     assert_eq!(&*state.store.documents[".keys"].entries["a"].bytes, b"new");
     assert!(state.history.changes().is_empty());
     let documents = vec![("p".into(), entries(&[("a", "1")]))];
-    let operation = Operation::Restore(Restore { documents, force: false });
+    let operation = Operation::Restore(Restore { documents, force: false, revision: Revision(0) });
     let restore = Command { operation, author: "t".into(), idempotency: None };
     assert!(matches!(run(&mut state, [restore]), Reply::Stored { .. }));
 }
@@ -295,8 +295,9 @@ fn operation() -> impl Strategy<Value = Operation> {
         let patch = PatchDocument { provider, set, delete, ..PatchDocument::default() };
         Operation::Patch(patch)
     });
-    let restore = prop::collection::vec((provider(), Just(entries(&[("a", "r")]))), 0..3)
-        .prop_map(|documents| Operation::Restore(Restore { documents, force: true }));
+    let restore = prop::collection::vec((provider(), Just(entries(&[("a", "r")]))), 0..3).prop_map(
+        |documents| Operation::Restore(Restore { documents, force: true, revision: Revision(0) }),
+    );
     let session = (0..6_u128, 1..4_u64, 0..4_u64);
     let session =
         session.prop_map(|(key, server, instead_of)| NewSession { key, server, instead_of });
@@ -318,6 +319,7 @@ fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
         let idempotency = key.map(|key| idempotency(&key, "r"));
         let command = Command { operation, author: "t".into(), idempotency };
         Proposal {
+            nonce: stamp_ms,
             command,
             stamp_ms,
             wall_ms: None,

@@ -1,6 +1,7 @@
 //! What a peer says of itself and of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use pontoon_state::command::Revision;
 use pontoon_state::level;
@@ -8,6 +9,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::codec::proto;
+use crate::timing::Samples;
 
 /// What the user of this package tells about this peer; the other peers hear each change at once.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,7 +33,8 @@ pub struct Leadership {
     pub leader: Option<String>,
     /// The newest term this peer knows of.
     pub term: u64,
-    /// This peer leads, and a quorum has confirmed it lately.
+    /// This peer runs the leader's duties: from its first confirmation by a quorum until its term ends. The term fences what
+    /// they write.
     pub me: bool,
 }
 
@@ -56,6 +59,7 @@ pub(crate) struct Seen {
     pub(crate) reachable: bool,
     /// It has not answered when it was last asked.
     pub(crate) silent: bool,
+    pub(crate) round_trips: Samples,
 }
 
 /// Whether a peer is in a cluster.
@@ -85,6 +89,10 @@ pub enum Role {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
+    /// The cluster id; none before level 4.
+    pub id: Option<String>,
+    /// The running hash of all entries that this peer has applied; none before level 4.
+    pub hash: Option<String>,
     /// The peer that answers.
     pub name: String,
     /// The leader's name, if one is known.
@@ -146,6 +154,18 @@ pub struct PeerStatus {
     pub providers: BTreeSet<String>,
     /// Why it hears no news, if that is so.
     pub trouble: Option<String>,
+    /// The round trip to it from the peer that answers.
+    pub round_trip: Option<Duration>,
+    /// How long a sync of its disk typically takes. Older releases report neither this nor what follows.
+    pub sync: Option<Duration>,
+    /// Its election timeout now.
+    pub election_timeout: Option<Duration>,
+    /// Why its configured timeouts cannot work, if that is so.
+    pub timing_warning: Option<String>,
+    /// How far its clock is ahead of that of the peer that answers.
+    pub clock_offset_ms: Option<i64>,
+    /// How far its clock is ahead of the other voters', if it has found that to be beyond the tolerance.
+    pub clock_skew_ms: Option<i64>,
 }
 
 /// A report on its way; who sends it adds which one it is.
@@ -161,13 +181,9 @@ pub(crate) fn report_to(report: &PeerReport, release: &str, revision: Revision) 
         plan_digest: report.plan_digest.clone(),
         ready: report.ready,
         files: report.files.iter().map(file).collect(),
-        boot: 0,
-        number: 0,
         level: level::OWN,
         providers: report.providers.iter().cloned().collect(),
-        applied: None,
-        opening: None,
-        trouble: String::new(),
+        ..Default::default()
     }
 }
 

@@ -1,26 +1,166 @@
-//! How long a peer waits for others.
+//! How long a peer waits for others: as configured, or adapted to the round trips and sync times that it measures.
 
+use std::collections::VecDeque;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// Wait before a proposal or a read is tried again.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The adaptive election timeout where round trips and syncs take no time.
+const ELECTION_MIN: Duration = Duration::from_millis(500);
+/// The most that measurements add to it.
+const ALLOWANCE_MAX: Duration = Duration::from_secs(10);
+/// Measurements that are kept. Their median ignores two outliers, and follows a change after three.
+const SAMPLES: usize = 5;
 
-/// The times of [`crate::Options`].
-#[derive(Debug, Clone, Copy)]
+/// The newest measurements of one duration.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Samples(VecDeque<Duration>);
+
+impl Samples {
+    pub(crate) fn push(&mut self, sample: Duration) {
+        if self.0.len() == SAMPLES {
+            self.0.pop_front();
+        }
+        self.0.push_back(sample);
+    }
+
+    pub(crate) fn median(&self) -> Option<Duration> {
+        let mut sorted: Vec<Duration> = self.0.iter().copied().collect();
+        sorted.sort_unstable();
+        sorted.get(sorted.len() / 2).copied()
+    }
+}
+
+/// The slowest round trip and the slowest disk among the voters that this peer can reach.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Slowest {
+    pub(crate) round_trip: Duration,
+    pub(crate) sync: Duration,
+}
+
+#[derive(Debug)]
 pub(crate) struct Timing {
     pub(crate) heartbeat: Duration,
-    pub(crate) election: Duration,
     pub(crate) request: Duration,
+    /// The election timeout as configured; none if it adapts.
+    configured: Option<Duration>,
+    slowest: Mutex<Slowest>,
+    /// Of this peer's disk.
+    syncs: Mutex<Samples>,
 }
 
 impl Timing {
+    pub(crate) fn new(heartbeat: Duration, election: Option<Duration>, request: Duration) -> Self {
+        let (slowest, syncs) = (Mutex::default(), Mutex::default());
+        Self { heartbeat, request, configured: election, slowest, syncs }
+    }
+
+    /// The election timeout before anything is measured.
+    pub(crate) fn base_election(&self) -> Duration {
+        self.configured.unwrap_or_else(|| ELECTION_MIN.max(self.heartbeat.saturating_mul(2)))
+    }
+
+    /// The leader's lease. A follower that hears nothing starts an election after 1.5 to 2 times this.
+    pub(crate) fn election(&self) -> Duration {
+        if let Some(configured) = self.configured {
+            return configured;
+        }
+        // A lease is renewed up to two round trips after its heartbeat was sent. A candidate may retry after half of this
+        // timeout, and needs a round trip and two syncs, each of which may wait behind another.
+        let Slowest { round_trip, sync } = *self.slowest.lock();
+        let allowance = round_trip.saturating_mul(3).saturating_add(sync.saturating_mul(5));
+        self.base_election() + allowance.min(ALLOWANCE_MAX)
+    }
+
+    pub(crate) fn adapt(&self, slowest: Slowest) {
+        *self.slowest.lock() = slowest;
+    }
+
+    pub(crate) fn note_sync(&self, took: Duration) {
+        self.syncs.lock().push(took);
+    }
+
+    /// How long a sync of this peer's disk typically takes.
+    pub(crate) fn sync(&self) -> Duration {
+        self.syncs.lock().median().unwrap_or_default()
+    }
+
+    /// Why the configured election timeout cannot work, if that is so.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let configured = self.configured?;
+        let Slowest { round_trip, sync } = *self.slowest.lock();
+        let needed = self.heartbeat + 2 * round_trip + 3 * sync;
+        (configured < needed).then(|| {
+            format!(
+                "`cluster.electionTimeout` is {} ms, but round trips of {} ms and disk syncs of {} ms need at least {} ms: \
+                 remove the option so that the timeout adapts, or raise it",
+                configured.as_millis(),
+                round_trip.as_millis(),
+                sync.as_millis(),
+                needed.as_millis()
+            )
+        })
+    }
+
     /// How long a peer looks for a leader before it says that there is none.
     pub(crate) fn patience(&self) -> Duration {
-        (6 * self.election).min(self.request)
+        (6 * self.election()).min(self.request)
     }
 
     /// When to try again after that.
     pub(crate) fn retry_after(&self) -> Duration {
-        2 * self.election
+        2 * self.base_election()
+    }
+}
+
+#[cfg(test)]
+impl Default for Timing {
+    fn default() -> Self {
+        Self::new(Duration::from_millis(100), None, Duration::from_secs(5))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    #[test]
+    fn the_default_timeout_follows_the_measurements_up_to_a_limit() {
+        let timing = Timing::default();
+        for (round_trip, sync, election) in
+            [(0, 0, 500), (300, 0, 1400), (300, 500, 3900), (60_000, 0, 10_500), (1, 1, 508)]
+        {
+            timing.adapt(Slowest { round_trip: ms(round_trip), sync: ms(sync) });
+            assert_eq!(timing.election(), ms(election));
+            assert_eq!(timing.warning(), None);
+        }
+    }
+
+    #[test]
+    fn a_configured_timeout_stays_and_warns_when_it_is_too_short() {
+        let timing = Timing::new(ms(100), Some(ms(500)), ms(5000));
+        timing.adapt(Slowest { round_trip: ms(160), sync: ms(2) });
+        assert_eq!((timing.election(), timing.warning()), (ms(500), None));
+        timing.adapt(Slowest { round_trip: ms(300), sync: ms(2) });
+        assert_eq!(timing.election(), ms(500));
+        assert!(timing.warning().unwrap().contains("need at least 706 ms"));
+    }
+
+    #[test]
+    fn two_outliers_do_not_move_the_median() {
+        let mut samples = Samples::default();
+        assert_eq!(samples.median(), None);
+        for sample in [7, 1, 1, 1, 9000, 9000] {
+            samples.push(ms(sample));
+        }
+        assert_eq!(samples.median(), Some(ms(1)));
+        samples.push(ms(300));
+        assert_eq!(samples.median(), Some(ms(300)));
     }
 }

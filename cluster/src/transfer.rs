@@ -1,84 +1,158 @@
-//! Handing the lead over to another peer.
-//!
-//! openraft 0.9 has no call for it. A follower refuses its vote while it has heard of a leader within the lease, so the
-//! leader takes no more commands, waits until its successor has all of them, is silent for as long as the lease, and then
-//! has the successor stand for election before anybody else's time has come. If that fails, it simply leads on.
+//! Handing leadership over to another voter.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
+use openraft::async_runtime::WatchReceiver as _;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::base::Base;
 use crate::codec::proto;
 use crate::contacts::Contacts;
-use crate::lead::Lead;
+use crate::lead::{Handover, Lead};
 use crate::raft::{Raft, changes};
+use crate::reports::Reports;
+use crate::status::Role;
 use crate::timing::Timing;
 
-/// How often the successor is asked to stand. Each time may be in vain, when a heartbeat was still on its way; and each ends
-/// an election that is still going on, so that the waits between them back off exponentially: slow disks need longer ones.
-const TRIES: u32 = 4;
-/// Longest wait for the successor to have the whole log.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-const LOOK: Duration = Duration::from_millis(5);
+/// How often a successor is asked to campaign. Each request ends an election that is still going on, so the waits between
+/// them back off exponentially.
+const CAMPAIGNS: u32 = 4;
+/// Writes wait for at most this, plus one election timeout, until the successor has the whole log.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Why the lead was not handed over.
+/// Why leadership was not handed over.
+#[derive(Debug)]
 pub(crate) enum Kept {
-    /// This peer leads on.
+    /// This peer remains the leader.
     Here(String),
-    /// An election is going on, and whoever wins it judges anew.
+    /// An election is going on, or another peer leads already.
     Open,
 }
 
 pub(crate) struct Transfer {
     /// The id of this peer.
     own: u64,
-    timing: Timing,
+    timing: Arc<Timing>,
     raft: Raft,
     contacts: Arc<Contacts>,
     lead: Arc<Lead>,
+    reports: Arc<Reports>,
+    /// Held during a handover.
+    one: tokio::sync::Mutex<()>,
+}
+
+/// Lets the leader take writes again, unless the handover has passed the point of no return.
+struct Pause<'a>(&'a Lead, u64);
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.0.set_handover(self.1, None);
+    }
 }
 
 impl Transfer {
-    pub(crate) fn new(base: &Base) -> Self {
+    pub(crate) fn new(base: &Base, reports: Arc<Reports>) -> Self {
         Self {
             own: base.identity.id,
-            timing: base.timing,
+            timing: Arc::clone(&base.timing),
             raft: base.raft.clone(),
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
+            reports,
+            one: tokio::sync::Mutex::default(),
         }
     }
 
-    /// Gives the lead to `target`, and waits until this peer no longer leads.
-    pub(crate) async fn hand_over(&self, target: u64) -> Result<(), Kept> {
-        let name = self.contacts.name(target);
-        let _silence = self.lead.fall_silent();
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        while changes::behind(&self.raft).get(&target) != Some(&0) {
-            if Instant::now() >= deadline {
-                return Err(Kept::Here(format!("`{name}` has not caught up in time")));
-            }
-            sleep(LOOK).await;
+    /// The other voters that have answered recently.
+    fn reachable_voters(&self) -> Vec<u64> {
+        let members = self.contacts.members();
+        let votes = |id: &u64| members.get(id).is_some_and(|(_, role)| *role == Role::Voter);
+        self.reports.reachable().into_iter().filter(votes).collect()
+    }
+
+    /// Of `candidates`, the one that may lead and lacks the fewest entries.
+    pub(crate) fn best(&self, candidates: impl IntoIterator<Item = u64>) -> Option<u64> {
+        let behind = changes::behind(&self.raft);
+        let fit = candidates.into_iter().filter(|id| self.reports.unfit(*id).is_none());
+        fit.min_by_key(|id| {
+            (behind.get(id).copied().unwrap_or(u64::MAX), self.reports.round_trip(*id))
+        })
+    }
+
+    /// Hands over to the best voter, if this peer leads and there is one.
+    pub(crate) async fn resign(&self) {
+        if self.lead.elected_term().is_some()
+            && let Some(successor) = self.best(self.reachable_voters())
+            && let Err(Kept::Here(reason)) = self.hand_over(successor).await
+        {
+            tracing::warn!(reason, "cannot transfer leadership");
         }
-        tracing::info!(to = %name, "handing the lead over");
-        self.raft.runtime_config().heartbeat(false);
-        sleep(self.timing.election + self.timing.heartbeat / 2).await;
-        let Some(link) = self.contacts.link(target) else { return Err(Kept::Open) };
-        let mut news = self.raft.metrics();
-        for tried in 0..TRIES {
-            let until = Instant::now() + self.timing.election / 2 * 2_u32.pow(tried);
-            let asked = link.campaign(proto::CampaignRequest::default(), self.timing.election);
-            if let Err(error) = asked.await {
+    }
+
+    /// Makes `successor` the leader, and waits until this peer knows of that.
+    pub(crate) async fn hand_over(&self, successor: u64) -> Result<(), Kept> {
+        let _one = self.one.lock().await;
+        let term = self.lead.elected_term().ok_or(Kept::Open)?;
+        let name = self.contacts.name(successor);
+        if let Some(reason) = self.reports.unfit(successor) {
+            return Err(Kept::Here(format!("`{name}` cannot lead: {reason}")));
+        }
+        if !self.lead.begin_handover(term) {
+            return Err(Kept::Open);
+        }
+        let pause = Pause(&self.lead, term);
+        let limit = CATCH_UP_TIMEOUT + self.timing.election();
+        if timeout(limit, self.caught_up(successor)).await != Ok(true) {
+            return Err(Kept::Here(format!("`{name}` has not caught up in time")));
+        }
+        tracing::info!(to = %name, "transferring leadership");
+        let serves = |id| self.contacts.link(id).is_some_and(|link| link.serves_streams());
+        if !self.reachable_voters().into_iter().all(serves) {
+            return self.hand_over_by_silence(successor, term).await;
+        }
+        // openraft cannot cancel a transfer: if the successor fails, the others elect a leader as usual.
+        let _irrevocable = std::mem::ManuallyDrop::new(pause);
+        self.raft.trigger().transfer_leader(successor).await.map_err(|_ended| Kept::Open)?;
+        let deadline = Instant::now() + 4 * self.timing.election();
+        if self.new_leader(deadline).await == Some(successor) { Ok(()) } else { Err(Kept::Open) }
+    }
+
+    /// Waits until `successor` has the whole log; false if Raft ends first.
+    async fn caught_up(&self, successor: u64) -> bool {
+        let mut progress = self.raft.metrics();
+        while changes::behind(&self.raft).get(&successor) != Some(&0) {
+            if progress.changed().await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn new_leader(&self, deadline: Instant) -> Option<u64> {
+        let mut view = self.lead.view();
+        let other = view.wait_for(|view| view.leader.is_some_and(|id| id != self.own));
+        timeout_at(deadline, other).await.ok()?.ok()?.leader
+    }
+
+    /// Voters of releases before level 4 grant no vote during the leader's lease. So the leader lets the lease expire, and
+    /// then has its successor campaign before any other voter's timeout.
+    async fn hand_over_by_silence(&self, successor: u64, term: u64) -> Result<(), Kept> {
+        self.lead.set_handover(term, Some(Handover::Silent));
+        let election = self.timing.election();
+        sleep(election + self.timing.heartbeat / 2).await;
+        let link = self.contacts.link(successor).ok_or(Kept::Open)?;
+        for tried in 0..CAMPAIGNS {
+            let deadline = Instant::now() + election / 2 * 2_u32.pow(tried);
+            if let Err(error) = link.campaign(proto::CampaignRequest::default(), election).await {
                 tracing::debug!(%error, "the successor does not answer");
             }
-            let led = news.wait_for(|now| now.current_leader.is_some_and(|id| id != self.own));
-            if let Ok(Ok(_)) = timeout_at(until, led).await {
-                return Ok(());
+            if let Some(leader) = self.new_leader(deadline).await {
+                return if leader == successor { Ok(()) } else { Err(Kept::Open) };
             }
         }
-        if self.lead.is_elected() {
+        if self.lead.elected_term() == Some(term) {
+            let name = self.contacts.name(successor);
             return Err(Kept::Here(format!("`{name}` was not elected; this peer leads on")));
         }
         Err(Kept::Open)

@@ -10,7 +10,7 @@ use crate::base::Base;
 use crate::lead::Lead;
 use crate::members::Changes;
 use crate::proposals::Proposals;
-use crate::raft::state_machine::Shared;
+use crate::raft::replicated::Shared;
 use crate::reports::Reports;
 
 /// How often the leader looks whether there is something to finish.
@@ -39,9 +39,9 @@ impl Upkeep {
 
     pub(crate) async fn run(self) {
         let mut heard = self.reports.heard();
-        let mut leadership = self.lead.subscribe();
+        let mut leadership = self.lead.view();
         loop {
-            if leadership.borrow_and_update().me {
+            if leadership.borrow_and_update().confirmed {
                 self.changes.finish().await;
                 self.raise_level().await;
             }

@@ -10,7 +10,7 @@ use super::value::Value;
 /// Largest command, encoded.
 pub const COMMAND_BYTES_MAX: usize = 64 << 20;
 
-/// The log index at which a value was last stored. 0 is before everything.
+/// When a value was last stored: the log index plus the offset of the [`crate::Lineage`]. 0 is before everything.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -89,6 +89,8 @@ pub struct Restore {
     pub documents: Vec<(String, Vec<(String, Value)>)>,
     /// Replace what is there. Without it, a cluster that holds documents refuses.
     pub force: bool,
+    /// The revision at which the backup was taken. Revisions continue above it.
+    pub revision: Revision,
 }
 
 /// Reports new sessions, and that known ones were used.
@@ -252,5 +254,7 @@ pub struct Proposal {
     pub wall_ms: Option<u64>,
     /// See [`crate::clock::Stamp::passed_ms`]; older releases do not tell.
     pub passed_ms: Option<u64>,
+    /// Random, chosen by the leader. It makes the entries of two histories differ, and seeds the [`crate::Lineage`].
+    pub nonce: u64,
     pub proposer: Proposer,
 }

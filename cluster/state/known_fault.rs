@@ -6,6 +6,12 @@
 /// A promise that is broken on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KnownFault {
+    /// A follower starts an election without asking whether it could win.
+    NoPreVote,
+    /// A leader that no quorum answers keeps sending heartbeats.
+    NoCheckQuorum,
+    /// A peer believes its own wall clock, whatever the others say.
+    TrustedClock,
     /// A write is acknowledged before it is on disk.
     AckBeforeSync,
     /// A read that should be linearizable shows what this peer happens to know.
@@ -21,7 +27,10 @@ pub enum KnownFault {
 }
 
 #[cfg(feature = "known-faults")]
-const NAMES: [(&str, KnownFault); 6] = [
+const NAMES: &[(&str, KnownFault)] = &[
+    ("no-pre-vote", KnownFault::NoPreVote),
+    ("no-check-quorum", KnownFault::NoCheckQuorum),
+    ("trusted-clock", KnownFault::TrustedClock),
     ("ack-before-sync", KnownFault::AckBeforeSync),
     ("stale-read", KnownFault::StaleRead),
     ("local-expiry", KnownFault::LocalExpiry),

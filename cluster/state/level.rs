@@ -12,10 +12,11 @@ use super::command::Operation;
 /// |---|---|---|
 /// | 1 | 0.1 | documents |
 /// | 2 | format 1 | levels, joining and leaving, learned sessions |
-/// | 3 | this one | what people wrote has a history of its own, with the time of the wall clock; idempotency keys outlast a leap of that clock |
+/// | 3 | format 2 | what people wrote has a history of its own, with the time of the wall clock; idempotency keys outlast a leap of that clock |
+/// | 4 | format 3 | the cluster id, the running hash, revisions that differ between histories |
 ///
 /// What a release adds has one level, however many things it is; name them here.
-pub const OWN: u32 = 3;
+pub const OWN: u32 = 4;
 
 /// From this level on people's changes and those of providers are remembered apart, each with the time that the leader's wall
 /// clock showed. Before, all peers have to keep what older releases keep.
@@ -23,6 +24,12 @@ pub(crate) const APART: u32 = 3;
 
 /// From this level on idempotency keys age only by time that a leader has seen pass.
 pub const LEAPS: u32 = 3;
+
+/// From this level on a cluster has a [`crate::Lineage`] and a running hash.
+pub const LINEAGE: u32 = 4;
+
+/// A peer whose release understands this level serves pre-votes, leadership transfers and paced streams.
+pub const STREAMS: u32 = 4;
 
 /// The level from which on an operation may be proposed.
 pub fn needed(operation: &Operation) -> u32 {

@@ -8,6 +8,7 @@ mod documents;
 mod history;
 pub mod known_fault;
 pub mod level;
+mod lineage;
 pub mod map;
 mod sessions;
 pub mod value;
@@ -33,10 +34,12 @@ pub use self::history::Compacted;
 
 pub use self::history::History;
 
+pub use self::lineage::Lineage;
+
 pub use self::sessions::{SESSIONS_MAX, Scope, Session, Sessions};
 
 use crate::command::{
-    Command, Idempotency, Operation, Outcome, Proposal, PutDocument, Refusal, Reply, Restore,
+    Idempotency, Operation, Outcome, Proposal, PutDocument, Refusal, Reply, Restore,
 };
 pub use crate::command::{LearnScope, LearnSessions, NewSession, Revision};
 use crate::known_fault::KnownFault;
@@ -68,6 +71,7 @@ pub struct State {
     /// The feature level that all members have reached; 0 as 1. See [`crate::level`].
     pub level: u32,
     pub sessions: Sessions,
+    pub lineage: Lineage,
 }
 
 impl State {
@@ -95,22 +99,23 @@ impl State {
             Known::Forgotten => return None,
             Known::New => {}
         }
-        let outcome = self.once(position, &proposal.command, wall_ms);
+        let outcome = self.once(position, proposal, wall_ms);
         self.answers.record(&proposal.proposer, &outcome);
         Some(outcome)
     }
 
     /// Looks at the idempotency key first.
-    fn once(&mut self, position: Position, command: &Command, wall_ms: Option<u64>) -> Outcome {
-        let answer =
-            |reply| Outcome { reply, revision: Revision(position.index), term: position.term };
-        let refused =
-            |reason: &str, kind| answer(Reply::Refused { reason: reason.to_owned(), kind });
+    fn once(&mut self, position: Position, proposal: &Proposal, wall_ms: Option<u64>) -> Outcome {
+        let command = &proposal.command;
+        let refused = |reason: &str, kind| {
+            self.outcome(position, Reply::Refused { reason: reason.to_owned(), kind })
+        };
         if command.author.len() > KEY_BYTES_MAX {
             return refused("author is longer than 256 bytes", Refusal::Other);
         }
         let Some(idempotency) = &command.idempotency else {
-            return answer(self.execute(position, command, wall_ms));
+            let reply = self.execute(position, proposal, wall_ms);
+            return self.outcome(position, reply);
         };
         let Idempotency { key, request } = idempotency;
         if key.is_empty() || key.len() > KEY_BYTES_MAX || request.len() > REQUEST_BYTES_MAX {
@@ -119,7 +124,8 @@ impl State {
         if let Some(before) = self.answered(&command.author, idempotency) {
             return before;
         }
-        let outcome = answer(self.execute(position, command, wall_ms));
+        let reply = self.execute(position, proposal, wall_ms);
+        let outcome = self.outcome(position, reply);
         // A conflict has changed nothing: who reads again may use the key for what is proposed then.
         if !matches!(outcome.reply, Reply::Conflict { .. }) {
             let remembered = Remembered {
@@ -131,6 +137,10 @@ impl State {
             self.answers.remember((command.author.clone(), key.clone()), remembered);
         }
         outcome
+    }
+
+    fn outcome(&self, position: Position, reply: Reply) -> Outcome {
+        Outcome { reply, revision: self.lineage.revision(position.index), term: position.term }
     }
 
     /// What a request was answered when it came first. Another request with its key is refused.
@@ -145,9 +155,10 @@ impl State {
         Some(outcome)
     }
 
-    fn execute(&mut self, position: Position, command: &Command, wall_ms: Option<u64>) -> Reply {
+    fn execute(&mut self, position: Position, proposal: &Proposal, wall_ms: Option<u64>) -> Reply {
+        let command = &proposal.command;
         let author = command.author.as_str();
-        let revision = Revision(position.index);
+        let revision = self.lineage.revision(position.index);
         // The stamps never fall, so that what expires does; people want to read when it was.
         let stamp_ms = wall_ms.unwrap_or(self.stamp_ms);
         let context = Context { revision, stamp_ms, author, bounded: true };
@@ -160,9 +171,24 @@ impl State {
                 Ok(()) => self.store.patch(patch, context),
                 Err(reply) => (reply, None),
             },
-            Operation::Restore(restore) => return self.restore(restore, context),
+            Operation::Restore(restore) => {
+                let mut lineage = self.lineage.clone();
+                if self.level() >= level::LINEAGE {
+                    lineage.renew(position.index, proposal.nonce, restore.revision);
+                }
+                let revision = lineage.revision(position.index);
+                let reply = self.restore(restore, Context { revision, ..context });
+                if let Reply::Stored { .. } = reply {
+                    self.lineage = lineage;
+                }
+                return reply;
+            }
             Operation::RaiseLevel(level) if *level > self.level() => {
+                if self.level() < level::LINEAGE && *level >= level::LINEAGE {
+                    self.lineage.found(position.index, proposal.nonce);
+                }
                 self.level = *level;
+                let revision = self.lineage.revision(position.index);
                 return Reply::Stored { revision, created: false };
             }
             Operation::RaiseLevel(_) => return Reply::Unchanged,
@@ -225,12 +251,23 @@ impl State {
         Reply::Stored { revision: context.revision, created }
     }
 
+    /// The changes of a provider's document after a revision, oldest first.
+    pub fn changes_since(
+        &self,
+        provider: &str,
+        revision: Revision,
+    ) -> Result<Vec<Arc<Change>>, Compacted> {
+        self.lineage.check(revision)?;
+        self.history.since(provider, revision)
+    }
+
     /// The entries of a provider's document as of a revision.
     pub fn document_at(
         &self,
         provider: &str,
         revision: Revision,
     ) -> Result<Map<Arc<str>, Entry>, Compacted> {
+        self.lineage.check(revision)?;
         let document = self.store.documents.get(provider).map(Arc::as_ref);
         self.history.document_at(provider, document, revision)
     }

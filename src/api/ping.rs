@@ -66,7 +66,7 @@ impl Readiness {
             return Err("no configuration is active yet".into());
         }
         let Some(cluster) = &self.cluster else { return Ok(()) };
-        if let Some(trouble) = cluster.trouble() {
+        if let Some(trouble) = cluster.unready() {
             return Err(trouble.into());
         }
         self.check_standing(cluster, &now)?;
@@ -93,7 +93,7 @@ impl Readiness {
             }
             Standing::Member
                 if now.sources.is_empty()
-                    && (self.has_providers || now.revision.0 < cluster.metrics().commit_index) =>
+                    && (self.has_providers || now.revision < cluster.status().committed) =>
             {
                 Err("nothing has been received from the cluster yet".into())
             }

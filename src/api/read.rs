@@ -213,6 +213,11 @@ fn tagged(head: &Head, revision: Revision, value: &Value) -> Response {
     response
 }
 
+/// With one decimal.
+fn milliseconds(duration: std::time::Duration) -> f64 {
+    (duration.as_secs_f64() * 10_000.0).round() / 10.0
+}
+
 /// `GET /cluster`
 fn shown(cluster: &Cluster) -> Value {
     let status = cluster.status();
@@ -235,11 +240,19 @@ fn shown(cluster: &Cluster) -> Value {
                 "ready": peer.ready && peer.reachable,
                 "files": peer.files,
                 "trouble": peer.trouble,
+                "roundTripMs": peer.round_trip.map(milliseconds),
+                "syncMs": peer.sync.map(milliseconds),
+                "electionTimeoutMs": peer.election_timeout.map(milliseconds),
+                "timingWarning": peer.timing_warning,
+                "clockOffsetMs": peer.clock_offset_ms,
+                "clockSkewMs": peer.clock_skew_ms,
             })
         })
         .collect();
     json!({
         "name": status.name,
+        "id": status.id,
+        "hash": status.hash,
         "leader": status.leader,
         "term": status.term,
         "level": status.level,

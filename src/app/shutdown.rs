@@ -69,6 +69,7 @@ pub(super) fn leave(manager: &Manager, draining: &Draining, store: &Store) {
     draining.begin();
     if let Some(cluster) = store.cluster() {
         cluster.report(|report| report.ready = false);
+        cluster.resign();
     }
 }
 

@@ -150,16 +150,39 @@ fn table(status: &Value) -> Vec<String> {
         status["term"],
         text(status, "name")
     ));
+    lines.extend(timings(status));
     lines.extend(troubles(status));
     lines.extend(other_files(status));
     lines
 }
 
-/// Says why peers hear no news.
+/// The slowest link and disk, and the election timeout that follows from them.
+fn timings(status: &Value) -> Option<String> {
+    let peers = status["peers"].as_array()?;
+    let slowest = |field: &str| {
+        let reachable = peers.iter().filter(|peer| peer["reachable"] == true);
+        reachable.filter_map(|peer| peer[field].as_f64()).reduce(f64::max)
+    };
+    let (round_trip, sync) = (slowest("roundTripMs")?, slowest("syncMs")?);
+    let own = peers.iter().find(|peer| peer["name"] == status["name"])?;
+    let timeout = own["electionTimeoutMs"].as_f64()?;
+    Some(format!(
+        "round trips up to {round_trip} ms, disk syncs up to {sync} ms, election timeout {timeout} ms"
+    ))
+}
+
+/// One line for each problem that a peer reports.
 fn troubles(status: &Value) -> Vec<String> {
-    let peers = status["peers"].as_array().into_iter().flatten();
-    let told = peers.filter(|peer| peer["trouble"].is_string());
-    told.map(|peer| format!("{}: {}", text(peer, "name"), text(peer, "trouble"))).collect()
+    let of_peer = |peer: &Value| {
+        let clock = peer["clockSkewMs"].as_i64().map(|ms| {
+            format!("its clock differs from the other voters' by {:+} s: check its time synchronization", ms / 1000)
+        });
+        let told =
+            ["trouble", "timingWarning"].map(|field| peer[field].as_str().map(str::to_owned));
+        let name = text(peer, "name");
+        told.into_iter().chain([clock]).flatten().map(move |problem| format!("{name}: {problem}"))
+    };
+    status["peers"].as_array().into_iter().flatten().flat_map(of_peer).collect()
 }
 
 /// Says which peers have other files than the leader, whose content is in force: it would change with the lead.

@@ -348,7 +348,7 @@ impl Book for Shelf {
             let reached = self.view.reached(revision, EVERYWHERE_MAX).await;
             return if reached { Ok(()) } else { Err(BookError("this peer is too slow".into())) };
         };
-        let peers = cluster.wait_all(revision, EVERYWHERE_MAX).await;
+        let peers = cluster.wait_serving(revision, EVERYWHERE_MAX).await;
         let late: Vec<String> =
             peers.into_iter().filter(|(_, applied)| !applied).map(|(name, _)| name).collect();
         if late.is_empty() { Ok(()) } else { Err(BookError(format!("late: {}", late.join(", ")))) }

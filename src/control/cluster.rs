@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
+use pontoon_base::clock;
 use pontoon_base::task::Group;
-use pontoon_cluster::{ChangeError, Cluster, MemberChange, Options};
+use pontoon_cluster::{ChangeError, ClockVerdict, Cluster, MemberChange, Options};
 use pontoon_config::value::read_text;
 use pontoon_provider::Provider;
 use pontoon_startup as startup;
@@ -112,7 +113,7 @@ fn translated(options: &startup::Cluster) -> Result<Options, Error> {
         initial_peers: options.initial_peers.clone(),
         join: joined(options),
         heartbeat_interval: options.heartbeat_interval.into(),
-        election_timeout: options.election_timeout.into(),
+        election_timeout: options.election_timeout.map(Into::into),
         request_timeout: options.request_timeout.into(),
         snapshot_threshold: options.snapshot_threshold,
         release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -239,8 +240,23 @@ pub async fn report(
         report_files(&cluster, &**provider).await;
     }
     let files = join_all(providers.iter().map(|provider| follow_files(&cluster, &**provider)));
-    let both = join(files, report_readiness(&cluster, view, ready));
-    tasks.stop_token().run_until_cancelled(both).await;
+    let all = join3(files, report_readiness(&cluster, view, ready), follow_clock(&cluster));
+    tasks.stop_token().run_until_cancelled(all).await;
+}
+
+/// Has the whole process go by the majority's time while this machine's clock is wrong. A single other clock is not
+/// believed: if it were the wrong one, expired tokens would be accepted.
+async fn follow_clock(cluster: &Cluster) {
+    let mut condition = cluster.condition();
+    loop {
+        clock::set_skew(match cluster.clock() {
+            ClockVerdict::Skewed(ahead_ms) => ahead_ms,
+            ClockVerdict::Trusted | ClockVerdict::Disputed(_) => 0,
+        });
+        if condition.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 async fn follow_files(cluster: &Cluster, provider: &dyn Provider) {

@@ -42,7 +42,9 @@ pub fn start(
     tasks: &Group,
 ) -> Result<Arc<Limits>, SecretError> {
     let interval = options.sync_interval.positive().unwrap_or(Duration::from_millis(50));
-    let timing = Timing::new(interval, options.election_timeout.into());
+    // Peers before level 4 share limits only if they agree on this value, so it is their default and does not adapt.
+    let election = options.election_timeout.map_or(Duration::from_millis(500), Into::into);
+    let timing = Timing::new(interval, election);
     let settings = Settings { timing, peers: expected(cluster, options), seed: rand::random() };
     start_with(cluster, settings, tasks)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pontoon_acme::worker::Counts;
-use pontoon_cluster::{Cluster, Histogram};
+use pontoon_cluster::{Cluster, Histogram, Status};
 use pontoon_observe::family::Family;
 use pontoon_observe::{Certificate, Kind, Number, ServerUp, Source, errors};
 use pontoon_replica::limits::Limits;
@@ -203,7 +203,7 @@ fn of_cluster(cluster: &Cluster, numbers: &mut Vec<Number>) {
         gauge(
             "pontoon_cluster_commit_index",
             "Index of the last committed entry.",
-            status.committed.0 as f64,
+            metrics.commit_index as f64,
         ),
         gauge(
             "pontoon_cluster_applied_index",
@@ -212,7 +212,7 @@ fn of_cluster(cluster: &Cluster, numbers: &mut Vec<Number>) {
         ),
         gauge(
             "pontoon_cluster_failed",
-            "1 while this peer hears no news: no room on its disk, Raft ended, or a history that is lost.",
+            "1 while this peer receives no updates: it is behind, its disk fails, Raft has ended, or it holds lost writes.",
             f64::from(u8::from(metrics.failed)),
         ),
         gauge("pontoon_cluster_peers", "Peers of the cluster.", status.peers.len() as f64),
@@ -232,6 +232,7 @@ fn of_cluster(cluster: &Cluster, numbers: &mut Vec<Number>) {
             metrics.proposals_total as f64,
         ),
     ]);
+    of_links(&status, numbers);
     for (name, histogram) in [
         (
             [
@@ -256,6 +257,32 @@ fn of_cluster(cluster: &Cluster, numbers: &mut Vec<Number>) {
         ),
     ] {
         duration(name, histogram, numbers);
+    }
+}
+
+/// What this peer has measured, and has made of it.
+fn of_links(status: &Status, numbers: &mut Vec<Number>) {
+    for peer in &status.peers {
+        if peer.name == status.name {
+            numbers.extend([
+                gauge(
+                    "pontoon_cluster_election_timeout_seconds",
+                    "Election timeout of this peer, as configured or adapted.",
+                    peer.election_timeout.unwrap_or_default().as_secs_f64(),
+                ),
+                gauge(
+                    "pontoon_cluster_clock_skew_seconds",
+                    "How far this peer's clock is ahead of the other voters'; 0 within the tolerance of 30 s.",
+                    peer.clock_skew_ms.unwrap_or(0) as f64 / 1000.0,
+                ),
+            ]);
+        } else if let Some(round_trip) = peer.round_trip.filter(|_| peer.reachable) {
+            let help = "Round-trip time from this peer to another.";
+            let mut number =
+                gauge("pontoon_cluster_round_trip_seconds", help, round_trip.as_secs_f64());
+            number.labels.push(("to", peer.name.clone()));
+            numbers.push(number);
+        }
     }
 }
 

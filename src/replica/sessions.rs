@@ -214,7 +214,7 @@ impl Scope {
         let applied = self.applied.load();
         let session = applied.scope.sessions.get(&key)?;
         if known_fault::has(KnownFault::LocalExpiry)
-            && clock::now().as_millis() > u128::from(session.used_ms + self.ttl_ms.load(Relaxed))
+            && clock::system().as_millis() > u128::from(session.used_ms + self.ttl_ms.load(Relaxed))
         {
             return None;
         }

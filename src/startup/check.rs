@@ -406,16 +406,16 @@ fn cluster(startup: &Startup, problems: &mut Vec<String>) {
         ));
     }
     for (key, value) in [
-        ("heartbeatInterval", cluster.heartbeat_interval),
+        ("heartbeatInterval", Some(cluster.heartbeat_interval)),
         ("electionTimeout", cluster.election_timeout),
-        ("requestTimeout", cluster.request_timeout),
-        ("syncInterval", cluster.sync_interval),
+        ("requestTimeout", Some(cluster.request_timeout)),
+        ("syncInterval", Some(cluster.sync_interval)),
     ] {
-        if value.positive().is_none() {
+        if value.is_some_and(|value| value.positive().is_none()) {
             problems.push(format!("cluster.{key}: must be longer than 0"));
         }
     }
-    if cluster.election_timeout <= cluster.heartbeat_interval {
+    if cluster.election_timeout.is_some_and(|timeout| timeout <= cluster.heartbeat_interval) {
         problems
             .push("cluster.electionTimeout: must be longer than `heartbeatInterval`".to_owned());
     }

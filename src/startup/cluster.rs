@@ -38,12 +38,13 @@ pub struct Cluster {
     /// `initialPeers` join those, and one that the set has no place for any more leaves the cluster when it ends. Needs the
     /// right to `get` the set. Default: none.
     pub stateful_set: String,
-    /// Time between two signs of life of the leader. Default: 100 ms.
+    /// Time between two heartbeats of the leader. Default: 100 ms.
     #[default(Duration::from_millis(100))]
     pub heartbeat_interval: Duration,
-    /// A follower waits between this and twice this before it stands for election. Default: 500 ms.
-    #[default(Duration::from_millis(500))]
-    pub election_timeout: Duration,
+    /// A follower that hears no leader waits between this and twice this before it starts an election. A value that is too
+    /// short for the measured links and disks is used, with a warning. Default: adaptive; 500 ms, plus three times the slowest
+    /// round trip to a voter, plus five times the slowest disk sync.
+    pub election_timeout: Option<Duration>,
     /// Longest wait of a write. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub request_timeout: Duration,

@@ -55,6 +55,9 @@ pub struct Restore {
     pub documents: ::prost::alloc::vec::Vec<PutDocument>,
     #[prost(bool, tag = "2")]
     pub force: bool,
+    /// The revision at which the backup was taken; 0 in backups made before level 4.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
 }
 /// Since level 2.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -135,6 +138,9 @@ pub struct Proposal {
     /// What the leader has seen pass since the command before, by its monotonic clock; used since level 3.
     #[prost(uint64, optional, tag = "5")]
     pub passed_ms: ::core::option::Option<u64>,
+    /// Random, chosen by the leader; used since level 4.
+    #[prost(fixed64, tag = "6")]
+    pub nonce: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Stored {
@@ -223,13 +229,13 @@ pub struct LogId {
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
-/// The first command of a leader's term, and what its wall clock showed.
+/// An applied entry, and the running hash of all entries up to it. The hash is 0 before level 4.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Opening {
+pub struct Checkpoint {
     #[prost(message, optional, tag = "1")]
     pub id: ::core::option::Option<LogId>,
-    #[prost(uint64, tag = "2")]
-    pub wall_ms: u64,
+    #[prost(fixed64, tag = "2")]
+    pub hash: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Vote {
@@ -396,6 +402,26 @@ pub struct Sessions {
     #[prost(uint64, tag = "3")]
     pub dropped: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionGap {
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Lineage {
+    #[prost(fixed64, tag = "1")]
+    pub cluster: u64,
+    #[prost(fixed64, tag = "2")]
+    pub former_cluster: u64,
+    #[prost(fixed64, tag = "3")]
+    pub generation: u64,
+    #[prost(uint64, tag = "4")]
+    pub offset: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub gaps: ::prost::alloc::vec::Vec<RevisionGap>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct State {
     #[prost(uint64, tag = "1")]
@@ -420,6 +446,9 @@ pub struct State {
     /// Of the changes that people made; `floor` is that of providers. Absent where both are one.
     #[prost(uint64, optional, tag = "8")]
     pub people_floor: ::core::option::Option<u64>,
+    /// Since level 4.
+    #[prost(message, optional, tag = "9")]
+    pub lineage: ::core::option::Option<Lineage>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StateSnapshot {
@@ -429,13 +458,14 @@ pub struct StateSnapshot {
     pub membership: ::core::option::Option<StoredMembership>,
     #[prost(message, optional, tag = "3")]
     pub state: ::core::option::Option<State>,
-    #[prost(string, tag = "4")]
-    pub id: ::prost::alloc::string::String,
-    /// The first entry that each leader has committed, oldest first.
+    /// Format 2 has these instead of `checkpoints`: the first entry of each term, oldest first.
     #[prost(message, repeated, tag = "5")]
-    pub reigns: ::prost::alloc::vec::Vec<LogId>,
-    #[prost(message, repeated, tag = "6")]
-    pub openings: ::prost::alloc::vec::Vec<Opening>,
+    pub term_starts: ::prost::alloc::vec::Vec<LogId>,
+    #[prost(message, repeated, tag = "7")]
+    pub checkpoints: ::prost::alloc::vec::Vec<Checkpoint>,
+    /// The running hashes of the entries up to `applied`, oldest first.
+    #[prost(fixed64, repeated, tag = "8")]
+    pub hashes: ::prost::alloc::vec::Vec<u64>,
 }
 /// Who speaks, and to whom. The incarnation changes when a data directory is made anew.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -446,6 +476,43 @@ pub struct Caller {
     pub incarnation: u64,
     #[prost(uint64, tag = "3")]
     pub target: u64,
+    /// The level that the sender's release understands; 0 before level 4.
+    #[prost(uint32, tag = "4")]
+    pub level: u32,
+    /// The id of the sender's cluster, and the one that it had before `recover`; 0 for none.
+    #[prost(fixed64, tag = "5")]
+    pub cluster: u64,
+    #[prost(fixed64, tag = "6")]
+    pub former_cluster: u64,
+}
+/// Part of an encoded request.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fragment {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+    /// It completes the request.
+    #[prost(bool, tag = "2")]
+    pub last: bool,
+    /// The sender wants a receipt for it.
+    #[prost(bool, tag = "3")]
+    pub acknowledge: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Receipt {
+    #[prost(oneof = "receipt::Kind", tags = "1, 2")]
+    pub kind: ::core::option::Option<receipt::Kind>,
+}
+/// Nested message and enum types in `Receipt`.
+pub mod receipt {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// Bytes of all fragments so far.
+        #[prost(uint64, tag = "1")]
+        Received(u64),
+        /// The encoded response to the oldest request that has none yet.
+        #[prost(bytes, tag = "2")]
+        Response(::prost::bytes::Bytes),
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AppendRequest {
@@ -459,9 +526,9 @@ pub struct AppendRequest {
     pub entries: ::prost::alloc::vec::Vec<LogEntry>,
     #[prost(message, optional, tag = "5")]
     pub committed: ::core::option::Option<LogId>,
-    /// Of the terms of `previous` and `entries`, as far as the leader has applied them.
-    #[prost(message, repeated, tag = "6")]
-    pub openings: ::prost::alloc::vec::Vec<Opening>,
+    /// The leader's running hash at `previous`; 0 if it has none.
+    #[prost(fixed64, tag = "7")]
+    pub previous_hash: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {
@@ -530,6 +597,9 @@ pub struct ElectRequest {
     pub vote: ::core::option::Option<Vote>,
     #[prost(message, optional, tag = "3")]
     pub last: ::core::option::Option<LogId>,
+    /// The leader has asked for this election, so its lease does not hold.
+    #[prost(bool, tag = "4")]
+    pub transfer: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ElectResponse {
@@ -560,6 +630,12 @@ pub struct InstallRequest {
     pub data: ::prost::bytes::Bytes,
     #[prost(bool, tag = "8")]
     pub done: bool,
+    /// Carries no data: asks for the offset at which the transfer of this snapshot continues.
+    #[prost(bool, tag = "9")]
+    pub resume: bool,
+    /// The leader's, with `resume`.
+    #[prost(message, repeated, tag = "10")]
+    pub checkpoints: ::prost::alloc::vec::Vec<Checkpoint>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Segment {
@@ -696,9 +772,35 @@ pub struct Report {
     /// Why the peer hears no news; empty where it does.
     #[prost(string, tag = "11")]
     pub trouble: ::prost::alloc::string::String,
-    /// The newest that the peer has applied.
-    #[prost(message, optional, tag = "12")]
-    pub opening: ::core::option::Option<Opening>,
+    /// The fields below are sent by releases that understand level 4.
+    /// The running hash at `applied`, and the peer's newest checkpoint.
+    #[prost(fixed64, tag = "13")]
+    pub hash: u64,
+    #[prost(message, optional, tag = "14")]
+    pub checkpoint: ::core::option::Option<Checkpoint>,
+    /// The peer's wall clock, in milliseconds since 1970.
+    #[prost(uint64, optional, tag = "15")]
+    pub wall_ms: ::core::option::Option<u64>,
+    /// The typical duration of a sync of its disk.
+    #[prost(uint64, tag = "16")]
+    pub sync_us: u64,
+    /// It leads, and a quorum has confirmed that recently.
+    #[prost(bool, tag = "17")]
+    pub confirmed: bool,
+    /// It is such a leader, or has just had a report from one.
+    #[prost(bool, optional, tag = "18")]
+    pub sees_quorum: ::core::option::Option<bool>,
+    /// Why it must not lead; empty if it may.
+    #[prost(string, tag = "19")]
+    pub unfit: ::prost::alloc::string::String,
+    /// How far its clock is ahead of the other voters', if that is beyond the tolerance.
+    #[prost(sint64, tag = "20")]
+    pub clock_skew_ms: i64,
+    #[prost(uint64, tag = "21")]
+    pub election_timeout_ms: u64,
+    /// Why its configured timeouts cannot work; empty if they can.
+    #[prost(string, tag = "22")]
+    pub timing_warning: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExchangeRequest {
@@ -763,6 +865,11 @@ pub struct ArriveRequest {
     /// Of one that joins and is not new: the newest entry that it has applied.
     #[prost(message, optional, tag = "6")]
     pub applied: ::core::option::Option<LogId>,
+    /// As in Caller.
+    #[prost(fixed64, tag = "7")]
+    pub cluster: u64,
+    #[prost(fixed64, tag = "8")]
+    pub former_cluster: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ArriveResponse {
@@ -804,6 +911,8 @@ pub mod arrive_response {
         Stranger = 5,
         /// Who asks is a member, as it wishes.
         Member = 6,
+        /// The two peers belong to different clusters.
+        OtherCluster = 7,
     }
     impl Result {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -819,6 +928,7 @@ pub mod arrive_response {
                 Self::Refused => "RESULT_REFUSED",
                 Self::Stranger => "RESULT_STRANGER",
                 Self::Member => "RESULT_MEMBER",
+                Self::OtherCluster => "RESULT_OTHER_CLUSTER",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -831,6 +941,7 @@ pub mod arrive_response {
                 "RESULT_REFUSED" => Some(Self::Refused),
                 "RESULT_STRANGER" => Some(Self::Stranger),
                 "RESULT_MEMBER" => Some(Self::Member),
+                "RESULT_OTHER_CLUSTER" => Some(Self::OtherCluster),
                 _ => None,
             }
         }
@@ -959,7 +1070,24 @@ pub mod change_response {
         }
     }
 }
-/// The leader has the peer that it calls stand for election.
+/// The leader tells every voter that it hands over to `successor`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransferLeaderRequest {
+    #[prost(message, optional, tag = "1")]
+    pub caller: ::core::option::Option<Caller>,
+    #[prost(message, optional, tag = "2")]
+    pub vote: ::core::option::Option<Vote>,
+    #[prost(uint64, tag = "3")]
+    pub successor: u64,
+    #[prost(message, optional, tag = "4")]
+    pub last: ::core::option::Option<LogId>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransferLeaderResponse {
+    #[prost(message, optional, tag = "1")]
+    pub caller: ::core::option::Option<Caller>,
+}
+/// Replaces TransferLeader while a voter runs a release before level 4: the called peer starts an election.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CampaignRequest {
     #[prost(message, optional, tag = "1")]
@@ -1287,6 +1415,125 @@ pub mod peers_client {
                 .insert(GrpcMethod::new("pontoon.cluster.v1.Peers", "Campaign"));
             self.inner.unary(req, path, codec).await
         }
+        /// Served by releases that understand level 4.
+        pub async fn pre_vote(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ElectRequest>,
+        ) -> std::result::Result<tonic::Response<super::ElectResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/pontoon.cluster.v1.Peers/PreVote",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("pontoon.cluster.v1.Peers", "PreVote"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn transfer_leader(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/pontoon.cluster.v1.Peers/TransferLeader",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("pontoon.cluster.v1.Peers", "TransferLeader"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// The messages of Append, Install and Propose, pipelined and paced.
+        pub async fn append_stream(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::Fragment>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Receipt>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/pontoon.cluster.v1.Peers/AppendStream",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("pontoon.cluster.v1.Peers", "AppendStream"));
+            self.inner.streaming(req, path, codec).await
+        }
+        pub async fn install_stream(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::Fragment>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Receipt>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/pontoon.cluster.v1.Peers/InstallStream",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("pontoon.cluster.v1.Peers", "InstallStream"));
+            self.inner.streaming(req, path, codec).await
+        }
+        pub async fn propose_stream(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::Fragment>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Receipt>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/pontoon.cluster.v1.Peers/ProposeStream",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("pontoon.cluster.v1.Peers", "ProposeStream"));
+            self.inner.streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1350,6 +1597,58 @@ pub mod peers_server {
             request: tonic::Request<super::CampaignRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CampaignResponse>,
+            tonic::Status,
+        >;
+        /// Served by releases that understand level 4.
+        async fn pre_vote(
+            &self,
+            request: tonic::Request<super::ElectRequest>,
+        ) -> std::result::Result<tonic::Response<super::ElectResponse>, tonic::Status>;
+        async fn transfer_leader(
+            &self,
+            request: tonic::Request<super::TransferLeaderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the AppendStream method.
+        type AppendStreamStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Receipt, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// The messages of Append, Install and Propose, pipelined and paced.
+        async fn append_stream(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::AppendStreamStream>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the InstallStream method.
+        type InstallStreamStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Receipt, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        async fn install_stream(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::InstallStreamStream>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ProposeStream method.
+        type ProposeStreamStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Receipt, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        async fn propose_stream(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ProposeStreamStream>,
             tonic::Status,
         >;
     }
@@ -1855,6 +2154,226 @@ pub mod peers_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/pontoon.cluster.v1.Peers/PreVote" => {
+                    #[allow(non_camel_case_types)]
+                    struct PreVoteSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::UnaryService<super::ElectRequest>
+                    for PreVoteSvc<T> {
+                        type Response = super::ElectResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ElectRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::pre_vote(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PreVoteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/pontoon.cluster.v1.Peers/TransferLeader" => {
+                    #[allow(non_camel_case_types)]
+                    struct TransferLeaderSvc<T: Peers>(pub Arc<T>);
+                    impl<
+                        T: Peers,
+                    > tonic::server::UnaryService<super::TransferLeaderRequest>
+                    for TransferLeaderSvc<T> {
+                        type Response = super::TransferLeaderResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TransferLeaderRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::transfer_leader(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TransferLeaderSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/pontoon.cluster.v1.Peers/AppendStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppendStreamSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::StreamingService<super::Fragment>
+                    for AppendStreamSvc<T> {
+                        type Response = super::Receipt;
+                        type ResponseStream = T::AppendStreamStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::append_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppendStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/pontoon.cluster.v1.Peers/InstallStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct InstallStreamSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::StreamingService<super::Fragment>
+                    for InstallStreamSvc<T> {
+                        type Response = super::Receipt;
+                        type ResponseStream = T::InstallStreamStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::install_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InstallStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/pontoon.cluster.v1.Peers/ProposeStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProposeStreamSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::StreamingService<super::Fragment>
+                    for ProposeStreamSvc<T> {
+                        type Response = super::Receipt;
+                        type ResponseStream = T::ProposeStreamStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Fragment>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::propose_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProposeStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

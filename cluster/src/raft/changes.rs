@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::ChangeMembers;
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::errors::{ClientWriteError, RaftError};
 
-use super::{Peer, Raft};
+use super::{Peer, Raft, membership, observe};
 
 /// One change. Each is safe to repeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,16 +44,14 @@ impl Step {
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(_))) => {
                 Err(Missed::Busy)
             }
-            Err(RaftError::Fatal(_)) => Err(Missed::Failed),
+            Err(_) => Err(Missed::Failed),
         }
     }
 }
 
 /// The newer one of two sets of voters, where a change has stopped half way.
 pub(crate) fn unfinished(raft: &Raft) -> Option<BTreeSet<u64>> {
-    let metrics = raft.metrics();
-    let membership = std::sync::Arc::clone(&metrics.borrow().membership_config);
-    match membership.membership().get_joint_config().as_slice() {
+    match membership(raft).membership().get_joint_config().as_slice() {
         [_, .., newer] => Some(newer.clone()),
         _ => None,
     }
@@ -61,11 +59,11 @@ pub(crate) fn unfinished(raft: &Raft) -> Option<BTreeSet<u64>> {
 
 /// How many entries each peer lacks, as far as the leader knows; those that it has never reached are not in it.
 pub(crate) fn behind(raft: &Raft) -> BTreeMap<u64, u64> {
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow();
-    let last = metrics.last_log_index.unwrap_or(0);
-    let known = metrics.replication.iter().flatten();
-    known
-        .filter_map(|(id, matching)| Some((*id, last.saturating_sub(matching.as_ref()?.index))))
-        .collect()
+    observe(raft, |metrics| {
+        let last = metrics.last_log_index.unwrap_or(0);
+        let known = metrics.replication.iter().flatten();
+        known
+            .filter_map(|(id, matching)| Some((*id, last.saturating_sub(matching.as_ref()?.index))))
+            .collect()
+    })
 }

@@ -2,19 +2,21 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{AnyError, EntryPayload, LogState, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
 
-use super::{LogId, RaftEntry, StorageError, Types, Vote};
+use super::{LogId, RaftEntry, Types, Vote};
 use crate::codec::{self, proto};
-use crate::store::writer::Writer;
+use crate::platform::Work;
+use crate::store::writer::{DiskTrouble, Storage, Writer};
 use crate::store::{Backend, Error, Step};
 
 /// Entries kept in memory, by size; older ones are read from the store. What is not committed stays, whatever its size.
@@ -45,7 +47,7 @@ struct Cache {
 #[derive(Clone)]
 pub(crate) struct LogStore {
     cache: Arc<Mutex<Cache>>,
-    backend: Arc<dyn Backend>,
+    storage: Storage,
     writer: Writer,
 }
 
@@ -126,17 +128,9 @@ fn decode(index: u64, record: Vec<u8>) -> Result<RaftEntry, Error> {
     entry.ok_or_else(|| Error::Corrupt { what: format!("log record {index}") })
 }
 
-fn reading(error: &(impl std::error::Error + 'static)) -> StorageError {
-    StorageIOError::read_logs(AnyError::new(error)).into()
-}
-
-fn writing(error: &std::io::Error) -> StorageError {
-    StorageIOError::write_logs(AnyError::new(error)).into()
-}
-
 /// What is stored of a log.
 pub(super) struct Stored {
-    pub(super) vote: Vote,
+    pub(super) vote: Option<Vote>,
     pub(super) committed: u64,
     pub(super) entries: Vec<RaftEntry>,
 }
@@ -146,7 +140,7 @@ pub(super) fn stored(store: &dyn Backend) -> Result<Stored, Error> {
     let records = store.read(0, u64::MAX, usize::MAX)?.into_iter();
     let committed = read_meta(store, "committed")?.as_ref().map(codec::log_id_of);
     Ok(Stored {
-        vote: read_meta(store, "vote")?.as_ref().map(codec::vote_of).unwrap_or_default(),
+        vote: read_meta(store, "vote")?.as_ref().map(codec::vote_of),
         committed: committed.map_or(0, |id| id.index),
         entries: records.map(|(index, record)| decode(index, record)).collect::<Result<_, _>>()?,
     })
@@ -170,8 +164,8 @@ pub(super) fn forget(store: &dyn Backend, last: &LogId, vote: &Vote) -> Result<(
 
 impl LogStore {
     /// Reads all that is stored, so that damage is found at the start.
-    pub(crate) fn open(backend: Arc<dyn Backend>, writer: Writer) -> Result<Self, Error> {
-        let store = backend.as_ref();
+    pub(crate) fn open(storage: Storage, writer: Writer) -> Result<Self, Error> {
+        let store = storage.backend.as_ref();
         let mut cache = Cache {
             vote: read_meta(store, "vote")?.as_ref().map(codec::vote_of),
             purged: purged(store)?,
@@ -194,7 +188,7 @@ impl LogStore {
             }
         }
         writer.set_durable(next.saturating_sub(1));
-        Ok(Self { cache: Arc::new(Mutex::new(cache)), backend, writer })
+        Ok(Self { cache: Arc::new(Mutex::new(cache)), storage, writer })
     }
 
     /// The newest entry known to be committed.
@@ -223,8 +217,18 @@ impl LogStore {
         found.is_ok_and(|found| found.iter().any(|entry| entry.log_id == id))
     }
 
+    /// Whether `vote` is the stored vote, and the log up to `last` is on disk.
+    pub(crate) async fn is_durable(&self, vote: Vote, last: Option<LogId>) -> bool {
+        let durable = *self.writer.durable().borrow();
+        let has_last = match last {
+            Some(last) => last.index <= durable && self.has(last).await,
+            None => true,
+        };
+        has_last && self.vote() == Some(vote)
+    }
+
     /// Writes the mark of what is committed, if it is not on disk.
-    pub(crate) async fn flush(&self) -> std::io::Result<()> {
+    pub(crate) async fn flush(&self) -> io::Result<()> {
         let step = self.cache.lock().take_committed();
         match step {
             Some(step) => self.writer.write(vec![step]).await,
@@ -237,35 +241,24 @@ impl LogStore {
         if let Err(error) = self.flush().await {
             tracing::debug!(%error, "cannot store what is committed");
         }
-        let durable = self.writer.durable();
+        let durable = *self.writer.durable().borrow();
         let mut cache = self.cache.lock();
         let committed = cache.committed.map_or(0, |id| id.index);
         cache.shrink(durable.min(committed));
     }
 
     /// Entries that are in the store only, up to the first in memory.
-    async fn read(
-        &self,
-        from: u64,
-        to: u64,
-        bytes_max: usize,
-    ) -> Result<Vec<RaftEntry>, StorageError> {
-        let backend = Arc::clone(&self.backend);
+    async fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
+        let backend = Arc::clone(&self.storage.backend);
         let read = move || {
             let records = backend.read(from, to, bytes_max)?;
             records.into_iter().map(|(index, record)| decode(index, record)).collect()
         };
-        let entries: Result<Vec<_>, Error> =
-            tokio::task::spawn_blocking(read).await.map_err(|error| reading(&error))?;
-        entries.map_err(|error| reading(&error))
+        let entries: Result<Vec<_>, Error> = self.storage.host.run(Work::Read, read).await?;
+        entries.map_err(io::Error::other)
     }
 
-    async fn entries(
-        &self,
-        from: u64,
-        to: u64,
-        bytes_max: usize,
-    ) -> Result<Vec<RaftEntry>, StorageError> {
+    async fn entries(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         let purged = self.cache.lock().purged;
         let mut next = purged.map_or(from, |purged| from.max(purged.index + 1));
         let (mut entries, mut bytes) = (Vec::new(), 0);
@@ -299,7 +292,7 @@ impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<RaftEntry>, StorageError> {
+    ) -> io::Result<Vec<RaftEntry>> {
         let from = match range.start_bound() {
             Bound::Included(index) => *index,
             Bound::Excluded(index) => index.saturating_add(1),
@@ -313,63 +306,49 @@ impl RaftLogReader<Types> for LogStore {
         self.entries(from, to, usize::MAX).await
     }
 
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.cache.lock().vote)
+    }
+
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
         end: u64,
-    ) -> Result<Vec<RaftEntry>, StorageError> {
+    ) -> io::Result<Vec<RaftEntry>> {
         self.entries(start, end, READ_BYTES).await
     }
 }
 
 impl LogStore {
     /// Has steps written without waiting for it.
-    async fn submit(&self, steps: Vec<Step>) -> Result<(), StorageError> {
+    async fn submit(&self, steps: Vec<Step>) -> io::Result<()> {
         let submitted = self.writer.submit(steps, None, |result| {
             if let Err(error) = result {
                 tracing::debug!(%error, "not written");
             }
         });
-        submitted.await.map_err(|error| writing(&error))
+        submitted.await
     }
 
     /// Finds out whether the disk takes anything, without waiting for it: see [`Self::trouble`].
-    pub(crate) async fn try_disk(&self) -> Result<(), StorageError> {
+    pub(crate) async fn try_disk(&self) -> io::Result<()> {
         self.submit(Vec::new()).await
     }
 
     /// Why the disk takes nothing, as long as that is so.
-    pub(crate) fn trouble(&self) -> watch::Receiver<Option<String>> {
+    pub(crate) fn trouble(&self) -> watch::Receiver<Option<DiskTrouble>> {
         self.writer.trouble()
     }
 
     pub(crate) fn has_trouble(&self) -> bool {
         self.writer.trouble().borrow().is_some()
     }
-
-    /// Makes peer `id` a follower where it led when it stopped: it has to be elected again, as in the Raft paper (5.2).
-    ///
-    /// openraft would have it lead on in its old term. But what it knew to be committed may have been lost with it, and
-    /// only an entry of a new term tells it (6.4): until then it would answer linearizable reads from the past.
-    pub(crate) async fn step_down(&mut self, id: u64) -> Result<(), StorageError> {
-        let vote = self.cache.lock().vote;
-        match vote {
-            Some(vote) if vote.is_committed() && vote.leader_id().voted_for() == Some(id) => {
-                let vote = Vote::new(vote.leader_id().get_term(), id);
-                self.cache.lock().vote = Some(vote);
-                // Nobody waits for it, since the disk may be full: it is written before any later word of this peer, and where it
-                // is lost the next start does the same.
-                self.submit(vec![meta("vote", &codec::vote_to(&vote))]).await
-            }
-            Some(_) | None => Ok(()),
-        }
-    }
 }
 
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let cache = self.cache.lock();
         let last_log_id = cache.last.or(cache.purged);
         Ok(LogState { last_purged_log_id: cache.purged, last_log_id })
@@ -379,21 +358,14 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let step = meta("vote", &codec::vote_to(vote));
-        self.writer
-            .write(vec![step])
-            .await
-            .map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?;
+        self.writer.write(vec![step]).await?;
         self.cache.lock().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.cache.lock().vote)
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let waiting = {
             let mut cache = self.cache.lock();
             cache.committed = committed;
@@ -410,18 +382,18 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.cache.lock().committed)
     }
 
-    async fn append<I>(&mut self, entries: I, done: LogFlushed<Types>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, done: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut steps = Vec::new();
         let last = {
-            let durable = self.writer.durable();
+            let durable = *self.writer.durable().borrow();
             let mut cache = self.cache.lock();
             for entry in entries {
                 let record = codec::entry_to(&entry).encode_to_vec();
@@ -431,41 +403,27 @@ impl RaftLogStorage<Types> for LogStore {
             steps.extend(cache.take_committed());
             cache.last.map(|id| id.index)
         };
-        let submitted = self.writer.submit(steps, last, |result| done.log_io_completed(result));
-        submitted.await.map_err(|error| writing(&error))
+        let submitted = self.writer.submit(steps, last, |result| done.io_completed(result));
+        submitted.await
     }
 
-    async fn truncate(&mut self, id: LogId) -> Result<(), StorageError> {
-        let steps = vec![Step::TruncateFrom(id.index)];
-        self.writer.write(steps).await.map_err(|error| writing(&error))?;
-        let Some(before) = id.index.checked_sub(1) else {
-            let mut cache = self.cache.lock();
-            cache.entries.clear();
-            cache.sizes.clear();
-            cache.last = None;
-            cache.recount();
-            return Ok(());
-        };
-        self.writer.set_durable(before);
-        let last = {
-            let mut cache = self.cache.lock();
-            drop(cache.entries.split_off(&id.index));
-            let gone = cache.last.map_or(0, |last| last.index.saturating_sub(before));
-            let kept =
-                cache.sizes.len().saturating_sub(usize::try_from(gone).unwrap_or(usize::MAX));
-            cache.sizes.truncate(kept);
-            cache.recount();
-            cache.entries.last_key_value().map(|(_, entry)| entry.log_id)
-        };
-        let last = match last {
-            Some(last) => Some(last),
-            None => self.read(before, id.index, 1).await?.first().map(|entry| entry.log_id),
-        };
-        self.cache.lock().last = last;
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let first_gone = last.map_or(0, |last| last.index + 1);
+        self.writer.write(vec![Step::TruncateFrom(first_gone)]).await?;
+        self.writer.set_durable(first_gone.saturating_sub(1));
+        let mut cache = self.cache.lock();
+        drop(cache.entries.split_off(&first_gone));
+        let gone = cache.last.map_or(0, |known| (known.index + 1).saturating_sub(first_gone));
+        let kept = cache.sizes.len().saturating_sub(usize::try_from(gone).unwrap_or(usize::MAX));
+        cache.sizes.truncate(kept);
+        cache.recount();
+        if gone > 0 {
+            cache.last = last.filter(|_| kept > 0);
+        }
         Ok(())
     }
 
-    async fn purge(&mut self, id: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, id: LogId) -> io::Result<()> {
         {
             let mut cache = self.cache.lock();
             cache.purged = Some(id);
@@ -486,25 +444,23 @@ impl RaftLogStorage<Types> for LogStore {
 
 #[cfg(test)]
 mod tests {
-    use openraft::CommittedLeaderId;
     use openraft::storage::RaftLogStorageExt as _;
 
     use super::*;
-    use crate::metrics::Counters;
-    use crate::raft::Encoded;
+    use crate::raft::{Encoded, log_id};
     use crate::store::memory::Memory;
 
     fn entry(index: u64, bytes: usize) -> RaftEntry {
-        let log_id = LogId::new(CommittedLeaderId::new(1, 1), index);
+        let log_id = log_id(1, 1, index);
         RaftEntry { log_id, payload: EntryPayload::Normal(Encoded(vec![7; bytes].into())) }
     }
 
     /// A document of many routers stayed in memory a second time until enough was written after it.
     #[tokio::test]
     async fn a_large_entry_leaves_memory_when_it_is_committed() {
-        let backend: Arc<dyn Backend> = Arc::new(Memory::default());
-        let writer = Writer::start(Arc::clone(&backend), Arc::new(Counters::default())).unwrap();
-        let mut log = LogStore::open(backend, writer).unwrap();
+        let storage = Storage::of(Arc::new(Memory::default()));
+        let writer = Writer::start(storage.clone(), Arc::default());
+        let mut log = LogStore::open(storage, writer).unwrap();
         let entries = [entry(1, 1), entry(2, CACHE_BYTES), entry(3, 1)];
         log.blocking_append(entries.clone()).await.unwrap();
         let held = |log: &LogStore| log.cache.lock().entries.keys().copied().collect::<Vec<_>>();
@@ -520,22 +476,22 @@ mod tests {
     /// After a state snapshot the last thousand entries stayed, whatever their size: a gigabyte of large documents.
     #[tokio::test]
     async fn a_log_is_cut_by_size() {
-        let backend: Arc<dyn Backend> = Arc::new(Memory::default());
-        let writer = Writer::start(Arc::clone(&backend), Arc::new(Counters::default())).unwrap();
-        let mut log = LogStore::open(Arc::clone(&backend), writer.clone()).unwrap();
+        let storage = Storage::of(Arc::new(Memory::default()));
+        let writer = Writer::start(storage.clone(), Arc::default());
+        let mut log = LogStore::open(storage.clone(), writer.clone()).unwrap();
         let large = KEPT_BYTES / 2 - ENTRY_OVERHEAD;
         let entries = [entry(1, 1), entry(2, large), entry(3, large), entry(4, 1), entry(5, 1)];
         log.blocking_append(entries[..3].to_vec()).await.unwrap();
         assert_eq!(log.excess(), Some(1));
         log.blocking_append(entries[3..].to_vec()).await.unwrap();
         assert_eq!(log.excess(), Some(2));
-        log.truncate(entries[3].log_id).await.unwrap();
+        log.truncate_after(Some(entries[2].log_id)).await.unwrap();
         assert_eq!(log.excess(), Some(1));
         log.purge(entries[1].log_id).await.unwrap();
         assert_eq!(log.excess(), None);
         // What is deleted is gone when something is written after it.
         log.blocking_append([entries[3].clone()]).await.unwrap();
-        let reopened = LogStore::open(backend, writer).unwrap();
+        let reopened = LogStore::open(storage, writer).unwrap();
         assert_eq!(reopened.cache.lock().sizes, log.cache.lock().sizes);
     }
 
@@ -543,9 +499,9 @@ mod tests {
     /// that came back was sent a log with a hole, and acknowledged it.
     #[tokio::test]
     async fn an_entry_that_leaves_memory_meanwhile_is_read_from_the_store() {
-        let backend: Arc<dyn Backend> = Arc::new(Memory::default());
-        let writer = Writer::start(Arc::clone(&backend), Arc::new(Counters::default())).unwrap();
-        let mut log = LogStore::open(backend, writer).unwrap();
+        let storage = Storage::of(Arc::new(Memory::default()));
+        let writer = Writer::start(storage.clone(), Arc::default());
+        let mut log = LogStore::open(storage, writer).unwrap();
         let entries: Vec<_> = (1..=8).map(|index| entry(index, CACHE_BYTES / 4)).collect();
         let last = entries.last().map(|entry| entry.log_id);
         log.blocking_append(entries).await.unwrap();
@@ -560,13 +516,13 @@ mod tests {
 
     #[tokio::test]
     async fn an_entry_of_another_leader_is_another_entry() {
-        let backend: Arc<dyn Backend> = Arc::new(Memory::default());
-        let writer = Writer::start(Arc::clone(&backend), Arc::new(Counters::default())).unwrap();
-        let mut log = LogStore::open(backend, writer).unwrap();
+        let storage = Storage::of(Arc::new(Memory::default()));
+        let writer = Writer::start(storage.clone(), Arc::default());
+        let mut log = LogStore::open(storage, writer).unwrap();
         let entries = [entry(1, 1), entry(2, 1), entry(3, 1)];
         log.blocking_append(entries.clone()).await.unwrap();
         log.purge(entries[0].log_id).await.unwrap();
-        let of = |leader, index| LogId::new(CommittedLeaderId::new(1, leader), index);
+        let of = |leader, index| log_id(1, leader, index);
         assert!(log.has(of(1, 1)).await && log.has(of(1, 3)).await);
         assert!(!log.has(of(2, 1)).await && !log.has(of(2, 3)).await);
         assert!(!log.has(of(1, 4)).await && !log.has(of(1, u64::MAX)).await);

@@ -3,33 +3,41 @@
 pub(crate) mod changes;
 pub(crate) mod log;
 pub(crate) mod network;
-pub(crate) mod openings;
+pub(crate) mod receiver;
 pub(crate) mod recovery;
-pub(crate) mod reigns;
+pub(crate) mod replicated;
+pub(crate) mod running_hash;
+pub(crate) mod runtime;
+pub(crate) mod snapshot_transfer;
 pub(crate) mod state_machine;
 #[cfg(test)]
 mod tests;
 
-use std::io::Cursor;
+use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::type_config::alias;
 use pontoon_state::command::Outcome;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
+
+use self::state_machine::StateMachine;
 
 /// A proposal as it stands in the log: encoded once, by the leader.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Encoded(pub(crate) Bytes);
 
-// openraft asks for serde on what it carries; what we store and send is protobuf.
-impl Serialize for Encoded {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
+/// openraft logs entries, and proposals hold private keys.
+impl fmt::Display for Encoded {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} bytes", self.0.len())
     }
 }
 
-impl<'de> Deserialize<'de> for Encoded {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Vec::<u8>::deserialize(deserializer).map(|bytes| Self(bytes.into()))
+impl fmt::Debug for Encoded {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, formatter)
     }
 }
 
@@ -47,20 +55,30 @@ openraft::declare_raft_types!(
         R = Option<Outcome>,
         NodeId = u64,
         Node = Peer,
-        Entry = openraft::Entry<Self>,
-        SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = openraft::TokioRuntime,
+        AsyncRuntime = runtime::Runtime,
 );
 
-pub(crate) type Raft = openraft::Raft<Types>;
-pub(crate) type RaftEntry = openraft::Entry<Types>;
-pub(crate) type LogId = openraft::LogId<u64>;
-/// That of an entry, of whichever leader.
-pub(crate) fn log_id(term: u64, index: u64) -> LogId {
-    LogId::new(openraft::CommittedLeaderId::new(term, 0), index)
+pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+pub(crate) type RaftMetrics = openraft::RaftMetrics<Types>;
+pub(crate) type RaftEntry = alias::EntryOf<Types>;
+pub(crate) type LogId = alias::LogIdOf<Types>;
+pub(crate) type Vote = alias::VoteOf<Types>;
+pub(crate) type Membership = openraft::Membership<u64, Peer>;
+pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
+pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
+pub(crate) type Snapshot = alias::SnapshotOf<Types, Bytes>;
+
+/// The id of the entry that `leader` appended at `index` in `term`.
+pub(crate) fn log_id(term: u64, leader: u64, index: u64) -> LogId {
+    LogId::new(alias::LeaderIdOf::<Types> { term, node_id: leader }, index)
 }
 
-pub(crate) type Vote = openraft::Vote<u64>;
-pub(crate) type StorageError = openraft::StorageError<u64>;
-pub(crate) type StoredMembership = openraft::StoredMembership<u64, Peer>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Peer>;
+/// Reads from what Raft has published last.
+pub(crate) fn observe<T>(raft: &Raft, read: impl FnOnce(&RaftMetrics) -> T) -> T {
+    read(&raft.metrics().borrow_watched())
+}
+
+/// The newest membership in this peer's log, committed or not.
+pub(crate) fn membership(raft: &Raft) -> Arc<StoredMembership> {
+    observe(raft, |metrics| Arc::clone(&metrics.membership_config))
+}

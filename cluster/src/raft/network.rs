@@ -1,105 +1,83 @@
 //! Raft's messages to the other peers.
 
+use std::collections::VecDeque;
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::SnapshotSegmentId;
-use openraft::error::{
-    InstallSnapshotError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable,
-};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt as _, Stream, StreamExt as _};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use tokio::task::JoinHandle;
+use parking_lot::Mutex;
 
-use super::state_machine::Shared;
-use super::{Encoded, LogId, Peer, RaftEntry, Types, Vote};
+use super::replicated::Shared;
+use super::{Peer, Snapshot, Types, Vote, snapshot_transfer};
 use crate::codec::{self, proto};
+use crate::platform::Host;
 use crate::transport::client::{Failure, Link, Links, Purpose};
 
 /// Wait before a peer that could not be reached is tried again.
-const BACKOFF: Duration = Duration::from_millis(200);
-/// Larger messages may take longer than a heartbeat, see [`Connection::append_large`].
-pub(crate) const LARGE_BYTES: usize = 128 << 10;
-/// Longest wait for a peer to take a large message.
-const LARGE_TIMEOUT: Duration = Duration::from_mins(1);
+pub(super) const BACKOFF: Duration = Duration::from_millis(200);
+/// Longest wait for a heartbeat or a vote. A late reply counts; keep-alive pings end a dead connection sooner.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-type Rpc<E = openraft::error::Infallible> = RPCError<u64, Peer, RaftError<u64, E>>;
-
+#[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
     pub(crate) shared: Arc<Shared>,
-    pub(crate) heartbeat: Duration,
+    pub(crate) host: Arc<dyn Host>,
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Connection;
+    type Network = Client;
 
-    async fn new_client(&mut self, target: u64, peer: &Peer) -> Connection {
-        // openraft asks for a client at each election and each linearizable read.
-        let link = self.links.kept(Purpose::Raft, target, peer);
-        let bulk = self.links.kept(Purpose::Bulk, target, peer);
-        let shared = Arc::clone(&self.shared);
-        Connection { link, bulk, shared, target, heartbeat: self.heartbeat, large: None }
+    async fn new_client(&mut self, target: u64, peer: &Peer) -> Client {
+        self.links.note_member(target, peer);
+        Client { network: self.clone(), target, peer: peer.clone(), heartbeats: false }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, peer: &Peer) -> Client {
+        Client { heartbeats: true, ..self.new_client(target, peer).await }
     }
 }
 
-/// What tells one append from another: not where it ends. While there are writes, each try asks for more than the one
-/// before, and what began anew each time would never arrive.
-type Key = (Vote, Option<LogId>);
-
-type Appended = Result<AppendEntriesResponse<u64>, Failure>;
-
-struct Large {
-    key: Key,
-    /// The last entry that is on its way.
-    last: Option<LogId>,
-    task: JoinHandle<Appended>,
-}
-
-impl Drop for Large {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-/// The way to one peer.
-pub(crate) struct Connection {
-    link: Link,
-    /// For what is large.
-    bulk: Link,
-    shared: Arc<Shared>,
+/// Sends to one peer.
+pub(crate) struct Client {
+    network: Network,
     target: u64,
-    heartbeat: Duration,
-    large: Option<Large>,
+    peer: Peer,
+    /// It sends only heartbeats, which take a connection that carries nothing large.
+    heartbeats: bool,
 }
 
-fn unreachable<E: std::error::Error>(failure: &Failure) -> Rpc<E> {
+fn unreachable(failure: &Failure) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::new(failure))
 }
 
-fn weight(entry: &RaftEntry) -> usize {
-    match &entry.payload {
-        openraft::EntryPayload::Normal(Encoded(bytes)) => bytes.len(),
-        openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,
-    }
-}
-
-async fn send(link: &Link, shared: &Shared, request: &AppendEntriesRequest<Types>) -> Appended {
-    let first = request.prev_log_id.or(request.entries.first().map(|entry| entry.log_id));
-    let last = request.entries.last().map(|entry| entry.log_id).or(first);
-    let openings = first.zip(last).map(|(first, last)| shared.read().openings.between(first, last));
-    let message = proto::AppendRequest {
+fn append_to(request: &AppendEntriesRequest<Types>, shared: &Shared) -> proto::AppendRequest {
+    // A heartbeat does not wait while a large entry is applied.
+    let replicated =
+        if request.entries.is_empty() { shared.try_read() } else { Some(shared.read()) };
+    let previous = request.prev_log_id.zip(replicated);
+    let previous_hash = previous.and_then(|(id, replicated)| replicated.hashes.at(id.index));
+    proto::AppendRequest {
         caller: None,
         vote: Some(codec::vote_to(&request.vote)),
         previous: request.prev_log_id.as_ref().map(codec::log_id_to),
         entries: request.entries.iter().map(codec::entry_to).collect(),
         committed: request.leader_commit.as_ref().map(codec::log_id_to),
-        openings: openings.unwrap_or_default(),
-    };
-    let response = link.append(message, LARGE_TIMEOUT).await?;
+        previous_hash: previous_hash.unwrap_or(0),
+    }
+}
+
+fn appended_of(response: &proto::AppendResponse) -> Result<AppendEntriesResponse<Types>, Failure> {
     match response.result() {
         proto::append_response::Result::Success => Ok(AppendEntriesResponse::Success),
         proto::append_response::Result::Partial => {
@@ -115,195 +93,136 @@ async fn send(link: &Link, shared: &Shared, request: &AppendEntriesRequest<Types
     }
 }
 
-impl Connection {
-    /// openraft gives up on an append after one heartbeat and sends it again. A large one would
-    /// never get through, so it goes on in a task of its own, which the next try waits for;
-    /// heartbeats beside it keep the follower from calling an election meanwhile.
-    async fn append_large(&mut self, request: AppendEntriesRequest<Types>) -> Appended {
-        let (link, bulk, heartbeat) = (self.link.clone(), self.bulk.clone(), self.heartbeat);
-        let shared = Arc::clone(&self.shared);
-        let begin = |request: AppendEntriesRequest<Types>| {
-            let run = async move {
-                let beat = AppendEntriesRequest {
-                    vote: request.vote,
-                    prev_log_id: None,
-                    entries: Vec::new(),
-                    leader_commit: None,
-                };
-                let sent = send(&bulk, &shared, &request);
-                tokio::pin!(sent);
-                loop {
-                    tokio::select! {
-                        result = &mut sent => return result,
-                        () = tokio::time::sleep(heartbeat) => {
-                            if let Err(error) = send(&link, &shared, &beat).await {
-                                tracing::debug!(%error, "heartbeat failed");
-                            }
-                        }
-                    }
-                }
-            };
-            tokio::runtime::Handle::current().spawn(run)
-        };
-        go_on(&mut self.large, request, begin).await
+fn elect_to(request: &VoteRequest<Types>) -> proto::ElectRequest {
+    proto::ElectRequest {
+        caller: None,
+        vote: Some(codec::vote_to(&request.vote)),
+        last: request.last_log_id.as_ref().map(codec::log_id_to),
+        transfer: request.leadership_transfer,
     }
 }
 
-/// Waits for the answer to `request`, or to what is on its way with the first of its entries. Where there is nothing,
-/// `begin` sends it.
-async fn go_on(
-    large: &mut Option<Large>,
-    request: AppendEntriesRequest<Types>,
-    begin: impl FnOnce(AppendEntriesRequest<Types>) -> JoinHandle<Appended>,
-) -> Appended {
-    let last = request.entries.last().map(|entry| entry.log_id);
-    let key = (request.vote, request.prev_log_id);
-    let running = large.take().filter(|running| running.key == key);
-    let running = running.unwrap_or_else(|| Large { key, last, task: begin(request) });
-    let running = large.insert(running);
-    let answer = (&mut running.task).await;
-    let sent = running.last;
-    *large = None;
-    match answer.map_err(|_ended| Failure::Timeout)?? {
-        AppendEntriesResponse::Success if sent < last => {
-            Ok(AppendEntriesResponse::PartialSuccess(sent))
-        }
-        answer => Ok(answer),
+fn elected_of(response: proto::ElectResponse) -> Result<VoteResponse<Types>, Failure> {
+    let vote = codec::vote_of(&response.vote.ok_or(Failure::Malformed("vote"))?);
+    Ok(VoteResponse::new(vote, response.last.as_ref().map(codec::log_id_of), response.granted))
+}
+
+impl Client {
+    /// Looked up for each call, because openraft keeps a client when its peer moves.
+    fn link(&self, purpose: Purpose) -> Link {
+        self.network.links.member(purpose, self.target, &self.peer)
     }
 }
 
-impl RaftNetwork<Types> for Connection {
+impl RaftNetworkV2<Types> for Client {
+    type SnapshotData = Bytes;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, Rpc> {
-        let result = if request.entries.iter().map(weight).sum::<usize>() > LARGE_BYTES {
-            self.append_large(request).await
-        } else {
-            send(&self.link, &self.shared, &request).await
-        };
-        result.map_err(|failure| unreachable(&failure))
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let message = append_to(&request, &self.network.shared);
+        let response = self.link(Purpose::Raft).append(message, CALL_TIMEOUT).await;
+        response
+            .and_then(|response| appended_of(&response))
+            .map_err(|failure| unreachable(&failure))
     }
 
-    async fn install_snapshot(
-        &mut self,
-        request: InstallSnapshotRequest<Types>,
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
         option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Rpc<InstallSnapshotError>> {
-        let message = proto::InstallRequest {
-            caller: None,
-            vote: Some(codec::vote_to(&request.vote)),
-            last: request.meta.last_log_id.as_ref().map(codec::log_id_to),
-            membership: Some(codec::stored_membership_to(&request.meta.last_membership)),
-            id: request.meta.snapshot_id,
-            offset: request.offset,
-            data: request.data.into(),
-            done: request.done,
-        };
-        let response = self.bulk.install(message, option.hard_ttl()).await;
-        let response = response.map_err(|failure| unreachable(&failure))?;
-        let segment =
-            |segment: proto::Segment| SnapshotSegmentId { id: segment.id, offset: segment.offset };
-        if let (Some(expect), Some(got)) = (response.expected, response.got) {
-            let mismatch = SnapshotMismatch { expect: segment(expect), got: segment(got) };
-            let error = RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch));
-            return Err(RPCError::RemoteError(RemoteError::new(self.target, error)));
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        if self.heartbeats {
+            return openraft::network::stream_append_sequential(self, input, option);
         }
-        let vote = response.vote.as_ref().ok_or(Failure::Malformed("vote"));
-        let vote = codec::vote_of(vote.map_err(|failure| unreachable(&failure))?);
-        Ok(InstallSnapshotResponse { vote })
+        // A response does not repeat which entries it is about.
+        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
+        let (sent, shared) = (Arc::clone(&unanswered), Arc::clone(&self.network.shared));
+        let requests = input.map(move |request| {
+            let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+            sent.lock().push_back((request.prev_log_id, last));
+            append_to(&request, &shared)
+        });
+        let result = move |response: proto::AppendResponse| {
+            let response = appended_of(&response)?;
+            match unanswered.lock().pop_front() {
+                Some((previous, last)) if previous.is_some() || !response.is_conflict() => {
+                    Ok(response.into_stream_result(previous, last))
+                }
+                _ => Err(Failure::Malformed("request")),
+            }
+        };
+        let responses = self.link(Purpose::Bulk).append_all(requests.boxed());
+        let results = responses.map(move |response| {
+            response.and_then(&result).map_err(|failure| unreachable(&failure))
+        });
+        std::future::ready(Ok(results.boxed())).boxed()
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u64>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<u64>, Rpc> {
-        let message = proto::ElectRequest {
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let response = self.link(Purpose::Raft).elect(elect_to(&request), CALL_TIMEOUT).await;
+        response.and_then(elected_of).map_err(|failure| unreachable(&failure))
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        match self.link(Purpose::Raft).pre_vote(elect_to(&request), CALL_TIMEOUT).await {
+            // A peer of an older release can only be asked in the election itself.
+            Err(failure) if failure.is_unimplemented() => {
+                Ok(VoteResponse::new(request.vote, None, true))
+            }
+            response => response.and_then(elected_of).map_err(|failure| unreachable(&failure)),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let link = || self.link(Purpose::Bulk);
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            sent = snapshot_transfer::send(&self.network, link, vote, snapshot) => {
+                sent.map(SnapshotResponse::new).map_err(|failure| Unreachable::new(&failure).into())
+            }
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        let message = proto::TransferLeaderRequest {
             caller: None,
-            vote: Some(codec::vote_to(&request.vote)),
-            last: request.last_log_id.as_ref().map(codec::log_id_to),
+            vote: Some(codec::vote_to(request.from_leader())),
+            successor: *request.to_node_id(),
+            last: request.last_log_id().map(codec::log_id_to),
         };
-        let response = self.link.elect(message, option.hard_ttl()).await;
-        let response = response.map_err(|failure| unreachable(&failure))?;
-        let vote = response.vote.as_ref().ok_or(Failure::Malformed("vote"));
-        let vote = codec::vote_of(vote.map_err(|failure| unreachable(&failure))?);
-        let last = response.last.as_ref().map(codec::log_id_of);
-        Ok(VoteResponse::new(vote, last, response.granted))
+        let response = self.link(Purpose::Raft).transfer_leader(message, CALL_TIMEOUT).await;
+        response.map(|_| Ok(())).map_err(|failure| unreachable(&failure))
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(BACKOFF))
-    }
-}
-
-/// A request as openraft takes it.
-pub(crate) fn append_of(
-    message: proto::AppendRequest,
-) -> Result<AppendEntriesRequest<Types>, codec::Error> {
-    Ok(AppendEntriesRequest {
-        vote: codec::vote_of(&message.vote.ok_or(codec::Error::Missing("vote"))?),
-        prev_log_id: message.previous.as_ref().map(codec::log_id_of),
-        entries: message.entries.into_iter().map(codec::entry_of).collect::<Result<_, _>>()?,
-        leader_commit: message.committed.as_ref().map(codec::log_id_of),
-    })
-}
-
-/// An answer as it goes over the wire.
-pub(crate) fn appended_to(response: &AppendEntriesResponse<u64>) -> proto::AppendResponse {
-    let mut message = proto::AppendResponse::default();
-    let result = match response {
-        AppendEntriesResponse::Success => proto::append_response::Result::Success,
-        AppendEntriesResponse::PartialSuccess(matching) => {
-            message.matching = matching.as_ref().map(codec::log_id_to);
-            proto::append_response::Result::Partial
-        }
-        AppendEntriesResponse::Conflict => proto::append_response::Result::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => {
-            message.vote = Some(codec::vote_to(vote));
-            proto::append_response::Result::HigherVote
-        }
-    };
-    message.set_result(result);
-    message
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt as _;
-    use openraft::{CommittedLeaderId, EntryPayload};
-    use tokio::sync::oneshot;
-
-    use super::*;
-
-    /// The entries from the first one to `last`.
-    fn append(last: u64) -> AppendEntriesRequest<Types> {
-        let entry = |index| RaftEntry {
-            log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
-            payload: EntryPayload::Blank,
-        };
-        AppendEntriesRequest {
-            vote: Vote::new_committed(1, 1),
-            prev_log_id: None,
-            entries: (1..=last).map(entry).collect(),
-            leader_commit: None,
-        }
-    }
-
-    /// It began anew with each further write: a follower behind a slow line got nothing while there were any.
-    #[tokio::test]
-    async fn what_is_on_its_way_goes_on_when_there_is_more_to_send() {
-        let (answered, answer) = oneshot::channel();
-        let mut large = None;
-        let first = go_on(&mut large, append(2), |_| {
-            let answer = async move { answer.await.map_err(|_gone| Failure::Timeout) };
-            tokio::runtime::Handle::current().spawn(answer)
-        });
-        assert!(first.now_or_never().is_none(), "openraft waits for one heartbeat only");
-        answered.send(AppendEntriesResponse::Success).unwrap();
-        let second = go_on(&mut large, append(3), |_| panic!("it is sent anew")).await;
-        let last = append(2).entries.last().map(|entry| entry.log_id);
-        assert_eq!(second.unwrap(), AppendEntriesResponse::PartialSuccess(last));
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(BACKOFF)))
     }
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use openraft::Membership;
+use openraft::EntryPayload;
+use pontoon_state::level;
 
 use super::log::{self, Stored};
-use super::state_machine::{self, Replicated};
-use super::{LogId, Peer, StoredMembership, Vote};
+use super::replicated::Replicated;
+use super::{Membership, Peer, RaftEntry, Vote, log_id, state_machine};
 use crate::codec;
 use crate::store::{Backend, Error};
 
@@ -22,7 +23,7 @@ pub(crate) struct Whole {
 
 impl Whole {
     pub(crate) fn read(backend: &dyn Backend) -> Result<Self, Error> {
-        let mut replicated = state_machine::load(backend)?.0;
+        let mut replicated = state_machine::load(backend)?.unwrap_or_default();
         let Stored { vote, committed, entries } = log::stored(backend)?;
         for entry in entries {
             let index = entry.log_id.index;
@@ -35,7 +36,7 @@ impl Whole {
                 _ => Error::Corrupt { what: format!("log record {index} ({error})") },
             })?;
         }
-        Ok(Self { replicated, committed, vote })
+        Ok(Self { replicated, committed, vote: vote.unwrap_or(Vote::new(0, 0)) })
     }
 
     /// The names of the members.
@@ -55,13 +56,25 @@ impl Whole {
         backend: &Arc<dyn Backend>,
         id: u64,
         peer: Peer,
+        random: u64,
     ) -> Result<(), Error> {
-        let nothing = || Error::Corrupt { what: "the log, which holds nothing,".to_owned() };
-        let last: LogId = self.replicated.applied.ok_or_else(nothing)?;
+        // An entry of its own, so that a former peer that is readmitted needs the snapshot, with the new cluster id.
+        let applied_term = self.replicated.applied.map_or(0, |last| last.leader_id.term);
+        let term = self.vote.leader_id.term.max(applied_term) + 1;
+        let last = log_id(term, id, self.last() + 1);
+        let corrupt = |what: &dyn std::fmt::Display| Error::Corrupt {
+            what: format!("the membership ({what})"),
+        };
         let membership = Membership::new(vec![[id].into()], BTreeMap::from([(id, peer)]));
-        self.replicated.membership = StoredMembership::new(Some(last), membership);
-        state_machine::save(backend.as_ref(), &self.replicated, &format!("{}-alone", last.index))?;
-        let vote = Vote::new(self.vote.leader_id().get_term().max(last.leader_id.term), id);
-        log::forget(backend.as_ref(), &last, &vote)
+        let payload = EntryPayload::Membership(membership.map_err(|error| corrupt(&error))?);
+        self.replicated
+            .take(RaftEntry { log_id: last, payload })
+            .map_err(|error| corrupt(&error))?;
+        // At an older level the cluster gets its id when it raises the level, as soon as it runs.
+        if self.replicated.state.level() >= level::LINEAGE {
+            self.replicated.state.lineage.found(last.index, random);
+        }
+        state_machine::save(backend.as_ref(), &self.replicated)?;
+        log::forget(backend.as_ref(), &last, &Vote::new(term, id))
     }
 }

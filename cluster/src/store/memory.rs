@@ -13,8 +13,9 @@ struct Content {
     state: Option<Vec<u8>>,
 }
 
+/// A [`Backend`] that keeps everything in memory.
 #[derive(Default)]
-pub(crate) struct Memory(Mutex<Content>);
+pub struct Memory(Mutex<Content>);
 
 impl Backend for Memory {
     fn write(&self, steps: &[Step]) -> Result<(), Error> {

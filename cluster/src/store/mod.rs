@@ -1,9 +1,8 @@
 //! Where a peer keeps its log, its vote and its state snapshot.
 //!
-//! One trait with two forms: on disk ([`disk`]) and, for tests, in memory.
+//! One trait with two forms: on disk ([`disk`]) and, for tests and the simulation, in memory.
 
 pub(crate) mod disk;
-#[cfg(test)]
 pub(crate) mod memory;
 mod stand_in;
 mod witness;
@@ -19,11 +18,11 @@ use crate::secret;
 pub(crate) const LOG_FOLDER: &str = "log";
 
 /// A record of the log: its index, and its bytes.
-pub(crate) type Record = (u64, Vec<u8>);
+pub type Record = (u64, Vec<u8>);
 
 /// One step of a batch. Steps are carried out in order; a batch happens whole or not at all.
 #[derive(Debug, Clone)]
-pub(crate) enum Step {
+pub enum Step {
     Append {
         index: u64,
         record: Vec<u8>,
@@ -39,7 +38,8 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    fn bytes(&self) -> usize {
+    /// The size of what it writes.
+    pub fn bytes(&self) -> usize {
         match self {
             Self::Append { record, .. } => record.len(),
             Self::Meta { value, .. } => value.len(),
@@ -167,7 +167,7 @@ pub(crate) fn replace_file(path: &Path, parts: &[&[u8]]) -> Result<(), Error> {
 }
 
 /// A store. Calls block; they are made off the async threads.
-pub(crate) trait Backend: Send + Sync + 'static {
+pub trait Backend: Send + Sync + 'static {
     /// Returns when all steps are on disk.
     fn write(&self, steps: &[Step]) -> Result<(), Error>;
     /// Records from `from` up to, and without, `to`; stops after the one that fills `bytes_max`.

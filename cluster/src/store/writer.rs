@@ -1,16 +1,17 @@
-//! The one thread that writes: joins what waits into one batch and one sync (group commit).
+//! The one task that writes: joins what waits into one batch and one sync (group commit), and notices a disk that fails.
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pontoon_state::known_fault::{self, KnownFault};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Backend, Error, Step};
 use crate::metrics::Counters;
+use crate::platform::{Host, Work};
+use crate::timing::Timing;
 
 /// Jobs that may wait; more make the proposer wait.
 const JOBS_MAX: usize = 1024;
@@ -18,7 +19,19 @@ const JOBS_MAX: usize = 1024;
 const BATCH_BYTES: usize = 16 << 20;
 const BATCH_STEPS: usize = 8192;
 /// Wait before a disk that took nothing is tried again.
-const AGAIN: Duration = Duration::from_secs(1);
+pub(crate) const RETRY: Duration = Duration::from_secs(1);
+/// A disk hangs if a batch takes this long, plus four typical syncs, plus a second for each [`HANG_BYTES`].
+const HANG: Duration = Duration::from_secs(3);
+const HANG_BYTES: usize = 2 << 20;
+
+/// Why the disk takes nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum DiskTrouble {
+    /// Writes fail, as on a full disk.
+    Failing(String),
+    /// A write does not return.
+    Hanging,
+}
 
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
@@ -29,43 +42,50 @@ struct Job {
     done: Done,
 }
 
+/// A store, and what is needed to use it.
+#[derive(Clone)]
+pub(crate) struct Storage {
+    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) counters: Arc<Counters>,
+}
+
+#[cfg(test)]
+impl Storage {
+    pub(crate) fn of(backend: Arc<dyn Backend>) -> Self {
+        Self { backend, host: Arc::new(crate::platform::System), counters: Arc::default() }
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct Writer {
     jobs: mpsc::Sender<Job>,
-    durable: Arc<AtomicU64>,
-    trouble: Arc<watch::Sender<Option<String>>>,
+    durable: watch::Sender<u64>,
+    trouble: watch::Receiver<Option<DiskTrouble>>,
 }
 
 impl Writer {
-    /// Starts the thread. It ends when the last writer is dropped.
-    pub(crate) fn start(backend: Arc<dyn Backend>, counters: Arc<Counters>) -> io::Result<Self> {
+    /// Starts the task. It ends when the last writer is dropped.
+    pub(crate) fn start(storage: Storage, timing: Arc<Timing>) -> Self {
         let (jobs, waiting) = mpsc::channel(JOBS_MAX);
-        let durable = Arc::new(AtomicU64::new(0));
-        let trouble = Arc::new(watch::Sender::new(None));
-        let thread = Thread {
-            backend,
-            counters,
-            durable: Arc::clone(&durable),
-            trouble: Arc::clone(&trouble),
-        };
-        std::thread::Builder::new()
-            .name("cluster-log".to_owned())
-            .spawn(move || thread.run(waiting))?;
-        Ok(Self { jobs, durable, trouble })
+        let (durable, (troubled, trouble)) = (watch::Sender::new(0), watch::channel(None));
+        let task = Task { storage, timing, durable: durable.clone(), trouble: troubled };
+        tokio::runtime::Handle::current().spawn(task.run(waiting));
+        Self { jobs, durable, trouble }
     }
 
     /// Why the disk takes nothing, as long as that is so. What is to be written waits.
-    pub(crate) fn trouble(&self) -> watch::Receiver<Option<String>> {
-        self.trouble.subscribe()
+    pub(crate) fn trouble(&self) -> watch::Receiver<Option<DiskTrouble>> {
+        self.trouble.clone()
     }
 
     /// The newest index that is on disk.
-    pub(crate) fn durable(&self) -> u64 {
-        self.durable.load(Ordering::Acquire)
+    pub(crate) fn durable(&self) -> watch::Receiver<u64> {
+        self.durable.subscribe()
     }
 
     pub(crate) fn set_durable(&self, index: u64) {
-        self.durable.store(index, Ordering::Release);
+        self.durable.send_replace(index);
     }
 
     /// Hands over steps; `done` is called when they are on disk.
@@ -91,16 +111,16 @@ impl Writer {
     }
 }
 
-struct Thread {
-    backend: Arc<dyn Backend>,
-    counters: Arc<Counters>,
-    durable: Arc<AtomicU64>,
-    trouble: Arc<watch::Sender<Option<String>>>,
+struct Task {
+    storage: Storage,
+    timing: Arc<Timing>,
+    durable: watch::Sender<u64>,
+    trouble: watch::Sender<Option<DiskTrouble>>,
 }
 
-impl Thread {
-    fn run(&self, mut waiting: mpsc::Receiver<Job>) {
-        while let Some(first) = waiting.blocking_recv() {
+impl Task {
+    async fn run(self, mut waiting: mpsc::Receiver<Job>) {
+        while let Some(first) = waiting.recv().await {
             let mut steps = Vec::new();
             let mut done = Vec::new();
             let mut bytes = 0;
@@ -113,36 +133,37 @@ impl Thread {
                 next = if full { None } else { waiting.try_recv().ok() };
             }
             if known_fault::has(KnownFault::AckBeforeSync) {
-                for (last, done) in done.drain(..) {
-                    self.durable.fetch_max(last.unwrap_or(0), Ordering::AcqRel);
-                    done(Ok(()));
-                }
+                self.acknowledge(std::mem::take(&mut done));
                 // Like a database that syncs some times a second, whatever it has said by then.
-                std::thread::park_timeout(Duration::from_millis(200));
+                sleep(Duration::from_millis(200)).await;
             }
-            let failure = self.write(&steps).err().map(Arc::new);
-            for (last, done) in done {
-                if let Some(error) = &failure {
-                    done(Err(io::Error::other(Arc::clone(error))));
-                    continue;
+            match self.write(steps.into(), bytes).await.map_err(Arc::new) {
+                Ok(()) => self.acknowledge(done),
+                Err(error) => {
+                    for (_, done) in done {
+                        done(Err(io::Error::other(Arc::clone(&error))));
+                    }
                 }
-                if let Some(last) = last {
-                    self.durable.store(last, Ordering::Release);
-                }
-                done(Ok(()));
             }
+        }
+    }
+
+    fn acknowledge(&self, jobs: Vec<(Option<u64>, Done)>) {
+        for (last, done) in jobs {
+            if let Some(last) = last {
+                self.durable.send_replace(last);
+            }
+            done(Ok(()));
         }
     }
 
     /// Returns when the steps are on disk, however long that has no room: nobody is told before, and this peer goes on where
     /// it was.
-    fn write(&self, steps: &[Step]) -> Result<(), Error> {
+    async fn write(&self, steps: Arc<[Step]>, bytes: usize) -> Result<(), Error> {
         loop {
-            let start = Instant::now();
-            let error = match self.backend.write(steps) {
+            let error = match self.write_once(Arc::clone(&steps), bytes).await {
                 Ok(()) => {
-                    self.counters.sync.record(start.elapsed());
-                    if self.trouble.send_replace(None).is_some() {
+                    if self.trouble.send_if_modified(|trouble| trouble.take().is_some()) {
                         tracing::info!("the store is written again: this peer hears the news");
                     }
                     return Ok(());
@@ -155,19 +176,47 @@ impl Thread {
                 tracing::error!(error = whole, "cannot write to the store: no news from here on");
                 return Err(error);
             }
-            if self.trouble.send_replace(Some(whole.clone())).is_none() {
+            let before = self.trouble.send_replace(Some(DiskTrouble::Failing(whole.clone())));
+            if !matches!(before, Some(DiskTrouble::Failing(_))) {
                 tracing::error!(
                     error = whole,
                     "cannot write to the store: no news from here on, until there is room"
                 );
             }
-            std::thread::park_timeout(AGAIN);
+            sleep(RETRY).await;
         }
+    }
+
+    async fn write_once(&self, steps: Arc<[Step]>, bytes: usize) -> Result<(), Error> {
+        let Storage { backend, host, counters } = &self.storage;
+        let (start, backend) = (Instant::now(), Arc::clone(backend));
+        let mut writing = std::pin::pin!(host.run(Work::Sync, move || backend.write(&steps)));
+        let limit =
+            HANG + 4 * self.timing.sync() + Duration::from_secs((bytes / HANG_BYTES) as u64);
+        // In steps, so that a process that was suspended does not blame its disk.
+        const STEPS: u32 = 8;
+        let mut waited = 0;
+        let written = loop {
+            if let Ok(written) = timeout(limit / STEPS, writing.as_mut()).await {
+                break written;
+            }
+            waited += 1;
+            if waited == STEPS && self.trouble.borrow().is_none() {
+                tracing::error!(waited = ?start.elapsed(), "a write to the disk does not finish");
+                self.trouble.send_replace(Some(DiskTrouble::Hanging));
+            }
+        };
+        written.map_err(|_stopped| Error::Closed)??;
+        counters.sync.record(start.elapsed());
+        self.timing.note_sync(start.elapsed());
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
     use super::*;
     use crate::store::Record;
     use crate::store::memory::Memory;
@@ -215,13 +264,14 @@ mod tests {
     #[tokio::test]
     async fn what_finds_no_room_is_written_once_there_is_some() {
         let backend = Arc::new(Full(AtomicU64::new(1), Memory::default()));
-        let writer = Writer::start(backend.clone(), Arc::new(Counters::default())).unwrap();
+        let writer = Writer::start(Storage::of(backend.clone()), Arc::default());
         let mut trouble = writer.trouble();
         let step = Step::Append { index: 1, record: vec![7] };
         let writing = writer.write(vec![step]);
         let told = async {
             let reason = trouble.wait_for(Option::is_some).await.unwrap().clone();
-            assert!(reason.unwrap().contains("no storage space"), "it says why");
+            let Some(DiskTrouble::Failing(reason)) = reason else { panic!("{reason:?}") };
+            assert!(reason.contains("no storage space"), "it says why");
             assert_eq!(backend.last().unwrap(), None);
             trouble.wait_for(Option::is_none).await.unwrap();
         };

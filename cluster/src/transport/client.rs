@@ -1,33 +1,35 @@
 //! Calls to other peers.
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
+use pontoon_state::level;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
-use super::tls::{PEER_NAME, Tls};
-use super::{CONNECTION_WINDOW, MESSAGE_BYTES_MAX, STREAM_WINDOW};
+use super::{CONNECTION_WINDOW, MESSAGE_BYTES_MAX, STREAM_WINDOW, paced};
 use crate::codec::proto;
 use crate::codec::proto::peers_client::PeersClient;
 use crate::membership::{Acquaintances, Stranger};
+use crate::platform::{Connection, Dialer};
 use crate::raft::Peer;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// TCP and TLS take two round trips, and a lost SYN one second more.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time between two pings on an idle connection, and the longest wait for the answer to one.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// For calls whose question waits behind as much as a window holds, see [`STREAM_WINDOW`].
+/// The same wait, where a ping may queue behind a large call to an older release.
 const KEEP_ALIVE_BULK: Duration = Duration::from_secs(10);
+/// Longest wait for an older release to take one large request.
+const BULK_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Why a call to a peer failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -95,64 +97,56 @@ impl Failure {
     }
 }
 
-/// Opens a TLS connection to one address.
-#[derive(Clone)]
+/// Opens connections to one address.
 struct Connector {
     address: String,
-    tls: TlsConnector,
+    dialer: Arc<dyn Dialer>,
 }
 
-type Connecting<T> = Pin<Box<dyn Future<Output = std::io::Result<T>> + Send>>;
-
 impl tower_service::Service<Uri> for Connector {
-    type Response = TokioIo<TlsStream<TcpStream>>;
+    type Response = TokioIo<Box<dyn Connection>>;
     type Error = std::io::Error;
-    type Future = Connecting<Self::Response>;
+    type Future = BoxFuture<'static, std::io::Result<Self::Response>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let Self { address, tls } = self.clone();
-        Box::pin(async move {
-            let name = ServerName::try_from(PEER_NAME).map_err(std::io::Error::other)?;
-            let stream = TcpStream::connect(&address).await?;
-            stream.set_nodelay(true)?;
-            tls.connect(name, stream).await.map(TokioIo::new)
-        })
+        Box::pin(self.dialer.connect(&self.address).map_ok(TokioIo::new))
     }
 }
 
-/// What a way is kept for. Raft has its own, so that its heartbeats wait for no answer to others.
+/// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
+    /// Heartbeats and votes, which must wait behind nothing else.
     Raft,
-    /// Large appends, proposals and state snapshots: behind them, on a slow line, heartbeats would come too late.
+    /// Appends, snapshots and large proposals.
     Bulk,
     Calls,
 }
 
 /// Makes and keeps the ways to the other peers.
 pub(crate) struct Links {
-    tls: Tls,
+    dialer: Arc<dyn Dialer>,
     acquaintances: Arc<Acquaintances>,
     kept: Mutex<BTreeMap<(Purpose, u64), (String, Link)>>,
+    /// The members, by the newest membership that this peer has seen.
+    members: Mutex<BTreeMap<u64, Peer>>,
     /// Where peers say they are, and what the membership said then.
     noted: Mutex<BTreeMap<u64, (String, String)>>,
 }
 
 impl Links {
-    pub(crate) fn new(tls: Tls, acquaintances: Arc<Acquaintances>) -> Self {
-        Self { tls, acquaintances, kept: Mutex::default(), noted: Mutex::default() }
+    pub(crate) fn new(dialer: Arc<dyn Dialer>, acquaintances: Arc<Acquaintances>) -> Self {
+        let (kept, members, noted) = Default::default();
+        Self { dialer, acquaintances, kept, members, noted }
     }
 
     /// A new way, with a connection of its own that is opened when it is first needed.
     fn connect(&self, target: u64, address: &str, keep_alive: Duration) -> Link {
-        let connector = Connector {
-            address: address.to_owned(),
-            tls: TlsConnector::from(Arc::clone(&self.tls.client)),
-        };
+        let connector = Connector { address: address.to_owned(), dialer: Arc::clone(&self.dialer) };
         // The address in the URI is not used: the connector knows where to go.
         let endpoint = Endpoint::from_static("http://peer.pontoon.internal")
             .connect_timeout(CONNECT_TIMEOUT)
@@ -191,6 +185,17 @@ impl Links {
         }
     }
 
+    /// The link to a member at its newest address; `known` is used if it has left.
+    pub(crate) fn member(&self, purpose: Purpose, target: u64, known: &Peer) -> Link {
+        let newest = self.members.lock().get(&target).cloned();
+        self.kept(purpose, target, newest.as_ref().unwrap_or(known))
+    }
+
+    /// Records what the newest membership says of a member.
+    pub(crate) fn note_member(&self, id: u64, peer: &Peer) {
+        self.members.lock().insert(id, peer.clone());
+    }
+
     /// A member says that it is at `address`. It is called there from now on, until the membership says something new: all
     /// peers may have moved, and then no leader can be found at the old addresses.
     pub(crate) fn note(&self, id: u64, member: &Peer, address: &str) {
@@ -200,6 +205,7 @@ impl Links {
     /// Lets go of the ways to peers that are no members any more.
     pub(crate) fn keep(&self, member: impl Fn(u64) -> bool) {
         self.kept.lock().retain(|(_, id), _| member(*id));
+        self.members.lock().retain(|id, _| member(*id));
         self.noted.lock().retain(|id, _| member(*id));
     }
 
@@ -241,7 +247,63 @@ macro_rules! call {
     };
 }
 
+/// A stream of calls: pipelined and paced, or one after the other to a peer of an older release.
+macro_rules! stream {
+    ($name:ident, $stream:ident, $single:ident, $request:ty, $response:ty) => {
+        pub(crate) fn $name(
+            &self,
+            requests: BoxStream<'static, $request>,
+        ) -> BoxStream<'static, Result<$response, Failure>> {
+            let (sender, receiver) = (self.clone(), self.clone());
+            if !self.serves_streams() {
+                let call = move |request| {
+                    let link = sender.clone();
+                    async move { link.$single(request, BULK_TIMEOUT).await }
+                };
+                return requests.then(call).boxed();
+            }
+            let requests = requests.map(move |mut request| {
+                request.caller = Some(sender.acquaintances.caller(sender.target));
+                request
+            });
+            let mut client = self.client.clone();
+            let responses = paced::call(requests.boxed(), |fragments| {
+                let opened: BoxFuture<'static, _> =
+                    Box::pin(async move { client.$stream(Fragments(fragments)).await });
+                opened.map_ok(Response::into_inner).try_flatten_stream().boxed()
+            });
+            let check = move |response: $response| {
+                let link = receiver.clone();
+                async move {
+                    link.acquaintances.check(response.caller.as_ref(), Some(link.target)).await?;
+                    Ok(response)
+                }
+            };
+            responses.and_then(check).boxed()
+        }
+    };
+}
+
+/// A type without a lifetime parameter: the compiler cannot prove that a call with a boxed stream is `Send`.
+struct Fragments(BoxStream<'static, proto::Fragment>);
+
+impl futures_util::Stream for Fragments {
+    type Item = proto::Fragment;
+
+    fn poll_next(
+        mut self: std::pin::Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Self::Item>> {
+        self.0.poll_next_unpin(context)
+    }
+}
+
 impl Link {
+    stream!(append_all, append_stream, append, proto::AppendRequest, proto::AppendResponse);
+    stream!(install_all, install_stream, install, proto::InstallRequest, proto::InstallResponse);
+    stream!(propose_all, propose_stream, propose, proto::ProposeRequest, proto::ProposeResponse);
+    call!(pre_vote, proto::ElectRequest, proto::ElectResponse);
+    call!(transfer_leader, proto::TransferLeaderRequest, proto::TransferLeaderResponse);
     call!(append, proto::AppendRequest, proto::AppendResponse);
     call!(elect, proto::ElectRequest, proto::ElectResponse);
     call!(install, proto::InstallRequest, proto::InstallResponse);
@@ -251,6 +313,11 @@ impl Link {
     call!(ask, proto::AskRequest, proto::AskResponse);
     call!(change, proto::ChangeRequest, proto::ChangeResponse);
     call!(campaign, proto::CampaignRequest, proto::CampaignResponse);
+
+    /// Whether the peer's release has the calls that came with [`level::STREAMS`].
+    pub(crate) fn serves_streams(&self) -> bool {
+        self.acquaintances.level_of(self.target) >= level::STREAMS
+    }
 
     /// Passes on what a peer says of itself, which may not be known yet.
     pub(crate) async fn forward(

@@ -76,7 +76,7 @@ impl Peers {
             initial_peers: self.addresses.clone(),
             join: Vec::new(),
             heartbeat_interval: Duration::from_millis(100),
-            election_timeout: Duration::from_millis(500),
+            election_timeout: None,
             request_timeout: self.request_timeout,
             snapshot_threshold: 20,
             release: "test".to_owned(),
@@ -456,8 +456,9 @@ async fn copies_that_elect_their_leader_of_that_term_again_are_told_from_the_ori
     timeout(LIMIT, two.leadership().wait_for(|now| now.term > term + 2)).await.unwrap().unwrap();
     two.shutdown().await;
     drop((clusters, two));
-    let patient =
-        async |name| started(Options { election_timeout: 2 * LIMIT, ..peers.options(name) }).await;
+    let patient = async |name| {
+        started(Options { election_timeout: Some(2 * LIMIT), ..peers.options(name) }).await
+    };
     let old = |name| peers.data_dir(&format!("old-{name}"));
     for name in ["one", "two"] {
         copy(&peers.data_dir(name), &old(name));

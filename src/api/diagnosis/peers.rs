@@ -37,6 +37,7 @@ pub(super) fn look(status: &Status, before: Revision) -> Vec<Finding> {
             let finding = of(peer, Severity::Warn, "ready").saying(title, detail, hint);
             found.push(Finding { settles: START, ..finding });
         }
+        found.extend(clock(peer).into_iter().chain(timing(peer)));
         if peer.revision < before {
             let title = format!("{} is behind", peer.name);
             let detail =
@@ -78,6 +79,26 @@ fn quorum(status: &Status) -> Option<Finding> {
     };
     let settles = if there < needed { 0 } else { ELECTION };
     Some(Finding { settles, ..finding.saying(title.to_owned(), detail, hint) })
+}
+
+fn clock(peer: &PeerStatus) -> Option<Finding> {
+    let seconds = peer.clock_skew_ms? / 1000;
+    let direction = if seconds > 0 { "ahead of" } else { "behind" };
+    let title = format!("The clock of {} is wrong", peer.name);
+    let detail = format!(
+        "It is {} s {direction} the other voters', so this peer does not lead.",
+        seconds.abs()
+    );
+    let hint =
+        format!("Check the time synchronization (NTP) on {} and on the other peers.", peer.name);
+    Some(of(peer, Severity::Bad, "clock").saying(title, detail, hint))
+}
+
+fn timing(peer: &PeerStatus) -> Option<Finding> {
+    let title = format!("The election timeout of {} is too short", peer.name);
+    let hint =
+        "Remove `cluster.electionTimeout` on all peers, and restart them one at a time.".to_owned();
+    Some(of(peer, Severity::Warn, "timing").saying(title, peer.timing_warning.clone()?, hint))
 }
 
 fn away(peer: &PeerStatus) -> Finding {
@@ -132,11 +153,19 @@ mod tests {
             files: [("file".to_owned(), "1".to_owned())].into(),
             providers: Default::default(),
             trouble: None,
+            round_trip: None,
+            sync: None,
+            election_timeout: None,
+            timing_warning: None,
+            clock_offset_ms: None,
+            clock_skew_ms: None,
         }
     }
 
     fn status() -> Status {
         Status {
+            id: None,
+            hash: None,
             name: "a".to_owned(),
             leader: Some("a".to_owned()),
             term: 1,

@@ -3,14 +3,11 @@
 use std::sync::atomic::Ordering;
 
 use rustls::{AlertDescription, ClientConfig};
-use rustls_pki_types::ServerName;
 use tokio::io::AsyncReadExt as _;
-use tokio_rustls::TlsConnector;
 
 use super::*;
 use crate::metrics::Counters;
 use crate::secret::{self, Secret};
-use crate::transport::tls::PEER_NAME;
 
 const LIMIT: Duration = Duration::from_secs(20);
 
@@ -63,7 +60,7 @@ async fn an_expired_and_a_foreign_certificate_are_refused_and_each_try_is_counte
 
     let call = runtime.spawn(calls(address, tls.client));
     let peer = tokio::time::timeout(LIMIT, accepted.recv()).await.expect("in time");
-    assert!(peer.unwrap().is_ok(), "a peer is heard");
+    assert!(peer.is_some(), "a peer is heard");
     stop.cancel();
     accepting.await.unwrap();
     call.abort();
@@ -88,7 +85,7 @@ async fn strangers_who_say_nothing_keep_no_peer_away() {
     let call = runtime.spawn(calls(address, tls.client));
     // Less than it takes until a silent one is given up.
     let peer = tokio::time::timeout(HANDSHAKE_TIMEOUT / 2, accepted.recv()).await;
-    assert!(peer.expect("in time").unwrap().is_ok(), "a peer is heard");
+    assert!(peer.expect("in time").is_some(), "a peer is heard");
     stop.cancel();
     accepting.await.unwrap();
     call.abort();

@@ -1,0 +1,153 @@
+//! The wall clocks of the other voters, and whether this peer's clock agrees with them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pontoon_state::known_fault::{self, KnownFault};
+use tokio::time::Instant;
+
+use crate::platform::Host;
+
+/// Clocks that differ by more than this disagree. It is far above the error of a measurement, and below what matters to
+/// certificates and sessions.
+const TOLERANCE_MS: i64 = 30_000;
+/// A reading that took longer says too little about when it was made.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
+
+/// How this peer's wall clock compares with those of the other voters.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum ClockVerdict {
+    /// Nothing speaks against it.
+    #[default]
+    Trusted,
+    /// A majority of the voters agrees on another time; this clock is so many milliseconds ahead of it, or behind if negative.
+    Skewed(i64),
+    /// No majority agrees, and this clock is so many milliseconds ahead of another. The earlier time is the safer one, because
+    /// nothing expires too soon by it.
+    Disputed(i64),
+}
+
+impl ClockVerdict {
+    /// How far this peer's clock is ahead of the time that the cluster goes by.
+    pub fn skew_ms(self) -> i64 {
+        match self {
+            Self::Trusted => 0,
+            Self::Skewed(ms) | Self::Disputed(ms) => ms,
+        }
+    }
+}
+
+/// Judges a clock by how far it is ahead of each other voter's. `majority` clocks decide.
+fn judge(mut ahead: Vec<i64>, own_counts: bool, majority: usize) -> ClockVerdict {
+    ahead.extend(own_counts.then_some(0));
+    ahead.sort_unstable();
+    let agreeing = |with: i64| {
+        ahead.iter().filter(|other| other.abs_diff(with) <= TOLERANCE_MS.unsigned_abs()).count()
+    };
+    // Of two in the middle, the earlier clock.
+    let Some(&median) = ahead.get(ahead.len() / 2) else { return ClockVerdict::Trusted };
+    if agreeing(0) >= majority || median.saturating_abs() <= TOLERANCE_MS {
+        ClockVerdict::Trusted
+    } else if agreeing(median) >= majority {
+        ClockVerdict::Skewed(median)
+    } else if median > 0 {
+        ClockVerdict::Disputed(median)
+    } else {
+        ClockVerdict::Trusted
+    }
+}
+
+#[derive(Default)]
+struct Known {
+    /// What each member's clock showed at a moment. It is carried forward by the monotonic clock, so that a jump of this
+    /// peer's own wall clock shows at once, and a peer that is down still bears witness.
+    readings: BTreeMap<u64, (u64, Instant)>,
+    voters: Vec<u64>,
+}
+
+pub(crate) struct PeerClocks {
+    own: u64,
+    host: Arc<dyn Host>,
+    known: Mutex<Known>,
+}
+
+fn ahead_ms(own_ms: u64, (theirs_ms, at): (u64, Instant)) -> i64 {
+    let passed = i128::try_from(at.elapsed().as_millis()).unwrap_or(0);
+    let ahead = i128::from(own_ms) - i128::from(theirs_ms) - passed;
+    i64::try_from(ahead).unwrap_or(if ahead < 0 { i64::MIN } else { i64::MAX })
+}
+
+impl PeerClocks {
+    pub(crate) fn new(own: u64, host: Arc<dyn Host>) -> Self {
+        Self { own, host, known: Mutex::default() }
+    }
+
+    /// Records the clock in a response to a request that was sent at `asked`.
+    pub(crate) fn note(&self, peer: u64, wall_ms: u64, asked: Instant) {
+        let round_trip = asked.elapsed();
+        if round_trip <= ROUND_TRIP_MAX {
+            self.known.lock().readings.insert(peer, (wall_ms, asked + round_trip / 2));
+        }
+    }
+
+    pub(crate) fn set_members(&self, voters: Vec<u64>, is_member: impl Fn(u64) -> bool) {
+        let mut known = self.known.lock();
+        known.voters = voters;
+        known.readings.retain(|peer, _| is_member(*peer));
+    }
+
+    /// How far a peer's clock is ahead of this one's.
+    pub(crate) fn offset_ms(&self, peer: u64) -> Option<i64> {
+        let reading = *self.known.lock().readings.get(&peer)?;
+        Some(ahead_ms(self.host.wall_clock_ms(), reading).saturating_neg())
+    }
+
+    fn verdict_at(&self, own_ms: u64) -> ClockVerdict {
+        if known_fault::has(KnownFault::TrustedClock) {
+            return ClockVerdict::Trusted;
+        }
+        let Known { readings, voters } = &*self.known.lock();
+        let ahead = voters.iter().filter_map(|voter| Some(ahead_ms(own_ms, *readings.get(voter)?)));
+        judge(ahead.collect(), voters.contains(&self.own), voters.len() / 2 + 1)
+    }
+
+    pub(crate) fn verdict(&self) -> ClockVerdict {
+        self.verdict_at(self.host.wall_clock_ms())
+    }
+
+    /// The time that the cluster goes by, in milliseconds since 1970.
+    pub(crate) fn now_ms(&self) -> u64 {
+        let own_ms = self.host.wall_clock_ms();
+        own_ms.saturating_add_signed(self.verdict_at(own_ms).skew_ms().saturating_neg())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ClockVerdict::{Disputed, Skewed, Trusted};
+    use super::*;
+
+    const DAY: i64 = 86_400_000;
+
+    #[test]
+    fn the_majority_decides_and_without_one_the_earlier_clock() {
+        for (ahead, majority, verdict) in [
+            (vec![], 1, Trusted),
+            (vec![], 2, Trusted),
+            (vec![29_000, -29_000], 2, Trusted),
+            (vec![DAY, 5], 2, Trusted),
+            (vec![DAY, DAY + 5], 2, Skewed(DAY)),
+            (vec![-DAY, -DAY], 2, Skewed(-DAY)),
+            (vec![DAY], 2, Disputed(DAY)),
+            (vec![-DAY], 2, Trusted),
+            (vec![DAY, 2 * DAY], 2, Disputed(DAY)),
+            (vec![0, DAY, DAY, DAY], 3, Skewed(DAY)),
+            (vec![0, 0, DAY, -DAY], 3, Trusted),
+        ] {
+            assert_eq!(judge(ahead.clone(), true, majority), verdict, "{ahead:?}");
+        }
+        assert_eq!(judge(vec![DAY], false, 1), Skewed(DAY), "a learner follows the only voter");
+    }
+}

@@ -1,0 +1,281 @@
+//! Passes Raft's messages from other peers to openraft, unless this peer must not act on them.
+
+use std::sync::Arc;
+
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, stream};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
+};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::log::LogStore;
+use super::replicated::Shared;
+use super::running_hash::{Checkpoint, RunningHash};
+use super::snapshot_transfer::{Partial, Received};
+use super::{Raft, Snapshot, SnapshotMeta, Types, Vote};
+use crate::base::Base;
+use crate::catch_up::CatchUp;
+use crate::codec::{self, proto};
+use crate::contacts::Contacts;
+use crate::health::Health;
+use crate::timing::Timing;
+
+pub(crate) struct Receiver {
+    own: u64,
+    raft: Raft,
+    log: LogStore,
+    shared: Arc<Shared>,
+    timing: Arc<Timing>,
+    contacts: Arc<Contacts>,
+    health: Arc<Health>,
+    catch_up: Arc<CatchUp>,
+    snapshot: Mutex<Partial>,
+}
+
+fn malformed(error: &codec::Error) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn unavailable(error: &impl ToString) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+fn other_history() -> Status {
+    Status::failed_precondition("this peer has applied other entries than the caller")
+}
+
+fn vote_of(vote: Option<proto::Vote>) -> Result<Vote, Status> {
+    Ok(codec::vote_of(&vote.ok_or_else(|| malformed(&codec::Error::Missing("vote")))?))
+}
+
+fn appended_to(response: &AppendEntriesResponse<Types>) -> proto::AppendResponse {
+    let mut message = proto::AppendResponse::default();
+    let result = match response {
+        AppendEntriesResponse::Success => proto::append_response::Result::Success,
+        AppendEntriesResponse::PartialSuccess(matching) => {
+            message.matching = matching.as_ref().map(codec::log_id_to);
+            proto::append_response::Result::Partial
+        }
+        AppendEntriesResponse::Conflict => proto::append_response::Result::Conflict,
+        AppendEntriesResponse::HigherVote(vote) => {
+            message.vote = Some(codec::vote_to(vote));
+            proto::append_response::Result::HigherVote
+        }
+    };
+    message.set_result(result);
+    message
+}
+
+impl Receiver {
+    pub(crate) fn new(base: &Base, health: Arc<Health>, catch_up: Arc<CatchUp>) -> Self {
+        Self {
+            own: base.identity.id,
+            raft: base.raft.clone(),
+            log: base.log.clone(),
+            shared: Arc::clone(&base.shared),
+            timing: Arc::clone(&base.timing),
+            contacts: Arc::clone(&base.contacts),
+            health,
+            catch_up,
+            snapshot: Mutex::default(),
+        }
+    }
+
+    /// While the disk takes nothing, messages would pile up in memory; a peer with another history has nothing to offer.
+    fn admit(&self, peer: u64) -> Result<(), Status> {
+        if self.log.has_trouble() {
+            return Err(Status::unavailable("this peer cannot write to its disk"));
+        }
+        if self.health.has_other_history(peer) { Err(other_history()) } else { Ok(()) }
+    }
+
+    /// Admits a message from a leader, unless `contradicts` finds that it differs from what this peer has applied.
+    fn admit_leader(
+        &self,
+        peer: u64,
+        vote: Vote,
+        contradicts: impl FnOnce() -> bool,
+    ) -> Result<(), Status> {
+        self.admit(peer)?;
+        // A former leader may send entries that were replaced: Raft rejects it.
+        if self.log.vote().is_some_and(|known| vote < known) {
+            return Ok(());
+        }
+        if contradicts() {
+            self.health.note_history(peer, true);
+            return Err(other_history());
+        }
+        self.contacts.note_leader(peer);
+        Ok(())
+    }
+
+    fn admit_append(
+        &self,
+        peer: u64,
+        message: proto::AppendRequest,
+    ) -> Result<AppendEntriesRequest<Types>, Status> {
+        let entries = message.entries.into_iter().map(codec::entry_of);
+        let request = AppendEntriesRequest {
+            vote: vote_of(message.vote)?,
+            prev_log_id: message.previous.as_ref().map(codec::log_id_of),
+            entries: entries.collect::<Result<_, _>>().map_err(|error| malformed(&error))?,
+            leader_commit: message.committed.as_ref().map(codec::log_id_of),
+        };
+        let previous = request.prev_log_id.map(|id| Checkpoint { id, hash: message.previous_hash });
+        let contradicts = |hashes: &RunningHash| {
+            previous.is_some_and(|previous| hashes.contradicts(previous))
+                || request.entries.iter().any(|entry| hashes.contradicts_entry(entry))
+        };
+        self.admit_leader(peer, request.vote, || {
+            // A heartbeat does not wait while a large entry is applied: the next one is checked.
+            let is_heartbeat = request.entries.is_empty();
+            let replicated =
+                if is_heartbeat { self.shared.try_read() } else { Some(self.shared.read()) };
+            replicated.is_some_and(|replicated| contradicts(&replicated.hashes))
+        })?;
+        Ok(request)
+    }
+
+    pub(crate) async fn append(
+        &self,
+        peer: u64,
+        message: proto::AppendRequest,
+    ) -> Result<proto::AppendResponse, Status> {
+        let request = self.admit_append(peer, message)?;
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        let (vote, is_heartbeat) = (request.vote, request.entries.is_empty());
+        let mut handled = std::pin::pin!(self.raft.append_entries(request));
+        let response = match timeout(self.timing.heartbeat / 2, handled.as_mut()).await {
+            Ok(response) => response,
+            // openraft answers a heartbeat only when all earlier appends are on disk. It claims no more than this.
+            Err(_slow) if is_heartbeat && self.log.is_durable(vote, last).await => {
+                Ok(AppendEntriesResponse::Success)
+            }
+            Err(_slow) => handled.await,
+        };
+        let response = response.map_err(|error| unavailable(&error))?;
+        if response.is_success() {
+            self.catch_up.note_matched(last);
+        }
+        Ok(appended_to(&response))
+    }
+
+    /// As [`Self::append`], but a request does not wait until the one before it is on disk.
+    pub(crate) fn append_all(
+        self: Arc<Self>,
+        messages: BoxStream<'static, Result<(u64, proto::AppendRequest), Status>>,
+    ) -> BoxStream<'static, Result<proto::AppendResponse, Status>> {
+        let rejection = Arc::new(Mutex::new(None));
+        let (this, rejected) = (Arc::clone(&self), Arc::clone(&rejection));
+        let requests = messages.scan((), move |(), message| {
+            let request = message.and_then(|(peer, message)| this.admit_append(peer, message));
+            std::future::ready(request.map_err(|status| *rejected.lock() = Some(status)).ok())
+        });
+        let responses = self.raft.stream_append(requests).map(move |result| {
+            let result = result.map_err(|error| unavailable(&error))?;
+            if let Ok(last) = result {
+                self.catch_up.note_matched(last);
+            }
+            Ok(appended_to(&result.into()))
+        });
+        let rejection = stream::once(async move { rejection.lock().take().map(Err) });
+        responses.chain(rejection.filter_map(std::future::ready)).boxed()
+    }
+
+    pub(crate) async fn vote(
+        &self,
+        peer: u64,
+        message: proto::ElectRequest,
+        is_pre_vote: bool,
+    ) -> Result<proto::ElectResponse, Status> {
+        self.admit(peer)?;
+        let last = message.last.as_ref().map(codec::log_id_of);
+        let mut request = VoteRequest::new(vote_of(message.vote)?, last);
+        request.leadership_transfer = message.transfer;
+        let response = if is_pre_vote {
+            self.raft.pre_vote(request).await
+        } else {
+            self.raft.vote(request).await
+        };
+        let response = response.map_err(|error| unavailable(&error))?;
+        Ok(proto::ElectResponse {
+            caller: None,
+            vote: Some(codec::vote_to(&response.vote)),
+            granted: response.vote_granted,
+            last: response.last_log_id.as_ref().map(codec::log_id_to),
+        })
+    }
+
+    pub(crate) async fn install(
+        &self,
+        peer: u64,
+        chunk: proto::InstallRequest,
+    ) -> Result<proto::InstallResponse, Status> {
+        let vote = vote_of(chunk.vote)?;
+        let last = chunk.last.as_ref().map(codec::log_id_of);
+        self.admit_leader(peer, vote, || {
+            let checkpoints = chunk.checkpoints.iter().filter_map(Checkpoint::of);
+            let mut all = checkpoints.chain(last.map(|id| Checkpoint { id, hash: 0 }));
+            let replicated = self.shared.read();
+            all.any(|checkpoint| replicated.hashes.contradicts(checkpoint))
+        })?;
+        let voted = |vote: Vote| proto::InstallResponse {
+            vote: Some(codec::vote_to(&vote)),
+            ..Default::default()
+        };
+        let segment = |offset| Some(proto::Segment { id: chunk.id.clone(), offset });
+        if let Some(higher) = self.log.vote().filter(|known| *known > vote) {
+            return Ok(voted(higher));
+        }
+        if chunk.resume {
+            let expected = segment(self.snapshot.lock().offset(&chunk.id));
+            return Ok(proto::InstallResponse { expected, ..voted(vote) });
+        }
+        let received = self.snapshot.lock().push(&chunk);
+        let bytes = match received {
+            Received::Whole(bytes) => bytes,
+            Received::Partial => return Ok(voted(vote)),
+            Received::Unexpected => {
+                let (expected, got) = (segment(0), segment(chunk.offset));
+                return Ok(proto::InstallResponse { expected, got, ..Default::default() });
+            }
+        };
+        let missing = || malformed(&codec::Error::Missing("membership"));
+        let last_membership = codec::stored_membership_of(chunk.membership.ok_or_else(missing)?);
+        let meta = SnapshotMeta { last_log_id: last, last_membership };
+        let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: bytes });
+        let response = installed.await.map_err(|error| unavailable(&error))?;
+        if response.vote == vote {
+            self.catch_up.note_matched(last);
+        }
+        Ok(voted(response.vote))
+    }
+
+    pub(crate) async fn transfer_leader(
+        &self,
+        peer: u64,
+        message: proto::TransferLeaderRequest,
+    ) -> Result<(), Status> {
+        self.admit(peer)?;
+        if let Some(reason) = self.health.unfit().filter(|_| message.successor == self.own) {
+            return Err(Status::failed_precondition(reason));
+        }
+        let last = message.last.as_ref().map(codec::log_id_of);
+        let request = TransferLeaderRequest::new(vote_of(message.vote)?, message.successor, last);
+        let response = self.raft.handle_transfer_leader(request).await;
+        response.map_err(|error| unavailable(&error))?.map_err(|error| unavailable(&error))
+    }
+
+    /// Starts an election at the request of a leader that has fallen silent for it.
+    pub(crate) async fn campaign(&self) -> Result<(), Status> {
+        self.raft.trigger().elect(false).await.map_err(|error| unavailable(&error))
+    }
+
+    /// Frees the memory of a snapshot transfer that does not continue.
+    pub(crate) fn expire_snapshot(&self) {
+        self.snapshot.lock().expire(tokio::time::Instant::now());
+    }
+}

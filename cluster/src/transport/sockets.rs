@@ -1,0 +1,167 @@
+//! The real network: TCP connections with mutual TLS.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use rustls_pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio_rustls::server::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_util::sync::CancellationToken;
+
+use super::refusals::Refusals;
+use super::tls::{PEER_NAME, Tls};
+use crate::platform::{Connection, Dialer};
+
+/// Handshakes at one time, and those of one address. The oldest makes room for another: strangers who say nothing can
+/// neither keep peers away nor use up memory.
+const HANDSHAKES_MAX: usize = 64;
+const HANDSHAKES_EACH_MAX: usize = 8;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Wait after the system refused to accept: it is out of files, most likely.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A connection whose other end has shown that it knows the secret.
+struct Secured {
+    stream: TlsStream<TcpStream>,
+    who: String,
+    refusals: Arc<Refusals>,
+}
+
+impl Secured {
+    /// What was changed or repeated on its way does not open.
+    fn noted<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if let Poll::Ready(Err(error)) = &result {
+            self.refusals.note_broken(&self.who, error);
+        }
+        result
+    }
+}
+
+impl AsyncRead for Secured {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let result = Pin::new(&mut self.stream).poll_read(context, buffer);
+        self.noted(result)
+    }
+}
+
+impl AsyncWrite for Secured {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+/// Ends a handshake where there are too many for one more of `from`.
+fn make_room(handshakes: &mut VecDeque<(IpAddr, AbortHandle)>, from: IpAddr) {
+    handshakes.retain(|(_, handshake)| !handshake.is_finished());
+    let own = handshakes.iter().filter(|(address, _)| *address == from).count();
+    let place = if own >= HANDSHAKES_EACH_MAX {
+        handshakes.iter().position(|(address, _)| *address == from)
+    } else {
+        (handshakes.len() >= HANDSHAKES_MAX).then_some(0)
+    };
+    if let Some((_, oldest)) = place.and_then(|place| handshakes.remove(place)) {
+        oldest.abort();
+    }
+}
+
+/// Accepts until told to stop.
+async fn accept(
+    listener: TcpListener,
+    tls: Tls,
+    secured: mpsc::Sender<Box<dyn Connection>>,
+    refusals: Arc<Refusals>,
+    stop: CancellationToken,
+) {
+    let acceptor = TlsAcceptor::from(tls.server);
+    let mut running = JoinSet::new();
+    let mut handshakes = VecDeque::new();
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            () = stop.cancelled() => return,
+        };
+        let (stream, from) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection of a peer");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        while running.try_join_next().is_some() {}
+        make_room(&mut handshakes, from.ip());
+        let (acceptor, secured) = (acceptor.clone(), secured.clone());
+        let (who, refusals) = (from.ip().to_string(), Arc::clone(&refusals));
+        let handshake = running.spawn(async move {
+            let handshake = async {
+                stream.set_nodelay(true)?;
+                acceptor.accept(stream).await
+            };
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
+                Ok(Ok(stream)) => {
+                    // The server has stopped: there is nobody to tell.
+                    drop(secured.send(Box::new(Secured { stream, who, refusals })).await);
+                }
+                Ok(Err(error)) => refusals.note_broken(&who, &error),
+                Err(_elapsed) => tracing::debug!("a connection did not say who it is"),
+            }
+        });
+        handshakes.push_back((from.ip(), handshake));
+    }
+}
+
+/// The connections that have passed the handshake, until `stop`.
+pub(crate) fn incoming(
+    listener: TcpListener,
+    tls: Tls,
+    refusals: Arc<Refusals>,
+    stop: CancellationToken,
+) -> BoxStream<'static, Box<dyn Connection>> {
+    let (secured, mut waiting) = mpsc::channel(HANDSHAKES_MAX);
+    tokio::runtime::Handle::current().spawn(accept(listener, tls, secured, refusals, stop));
+    futures_util::stream::poll_fn(move |context| waiting.poll_recv(context)).boxed()
+}
+
+impl Dialer for Tls {
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Connection>>> {
+        let (address, tls) = (address.to_owned(), TlsConnector::from(Arc::clone(&self.client)));
+        Box::pin(async move {
+            let name = ServerName::try_from(PEER_NAME).map_err(io::Error::other)?;
+            let stream = TcpStream::connect(&address).await?;
+            stream.set_nodelay(true)?;
+            let stream: Box<dyn Connection> = Box::new(tls.connect(name, stream).await?);
+            Ok(stream)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;
