@@ -196,6 +196,7 @@ fn restoring_over_documents_needs_force() {
         operation: Operation::Restore(Restore {
             documents: vec![("q".into(), entries(&[("x", "1")]))],
             force,
+            revision: Revision(0),
         }),
         author: "admin".into(),
         idempotency: None,
