@@ -70,9 +70,9 @@ pub struct Metrics {
     pub term: u64,
     /// Peers in the membership.
     pub peers: usize,
-    /// Newest index known to be committed.
+    /// Newest revision known to be committed.
     pub commit_index: u64,
-    /// Newest index applied here.
+    /// Newest revision applied here.
     pub applied_index: u64,
     /// Connections and messages that were refused at the peer port: no peer, or one with another secret.
     pub refused_total: u64,

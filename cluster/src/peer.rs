@@ -75,13 +75,13 @@ impl Core {
     pub(crate) fn metrics(&self) -> Metrics {
         let Base { raft, shared, log, lead, counters, .. } = &self.base;
         let raft = observe(raft, Clone::clone);
-        let applied_index = shared.progress().index();
+        let progress = shared.progress();
         let mut metrics = Metrics {
             leader: lead.leads(),
             term: raft.current_term,
             peers: raft.membership_config.nodes().count(),
-            commit_index: log.committed().max(applied_index),
-            applied_index,
+            commit_index: progress.revision_at(log.committed()).0,
+            applied_index: progress.revision.0,
             level: shared.level(),
             failed: self.health.trouble().is_some(),
             ..Metrics::default()

@@ -202,12 +202,12 @@ fn of_cluster(cluster: &Cluster, numbers: &mut Vec<Number>) {
         gauge("pontoon_cluster_term", "Raft term.", status.term as f64),
         gauge(
             "pontoon_cluster_commit_index",
-            "Index of the last committed entry.",
-            metrics.commit_index as f64,
+            "Revision of the last committed entry.",
+            status.committed.0 as f64,
         ),
         gauge(
             "pontoon_cluster_applied_index",
-            "Index of the last applied entry.",
+            "Revision of the last applied entry.",
             metrics.applied_index as f64,
         ),
         gauge(

@@ -231,13 +231,13 @@ async fn the_level_rises_once_all_peers_have_told_theirs_and_stays() {
     let clusters = peers.start_all().await;
     for cluster in &clusters {
         let mut watch = cluster.replica().watch();
-        timeout(LIMIT, watch.wait_for(|_| cluster.level() == 3)).await.expect("in time").unwrap();
+        timeout(LIMIT, watch.wait_for(|_| cluster.level() == 4)).await.expect("in time").unwrap();
     }
     for cluster in clusters {
         cluster.shutdown().await;
     }
     let one = peers.start("one").await;
-    assert_eq!(one.level(), 3);
+    assert_eq!(one.level(), 4);
     one.shutdown().await;
 }
 
@@ -447,15 +447,9 @@ async fn copies_that_elect_their_leader_of_that_term_again_are_told_from_the_ori
     for cluster in &clusters {
         reaches(cluster, revision).await;
     }
-    let term = clusters[0].status().term;
-    // `two` has stood for election in vain: so it has no leader's lease to wait for when `one` asks for its vote.
-    clusters[0].shutdown().await;
-    clusters[2].shutdown().await;
-    clusters[1].shutdown().await;
-    let two = peers.start("two").await;
-    timeout(LIMIT, two.leadership().wait_for(|now| now.term > term + 2)).await.unwrap().unwrap();
-    two.shutdown().await;
-    drop((clusters, two));
+    for cluster in clusters {
+        cluster.shutdown().await;
+    }
     let patient = async |name| {
         started(Options { election_timeout: Some(2 * LIMIT), ..peers.options(name) }).await
     };
@@ -502,11 +496,10 @@ async fn a_leader_without_quorum_refuses_writes_and_keeps_the_rest() {
     for cluster in clusters {
         cluster.shutdown().await;
     }
-    // The others would not have elected anybody before 800 ms. This counts ticks of the runtime that also runs the leader,
-    // so a stall of the whole process costs one tick, however long it lasts.
-    let leadership = last.leadership();
+    // This counts ticks of the runtime that also runs the leader, so a stall of the whole process costs one tick, however
+    // long it lasts.
     let mut ticks = 0;
-    while leadership.borrow().me {
+    while last.status().leader.is_some() {
         assert!(ticks < 50, "it still leads without a quorum");
         sleep(Duration::from_millis(20)).await;
         ticks += 1;
@@ -514,6 +507,9 @@ async fn a_leader_without_quorum_refuses_writes_and_keeps_the_rest() {
     let refused = last.propose(set("a", "c", Expected::Any)).await;
     assert!(matches!(refused, Err(ProposeError::NoQuorum { .. })), "{refused:?}");
     assert_eq!(value(&last, "a").unwrap(), "b");
+    let mut leadership = last.leadership();
+    let abandoned = timeout(LIMIT, leadership.wait_for(|now| !now.me)).await;
+    drop(abandoned.expect("it ends its duties").unwrap());
     last.shutdown().await;
 }
 

@@ -103,12 +103,25 @@ impl Peers {
     /// As [`Peers::start`], with a router for `/all` whose service is the server.
     pub(super) async fn serving(more: &str) -> Self {
         let peers = Self::start(more).await;
-        let origin = peers.origin.clone();
-        let service = format!(r#"{{"loadBalancer":{{"servers":[{{"url":"{origin}"}}]}}}}"#);
-        let answer = peers.put(0, "http/services/app?wait=all", &service).await;
-        assert_eq!(answer.status, 201, "{}", answer.text());
+        peers.put_service(0).await;
         peers.keep(1, "all").await;
         peers
+    }
+
+    /// Writes the service `app`, of the server, as soon as there is a leader.
+    pub(super) async fn put_service(&self, peer: usize) {
+        self.wait_leader(&ALL).await;
+        let origin = &self.origin;
+        let service = format!(r#"{{"loadBalancer":{{"servers":[{{"url":"{origin}"}}]}}}}"#);
+        let answer = self.put(peer, "http/services/app?wait=all", &service).await;
+        assert_eq!(answer.status, 201, "{}", answer.text());
+    }
+
+    /// The value of a Prometheus series, given with its labels.
+    pub(super) async fn metric(&self, peer: usize, series: &str) -> f64 {
+        let metrics = exchange(self.api(peer), "GET", "/metrics", &[], b"").await.unwrap().text();
+        let value = metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+        value.unwrap_or_else(|| panic!("no {series} in {metrics}")).parse().unwrap()
     }
 
     /// Writes a router for `/NAME` that every peer has in force, and will have again whenever it is killed: what is

@@ -2,6 +2,7 @@
 
 mod dashboard;
 mod full_disk;
+mod machines;
 mod pods;
 mod upgrade;
 

@@ -1,7 +1,8 @@
 //! Data that a release has written opens whole in this one and in each later one.
 //!
-//! `tests/fixtures/cluster/format-1.tar.gz` holds three peers of commit c36cccf, with which format 1 began: two have a state
-//! snapshot, one was killed. `expected.json` in it says what they held. The certificates in it end in December 2031.
+//! `tests/fixtures/cluster/format-1.tar.gz` holds three peers of commit c36cccf: two have a snapshot, one was killed.
+//! `format-2.tar.gz` holds the same peers after commit 6fac873 has raised their level, and has taken more writes and snapshots.
+//! `expected.json` in each says what they held. The certificates in them end in December 2031.
 
 use std::path::Path;
 use std::process::Command;
@@ -145,8 +146,17 @@ async fn settled(peers: &Peers) -> Option<()> {
 
 #[tokio::test]
 async fn data_of_format_1_opens_whole() {
+    opens_whole("format-1.tar.gz").await;
+}
+
+#[tokio::test]
+async fn data_of_format_2_opens_whole() {
+    opens_whole("format-2.tar.gz").await;
+}
+
+async fn opens_whole(archive: &str) {
     let archive =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/cluster/format-1.tar.gz");
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/cluster").join(archive);
     let folder = tempfile::tempdir().unwrap();
     let mut unpack = Command::new("tar");
     unpack.args(["--strip-components=1", "-xzf"]).arg(archive).arg("-C").arg(folder.path());
@@ -177,7 +187,7 @@ async fn data_of_format_1_opens_whole() {
     let document = ask(&peers, 0, &peers.read, "/api/config").await;
     compare("the document of then", &expected["before"], &document);
     eventually("this release's level", || async {
-        (peers.status(0).await["level"] == 3).then_some(())
+        (peers.status(0).await["level"] == 4).then_some(())
     })
     .await;
 }

@@ -9,7 +9,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use super::peers::{ALL, Peers, exchange, router};
+use super::news::wait_ready;
+use super::peers::{ALL, Peers, exchange, json, router};
 use crate::support::h1::Reader;
 use crate::support::running::{ask, eventually, get};
 
@@ -30,32 +31,96 @@ struct Place {
     web: SocketAddr,
     api: SocketAddr,
     is_up: bool,
+    /// It gets no more requests, whatever `/ready` says.
+    is_out: bool,
 }
 
 /// A balancer that gives each connection to the next peer that is up, and what its clients have seen.
-struct Balancer {
+pub(super) struct Balancer {
     places: Mutex<Vec<Place>>,
     turn: AtomicUsize,
     routes: Mutex<Vec<(String, Instant)>>,
     answered: AtomicUsize,
+    /// Shared by all requests in flight.
+    asking: tokio::sync::RwLock<()>,
     failures: Mutex<Vec<String>>,
 }
 
 impl Balancer {
     fn before(peers: &Peers) -> Self {
-        let place = |peer| Place { web: peers.web(peer), api: peers.api(peer), is_up: true };
+        let place =
+            |peer| Place { web: peers.web(peer), api: peers.api(peer), is_up: true, is_out: false };
         Self {
             places: Mutex::new(ALL.map(place).to_vec()),
             turn: AtomicUsize::new(0),
             routes: Mutex::new(vec![("/all".to_owned(), Instant::now())]),
             answered: AtomicUsize::new(0),
+            asking: tokio::sync::RwLock::default(),
             failures: Mutex::default(),
+        }
+    }
+
+    /// Starts the health checks, the writer and the clients. They run while the set lives.
+    pub(super) fn start(peers: &Peers) -> (Arc<Self>, JoinSet<()>) {
+        let balancer = Arc::new(Self::before(peers));
+        let mut tasks = JoinSet::new();
+        let (checker, writer, token) = (balancer.clone(), balancer.clone(), peers.write.clone());
+        tasks.spawn(async move { checker.check().await });
+        tasks.spawn(async move { writer.write(&token).await });
+        for client in 0..CLIENTS {
+            let balancer = balancer.clone();
+            tasks.spawn(async move { balancer.ask(client).await });
+        }
+        (balancer, tasks)
+    }
+
+    /// Sends a peer no more requests, and waits for those in flight.
+    pub(super) async fn take_out(&self, peer: usize) {
+        self.places.lock().unwrap()[peer].is_out = true;
+        drop(self.asking.write().await);
+    }
+
+    /// Takes a restarted peer, at its new ports, once a health check has passed.
+    pub(super) fn put_back(&self, peers: &Peers, peer: usize) {
+        let place =
+            Place { web: peers.web(peer), api: peers.api(peer), is_up: false, is_out: false };
+        self.places.lock().unwrap()[peer] = place;
+    }
+
+    fn is_out(&self, stream: &TcpStream) -> bool {
+        let (address, places) = (stream.peer_addr().ok(), self.places.lock().unwrap());
+        !places.iter().any(|place| Some(place.web) == address && !place.is_out)
+    }
+
+    /// Waits until so many more routes have been written.
+    pub(super) async fn wait_for_routes(&self, more: usize) {
+        let written = || self.routes.lock().unwrap().len();
+        let wanted = written() + more;
+        eventually("more writes", || async { (written() >= wanted).then_some(()) }).await;
+    }
+
+    /// No request has failed, and every peer has every route that was acknowledged.
+    pub(super) async fn assert_nothing_lost(&self, peers: &Peers) {
+        let (answered, failures) =
+            (self.answered.load(Ordering::Relaxed), self.failures.lock().unwrap().clone());
+        assert!(failures.is_empty(), "{answered} answered: {failures:?}");
+        let routes = self.routes.lock().unwrap().clone();
+        assert!(
+            answered > 500 && routes.len() > 20,
+            "{answered} answered, {} routes",
+            routes.len()
+        );
+        for peer in ALL {
+            let document = json(&peers.call(peer, "GET", "/api/config").await);
+            let lacks = |route: &&String| document["http"]["routers"][&route[1..]].is_null();
+            let lost: Vec<_> = routes.iter().map(|(route, _)| route).filter(lacks).collect();
+            assert!(lost.is_empty(), "peer {peer} has lost {lost:?}");
         }
     }
 
     fn next(&self) -> Option<Place> {
         let places = self.places.lock().unwrap();
-        let up: Vec<_> = places.iter().filter(|place| place.is_up).collect();
+        let up: Vec<_> = places.iter().filter(|place| place.is_up && !place.is_out).collect();
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         up.get(turn % up.len().max(1)).map(|place| **place)
     }
@@ -114,7 +179,11 @@ impl Balancer {
         let mut ticks = interval(ASKS_EVERY);
         for number in client.. {
             ticks.tick().await;
-            if connection.as_ref().is_some_and(|open| has_ended(&open.stream)) {
+            let _asking = self.asking.read().await;
+            if connection
+                .as_ref()
+                .is_some_and(|open| has_ended(&open.stream) || self.is_out(&open.stream))
+            {
                 connection = None;
             }
             let path = self.route(number);
@@ -161,32 +230,19 @@ fn has_ended(stream: &TcpStream) -> bool {
 async fn a_rolling_update_fails_no_request() {
     let rounds = std::env::var(ROUNDS).map_or(1, |rounds| rounds.parse().unwrap());
     let mut peers = Peers::serving("").await;
-    let balancer = Arc::new(Balancer::before(&peers));
-    let mut tasks = JoinSet::new();
-    let (checker, writer, token) = (balancer.clone(), balancer.clone(), peers.write.clone());
-    tasks.spawn(async move { checker.check().await });
-    tasks.spawn(async move { writer.write(&token).await });
-    for client in 0..CLIENTS {
-        let balancer = balancer.clone();
-        tasks.spawn(async move { balancer.ask(client).await });
-    }
-    for round in 0..rounds {
+    let (balancer, _load) = Balancer::start(&peers);
+    for _ in 0..rounds {
         for peer in ALL {
+            let leader = peers.wait_leader(&ALL).await;
             peers.signal("TERM", &[peer]);
             peers.wait_end(peer).await;
+            if leader == peer {
+                assert!(peers.log(peer).contains("transferring leadership"), "{}", peers.log(peer));
+            }
             peers.spawn(&[peer]).await;
-            let place = Place { web: peers.web(peer), api: peers.api(peer), is_up: false };
-            balancer.places.lock().unwrap()[peer] = place;
-            eventually("a peer that is ready", || async {
-                get(place.api, "/ready").await.ok().filter(|answer| answer.status == 200)
-            })
-            .await;
+            balancer.put_back(&peers, peer);
+            wait_ready(&peers, peer).await;
         }
-        let failures = balancer.failures.lock().unwrap();
-        let (answered, routes) =
-            (balancer.answered.load(Ordering::Relaxed), balancer.routes.lock().unwrap().len());
-        assert!(failures.is_empty(), "round {round}, {answered} answered: {failures:?}");
-        println!("round {round}: {answered} requests answered, {routes} routes, none failed");
-        assert!(answered > 500 && routes > 20, "{answered} answered, {routes} routes");
+        balancer.assert_nothing_lost(&peers).await;
     }
 }

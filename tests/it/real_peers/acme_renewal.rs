@@ -12,7 +12,7 @@ use super::{output, program};
 use crate::support::running::{Running, eventually, free_address};
 
 /// The environment of a program for which it is `later`.
-fn clock(later: &str) -> Vec<(&'static str, String)> {
+pub(crate) fn clock(later: &str) -> Vec<(&'static str, String)> {
     let folders = std::fs::read_dir("/usr/lib").unwrap();
     let mut files = folders.map(|one| one.unwrap().path().join("faketime/libfaketime.so.1"));
     let library: PathBuf = files.find(|file| file.exists()).unwrap();

@@ -6,7 +6,7 @@ pub(crate) mod acme;
 mod acme_accounts;
 mod acme_caddy;
 mod acme_dns;
-mod acme_renewal;
+pub(crate) mod acme_renewal;
 mod ai;
 pub(crate) mod chart;
 mod consul;

@@ -1,46 +1,109 @@
 //! The previous release as a peer: `tests/previous` builds its binary from the history of this repository.
 
-use crate::cluster::peers::{ALL, Peers};
+use std::sync::Arc;
+
+use crate::cluster::news::wait_ready;
+use crate::cluster::peers::{ALL, Peers, text};
+use crate::cluster::rolling::Balancer;
 use crate::support::running::{eventually, input};
+
+async fn previous_cluster(more: &str) -> Peers {
+    let mut peers = Peers::prepare(more).await;
+    for peer in &mut peers.all {
+        peer.program = input("PONTOON_TEST_PREVIOUS");
+    }
+    peers.spawn(&ALL).await;
+    peers.put_service(0).await;
+    peers.keep(0, "all").await;
+    eventually("the previous level", || async {
+        (peers.status(0).await["level"] == 3).then_some(())
+    })
+    .await;
+    peers
+}
+
+fn upgrade(peers: &mut Peers, peer: usize) {
+    peers.all[peer].program = env!("CARGO_BIN_EXE_pontoon").into();
+}
+
+async fn make_leader(peers: &Peers, peer: usize) {
+    let name = &peers.all[peer].name;
+    eventually(&format!("{name} as the leader"), || async {
+        let transferred = peers.cli(peer, &["cluster", "transfer", name]).await.status.success();
+        (transferred && peers.status(peer).await["leader"] == **name).then_some(())
+    })
+    .await;
+}
+
+/// Kills a peer that the balancer has taken out, and starts it again once the others have written without it.
+async fn crash(peers: &mut Peers, balancer: &Arc<Balancer>, peer: usize) {
+    balancer.take_out(peer).await;
+    peers.kill(&[peer]).await;
+    balancer.wait_for_routes(8).await;
+    peers.spawn(&[peer]).await;
+    wait_ready(peers, peer).await;
+    balancer.put_back(peers, peer);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PONTOON_TEST_PREVIOUS"]
+async fn a_rolling_upgrade_with_crashing_leaders_loses_no_write_and_no_request() {
+    // So few that a peer which was down needs a snapshot, from either release.
+    let mut peers = previous_cluster("  snapshotThreshold: 3").await;
+    let (balancer, _load) = Balancer::start(&peers);
+    for upgraded in ALL {
+        assert_eq!(peers.status(upgraded).await["level"], 3);
+        make_leader(&peers, upgraded).await;
+        upgrade(&mut peers, upgraded);
+        crash(&mut peers, &balancer, upgraded).await;
+        make_leader(&peers, upgraded).await;
+        // First a follower, which is of the previous release until the last round; then the new leader.
+        crash(&mut peers, &balancer, (upgraded + 1) % 3).await;
+        crash(&mut peers, &balancer, upgraded).await;
+    }
+    eventually("the new level", || async { (peers.status(0).await["level"] == 4).then_some(()) })
+        .await;
+    balancer.wait_for_routes(3).await;
+    balancer.assert_nothing_lost(&peers).await;
+}
 
 #[tokio::test]
 #[ignore = "needs PONTOON_TEST_PREVIOUS"]
-async fn a_cluster_is_updated_peer_by_peer_without_losing_anything() {
-    let previous = input("PONTOON_TEST_PREVIOUS");
-    let mut peers = Peers::prepare("").await;
-    let new = std::mem::replace(&mut peers.all[0].program, previous.clone());
-    peers.all[1].program.clone_from(&previous);
-    peers.all[2].program.clone_from(&previous);
+async fn a_peer_can_be_downgraded_until_the_level_rises_and_replaced_after_that() {
+    let mut peers = previous_cluster("  snapshotThreshold: 3").await;
+    let backup = peers.folder.path().join("backup").display().to_string();
+    text(&peers.cli(0, &["cluster", "backup", &backup]).await);
+    let old_revision = peers.revision(0).await;
+    peers.kill(&[0]).await;
+    upgrade(&mut peers, 0);
+    peers.spawn(&[0]).await;
+    for number in 0..8 {
+        peers.write_until_accepted(0, &format!("new-{number}")).await;
+    }
+    peers.kill(&[0]).await;
+    peers.all[0].program = input("PONTOON_TEST_PREVIOUS");
+    peers.spawn(&[0]).await;
+    peers.write_until_accepted(0, "back").await;
+    peers.wait_proxied(0, "/new-7").await;
+
+    peers.kill(&ALL).await;
+    ALL.into_iter().for_each(|peer| upgrade(&mut peers, peer));
     peers.spawn(&ALL).await;
-    peers.wait_leader(&ALL).await;
-    let origin = peers.origin.clone();
-    let service = format!(r#"{{"loadBalancer":{{"servers":[{{"url":"{origin}"}}]}}}}"#);
-    assert_eq!(peers.put(0, "http/services/app", &service).await.status, 201);
-    for updated in ALL {
-        peers.kill(&[updated]).await;
-        peers.all[updated].program.clone_from(&new);
-        peers.spawn(&[updated]).await;
-        // Through the one that is new, and through one that is old, or was the last.
-        for peer in [updated, (updated + 1) % 3] {
-            peers.write_until_accepted(peer, &format!("by-{updated}-{peer}")).await;
-        }
-        let status = peers.status(updated).await;
-        if updated < 2 {
-            assert_eq!(status["level"], 2, "{status}");
-        }
-    }
-    eventually("the new level", || async { (peers.status(0).await["level"] == 3).then_some(()) })
+    eventually("the new level", || async { (peers.status(0).await["level"] == 4).then_some(()) })
         .await;
-    for updated in ALL {
-        for peer in [updated, (updated + 1) % 3] {
-            for asked in ALL {
-                peers.wait_proxied(asked, &format!("/by-{updated}-{peer}")).await;
-            }
-        }
-    }
-    // A new peer takes the place of one that began with the previous release.
+    let rollback =
+        peers.call(0, "POST", &format!("/api/config/rollback?revision={old_revision}")).await;
+    assert_eq!(
+        rollback.status,
+        200,
+        "a revision from before the upgrade stays valid: {}",
+        rollback.text()
+    );
+    text(&peers.cli(0, &["cluster", "restore", "--force", &backup]).await);
+
     peers.kill(&[2]).await;
     std::fs::remove_dir_all(peers.home(2).join("data")).unwrap();
     peers.spawn(&[2]).await;
     peers.wait_voters(0, &["edge-1", "edge-2", "edge-3"]).await;
+    peers.wait_proxied(2, "/all").await;
 }
