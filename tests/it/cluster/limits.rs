@@ -126,7 +126,7 @@ async fn a_rate_limit_holds_over_all_peers_while_their_leader_dies() {
 /// The leader took "connection refused" for the end of a process, and lent the share of a peer that went on serving.
 #[tokio::test]
 async fn a_rate_limit_holds_while_a_firewall_rejects_a_peer_that_serves() {
-    for (mode, least) in [("share", 0.5), ("deny", 0.5)] {
+    for (mode, least) in [("share", 0.5), ("deny", 0.75)] {
         let (peers, relays) = Relays::start("").await;
         limited(&peers, "limited", &rate_limit(mode), "ping@internal").await;
         let leader = peers.wait_leader(&ALL).await;
@@ -139,7 +139,7 @@ async fn a_rate_limit_holds_while_a_firewall_rejects_a_peer_that_serves() {
         );
         let most = most_at_once(&[near.as_slice(), &far].concat());
         assert!(most <= BURST + 3.5, "{mode}: {most} at once");
-        // By then a peer with `deny` has given up its share.
+        // By then a peer with `deny` has given up its share, and the leader has it.
         let late = |passed: &[Passed]| {
             let late = passed.iter().filter(|one| one.sent + Duration::from_secs(2) >= end);
             late.count() as f64 / (2.0 * AVERAGE)
@@ -147,6 +147,24 @@ async fn a_rate_limit_holds_while_a_firewall_rejects_a_peer_that_serves() {
         assert!(late(&near) > least, "{mode}: {} of the limit at the leader", late(&near));
         assert_eq!(late(&far) > 0.2, mode == "share", "{mode}: {} apart", late(&far));
     }
+}
+
+#[tokio::test]
+async fn a_load_below_the_limit_passes_at_a_peer_that_is_300_ms_from_its_leader() {
+    let (peers, relays) =
+        Relays::start("  heartbeatInterval: 500ms\n  electionTimeout: 2s\n").await;
+    let middleware = r#"{"rateLimit":{"average":30,"burst":30}}"#;
+    limited(&peers, "limited", middleware, "ping@internal").await;
+    let web = peers.web((peers.wait_leader(&ALL).await + 1) % 3);
+    relays.set_round_trip(Duration::from_millis(300));
+    let (mut ticks, mut requests) = (interval(Duration::from_millis(40)), JoinSet::new());
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for _ in 0..200 {
+        ticks.tick().await;
+        requests.spawn(async move { get(web, "/limited").await.unwrap().status });
+    }
+    let passed = requests.join_all().await.into_iter().filter(|status| *status == 200).count();
+    assert!(passed >= 190, "{passed} of 200");
 }
 
 /// Each peer has a third of the burst, and refused the others of a page's requests.
