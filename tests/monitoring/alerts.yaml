@@ -140,6 +140,21 @@ tests:
               summary: 1.133 requests a second end with an error of the server
               action: The access log names router and server.
 
+  - name: a wrong clock
+    interval: 15s
+    input_series:
+      - {series: 'pontoon_cluster_clock_skew_seconds{job="pontoon",instance="a"}', values: '0x20 90x20'}
+      - {series: 'pontoon_cluster_clock_skew_seconds{job="pontoon",instance="b"}', values: '0x40'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: PontoonClockIsWrong, exp_alerts: []}
+      - eval_time: 7m
+        alertname: PontoonClockIsWrong
+        exp_alerts:
+          - exp_labels: {severity: warning, job: pontoon, instance: a}
+            exp_annotations:
+              summary: The clock of a differs from the other voters'
+              action: Check its time synchronization. It keeps serving, but does not lead.
+
   - name: a stranger at the peer port
     interval: 15s
     input_series:
