@@ -66,7 +66,9 @@ impl Readiness {
             return Err("no configuration is active yet".into());
         }
         let Some(cluster) = &self.cluster else { return Ok(()) };
-        if let Some(trouble) = cluster.unready() {
+        // A removed peer falls behind too, which is only the consequence.
+        let is_removed = *cluster.standing().borrow() == Standing::Removed;
+        if let Some(trouble) = cluster.unready().filter(|_| !is_removed) {
             return Err(trouble.into());
         }
         self.check_standing(cluster, &now)?;
