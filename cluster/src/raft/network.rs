@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use futures_util::{FutureExt as _, Stream, StreamExt as _};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -160,8 +160,14 @@ impl RaftNetworkV2<Types> for Client {
                 _ => Err(Failure::Malformed("request")),
             }
         };
-        let responses = self.link(Purpose::Bulk).append_all(requests.boxed());
-        let results = responses.map(move |response| {
+        // openraft backs off only before a request. A call that is opened without one would be retried at once, for ever.
+        let responses = requests.boxed().into_future().map(|(first, rest)| match first {
+            Some(first) => {
+                self.link(Purpose::Bulk).append_all(stream::iter([first]).chain(rest).boxed())
+            }
+            None => stream::empty().boxed(),
+        });
+        let results = responses.flatten_stream().map(move |response| {
             response.and_then(&result).map_err(|failure| unreachable(&failure))
         });
         std::future::ready(Ok(results.boxed())).boxed()
