@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, stream};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -33,6 +33,8 @@ pub(crate) struct Receiver {
     health: Arc<Health>,
     catch_up: Arc<CatchUp>,
     snapshot: Mutex<Partial>,
+    /// The term of the last vote for another peer, which may not be on disk yet.
+    granted_term: tokio::sync::Mutex<u64>,
 }
 
 fn malformed(error: &codec::Error) -> Status {
@@ -81,6 +83,7 @@ impl Receiver {
             health,
             catch_up,
             snapshot: Mutex::default(),
+            granted_term: tokio::sync::Mutex::default(),
         }
     }
 
@@ -196,17 +199,38 @@ impl Receiver {
         let mut request = VoteRequest::new(vote_of(message.vote)?, last);
         request.leadership_transfer = message.transfer;
         let response = if is_pre_vote {
-            self.raft.pre_vote(request).await
+            self.raft.pre_vote(request).await.map_err(|error| unavailable(&error))?
         } else {
-            self.raft.vote(request).await
+            self.vote_once_per_term(request).await?
         };
-        let response = response.map_err(|error| unavailable(&error))?;
         Ok(proto::ElectResponse {
             caller: None,
             vote: Some(codec::vote_to(&response.vote)),
             granted: response.vote_granted,
             last: response.last_log_id.as_ref().map(codec::log_id_to),
         })
+    }
+
+    /// openraft votes again in one term for a candidate with a higher id, so that a term may have several leaders. Fences and
+    /// leases go by the term alone. Only a candidate's vote for itself may move, which ends its candidacy.
+    async fn vote_once_per_term(
+        &self,
+        request: VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, Status> {
+        let term = request.vote.leader_id.term;
+        let mut granted_term = self.granted_term.lock().await;
+        let known = self.log.vote().unwrap_or(Vote::new(0, 0));
+        let may_move = known == Vote::new(term, self.own) && !request.leadership_transfer;
+        if *granted_term == term || known.leader_id.term == term && !may_move {
+            return Ok(VoteResponse::new(known, None, false));
+        }
+        // Set first: openraft goes on if the caller stops waiting.
+        let before = std::mem::replace(&mut *granted_term, term);
+        let response = self.raft.vote(request).await.map_err(|error| unavailable(&error))?;
+        if !response.vote_granted {
+            *granted_term = before;
+        }
+        Ok(response)
     }
 
     pub(crate) async fn install(
