@@ -34,6 +34,8 @@ pub(crate) struct Findings {
     /// Some leader has had a quorum recently.
     pub(crate) quorum_exists: bool,
     pub(crate) clock: ClockVerdict,
+    /// Most voters cannot call this peer, so they could not forward writes to it.
+    pub(crate) deaf: bool,
     /// This peer is shutting down.
     pub(crate) stopping: bool,
 }
@@ -94,12 +96,15 @@ impl Health {
 
     /// Why this peer should not lead.
     pub(crate) fn unfit(&self) -> Option<String> {
-        let Findings { clock, stopping, .. } = *self.findings.borrow();
+        let Findings { clock, deaf, stopping, .. } = *self.findings.borrow();
         if stopping {
             return Some("it is shutting down".to_owned());
         }
         if self.log.has_trouble() {
             return Some("it cannot write to its disk".to_owned());
+        }
+        if deaf {
+            return Some("most voters cannot connect to its peer port".to_owned());
         }
         let seconds = clock.skew_ms() / 1000;
         let direction = if seconds > 0 { "ahead of" } else { "behind" };

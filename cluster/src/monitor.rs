@@ -27,6 +27,9 @@ const QUORUM_ASSUMED: u32 = 10;
 /// A clock must be off for this long to end the leader's duties. When all clocks are set at once, each peer learns of its
 /// own first.
 const SKEW_CONFIRMED: Duration = Duration::from_millis(2500);
+/// Calls to this peer must fail for this long, plus one election timeout, to end its leadership. After a partition, each
+/// voter needs some time to connect again.
+const DEAF_CONFIRMED: Duration = Duration::from_secs(3);
 /// A smaller change of a skew is the noise of measuring it.
 const SKEW_NOISE_MS: u64 = 1000;
 
@@ -53,6 +56,7 @@ struct Memory {
     started: Instant,
     quorum_seen: Option<Instant>,
     skewed_since: Option<Instant>,
+    deaf_since: Option<Instant>,
     warned: bool,
 }
 
@@ -99,12 +103,14 @@ impl Monitor {
             started,
             quorum_seen: None,
             skewed_since: None,
+            deaf_since: None,
             warned: false,
         };
         let mut disk = self.log.trouble();
         loop {
             self.adapt_timeouts(&mut memory);
             self.check_clock(&mut memory);
+            self.check_inbound(&mut memory);
             self.check_progress(&mut memory);
             if let Ok(Ok(())) = timeout(INTERVAL, disk.changed()).await {
                 self.health.tell_news();
@@ -142,6 +148,18 @@ impl Monitor {
         memory.skewed_since = (now != ClockVerdict::Trusted).then_some(since);
         self.lead
             .set_mistrusted(since.elapsed() >= SKEW_CONFIRMED && memory.skewed_since.is_some());
+    }
+
+    /// Check-quorum does not notice a closed peer port: the leader's own calls still succeed.
+    fn check_inbound(&self, memory: &mut Memory) {
+        let since = memory.deaf_since.unwrap_or_else(Instant::now);
+        memory.deaf_since = self.reports.is_deaf().then_some(since);
+        let limit = DEAF_CONFIRMED + self.timing.election();
+        let deaf = memory.deaf_since.is_some_and(|since| since.elapsed() >= limit);
+        if deaf && !self.health.findings().borrow().deaf {
+            tracing::warn!("most voters cannot connect to this peer, so it does not lead");
+        }
+        self.health.change_findings(|findings| findings.deaf = deaf);
     }
 
     fn check_progress(&self, memory: &mut Memory) {

@@ -103,6 +103,20 @@ impl Reports {
         seen.iter().filter(|(_, seen)| seen.reachable && !seen.silent).map(|(id, _)| *id).collect()
     }
 
+    /// The peers that have not answered when they were last asked.
+    fn silent(&self) -> Vec<u64> {
+        self.seen.lock().iter().filter(|(_, seen)| seen.silent).map(|(id, _)| *id).collect()
+    }
+
+    /// Whether most voters answer this peer, and report that their own calls to it fail.
+    pub(crate) fn is_deaf(&self) -> bool {
+        let voters: Vec<u64> = membership(&self.raft).voter_ids().collect();
+        let failing = self.current(|id, seen| {
+            (voters.contains(&id) && seen.report.silent.contains(&self.identity.id)).then_some(())
+        });
+        2 * failing.len() > voters.len()
+    }
+
     pub(crate) fn own_report(&self) -> proto::Report {
         // The number is taken first: what has a higher one is at least as new.
         let number = self.count.fetch_add(1, Ordering::Relaxed) + 1;
@@ -126,6 +140,7 @@ impl Reports {
             election_timeout_ms: u64::try_from(self.timing.election().as_millis())
                 .unwrap_or(u64::MAX),
             timing_warning: self.timing.warning().unwrap_or_default(),
+            silent: self.silent(),
             ..report
         }
     }

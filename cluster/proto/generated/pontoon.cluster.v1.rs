@@ -801,6 +801,9 @@ pub struct Report {
     /// Why its configured timeouts cannot work; empty if they can.
     #[prost(string, tag = "22")]
     pub timing_warning: ::prost::alloc::string::String,
+    /// The peers that have not answered its last call.
+    #[prost(uint64, repeated, tag = "23")]
+    pub silent: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExchangeRequest {
