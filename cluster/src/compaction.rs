@@ -8,7 +8,7 @@ use crate::raft::observe;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A snapshot is taken when the commands since the last one have this size.
-const UNSAVED_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const UNSAVED_BYTES_MAX: u64 = 64 << 20;
 
 pub(crate) async fn run(core: &Core) {
     let (raft, log) = (&core.base.raft, &core.base.log);

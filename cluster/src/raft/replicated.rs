@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwap;
 use openraft::EntryPayload;
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use pontoon_state::command::{Outcome, Revision};
 use pontoon_state::{Documents, Position, State, level};
 use tokio::sync::watch;
@@ -125,6 +125,8 @@ pub(crate) struct Shared {
     applied: watch::Sender<Revision>,
     /// Bytes of commands since the last snapshot.
     pub(crate) unsaved_bytes: AtomicU64,
+    /// When a follower last asked for the snapshot, or took a chunk of it.
+    pub(crate) snapshot_sent: Mutex<Option<Instant>>,
 }
 
 impl Shared {
@@ -135,6 +137,7 @@ impl Shared {
             applied: watch::Sender::new(replicated.revision()),
             replicated: RwLock::new(replicated),
             unsaved_bytes: AtomicU64::new(0),
+            snapshot_sent: Mutex::default(),
         }
     }
 

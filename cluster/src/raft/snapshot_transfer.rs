@@ -74,6 +74,7 @@ async fn try_send(
         let offset = expected.and_then(|segment| usize::try_from(segment.offset).ok());
         start = offset.filter(|offset| *offset < bytes.len()).unwrap_or(0);
     }
+    *network.shared.snapshot_sent.lock() = Some(Instant::now());
     tracing::info!(bytes = bytes.len(), offset = start, "sending a snapshot to a follower");
     let chunks = (start..bytes.len()).step_by(CHUNK_BYTES).map(move |offset| {
         let end = bytes.len().min(offset + CHUNK_BYTES);
@@ -85,6 +86,7 @@ async fn try_send(
     while let Some(response) = responses.next().await {
         // There is no vote if the follower expected another chunk.
         let theirs = codec::vote_of(&response?.vote.ok_or(Failure::Malformed("vote"))?);
+        *network.shared.snapshot_sent.lock() = Some(Instant::now());
         left = left.saturating_sub(1);
         if left == 0 || theirs > vote {
             return Ok(theirs);

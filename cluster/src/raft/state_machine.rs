@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};
@@ -17,12 +18,15 @@ use super::replicated::{Replicated, Shared};
 use super::running_hash::RunningHash;
 use super::{LogId, Snapshot, SnapshotMeta, StoredMembership, Types, log};
 use crate::codec::{self, proto};
+use crate::compaction::UNSAVED_BYTES_MAX;
 use crate::platform::Work;
 use crate::store::writer::{RETRY, Storage};
 use crate::store::{self, Backend};
 
 /// Entries that are applied before readers and other tasks get a turn.
 const APPLIED_AT_ONCE: usize = 256;
+/// A snapshot transfer without progress for this long no longer defers the next snapshot.
+const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Cloned as the builder of a snapshot.
 #[derive(Clone)]
@@ -179,6 +183,14 @@ impl RaftStateMachine<Types> for StateMachine {
             self.apply_batch(batch)?;
         }
         Ok(())
+    }
+
+    /// A new snapshot would restart an interrupted transfer, and purge the entries that the follower needs next.
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
+        let is_sending =
+            self.shared.snapshot_sent.lock().is_some_and(|at| at.elapsed() < TRANSFER_PAUSE_MAX);
+        let is_urgent = self.shared.unsaved_bytes.load(Ordering::Relaxed) > UNSAVED_BYTES_MAX;
+        (force || is_urgent || !is_sending).then(|| self.clone())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
