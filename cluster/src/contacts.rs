@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::codec::proto;
 use crate::raft::{Peer, Raft, membership, observe};
@@ -14,6 +16,8 @@ use crate::transport::client::{Link, Links, Purpose};
 
 /// Most names of peers that are no members.
 const NAMES_MAX: usize = 128;
+/// How often idle connections are used. It is longer than an attempt to connect.
+const CONNECT_INTERVAL: Duration = Duration::from_secs(4);
 
 pub(crate) struct Contacts {
     raft: Raft,
@@ -64,6 +68,25 @@ impl Contacts {
         let membership = membership(&self.raft);
         let peer = membership.membership().get_node(&id)?;
         Some(self.links.kept(purpose, id, peer))
+    }
+
+    /// Keeps Raft's connections to the other voters open. A candidate and a new leader would otherwise spend four round trips
+    /// on handshakes, or find a connection that has died unnoticed.
+    pub(crate) async fn keep_connected(self: Arc<Self>) {
+        let own = observe(&self.raft, |metrics| metrics.id);
+        loop {
+            let voters: Vec<u64> =
+                membership(&self.raft).voter_ids().filter(|id| *id != own).collect();
+            let links = [Purpose::Raft, Purpose::Bulk]
+                .into_iter()
+                .flat_map(|purpose| voters.iter().map(move |id| (purpose, *id)));
+            let links: Vec<Link> =
+                links.filter_map(|(purpose, id)| self.way(purpose, id)).collect();
+            let calls = links
+                .iter()
+                .map(|link| link.exchange(proto::ExchangeRequest::default(), CONNECT_INTERVAL));
+            tokio::join!(join_all(calls), sleep(CONNECT_INTERVAL));
+        }
     }
 
     /// Remembers the name of a peer that has said who it is.

@@ -261,7 +261,7 @@ fn tasks(
     core: &Arc<Core>,
     clock: Arc<RaftClock>,
     stop: &CancellationToken,
-) -> [BoxFuture<'static, ()>; 8] {
+) -> [BoxFuture<'static, ()>; 9] {
     let (lead, compacting, stop) = (Arc::clone(&core.base.lead), Arc::clone(core), stop.clone());
     let leadership = async move {
         lead.run().await;
@@ -274,6 +274,7 @@ fn tasks(
         leadership.boxed(),
         Arc::clone(&core.base.lead).beat(clock).boxed(),
         Arc::clone(&core.reports).run().boxed(),
+        Arc::clone(&core.base.contacts).keep_connected().boxed(),
         core.monitor().run().boxed(),
         Arc::clone(&core.catch_up).run().boxed(),
         core.upkeep().run().boxed(),
