@@ -1,6 +1,6 @@
 //! The wall clocks of the other voters, and whether this peer's clock agrees with them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,8 +46,10 @@ fn judge(mut ahead: Vec<i64>, own_counts: bool, majority: usize) -> ClockVerdict
     let agreeing = |with: i64| {
         ahead.iter().filter(|other| other.abs_diff(with) <= TOLERANCE_MS.unsigned_abs()).count()
     };
-    // Of two in the middle, the earlier clock.
-    let Some(&median) = ahead.get(ahead.len() / 2) else { return ClockVerdict::Trusted };
+    // The latest time that a majority of all voters has reached. A voter without a reading does not count for it.
+    let Some(&median) = ahead.get(majority - 1).or(ahead.last()) else {
+        return ClockVerdict::Trusted;
+    };
     if agreeing(0) >= majority || median.saturating_abs() <= TOLERANCE_MS {
         ClockVerdict::Trusted
     } else if agreeing(median) >= majority {
@@ -64,6 +66,8 @@ struct Known {
     /// What each member's clock showed at a moment. It is carried forward by the monotonic clock, so that a jump of this
     /// peer's own wall clock shows at once, and a peer that is down still bears witness.
     readings: BTreeMap<u64, (u64, Instant)>,
+    /// Members of older releases, which answer without their clock.
+    unreported: BTreeSet<u64>,
     voters: Vec<u64>,
 }
 
@@ -85,17 +89,30 @@ impl PeerClocks {
     }
 
     /// Records the clock in a response to a request that was sent at `asked`.
-    pub(crate) fn note(&self, peer: u64, wall_ms: u64, asked: Instant) {
-        let round_trip = asked.elapsed();
-        if round_trip <= ROUND_TRIP_MAX {
-            self.known.lock().readings.insert(peer, (wall_ms, asked + round_trip / 2));
+    pub(crate) fn note(&self, peer: u64, wall_ms: Option<u64>, asked: Instant) {
+        let (round_trip, mut known) = (asked.elapsed(), self.known.lock());
+        match wall_ms {
+            Some(wall_ms) if round_trip <= ROUND_TRIP_MAX => {
+                known.readings.insert(peer, (wall_ms, asked + round_trip / 2));
+            }
+            Some(_) => {}
+            None => _ = known.unreported.insert(peer),
         }
+    }
+
+    /// Whether a majority of the voters has been asked for the time since this peer started.
+    pub(crate) fn is_compared(&self) -> bool {
+        let Known { readings, unreported, voters } = &*self.known.lock();
+        let is_known =
+            |id: &&u64| **id == self.own || readings.contains_key(id) || unreported.contains(id);
+        2 * voters.iter().filter(is_known).count() > voters.len()
     }
 
     pub(crate) fn set_members(&self, voters: Vec<u64>, is_member: impl Fn(u64) -> bool) {
         let mut known = self.known.lock();
         known.voters = voters;
         known.readings.retain(|peer, _| is_member(*peer));
+        known.unreported.retain(|peer| is_member(*peer));
     }
 
     /// How far a peer's clock is ahead of this one's.
@@ -108,7 +125,7 @@ impl PeerClocks {
         if known_fault::has(KnownFault::TrustedClock) {
             return ClockVerdict::Trusted;
         }
-        let Known { readings, voters } = &*self.known.lock();
+        let Known { readings, voters, .. } = &*self.known.lock();
         let ahead = voters.iter().filter_map(|voter| Some(ahead_ms(own_ms, *readings.get(voter)?)));
         judge(ahead.collect(), voters.contains(&self.own), voters.len() / 2 + 1)
     }
@@ -144,6 +161,7 @@ mod tests {
             (vec![-DAY], 2, Trusted),
             (vec![DAY, 2 * DAY], 2, Disputed(DAY)),
             (vec![0, DAY, DAY, DAY], 3, Skewed(DAY)),
+            (vec![0, DAY], 3, Disputed(DAY)),
             (vec![0, 0, DAY, -DAY], 3, Trusted),
         ] {
             assert_eq!(judge(ahead.clone(), true, majority), verdict, "{ahead:?}");

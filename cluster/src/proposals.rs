@@ -255,6 +255,10 @@ impl Proposals {
                 return Attempt::NoQuorum;
             }
         }
+        // Stamps never fall, so one from a wrong clock cannot be taken back.
+        if !self.clocks.is_compared() {
+            return Attempt::NoQuorum;
+        }
         let (wall_ms, applied_ms) = (self.clocks.now_ms(), self.shared.read().state.stamp_ms);
         let stamp = self.stamps.lock().next(wall_ms, Instant::now(), applied_ms);
         message.stamp_ms = stamp.ms;

@@ -277,9 +277,7 @@ impl Reports {
                 if let Some(report) = response.report {
                     let differs = response.contradicts || self.histories.contradicts(&report);
                     self.health.note_history(id, differs);
-                    if let Some(wall_ms) = report.wall_ms {
-                        self.clocks.note(id, wall_ms, asked);
-                    }
+                    self.clocks.note(id, report.wall_ms, asked);
                     self.saw(id, report);
                     if let Some(seen) = self.seen.lock().get_mut(&id) {
                         seen.round_trips.push(asked.elapsed());
