@@ -231,6 +231,12 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
             "a peer `{name}` is in the cluster and reachable at {address}: stop it, or take another name"
         ));
     }
+    // Also for a newcomer that is a learner already: its predecessor may have been demoted since.
+    let left: BTreeSet<u64> =
+        others.iter().filter(|other| !other.votes).map(|other| other.id).collect();
+    if newcomer.joins && !left.is_empty() {
+        return Verdict::Make(Step::Forget(left));
+    }
     match known {
         Some(member) if member.peer != newcomer.peer => {
             Verdict::Make(Step::Set(newcomer.id, newcomer.peer.clone()))
@@ -246,11 +252,6 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
         }
         Some(_) => Verdict::Done,
         None => {
-            let left: BTreeSet<u64> =
-                others.iter().filter(|other| !other.votes).map(|other| other.id).collect();
-            if !left.is_empty() {
-                return Verdict::Make(Step::Forget(left));
-            }
             if members.len() >= PEERS_MAX {
                 return Verdict::Refuse(format!("the cluster has {PEERS_MAX} peers already"));
             }

@@ -75,6 +75,14 @@ fn a_peer_with_new_data_takes_the_place_of_the_old_one_of_its_name() {
 }
 
 #[test]
+fn a_predecessor_that_was_demoted_meanwhile_leaves_too() {
+    let mut members = three(false);
+    members[2].votes = false;
+    members.push(member(9, "c", false, true));
+    assert_eq!(admit(&newcomer(9, "c"), &members, 2), Verdict::Make(Step::Forget([3].into())));
+}
+
+#[test]
 fn a_name_that_is_taken_and_an_old_release_are_refused() {
     let refused = reason(admit(&newcomer(9, "c"), &three(true), 2));
     assert!(refused.contains("c:7300"), "{refused}");
