@@ -25,6 +25,8 @@ use crate::platform::Connection;
 use crate::proposals::Attempt;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// After a short partition, all calls that have timed out meanwhile arrive at once. h2 closes the connection above 20.
+const ABANDONED_CALLS_MAX: usize = 1024;
 
 /// A connection as tonic takes it.
 struct Accepted(Box<dyn Connection>);
@@ -75,6 +77,7 @@ pub(crate) async fn serve(
     let served = Server::builder()
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
+        .http2_max_pending_accept_reset_streams(Some(ABANDONED_CALLS_MAX))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .serve_with_incoming(service, incoming.map(|stream| io::Result::Ok(Accepted(stream))));
