@@ -151,6 +151,18 @@ async fn a_follower_that_the_leader_cannot_reach_is_not_ready_and_unseats_nobody
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_the_others_cannot_call_hands_over() {
+    let (peers, switches) = relayed("").await;
+    let leader = peers.wait_leader(&ALL).await;
+    switches[leader].send_modify(|link| link.is_cut = true);
+    peers.write_until_accepted((leader + 1) % 3, "after").await;
+    wait_trouble(&peers, leader, "it has fallen behind").await;
+    assert!(peers.log(leader).contains("most voters cannot connect to this peer"));
+    switches[leader].send_modify(|link| link.is_cut = false);
+    peers.wait_proxied(leader, "/after").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_leaders_duties_outlast_a_silence_within_its_term() {
     let (mut peers, _switches) = relayed("  electionTimeout: 1s").await;
     let leader = peers.wait_leader(&ALL).await;
