@@ -312,7 +312,8 @@ impl Inner {
         }
         if state != State::Ready && !self.takes_new(&found) {
             let service = &found.service;
-            let warning = format!("no server of `{service}` takes new sessions now: they get 503");
+            let warning =
+                format!("no server of `{service}` accepts new sessions now: they get 503");
             add("warnings", json!([warning]));
         }
         Ok(answer(StatusCode::OK, &answered))

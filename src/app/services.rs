@@ -149,7 +149,7 @@ pub(super) fn calls(
     let Some(api) = &startup.api else { return Ok(None) };
     if api.writable && startup.cluster.is_none() {
         warn!(
-            "what is written through the API ends with this process: set `cluster.dataDir` to keep it"
+            "changes made through the API are lost when this process exits: set `cluster.dataDir` to persist them"
         );
     }
     let timeout = startup.cluster.as_ref().map(|cluster| cluster.request_timeout.into());

@@ -83,7 +83,7 @@ fn install(archive: &str, sha256: Option<&str>, api: &Api) -> anyhow::Result<()>
     let answer = &api.json(&call)?;
     output::line(&output::plain(&rule_set(&answer["ruleSet"])));
     output::line(if answer["applied"] == true {
-        "in force"
+        "active"
     } else {
         "stored; the peers are still loading it"
     });

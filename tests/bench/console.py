@@ -165,7 +165,7 @@ def alarms(options, folder, browser, ending):
     for peer in peers:
         ending.callback(lambda peer=peer: peer.kill())
     here, *others = peers
-    browser.open(here, "problems", "in step")
+    browser.open(here, "problems", "in sync")
 
     def send(which, number):
         return lambda: [peer.process.send_signal(number) for peer in which]
@@ -174,7 +174,7 @@ def alarms(options, folder, browser, ending):
         return lambda: [put(f"{peer.home}/dynamic/more.yml", text) for peer in which]
 
     good, other = (f"tls: {{options: {{{name}: {{sniStrict: true}}}}}}" for name in "ab")
-    faults = [("a file differs", write(others[:1], other), "has other files", write(peers, good)),
+    faults = [("a file differs", write(others[:1], other), "has different files", write(peers, good)),
               ("a provider cannot use its source", write(peers, "http: {"), "cannot use all", write(peers, good)),
               ("a peer hangs", send(others[:1], signal.SIGSTOP), "cannot be reached", send(others, signal.SIGCONT)),
               ("two peers hang: no quorum", send(others, signal.SIGSTOP), "lost its quorum", send(others, signal.SIGCONT)),
@@ -185,7 +185,7 @@ def alarms(options, folder, browser, ending):
         # At different moments between two questions of the page.
         for pause in (0, 0.2, 0.5):
             browser.shows("Nothing is wrong")
-            browser.shows("3 peers in step")
+            browser.shows("3 peers in sync")
             time.sleep(pause)
             begun = time.monotonic()
             cause()

@@ -123,7 +123,7 @@ fn files(peer: &PeerStatus, leader: &PeerStatus) -> Option<Finding> {
         other.then(|| provider.clone())
     };
     let provider = peer.files.iter().find_map(differs)?;
-    let title = format!("{} has other files than the leader", peer.name);
+    let title = format!("{} has different files than the leader", peer.name);
     let detail = format!(
         "The files of the provider {provider} differ there. Those of {} apply.",
         leader.name

@@ -86,7 +86,7 @@ log: {{level: INFO}}
 async fn a_peer_without_a_cluster_takes_writes_and_goes_back() {
     let (_server, address) = echo("app", "http").await;
     let one = One::start("").await;
-    one.running.logged("ends with this process: set `cluster.dataDir`").await;
+    one.running.logged("are lost when this process exits: set `cluster.dataDir`").await;
     one.route("shop", &address).await;
     one.serves("/shop").await;
     let before = one.get("/api/config/history").await[0]["revision"].clone();

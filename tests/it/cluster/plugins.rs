@@ -68,7 +68,7 @@ async fn an_installed_rule_set_guards_all_peers_and_any_of_them_explains() {
     assert!(String::from_utf8_lossy(&forged.stderr).contains("invalid hash"), "{forged:?}");
     assert_eq!(peers.proxied(1, "/coraza").await, 503);
     let told = text(&peers.cli(1, &["waf", "install", &url, "--sha256", &sha256(&archive)]).await);
-    assert!(told.ends_with("in force\n"), "{told}");
+    assert!(told.ends_with("active\n"), "{told}");
     server.answer_with(GONE);
     let newcomer = peers.add("edge-4");
     peers.spawn(&[newcomer]).await;

@@ -243,7 +243,7 @@ async fn commands_say_what_they_do(peers: &Peers, a: &str, b: &str) {
     assert_eq!(peers.proxied(0, "/").await, 200);
     let told = text(&peers.cli(1, &["server", "down", "app@cluster", bare, "--wait-all"]).await);
     assert!(told.contains(&format!("{a} of app@cluster: down")), "{told}");
-    assert!(told.contains("warning: no server of `app@cluster` takes new sessions"), "{told}");
+    assert!(told.contains("warning: no server of `app@cluster` accepts new sessions"), "{told}");
     assert!(told.contains("edge-3: applied"), "{told}");
     for peer in ALL {
         assert_eq!(peers.proxied(peer, "/").await, 503);

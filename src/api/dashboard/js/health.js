@@ -31,7 +31,7 @@ export const verdict = ({peers, leader, member, name, leaderlessMs, refused}) =>
   }
   if (deaf) return {level: 'bad', text: `${deaf.name} receives no updates`, more: 'It serves its last configuration.', remedy: `${deaf.name}: ${deaf.trouble}.`};
   if (gone.length) {
-    return {level: 'warn', text: `${names(gone.slice(0, 3), 'and')} ${gone.length > 1 ? 'are' : 'is'} out of reach`, more: `${up.length} of ${peers.length} peers, ${leads}`,
+    return {level: 'warn', text: `${names(gone.slice(0, 3), 'and')} ${gone.length > 1 ? 'are' : 'is'} unreachable`, more: `${up.length} of ${peers.length} peers, ${leads}`,
       remedy: `The others continue. Start ${gone.map(one => one.name).join(' and ')} again, or fix the network: a peer catches up automatically. Remove a peer that will not return.`};
   }
   if (!leader) return {level: 'warn', text: 'Electing a leader', more: 'Traffic continues. Changes wait briefly.'};
@@ -40,5 +40,5 @@ export const verdict = ({peers, leader, member, name, leaderlessMs, refused}) =>
       remedy: 'It serves an older configuration. Check its disk and network before it becomes the leader.'};
   }
   if (peers.length < 2) return {level: 'ok', text: 'Healthy', more: 'one peer: no failover'};
-  return {level: 'ok', text: `${plural(peers.length, 'peer')} in step`, more: leads};
+  return {level: 'ok', text: `${plural(peers.length, 'peer')} in sync`, more: leads};
 };

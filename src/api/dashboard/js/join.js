@@ -11,7 +11,7 @@ const field = (id, label, placeholder) => h('label', {class: 'field'}, label,
 
 /** The startup configuration of a new machine. */
 export const oneMore = ({peers}) => h('div', {class: 'halves edit'},
-  h('section', {}, h('h2', {}, 'One more peer'), field('name', 'Its name', 'NAME'), field('advertise', 'Its address for other peers', 'HOST:7300'),
+  h('section', {}, h('h2', {}, 'Add a peer'), field('name', 'Its name', 'NAME'), field('advertise', 'Its address for other peers', 'HOST:7300'),
     peers.some(one => one.name === draft.name) && h('p', {class: 'notice warn'}, 'A peer already has this name. Reuse it only to replace a lost peer.'),
     h('p', {class: 'hint'}, 'Copy the secret and the startup configuration of this peer there, replace its part ', h('code', {}, 'cluster'),
       ', and start it. It appears above, catches up, and then votes.')),

@@ -20,7 +20,7 @@ const choose = async (place, began, theirs, mine) => dialog('It has changed mean
   h('div', {class: 'scroll', tabindex: 0},
     h('h3', {}, 'What was changed meanwhile'), lines(began.body, theirs.body),
     h('h3', {}, 'What your version would change'), lines(theirs.body, mine))],
-[['', 'Cancel'], ['theirs', 'Begin again with theirs'], ['mine', 'Put mine in force', 'main']]);
+[['', 'Cancel'], ['theirs', 'Start over with theirs'], ['mine', 'Apply mine', 'main']]);
 
 /**
  * @param {string} place @param {Stored} began What the change began with. @param {object|string[]} mine What it should be, or its lines.

@@ -31,7 +31,7 @@ export const bar = (summary, silence) => {
   document.body.dataset.level = silence ? 'silent loud' : level === 'bad' ? 'bad loud' : level;
   return [
     h('p', {class: 'verdict'}, silence ? icon('gone', 'no response') : icon(level === 'ok' ? 'well' : level),
-      h('strong', {}, silence ? `${summary.name || 'This peer'} does not answer` : text), ' ',
+      h('strong', {}, silence ? `${summary.name || 'This peer'} does not respond` : text), ' ',
       h('span', {class: 'more'}, silence ? `Last seen ${silence} ago. Open this page on another peer.` : more)),
     traffic && h('p', {class: 'facts'}, fact(rate(traffic.rate), 'req/s'), fact(percent(traffic.errors, traffic.rate), 'errors'),
       fact(number(traffic.p99), 'ms p99', 'wide')),

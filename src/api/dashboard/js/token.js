@@ -70,7 +70,7 @@ export const withToken = async work => {
       setToken('');
       return withToken(work);
     }
-    await dialog(error instanceof Refusal && error.outcome !== 'unknown' ? 'Nothing was changed' : 'Nobody knows what became of it', told(error), [['', 'Close']]);
+    await dialog(error instanceof Refusal && error.outcome !== 'unknown' ? 'Nothing was changed' : 'The outcome is unknown', told(error), [['', 'Close']]);
     return undefined;
   }
 };

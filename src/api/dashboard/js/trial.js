@@ -44,5 +44,5 @@ export const outcome = (tried, mistakes) => h('section', {'aria-label': 'What it
 
 /** The button below a form. Without a token nothing could be tried: then it asks for one. */
 export const putButton = (tried, name, {quorum}) => [
-  h('button', {class: 'main', disabled: !quorum || !name || holdsToken() && !tried?.changes?.length}, 'Put in force'),
+  h('button', {class: 'main', disabled: !quorum || !name || holdsToken() && !tried?.changes?.length}, 'Apply'),
   h('p', {class: 'hint'}, quorum ? holdsToken() ? 'All peers apply it immediately.' : 'You will be asked for a token.' : 'Without a quorum nothing can be changed.')];

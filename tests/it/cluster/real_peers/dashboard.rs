@@ -14,7 +14,7 @@ const FILES: &str = "providers: {file: {directory: '{home}/dynamic'}}\n";
 
 async fn open(peers: &Peers, peer: usize) -> Page {
     let mut page = Page::open(&format!("http://{}/dashboard/", peers.api(peer))).await;
-    page.shows(".verdict", "3 peers in step").await;
+    page.shows(".verdict", "3 peers in sync").await;
     page
 }
 
@@ -31,15 +31,15 @@ async fn a_lost_peer_and_a_lost_quorum_are_told_at_once() {
     let leader = peers.wait_leader(&ALL).await;
     let (here, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let mut page = open(&peers, here).await;
-    for (gone, told) in [(other, "out of reach"), (leader, "No quorum")] {
+    for (gone, told) in [(other, "unreachable"), (leader, "No quorum")] {
         peers.kill(&[gone]).await;
         page.shows(".verdict", told).await;
         page.shows("main .notice", &format!("edge-{}", gone + 1)).await;
     }
     peers.spawn(&[leader, other]).await;
-    page.shows(".verdict", "3 peers in step").await;
+    page.shows(".verdict", "3 peers in sync").await;
     peers.kill(&[here]).await;
-    page.shows(".verdict", "does not answer").await;
+    page.shows(".verdict", "does not respond").await;
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn a_route_made_in_the_page_is_served_by_all_peers_and_can_be_taken_back()
     page.fill("#name", "shop").await;
     page.fill("#rule", "PathPrefix(`/shop`)").await;
     page.fill("#service", &peers.origin).await;
-    page.press("main button", "Put in force").await;
+    page.press("main button", "Apply").await;
     sign_in(&mut page, &peers.write).await;
     page.shows(".flow", "/shop").await;
     for peer in ALL {
@@ -109,19 +109,19 @@ async fn a_route_made_in_the_page_is_served_by_all_peers_and_can_be_taken_back()
     page.shows("main ins", "/mine").await;
     let theirs = r#"{"rule":"PathPrefix(`/theirs`)","service":"shop"}"#;
     assert_eq!(peers.put(1, "http/routers/shop?wait=all", theirs).await.status, 200);
-    page.press("main button", "Put in force").await;
+    page.press("main button", "Apply").await;
     page.shows("dialog ins", "/theirs").await;
     page.shows("dialog ins", "/mine").await;
-    page.press("dialog button", "Put mine in force").await;
+    page.press("dialog button", "Apply mine").await;
     page.shows(".flow", "/mine").await;
     peers.wait_proxied(2, "/mine").await;
     // Back to what was made first.
     page.go("history").await;
     page.press(".revisions li:nth-child(3) .what bdi", "shop created, shop created").await;
-    page.press("main button", "Back to this").await;
+    page.press("main button", "Roll back to this").await;
     page.shows("dialog ins", "/shop").await;
     let button = page.until("document.querySelector('dialog button.main').textContent").await;
-    assert!(button.as_str().unwrap().starts_with("Back to "), "{button}");
+    assert!(button.as_str().unwrap().starts_with("Roll back to "), "{button}");
     page.press("dialog button", button.as_str().unwrap()).await;
     peers.wait_proxied(1, "/shop").await;
     peers.wait_proxied(0, "/shop").await;
@@ -139,7 +139,7 @@ async fn a_resolver_is_taken_out_in_the_change_that_names_servers() {
     sign_in(&mut page, &peers.write).await;
     page.fill("#certResolver", "").await;
     page.fill("#service", &peers.origin).await;
-    page.press("main button", "Put in force").await;
+    page.press("main button", "Apply").await;
     page.shows(".flow", "a.test").await;
     let stored = peers.call(0, "GET", "/api/config/http/routers/shop").await.text();
     assert!(stored.contains("\"tls\"") && !stored.contains("gone"), "{stored}");
@@ -156,7 +156,7 @@ async fn a_server_is_drained_and_taken_back_by_buttons() {
     page.press("dialog button", "Drain it").await;
     page.shows(".server-table", "drains").await;
     assert_eq!(peers.proxied(2, "/all").await, 503);
-    page.press(".server-table button", "Back in").await;
+    page.press(".server-table button", "Put back").await;
     page.shows(".server-table", "ready").await;
     peers.wait_proxied(2, "/all").await;
 }
@@ -171,7 +171,7 @@ async fn a_url_is_explained_markup_stays_text_and_no_page_is_wider_than_a_phone(
     assert_eq!(made.status, 201, "{}", made.text());
     page.fill("#bar input", "http://shop.example/all").await;
     page.look("document.querySelector('#bar form').requestSubmit()").await;
-    page.shows(".answer h2", "all@cluster takes it").await;
+    page.shows(".answer h2", "all@cluster matches this URL").await;
     page.shows(".others", markup).await;
     page.resize(390, 844).await;
     for (place, shown) in [
@@ -185,9 +185,9 @@ async fn a_url_is_explained_markup_stays_text_and_no_page_is_wider_than_a_phone(
         ("middlewares?provider=internal", "dashboard_redirect"),
         ("certificates", "Certificates"),
         ("entrypoints", "traefik"),
-        ("peers", "One more peer"),
+        ("peers", "Add a peer"),
         ("history", "This needs a token"),
-        ("explain?url=http://shop.example/all", "takes it"),
+        ("explain?url=http://shop.example/all", "matches this URL"),
         ("edit", "Priority"),
         ("write/http/services", "Options"),
     ] {
@@ -212,10 +212,10 @@ async fn members_are_changed_by_buttons() {
     page.shows("#toast", "Signed in as ann").await;
     let next = if peers.wait_leader(&ALL).await == 1 { "edge-3" } else { "edge-2" };
     for (name, button, confirmation, told) in [
-        (next, "Hand over the lead", "Hand over", "leads"),
-        ("edge-1", "Take its vote", "Take its vote", "follows without a vote"),
-        ("edge-1", "Let it vote", "Let it vote", "votes"),
-        ("edge-1", "Take out", "Take it out", "is out"),
+        (next, "Transfer leadership", "Transfer", "leads"),
+        ("edge-1", "Demote to learner", "Demote to learner", "is now a learner"),
+        ("edge-1", "Promote to voter", "Promote to voter", "votes"),
+        ("edge-1", "Remove", "Remove it", "was removed"),
     ] {
         page.press("main button", &format!("{button}: {name}")).await;
         page.press("dialog button", confirmation).await;
@@ -228,7 +228,7 @@ async fn members_are_changed_by_buttons() {
     page.shows(".verdict", "edge-1 is not in the cluster").await;
     page.press("main button", "Join").await;
     peers.wait_voters(1, &["edge-1", "edge-2", "edge-3"]).await;
-    page.shows(".verdict", "3 peers in step").await;
+    page.shows(".verdict", "3 peers in sync").await;
 }
 
 #[tokio::test]
@@ -280,12 +280,12 @@ async fn the_second_of_two_tabs_sees_both_changes_and_can_take_the_first() {
         page.fill("#text", &format!("rule: Path(`{path}`)\nservice: app\n")).await;
         page.shows("main ins", path).await;
     }
-    first.press("main button", "Put in force").await;
+    first.press("main button", "Apply").await;
     peers.wait_proxied(2, "/first").await;
-    second.press("main button", "Put in force").await;
+    second.press("main button", "Apply").await;
     second.shows("dialog ins", "/first").await;
     second.shows("dialog ins", "/second").await;
-    second.press("dialog button", "Begin again with theirs").await;
+    second.press("dialog button", "Start over with theirs").await;
     second.until("document.querySelector('#text').value.includes('/first')").await;
     assert_eq!(peers.proxied(1, "/second").await, 404);
 }
@@ -299,7 +299,7 @@ async fn what_other_peers_see_is_shown() {
         std::fs::write(peers.home(peer).join("dynamic/tls.yml"), options).unwrap();
     };
     write(1);
-    page.shows(".problems", "has other files than the leader").await;
+    page.shows(".problems", "has different files than the leader").await;
     write(0);
     write(2);
     page.shows("main", "Nothing is wrong").await;
@@ -315,7 +315,7 @@ async fn what_other_peers_see_is_shown() {
     page.go("services/app%40cluster").await;
     page.shows(".server-table", "fails at edge-1, edge-2, edge-3").await;
     peers.signal("STOP", &[2]);
-    page.shows(".verdict", "edge-3 is out of reach").await;
+    page.shows(".verdict", "edge-3 is unreachable").await;
     page.shows(".server-table", "fails at edge-1, edge-2:").await;
 }
 
@@ -361,8 +361,8 @@ async fn a_model_is_asked_for_where_a_rule_names_one() {
     let mut page = open(&peers, 0).await;
     page.go("explain?url=http://ai.example/").await;
     page.fill("input[name=model]", "large-2").await;
-    page.press("main button", "Show the way").await;
-    page.shows(".answer h2", "chat@cluster takes it").await;
+    page.press("main button", "Show the route").await;
+    page.shows(".answer h2", "chat@cluster matches this URL").await;
 }
 
 #[tokio::test]
@@ -392,5 +392,5 @@ async fn a_warning_and_an_unknown_outcome_are_not_told_as_failures() {
         token.withToken(() => { throw new api.Refusal({status: 504, outcome: 'unknown'}); });
     })";
     page.look(timed_out).await;
-    page.shows("dialog h2", "Nobody knows what became of it").await;
+    page.shows("dialog h2", "The outcome is unknown").await;
 }

@@ -29,6 +29,6 @@ export const view = ({all, overview}) => [
   h('div', {class: 'tools'}, h('h1', {}, 'Entry points'), h('a', {class: 'button', href: '#/tls'}, 'TLS options')),
   h('table', {class: 'entry-points'}, tableHead({Name: '', Address: '', TLS: '', Options: ''}), h('tbody', {}, all.map(row))),
   h('div', {class: 'halves'},
-    h('section', {}, h('h2', {}, 'What stands behind them'), h('ul', {class: 'plain-list counts'}, counts(overview))),
+    h('section', {}, h('h2', {}, 'Routers, services and middlewares'), h('ul', {class: 'plain-list counts'}, counts(overview))),
     h('section', {}, h('h2', {}, 'This peer'), h('ul', {class: 'plain-list'}, features(overview)))),
 ];

@@ -22,7 +22,7 @@ const form = (query, explained) => h('form', {class: 'question', onsubmit: ask},
   h('input', {name: 'url', type: 'search', 'aria-label': 'URL', value: query.get('url') ?? '', placeholder: 'https://shop.example/cart', ...EXACT}),
   (query.has('model') || explained?.entryPoints?.some(asksModel))
     && h('input', {name: 'model', 'aria-label': 'Model in the request body', value: query.get('model') ?? '', placeholder: 'Model', ...EXACT}),
-  h('button', {class: 'main'}, 'Show the way'));
+  h('button', {class: 'main'}, 'Show the route'));
 
 /** Those of the program itself have priorities that no number here can hold. */
 const order = priority => Number.isSafeInteger(priority) ? number(priority) : 'first';
@@ -41,7 +41,7 @@ const others = ({others: all, omitted}) => {
 
 const flowOf = one => one.flow ?? {entryPoint: {name: one.entryPoint}, middlewares: one.middlewares, service: one.service};
 const answer = (one, url) => h('section', {class: 'answer'},
-  h('h2', {}, one.router ? [icon('ok', 'taken'), ' ', link('routers', one.router.name), ' takes it']
+  h('h2', {}, one.router ? [icon('ok', 'taken'), ' ', link('routers', one.router.name), ' matches this URL']
     : [icon('bad', 'no match'), ' No router matches: 404'], h('span', {class: 'hint'}, ' on ', isolate(one.entryPoint))),
   one.router ? flowView(flowOf(one), {...one.router, priority: order(one.router.priority)}, {protocol: 'http'}, {through: one.through})
     : h('a', {class: 'button', href: `#/edit?${new URLSearchParams({url})}`}, 'New router for it'), others(one));

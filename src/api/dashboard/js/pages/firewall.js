@@ -28,7 +28,7 @@ const proposal = one => h('li', {}, icon('warn', 'proposal'), h('div', {}, link(
 
 export const view = ({ruleSet, middlewares, incidents, proposals}) => [h('h1', {}, title()),
   h('p', {}, ruleSet.missing ? badge('warn', isolate(`No rule set: ${ruleSet.missing}`)) : isolate(`Core Rule Set ${ruleSet.version ?? ''}`)),
-  Object.keys(middlewares).length || incidents.length ? form() : h('div', {class: 'empty large'}, h('h2', {}, 'No firewall runs'),
+  Object.keys(middlewares).length || incidents.length ? form() : h('div', {class: 'empty large'}, h('h2', {}, 'No firewall is configured'),
     h('p', {}, 'Give a router a middleware with ', h('code', {}, 'plugin: {coraza: {mode: detect}}'), ' to see what it would block.')),
   ...part('Firewalls', Object.entries(middlewares).map(guard)),
   ...part('Proposed exclusions', proposals.map(proposal), 'Requests that would have been blocked. These may include attacks: adopt only what you know to be harmless.'),

@@ -27,9 +27,9 @@ export const load = async ({query}) => {
 const back = revision => withToken(async () => {
   const {changes, warnings = []} = await send('POST', 'config/rollback', undefined, {revision, dryRun: true});
   if (!changes.length) return void toast(`The configuration already equals revision ${revision}.`);
-  const answer = await dialog(`Back to revision ${revision}?`, [h('p', {}, `${plural(changes.length, 'object')} will change. This is written as a new revision, so it can be undone.`),
+  const answer = await dialog(`Roll back to revision ${revision}?`, [h('p', {}, `${plural(changes.length, 'object')} will change. This is written as a new revision, so it can be undone.`),
     warnings.map(one => h('p', {class: 'notice'}, isolate(one))),
-    h('div', {class: 'scroll', tabindex: 0}, diff(changes))], [['', 'Cancel'], ['back', `Back to ${revision}`, 'main']]);
+    h('div', {class: 'scroll', tabindex: 0}, diff(changes))], [['', 'Cancel'], ['back', `Roll back to ${revision}`, 'main']]);
   if (answer !== 'back') return;
   const done = await send('POST', 'config/rollback', undefined, {revision, wait: 'all'});
   toast(`Revision ${done.revision} has the content of ${revision}${everywhere(done)}.`);
@@ -48,5 +48,5 @@ export const view = ({history, chosen, changes}) => !history.length
     h('div', {class: 'history'},
       h('ol', {class: 'revisions'}, history.map(one => entry(one, chosen))),
       h('section', {}, h('div', {class: 'tools'}, h('h2', {}, `Revision ${chosen.revision}`), h('span', {class: 'hint'}, 'by ', isolate(chosen.author || 'an unknown user'), ', ', ago(chosen.time)),
-        chosen === history[0] ? h('span', {class: 'tag'}, 'active') : h('button', {onclick: () => back(chosen.revision)}, 'Back to this')),
+        chosen === history[0] ? h('span', {class: 'tag'}, 'active') : h('button', {onclick: () => back(chosen.revision)}, 'Roll back to this')),
         diff(changes)))];

@@ -27,5 +27,5 @@ export const view = ({one, usage}, at) => [
   h('div', {class: 'halves'},
     h('section', {}, h('h2', {}, 'Active configuration'), h('pre', {class: 'source-text'}, written(optionsOf(one)))),
     usedBy(one, at),
-    h('section', {}, h('h2', {}, 'Where it is written'), source(one))),
+    h('section', {}, h('h2', {}, 'Source'), source(one))),
 ];

@@ -16,10 +16,10 @@ export const title = () => 'Peers';
 export const load = () => get('cluster').catch(error => { if (error instanceof Refusal && error.status === 409) return null; throw error; });
 
 const ACTS = {
-  transfer: ({name}) => [`Hand the lead over to ${name}?`, 'Writes wait for about a second; traffic does not.', 'Hand over', `${name} leads.`],
-  promote: ({name}) => [`Let ${name} vote?`, 'It then counts toward the quorum, so changes may need one more running peer.', 'Let it vote', `${name} votes.`],
-  demote: ({name}) => [`Take the vote of ${name}?`, 'It keeps serving and receiving updates, but no longer counts toward the quorum.', 'Take its vote', `${name} follows without a vote.`],
-  remove: ({name}) => [`Take ${name} out of the cluster?`, 'Do this with a peer that will not come back. If it does, it can join again from its own page.', 'Take it out', `${name} is out of the cluster.`],
+  transfer: ({name}) => [`Transfer leadership to ${name}?`, 'Writes wait for about a second; traffic does not.', 'Transfer', `${name} leads.`],
+  promote: ({name}) => [`Let ${name} vote?`, 'It then counts toward the quorum, so changes may need one more running peer.', 'Promote to voter', `${name} votes.`],
+  demote: ({name}) => [`Demote ${name} to a learner?`, 'It keeps serving and receiving updates, but no longer counts toward the quorum.', 'Demote to learner', `${name} is now a learner.`],
+  remove: ({name}) => [`Remove ${name} from the cluster?`, 'Do this with a peer that will not come back. If it does, it can join again from its own page.', 'Remove it', `${name} was removed from the cluster.`],
 };
 /** What the cluster would refuse is said before anybody is asked. */
 const act = (wish, peer) => withToken(async () => {
@@ -33,7 +33,7 @@ const act = (wish, peer) => withToken(async () => {
 });
 const button = (wish, text, peer) => h('button', {onclick: () => act(wish, peer), 'aria-label': `${text}: ${peer.name}`}, text);
 
-const state = peer => !peer.reachable ? badge('bad', 'out of reach')
+const state = peer => !peer.reachable ? badge('bad', 'unreachable')
   : peer.trouble ? badge('bad', isolate(peer.trouble)) : peer.ready === false ? badge('warn', 'not ready yet') : badge('ok', 'ready');
 const row = (peer, {revision}) => h('tr', {},
   h('th', {scope: 'row'}, h('b', {}, isolate(peer.name)), peer.leader && h('span', {class: 'tag'}, 'leads')),
@@ -41,9 +41,9 @@ const row = (peer, {revision}) => h('tr', {},
   h('td', {'data-title': 'address', class: 'cell'}, h('code', {}, isolate(peer.address))), h('td', {class: 'number', 'data-title': 'vote'}, peer.role === 'voter' ? 'yes' : 'no'),
   h('td', {class: 'number', 'data-title': 'revision'}, number(peer.revision), peer.reachable && peer.revision < revision && ` of ${number(revision)}`),
   h('td', {class: 'number', 'data-title': 'release'}, isolate(peer.release)),
-  h('td', {class: 'acts'}, peer.role !== 'voter' ? button('promote', 'Let it vote', peer)
-    : [!peer.leader && peer.reachable && button('transfer', 'Hand over the lead', peer), !peer.leader && button('demote', 'Take its vote', peer)],
-  !peer.leader && button('remove', 'Take out', peer)));
+  h('td', {class: 'acts'}, peer.role !== 'voter' ? button('promote', 'Promote to voter', peer)
+    : [!peer.leader && peer.reachable && button('transfer', 'Transfer leadership', peer), !peer.leader && button('demote', 'Demote to learner', peer)],
+  !peer.leader && button('remove', 'Remove', peer)));
 
 /** Files are the leader's: where a peer has others, it would change them once it leads. */
 const differing = ({peers}) => {

@@ -35,5 +35,5 @@ export const view = ({router, flow, service, rates, series}, at) => [
   series && figures(series),
   h('div', {class: 'halves'},
     h('section', {}, h('h2', {}, 'Active configuration'), h('pre', {class: 'source-text'}, written(optionsOf(router)))),
-    h('section', {}, h('h2', {}, 'Where it is written'), source(router))),
+    h('section', {}, h('h2', {}, 'Source'), source(router))),
 ].flat().filter(Boolean);

@@ -36,7 +36,7 @@ export const load = async at => {
 
 const WORDS = {ok: 'ready', warn: 'fails', bad: 'fails', drain: 'drains', down: 'taken down'};
 const TOLD = {ready: 'is back in rotation', drain: 'gets no new sessions', down: 'is taken down'};
-const ACTS = {ok: [['drain', 'Drain']], warn: [['drain', 'Drain'], ['down', 'Take down']], bad: [['down', 'Take down']], drain: [['ready', 'Back in'], ['down', 'Take down']], down: [['ready', 'Back in']]};
+const ACTS = {ok: [['drain', 'Drain']], warn: [['drain', 'Drain'], ['down', 'Take down']], bad: [['down', 'Take down']], drain: [['ready', 'Put back'], ['down', 'Take down']], down: [['ready', 'Put back']]};
 
 /** Asks first where nobody would be left to take requests. */
 const rule = (service, {server}, state) => withToken(async () => {
@@ -83,5 +83,5 @@ export const view = ({service, servers: all, parts, trees, rates, series}, at) =
   series && figures(series),
   h('div', {class: 'halves'}, usedBy(service, at),
     h('section', {}, h('h2', {}, 'Active configuration'), h('pre', {class: 'source-text'}, written(optionsOf(service)))),
-    h('section', {}, h('h2', {}, 'Where it is written'), source(service))),
+    h('section', {}, h('h2', {}, 'Source'), source(service))),
 ].flat().filter(Boolean);

@@ -15,7 +15,7 @@ const COLOUR_RULES: &str = "['color-contrast', 'link-in-text-block']";
 const PAGES: [(&str, &str); 22] = [
     ("problems", "Stops requests"),
     ("routers", "shop.example"),
-    ("routers/shop%40cluster", "Where it is written"),
+    ("routers/shop%40cluster", "Source"),
     ("tcp/routers", "db.example"),
     ("services", "split"),
     ("services/app%40cluster", "Sessions"),
@@ -24,14 +24,14 @@ const PAGES: [(&str, &str); 22] = [
     ("middlewares/mark%40cluster", "Used by"),
     ("certificates", "shop.example"),
     ("certificates/shop.example", "*.shop.example"),
-    ("entrypoints", "What stands behind them"),
+    ("entrypoints", "Routers, services and middlewares"),
     ("tls", "VersionTLS13"),
-    ("firewall", "No firewall runs"),
+    ("firewall", "No firewall is configured"),
     ("ai", "No model is served"),
-    ("peers", "One more peer"),
+    ("peers", "Add a peer"),
     ("history", "created"),
-    ("explain?url=http://shop.example/", "takes it"),
-    ("edit/shop%40cluster", "Put in force"),
+    ("explain?url=http://shop.example/", "matches this URL"),
+    ("edit/shop%40cluster", "Apply"),
     ("write/http/middlewares/mark", "YAML"),
     ("nowhere", "no such page"),
     ("", "Busiest routers"),
@@ -116,7 +116,7 @@ async fn axe_finds_nothing_on_any_page() {
         page.shows("main", text).await;
         found.extend(judge(&mut page, &format!("#/{place}")).await);
     }
-    for (gone, told) in [(2, "out of reach"), (1, "No quorum"), (0, "does not answer")] {
+    for (gone, told) in [(2, "unreachable"), (1, "No quorum"), (0, "does not respond")] {
         peers.kill(&[gone]).await;
         page.shows(".verdict", told).await;
         found.extend(judge(&mut page, told).await);
