@@ -1,4 +1,4 @@
-//! The short runs of the gate: real processes that are broken under load, in some two minutes.
+//! The short runs of the gate: real processes that are broken under load, in some five minutes.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -30,11 +30,7 @@ fn holds(seed: &str, more: &[&str]) {
     );
     let folder = tempfile::tempdir().unwrap();
     let mut run = Command::new(own);
-    run.args(["run", "--seed", seed, "--no-liveness", "--folder"]).arg(folder.path()).args(more);
-    run.args([
-        "--workloads",
-        "documents,changes,sets,watch,traffic,sessions,provider,members,plugin,firewall",
-    ]);
+    run.args(["run", "--seed", seed, "--folder"]).arg(folder.path()).args(more);
     let output = run.output().unwrap();
     let told = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -48,12 +44,37 @@ fn holds(seed: &str, more: &[&str]) {
 
 #[test]
 fn nothing_is_lost_when_peers_are_killed_under_load() {
-    holds("20", &["--steps", "8", "--faults", "kill"]);
+    holds("20", &["--steps", "8", "--faults", "kill", "--no-liveness"]);
 }
 
 #[test]
 fn promises_hold_while_links_break_and_peers_stand_still() {
-    holds("7", &["--steps", "10", "--faults", "partition,link,pause,restart"]);
+    holds("7", &["--steps", "10", "--faults", "partition,link,pause,restart", "--no-liveness"]);
+}
+
+#[test]
+fn a_majority_stays_live_while_a_minority_has_a_fault() {
+    let faults = "flap:follower,bridge:follower,deaf:leader";
+    holds(
+        "1",
+        &[
+            "--steps",
+            "0",
+            "--workloads",
+            "traffic,provider",
+            "--liveness",
+            faults,
+            "--liveness-seconds",
+            "15",
+        ],
+    );
+}
+
+#[test]
+fn five_far_peers_stay_live_when_their_leader_has_no_quorum() {
+    let cluster = ["--peers", "5", "--round-trip", "300", "--uneven", "--bandwidth", "2000"];
+    let round = ["--liveness", "bridge:leader", "--liveness-seconds", "15"];
+    holds("2", &[&["--steps", "0", "--workloads", "limits"][..], &cluster, &round].concat());
 }
 
 #[test]
@@ -76,6 +97,6 @@ fn an_interrupted_run_is_judged() {
 mod real_peers {
     #[test]
     fn nothing_acknowledged_is_lost_when_the_power_fails() {
-        super::holds("3", &["--steps", "8", "--faults", "power"]);
+        super::holds("3", &["--steps", "8", "--faults", "power", "--no-liveness"]);
     }
 }
