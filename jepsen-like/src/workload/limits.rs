@@ -37,6 +37,8 @@ const MODEST_INTERVAL: Duration = Duration::from_micros(1_000_000 * 100 / 60 / A
 const BUSIEST_PERCENT: usize = 75;
 /// Shares have so long to follow that load.
 const WARM_UP: Duration = Duration::from_secs(3);
+/// A busy machine skips requests, so the load goes on until so many were sent after the warm-up.
+const COUNTED_MIN: usize = 200;
 
 /// Puts the limits in force at all peers.
 pub(crate) async fn set_up(setting: &Setting) -> anyhow::Result<()> {
@@ -57,16 +59,16 @@ pub(crate) async fn set_up(setting: &Setting) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Offers a load below the limit for `length`. No request waits for the one before it, which would hide a slow limiter.
+/// Offers a load below the limit for `length` or more. No request waits for the one before it, which would hide a slow limiter.
 pub(crate) async fn offer(length: Duration, setting: &Setting) {
     let turn = setting.journal.open().offers.len();
     let mut random = Random::of(setting.seed, 4100);
     let start = setting.clock.now();
-    let span = Span { from: start.after(WARM_UP), to: start.after(length) };
+    let (from, mut counted) = (start.after(WARM_UP), 0);
     let mut ticks = interval(MODEST_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut requests = JoinSet::new();
-    while setting.clock.now() < span.to {
+    while setting.clock.now() < start.after(length) || counted < COUNTED_MIN {
         ticks.tick().await;
         let peer = if random.percent(BUSIEST_PERCENT) {
             turn
@@ -74,7 +76,8 @@ pub(crate) async fn offer(length: Duration, setting: &Setting) {
             turn + 1 + random.below(setting.peers() - 1)
         };
         let Some(address) = setting.client.peers.get(peer % setting.peers()) else { continue };
-        let (address, counts) = (address.web.clone(), span.contains(setting.clock.now()));
+        let (address, counts) = (address.web.clone(), setting.clock.now() >= from);
+        counted += usize::from(counts);
         requests.spawn(async move {
             let request =
                 Request { method: "GET", target: "/", host: MODEST_HOST, ..Request::default() };
@@ -82,6 +85,7 @@ pub(crate) async fn offer(length: Duration, setting: &Setting) {
             counts.then(|| response.is_ok_and(|response| response.status == 200))
         });
     }
+    let span = Span { from, to: setting.clock.now() };
     let outcomes: Vec<bool> = requests.join_all().await.into_iter().flatten().collect();
     let passed = outcomes.iter().filter(|passed| **passed).count();
     setting.journal.open().offers.push(Offer { span, sent: outcomes.len(), passed });
