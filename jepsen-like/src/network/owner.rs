@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use socket2::{Socket, Type};
 
-/// Of linux/sock_diag.h.
+/// Of `linux/sock_diag.h`.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// The length of `nlmsghdr` and `inet_diag_req_v2`.
 const REQUEST_BYTES: u32 = 72;
@@ -29,7 +29,7 @@ pub(super) fn of(
     })
 }
 
-/// The number of the socket that connects `local` to `remote` (sock_diag(7)). Reading /proc/net/tcp instead takes so long,
+/// The number of the socket that connects `local` to `remote` (`sock_diag(7)`). Reading /proc/net/tcp instead takes so long,
 /// with the ended connections of a run in it, that a relay falls behind peers that reconnect.
 fn inode(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else { return None };
