@@ -1,0 +1,198 @@
+//! Load on a rate limit and on `inFlightReq`, and their upper and lower bounds (docs/guides/CLUSTER.md).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pontoon_base::task::Group;
+use pontoon_control::limit_sync::{self, Settings};
+use pontoon_replica::limits::{Identity, Rate, Timing};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+
+use crate::chaos::{self, Operators};
+use crate::clients::Client;
+use crate::ledger::{Failure, Verdict, require};
+use crate::liveness::{converge, settling_time};
+use crate::scenarios::{any_cut, calm, minority};
+use crate::time::{ms, now, seconds};
+use crate::world::World;
+
+const AVERAGE: f64 = 40.0;
+const BURST: f64 = 20.0;
+const IN_FLIGHT: u32 = 20;
+/// Requests per second that exceed the limits at a single peer.
+const OVERLOAD: f64 = 2.0 * AVERAGE;
+const MEASURED: Duration = seconds(8);
+
+#[derive(Default)]
+struct Traffic {
+    /// Requests per second at each peer.
+    demand: Vec<f64>,
+    /// When a request passed, and where.
+    admitted: Vec<(Duration, usize)>,
+    rejected: usize,
+    /// When a peer got a new bucket: at its start, or with `deny` when it had a leader again.
+    refills: Vec<Duration>,
+    /// Each request in flight holds a clone.
+    in_flight: Arc<()>,
+    in_flight_peak: usize,
+}
+
+type Shared = Arc<Mutex<Traffic>>;
+
+async fn serve(client: Client, traffic: Shared, denies: bool) {
+    let (tasks, peers) = (Group::new(Handle::current()), traffic.lock().demand.len());
+    let settings = Settings {
+        timing: Timing::new(ms(50), ms(500)),
+        peers: peers.try_into().unwrap_or(u32::MAX),
+        seed: client.dice.number(),
+    };
+    let limits = match limit_sync::start_with(&client.cluster, settings, &tasks) {
+        Ok(limits) => limits,
+        Err(error) => {
+            return client.ledger.lock().note(Err(Failure::new("starts", error.to_string())));
+        }
+    };
+    let identity = |kind| Identity { kind, name: "limit", user: "router", options: b"" };
+    let rate = Rate { interval: 1.0 / AVERAGE, burst: BURST, wait_max: 0.5 / AVERAGE };
+    let (rates, flights) =
+        (limits.rates(&identity("rate"), rate), limits.flights(&identity("flight"), IN_FLIGHT));
+    if denies {
+        rates.yield_without_quorum();
+    }
+    let mut has_bucket = false;
+    loop {
+        let demand = traffic.lock().demand[client.peer];
+        sleep(Duration::from_secs_f64(if demand > 0.0 { 1.0 / demand } else { 0.1 })).await;
+        let mut traffic = traffic.lock();
+        let serves = !denies || limits.has_quorum(Instant::now());
+        if !std::mem::replace(&mut has_bucket, serves) && serves {
+            traffic.refills.push(now());
+        }
+        if demand == 0.0 {
+            continue;
+        }
+        match rates.take(b"source", Instant::now()) {
+            Ok(wait) if serves => traffic.admitted.push((now() + wait, client.peer)),
+            _ => traffic.rejected += 1,
+        }
+        if let Some(turn) = flights.turn(b"source", Instant::now()) {
+            let (held, lasts) =
+                ((turn, Arc::clone(&traffic.in_flight)), client.dice.ms(200..=1000));
+            traffic.in_flight_peak =
+                traffic.in_flight_peak.max(Arc::strong_count(&traffic.in_flight) - 1);
+            Handle::current().spawn(async move {
+                sleep(lasts).await;
+                drop(held);
+            });
+        }
+    }
+}
+
+/// No window holds more requests than the documented bound.
+fn check_upper_bounds(traffic: &Traffic, peers: usize) -> Verdict {
+    let mut times: Vec<Duration> = traffic.admitted.iter().map(|(at, _)| *at).collect();
+    times.sort_unstable();
+    let (n, mut lowest) = (peers as f64, (f64::MAX, Duration::ZERO));
+    // The excess of a window is the difference between the balances at its ends.
+    for (count, at) in times.into_iter().enumerate() {
+        let refills = traffic.refills.partition_point(|refill| *refill < at) as f64;
+        let balance = count as f64 - AVERAGE * at.as_secs_f64() - refills * (BURST / n).max(1.0);
+        if balance < lowest.0 {
+            lowest = (balance, at);
+        }
+        let excess = balance + 1.0 - lowest.0 - BURST - n;
+        require!(
+            excess <= 0.0,
+            "limit-exceeded",
+            "{excess:.1} too many from {:?} to {at:?}",
+            lowest.1
+        );
+    }
+    let peak = traffic.in_flight_peak;
+    require!(peak <= 2 * IN_FLIGHT as usize + peers, "limit-exceeded", "{peak} requests in flight");
+    Ok(())
+}
+
+/// What passed in [`MEASURED`] under a steady load.
+struct Measurement {
+    /// The share of the limit that each peer has used.
+    used: Vec<f64>,
+    /// The share of all requests.
+    passed: f64,
+    in_flight_peak: usize,
+}
+
+fn measure(
+    world: &mut World,
+    traffic: &Shared,
+    demand: impl Fn(usize) -> f64,
+) -> Verdict<Measurement> {
+    traffic.lock().demand = world.all().into_iter().map(demand).collect();
+    world.advance(seconds(3))?;
+    let (first, rejected) = {
+        let mut traffic = traffic.lock();
+        check_upper_bounds(&traffic, world.environment.peers)?;
+        traffic.in_flight_peak = 0;
+        (traffic.admitted.len(), traffic.rejected)
+    };
+    world.advance(MEASURED)?;
+    let traffic = traffic.lock();
+    check_upper_bounds(&traffic, world.environment.peers)?;
+    let admitted = &traffic.admitted[first..];
+    let count = |peer| admitted.iter().filter(|(_, at)| *at == peer).count() as f64;
+    Ok(Measurement {
+        used: world
+            .all()
+            .into_iter()
+            .map(|peer| count(peer) / AVERAGE / MEASURED.as_secs_f64())
+            .collect(),
+        passed: admitted.len() as f64 / (admitted.len() + traffic.rejected - rejected) as f64,
+        in_flight_peak: traffic.in_flight_peak,
+    })
+}
+
+pub(crate) fn run(world: &mut World) -> Verdict {
+    let (peers, denies) = (world.environment.peers, world.dice.chance(0.4));
+    let demand = (0..peers).map(|_| world.dice.pick(&[0.0, AVERAGE / 2.0, OVERLOAD])).collect();
+    let traffic = Arc::new(Mutex::new(Traffic { demand, ..Traffic::default() }));
+    let shared = Arc::clone(&traffic);
+    world.run_everywhere(move |client| serve(client, Arc::clone(&shared), denies));
+    converge(world)?;
+    chaos::run(world, Operators::OnlyTransfer)?;
+    calm(world)?;
+
+    let (busy, n) = (world.dice.pick(&world.all()), peers as f64);
+    let is_spread = world.dice.chance(0.5);
+    let share_of = |peer| if is_spread { 1.0 / n } else { f64::from(u8::from(peer == busy)) };
+    let Measurement { passed, .. } =
+        measure(world, &traffic, |peer| 0.8 * AVERAGE * share_of(peer))?;
+    require!(passed >= 0.95, "limit-unused", "{passed:.2} of a load below the limit passed");
+
+    let overload = measure(world, &traffic, |peer| OVERLOAD * share_of(peer))?;
+    let (used, peak, amount) =
+        (overload.used.iter().sum::<f64>(), overload.in_flight_peak, IN_FLIGHT as usize);
+    require!(used >= 0.9, "limit-unused", "an overload used {used:.2} of the limit");
+    require!(peak <= amount + peers, "limit-exceeded", "{peak} in flight without a fault");
+    require!(4 * peak >= 3 * amount, "limit-unused", "only {peak} in flight under an overload");
+
+    let isolated = minority(world)?;
+    traffic.lock().demand.fill(OVERLOAD);
+    world.isolate(&isolated, any_cut(&world.dice));
+    world.advance(settling_time(world))?;
+    let Measurement { used, .. } = measure(world, &traffic, |_| OVERLOAD)?;
+    let of_majority: f64 = world.all_but(&isolated).into_iter().map(|peer| used[peer]).sum();
+    let kept = if denies { 0.0 } else { 1.0 / n };
+    require!(
+        of_majority >= 0.9 * (1.0 - kept * isolated.len() as f64)
+            && isolated.iter().all(|peer| used[*peer] >= 0.9 * kept),
+        "limit-unused",
+        "with {isolated:?} cut off, peers used {used:.2?} of the limit"
+    );
+    let is_denied = isolated.iter().all(|peer| used[*peer] == 0.0);
+    require!(is_denied || !denies, "limit-exceeded", "`deny` without a leader: {used:.2?}");
+    world.repair_network();
+    converge(world)?;
+    check_upper_bounds(&traffic.lock(), peers)
+}
