@@ -31,22 +31,22 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Prints a new secret for `cluster.secretFile`
+    /// Print a new secret for `cluster.secretFile`
     Secret,
-    /// Shows the peers, as one of them sees them
+    /// Show the peers, as seen by one of them
     Status {
         #[arg(long)]
         json: bool,
         #[command(flatten)]
         api: Api,
     },
-    /// Writes all documents to FILE, sealed with the cluster's secret, with a checksum
+    /// Write a backup to FILE, encrypted with the cluster secret
     Backup {
         file: PathBuf,
         #[command(flatten)]
         api: Api,
     },
-    /// Replaces all documents with those of a backup; refused where there are some, unless forced
+    /// Restore a backup; needs --force if the cluster already has data
     Restore {
         file: PathBuf,
         #[arg(long)]
@@ -54,7 +54,7 @@ enum Command {
         #[command(flatten)]
         api: Api,
     },
-    /// Has the peer that is asked join the cluster of the peers at ADDRESS, or of those that its configuration names
+    /// Make the called peer join the cluster at ADDRESS, or the one in its configuration
     Join {
         /// `host:port` of the peer port of any member
         #[arg(value_name = "ADDRESS")]
@@ -62,36 +62,36 @@ enum Command {
         #[command(flatten)]
         api: Api,
     },
-    /// Has the peer that is asked finish its connections, leave the cluster, and end
+    /// Make the called peer drain its connections, leave the cluster and exit
     Leave {
         #[command(flatten)]
         api: Api,
     },
-    /// Takes a peer out of the cluster, whether it runs or not
+    /// Remove a peer from the cluster, whether it is running or not
     Remove {
         name: String,
         #[command(flatten)]
         api: Api,
     },
-    /// Lets a learner vote
+    /// Promote a learner to a voter
     Promote {
         name: String,
         #[command(flatten)]
         api: Api,
     },
-    /// Makes a voter a learner: it follows, and counts for no quorum
+    /// Demote a voter to a learner, which does not count for the quorum
     Demote {
         name: String,
         #[command(flatten)]
         api: Api,
     },
-    /// Hands the lead over to a peer; without a name, to the one that is best up to date
+    /// Transfer leadership to a peer; by default to the most up-to-date one
     Transfer {
         name: Option<String>,
         #[command(flatten)]
         api: Api,
     },
-    /// Makes the last survivor a cluster of one, when most peers are lost for good
+    /// Turn the last surviving peer into a cluster of one, after the quorum is lost for good
     Recover(Recover),
 }
 

@@ -21,22 +21,22 @@ pub struct Cluster {
     pub address: String,
     /// How the others reach it, `host:port`. Default: what `initialPeers` says of its name, else `address`.
     pub advertise: String,
-    /// Folder of the store and of this peer's identity; created with mode 0700. Required.
+    /// Directory for the Raft log, the snapshot and this peer's identity; created with mode 0700. Required.
     pub data_dir: String,
-    /// The cluster's secret. One of `secret` and `secretFile` is required. Default of a peer alone: it makes one, in the file
+    /// The cluster's secret. One of `secret` and `secretFile` is required. Default for a single peer: generated, in the file
     /// `secret` of `dataDir`.
     pub secret: Secret,
     /// File with the secret; the first line is used, further ones are still accepted. Read at start only.
     pub secret_file: String,
-    /// How a new cluster forms, once all of these peers are there: address by name, the same everywhere. A peer that
-    /// starts without data while the others have a cluster is added to that.
+    /// Names and addresses of the peers that form a new cluster once all of them are up. Must be equal on all of them. A
+    /// peer that starts without data joins the cluster if it already exists.
     pub initial_peers: BTreeMap<String, String>,
-    /// Addresses of peers of a running cluster, any of which adds this one. Where it is set, no new cluster is formed with
-    /// `initialPeers`. Default: none.
+    /// Addresses of members of a running cluster to join. If it is set, `initialPeers` forms no new
+    /// cluster. Default: none.
     pub join: Vec<String>,
-    /// On Kubernetes: the `StatefulSet` that this peer is a pod of, `NAMESPACE/NAME`, where `name` is the pod's. Pods beyond
-    /// `initialPeers` join those, and one that the set has no place for any more leaves the cluster when it ends. Needs the
-    /// right to `get` the set. Default: none.
+    /// On Kubernetes: the `StatefulSet` of this peer, as `NAMESPACE/NAME`; `name` must be the pod's name. Pods that are not
+    /// in `initialPeers` join the cluster, and a pod that is scaled away leaves it on shutdown. Needs permission to `get`
+    /// the set. Default: none.
     pub stateful_set: String,
     /// Time between two heartbeats of the leader. Default: 100 ms.
     #[default(Duration::from_millis(100))]
@@ -45,10 +45,10 @@ pub struct Cluster {
     /// short for the measured links and disks is used, with a warning. Default: adaptive; 500 ms, plus three times the slowest
     /// round trip to a voter, plus five times the slowest disk sync.
     pub election_timeout: Option<Duration>,
-    /// Longest wait of a write. Default: 5 s.
+    /// Timeout of a write. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub request_timeout: Duration,
-    /// Log entries between two state snapshots. Default: 10000.
+    /// Log entries between two snapshots. Default: 10000.
     #[default(10_000)]
     pub snapshot_threshold: u64,
     /// Time between two exchanges of counters and sessions. Default: 50 ms.
