@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::timeout;
 
 use crate::base::Base;
@@ -16,7 +15,7 @@ use crate::contacts::Contacts;
 use crate::lead::Lead;
 use crate::membership::Identity;
 use crate::raft::replicated::Shared;
-use crate::raft::{Peer, Raft};
+use crate::raft::{Peer, Raft, wait_until};
 use crate::reports::Reports;
 use crate::transport::client::Links;
 
@@ -54,8 +53,7 @@ impl Places {
         let Identity { id, name, boot, arrived, .. } = &self.identity;
         if *arrived || self.shared.applied().borrow().0 > 0 {
             // Raft tells a moment after its start.
-            let mut told = self.raft.metrics();
-            let told = told.wait_until(|now| now.membership_config.nodes().next().is_some());
+            let told = wait_until(&self.raft, || !self.contacts.members().is_empty());
             drop(timeout(LOOK_TIMEOUT, told).await);
         }
         let known = self.contacts.members().remove(id).map(|(peer, _)| peer.address);

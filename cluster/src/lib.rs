@@ -369,6 +369,11 @@ impl Cluster {
         self.0.core.health.unready()
     }
 
+    /// The slowest round trip to a voter that this peer reaches.
+    pub fn round_trip(&self) -> Duration {
+        self.0.core.base.timing.round_trip()
+    }
+
     /// How this peer's wall clock compares with the other voters'. [`Self::condition`] changes with it.
     pub fn clock(&self) -> ClockVerdict {
         self.0.core.health.findings().borrow().clock

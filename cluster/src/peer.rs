@@ -14,10 +14,10 @@ use crate::metrics::Metrics;
 use crate::monitor::Monitor;
 use crate::proposals::Proposals;
 use crate::raft::observe;
-use crate::raft::receiver::Receiver;
 use crate::reads::Reads;
 use crate::reports::Reports;
 use crate::transfer::Transfer;
+use crate::transport::receiver::Receiver;
 use crate::upkeep::Upkeep;
 
 pub(crate) struct Core {

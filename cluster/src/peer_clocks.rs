@@ -77,7 +77,8 @@ pub(crate) struct PeerClocks {
     known: Mutex<Known>,
 }
 
-fn ahead_ms(own_ms: u64, (theirs_ms, at): (u64, Instant)) -> i64 {
+fn ahead_ms(own_ms: u64, reading: (u64, Instant)) -> i64 {
+    let (theirs_ms, at) = reading;
     let passed = i128::try_from(at.elapsed().as_millis()).unwrap_or(0);
     let ahead = i128::from(own_ms) - i128::from(theirs_ms) - passed;
     i64::try_from(ahead).unwrap_or(if ahead < 0 { i64::MIN } else { i64::MAX })

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use openraft::errors::{ClientWriteError, RaftError};
 use parking_lot::Mutex;
 use pontoon_state::command::{COMMAND_BYTES_MAX, Command, Outcome, Proposal, Reply, Revision};
 use pontoon_state::level;
@@ -24,7 +23,7 @@ use crate::numbering::Numbering;
 use crate::peer_clocks::PeerClocks;
 use crate::platform::Host;
 use crate::raft::replicated::Shared;
-use crate::raft::{Encoded, Raft};
+use crate::raft::{self, Encoded, NotLeader, Raft};
 use crate::timing::{RETRY_PAUSE, Timing};
 use crate::transport::client::{Failure, Link, Purpose};
 
@@ -266,12 +265,10 @@ impl Proposals {
         message.wall_ms = Some(wall_ms);
         message.nonce = self.host.random();
         let proposal = Encoded(Bytes::from(message.encode_to_vec()));
-        match timeout_at(deadline, self.raft.client_write(proposal)).await {
-            Ok(Ok(response)) => response.data.map_or(Attempt::Unknown, Attempt::Done),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                Attempt::NotLeader
-            }
-            Ok(Err(_)) | Err(_) => Attempt::Unknown,
+        match timeout_at(deadline, raft::write(&self.raft, proposal)).await {
+            Ok(Ok(Some(outcome))) => Attempt::Done(outcome),
+            Ok(Err(NotLeader)) => Attempt::NotLeader,
+            Ok(Ok(None)) | Err(_) => Attempt::Unknown,
         }
     }
 }

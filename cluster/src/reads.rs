@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ReadPolicy;
 use pontoon_state::command::Revision;
 use pontoon_state::known_fault::{self, KnownFault};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -12,8 +11,8 @@ use crate::base::Base;
 use crate::codec::proto;
 use crate::contacts::Contacts;
 use crate::lead::Lead;
-use crate::raft::Raft;
 use crate::raft::replicated::Shared;
+use crate::raft::{Raft, read_index};
 use crate::rounds::Rounds;
 use crate::timing::{RETRY_PAUSE, Timing};
 
@@ -108,10 +107,6 @@ impl Reads {
         if !self.lead.is_leader() {
             return None;
         }
-        let read = async {
-            let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
-            Some(linearizer.await_ready(&self.raft).await.ok()?.read_log_id().index())
-        };
-        timeout(3 * self.timing.election(), read).await.ok()?
+        timeout(3 * self.timing.election(), read_index(&self.raft)).await.ok()?
     }
 }

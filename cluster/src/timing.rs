@@ -78,6 +78,10 @@ impl Timing {
         *self.slowest.lock() = slowest;
     }
 
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.slowest.lock().round_trip
+    }
+
     pub(crate) fn note_sync(&self, took: Duration) {
         self.syncs.lock().push(took);
     }

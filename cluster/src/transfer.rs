@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::base::Base;
 use crate::codec::proto;
 use crate::contacts::Contacts;
 use crate::lead::{Handover, Lead};
-use crate::raft::{Raft, changes};
+use crate::raft::{Raft, changes, wait_until};
 use crate::reports::Reports;
 use crate::status::Role;
 use crate::timing::Timing;
@@ -103,7 +102,8 @@ impl Transfer {
         }
         let pause = Pause(&self.lead, term);
         let limit = CATCH_UP_TIMEOUT + self.timing.election();
-        if timeout(limit, self.caught_up(successor)).await != Ok(true) {
+        let has_whole_log = || changes::behind(&self.raft).get(&successor) == Some(&0);
+        if timeout(limit, wait_until(&self.raft, has_whole_log)).await != Ok(true) {
             return Err(Kept::Here(format!("`{name}` has not caught up in time")));
         }
         tracing::info!(to = %name, "transferring leadership");
@@ -116,17 +116,6 @@ impl Transfer {
         self.raft.trigger().transfer_leader(successor).await.map_err(|_ended| Kept::Open)?;
         let deadline = Instant::now() + 4 * self.timing.election();
         if self.new_leader(deadline).await == Some(successor) { Ok(()) } else { Err(Kept::Open) }
-    }
-
-    /// Waits until `successor` has the whole log; false if Raft ends first.
-    async fn caught_up(&self, successor: u64) -> bool {
-        let mut progress = self.raft.metrics();
-        while changes::behind(&self.raft).get(&successor) != Some(&0) {
-            if progress.changed().await.is_err() {
-                return false;
-            }
-        }
-        true
     }
 
     async fn new_leader(&self, deadline: Instant) -> Option<u64> {

@@ -63,6 +63,7 @@ impl Calls {
         let (writes, reads) = (semaphore(WRITE_UNITS), semaphore(READS_MAX));
         let watches = semaphore(WATCHES_MAX);
         let inner = Arc::new(Inner {
+            optimistic_write: Semaphore::new(1),
             parts,
             tokens,
             writes,

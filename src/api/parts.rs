@@ -76,6 +76,8 @@ pub(super) struct Inner {
     pub(super) parts: Parts,
     pub(super) tokens: Option<Tokens>,
     pub(super) writes: Arc<Semaphore>,
+    /// Held by the one write that skips its read.
+    pub(super) optimistic_write: Semaphore,
     pub(super) reads: Arc<Semaphore>,
     pub(super) watches: Arc<Semaphore>,
     pub(super) summary: Shared,

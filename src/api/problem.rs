@@ -121,8 +121,7 @@ impl Problem {
         self.0.more.get("errors")
     }
 
-    #[cfg(test)]
-    pub fn status(&self) -> StatusCode {
+    pub(crate) fn status(&self) -> StatusCode {
         self.0.status
     }
 

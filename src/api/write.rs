@@ -32,6 +32,9 @@ const TRIES_MAX: usize = 8;
 /// Longest wait for the plan to hold what was read.
 const CATCH_UP: Duration = Duration::from_secs(2);
 
+/// From this round trip on, the read before a write takes longer than a write that conflicts now and then.
+const FAR: Duration = Duration::from_millis(10);
+
 /// Which objects must be without mistakes.
 enum Strict<'a> {
     /// Those that the write changes.
@@ -50,6 +53,8 @@ struct Asked<'a> {
     idempotency: Option<Idempotency>,
     /// What is there now.
     now: Arc<Document>,
+    /// What the whole document must be for a write of one object to take effect.
+    expected_document: Expected,
 }
 
 /// A write that has been checked.
@@ -92,6 +97,11 @@ impl Inner {
     ) -> Result<Response, Problem> {
         let idempotency = idempotency::of(write, head, body)?;
         let condition = Condition::of(&head.headers)?;
+        if idempotency.is_none()
+            && let Some(done) = self.write_optimistically(write, head, body).await?
+        {
+            return self.written(write, head, &done).await;
+        }
         let now = self.newest().await?;
         let before = match &idempotency {
             Some(idempotency) => self.replica().answered(&head.author, idempotency),
@@ -100,12 +110,44 @@ impl Inner {
         let ended = if let Some(applied) = before {
             Ended::Done(self.again(accepted(applied)?))
         } else {
-            let asked = Asked { head, body, condition, idempotency, now };
+            let asked =
+                Asked { head, body, condition, idempotency, now, expected_document: Expected::Any };
             self.carry_out(write, &asked).await?
         };
         match ended {
             Ended::Would(checked, now) => Ok(would(&checked, &now)),
             Ended::Done(done) => self.written(write, head, &done).await,
+        }
+    }
+
+    /// Saves the round trips of the linearizable read between far peers: checks a write against this peer's copy of the
+    /// document, and stores it only if that copy is still current. None: nothing was stored, and only the read can tell why.
+    async fn write_optimistically(
+        &self,
+        write: &Write,
+        head: &Head,
+        body: &Bytes,
+    ) -> Result<Option<Done>, Problem> {
+        let is_guarded =
+            matches!(write, Write::PutObject(_) | Write::DeleteObject(_) | Write::PatchDocument);
+        let is_far = self.parts.store.cluster().is_some_and(|cluster| cluster.round_trip() >= FAR);
+        if !is_guarded || !is_far || dry_run(head) {
+            return Ok(None);
+        }
+        // Concurrent ones would conflict with each other.
+        let Ok(_only) = self.optimistic_write.try_acquire() else { return Ok(None) };
+        let (now, condition) = (self.local().await, Condition::of(&head.headers)?);
+        let expected_document = Expected::still(now.revision);
+        let asked = Asked { head, body, condition, idempotency: None, now, expected_document };
+        match self.carry_out(write, &asked).await {
+            // A patch that changes nothing in this copy is not proposed at all.
+            Ok(Ended::Done(done)) => {
+                let is_unconfirmed =
+                    matches!(write, Write::PatchDocument) && done.applied.reply == Reply::Unchanged;
+                Ok((!is_unconfirmed).then_some(done))
+            }
+            Err(problem) if problem.status().is_server_error() => Err(problem),
+            Ok(Ended::Would(..)) | Err(_) => Ok(None),
         }
     }
 
@@ -233,6 +275,7 @@ impl Inner {
         let patch = PatchDocument {
             provider: PROVIDER.to_owned(),
             set: set.into_iter().map(|(key, bytes)| (key, bytes.into(), expected)).collect(),
+            expected_document: asked.expected_document,
             ..PatchDocument::default()
         };
         let applied = accepted(self.propose(asked, Operation::Patch(patch)).await?)?;
@@ -255,6 +298,7 @@ impl Inner {
         let patch = PatchDocument {
             provider: PROVIDER.to_owned(),
             delete: vec![(object.key.clone(), expected)],
+            expected_document: asked.expected_document,
             ..PatchDocument::default()
         };
         let applied = accepted(self.propose(asked, Operation::Patch(patch)).await?)?;
@@ -319,10 +363,15 @@ impl Inner {
             };
             Problem::no_quorum(format!("{error}; nothing was changed"), retry_after)
         })?;
-        let documents = replica.documents();
+        Ok(self.local().await)
+    }
+
+    /// The document as this peer has applied it.
+    async fn local(&self) -> Arc<Document> {
+        let documents = self.replica().documents();
         // What is compiled against what is in force should know of what was just written.
         self.parts.readiness.view.reached(documents.revision, CATCH_UP).await;
-        Ok(documents.documents.get(PROVIDER).cloned().unwrap_or_default())
+        documents.documents.get(PROVIDER).cloned().unwrap_or_default()
     }
 
     /// What a write changes, if its objects will work.

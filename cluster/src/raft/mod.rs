@@ -3,7 +3,6 @@
 pub(crate) mod changes;
 pub(crate) mod log;
 pub(crate) mod network;
-pub(crate) mod receiver;
 pub(crate) mod recovery;
 pub(crate) mod replicated;
 pub(crate) mod running_hash;
@@ -17,7 +16,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{ClientWriteError, RaftError};
 use openraft::type_config::alias;
 use pontoon_state::command::Outcome;
 use serde::{Deserialize, Serialize};
@@ -81,4 +82,33 @@ pub(crate) fn observe<T>(raft: &Raft, read: impl FnOnce(&RaftMetrics) -> T) -> T
 /// The newest membership in this peer's log, committed or not.
 pub(crate) fn membership(raft: &Raft) -> Arc<StoredMembership> {
     observe(raft, |metrics| Arc::clone(&metrics.membership_config))
+}
+
+/// Waits until `holds` is true of what Raft publishes; false if Raft ends first.
+pub(crate) async fn wait_until(raft: &Raft, holds: impl Fn() -> bool) -> bool {
+    let mut changes = raft.metrics();
+    while !holds() {
+        if changes.changed().await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
+/// The index that a linearizable read must see, once a quorum has confirmed this leader.
+pub(crate) async fn read_index(raft: &Raft) -> Option<u64> {
+    let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
+    Some(linearizer.await_ready(raft).await.ok()?.read_log_id().index())
+}
+
+/// This peer does not lead, and has appended nothing.
+pub(crate) struct NotLeader;
+
+/// Appends a proposal, and waits until it is applied. None: its outcome is unknown.
+pub(crate) async fn write(raft: &Raft, proposal: Encoded) -> Result<Option<Outcome>, NotLeader> {
+    match raft.client_write(proposal).await {
+        Ok(response) => Ok(response.data),
+        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(NotLeader),
+        Err(_) => Ok(None),
+    }
 }

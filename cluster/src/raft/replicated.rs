@@ -121,7 +121,8 @@ impl Progress {
 pub(crate) struct Shared {
     replicated: RwLock<Replicated>,
     documents: ArcSwap<Documents>,
-    progress: watch::Sender<Progress>,
+    progress: ArcSwap<Progress>,
+    /// Changes after the two above.
     applied: watch::Sender<Revision>,
     /// Bytes of commands since the last snapshot.
     pub(crate) unsaved_bytes: AtomicU64,
@@ -133,7 +134,7 @@ impl Shared {
     pub(crate) fn new(replicated: Replicated) -> Self {
         Self {
             documents: ArcSwap::from_pointee(replicated.documents()),
-            progress: watch::Sender::new(replicated.progress()),
+            progress: ArcSwap::from_pointee(replicated.progress()),
             applied: watch::Sender::new(replicated.revision()),
             replicated: RwLock::new(replicated),
             unsaved_bytes: AtomicU64::new(0),
@@ -158,7 +159,7 @@ impl Shared {
     }
 
     pub(crate) fn progress(&self) -> Progress {
-        *self.progress.borrow()
+        **self.progress.load()
     }
 
     pub(crate) fn applied(&self) -> watch::Receiver<Revision> {
@@ -169,11 +170,12 @@ impl Shared {
     pub(crate) async fn wait_for(
         &self,
         deadline: Instant,
-        is_enough: impl FnMut(&Progress) -> bool,
+        is_enough: impl Fn(&Progress) -> bool,
     ) -> Option<Revision> {
-        let mut progress = self.progress.subscribe();
-        let waited = timeout_at(deadline, progress.wait_for(is_enough)).await;
-        Some(waited.ok()?.ok()?.revision)
+        let mut applied = self.applied();
+        let waited = timeout_at(deadline, applied.wait_for(|_| is_enough(&self.progress()))).await;
+        drop(waited.ok()?.ok()?);
+        Some(self.progress().revision)
     }
 
     /// What all members understand, and will for ever.
@@ -187,8 +189,8 @@ impl Shared {
             (replicated.documents(), replicated.progress())
         };
         self.documents.store(Arc::new(documents));
+        self.progress.store(Arc::new(progress));
         self.applied.send_replace(progress.revision);
-        self.progress.send_replace(progress);
     }
 }
 

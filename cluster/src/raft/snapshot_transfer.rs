@@ -97,7 +97,7 @@ async fn try_send(
 
 /// What a chunk has led to.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Received {
+pub(crate) enum Received {
     Partial,
     Whole(Bytes),
     /// It does not continue what has been received.
@@ -106,7 +106,7 @@ pub(super) enum Received {
 
 /// The part of a snapshot that has been received.
 #[derive(Default)]
-pub(super) struct Partial {
+pub(crate) struct Partial {
     id: String,
     bytes: Vec<u8>,
     updated: Option<Instant>,
@@ -114,11 +114,11 @@ pub(super) struct Partial {
 
 impl Partial {
     /// Where the transfer of the snapshot `id` continues.
-    pub(super) fn offset(&self, id: &str) -> u64 {
+    pub(crate) fn offset(&self, id: &str) -> u64 {
         if self.id == id { self.bytes.len() as u64 } else { 0 }
     }
 
-    pub(super) fn push(&mut self, chunk: &proto::InstallRequest) -> Received {
+    pub(crate) fn push(&mut self, chunk: &proto::InstallRequest) -> Received {
         // A chunk of an abandoned attempt may arrive late, so an earlier offset replaces what follows it.
         let offset = usize::try_from(chunk.offset).unwrap_or(usize::MAX);
         let too_large = offset.saturating_add(chunk.data.len()) > SNAPSHOT_BYTES_MAX;
@@ -137,7 +137,7 @@ impl Partial {
     }
 
     /// Frees the memory of a transfer that does not continue.
-    pub(super) fn expire(&mut self, now: Instant) {
+    pub(crate) fn expire(&mut self, now: Instant) {
         if self.updated.is_some_and(|updated| now - updated > PARTIAL_KEPT) {
             *self = Self::default();
         }

@@ -26,7 +26,7 @@ use crate::raft::Peer;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time between two pings on an idle connection, and the longest wait for the answer to one.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// The same wait, where a ping may queue behind a large call to an older release.
+/// Longest wait for the answer to a ping that may queue behind a large call to an older release.
 const KEEP_ALIVE_BULK: Duration = Duration::from_secs(10);
 /// Longest wait for an older release to take one large request.
 const BULK_TIMEOUT: Duration = Duration::from_mins(1);

@@ -2,6 +2,7 @@
 
 pub(crate) mod client;
 mod paced;
+pub(crate) mod receiver;
 pub(crate) mod refusals;
 pub(crate) mod server;
 pub(crate) mod sockets;

@@ -27,7 +27,7 @@ const MOOD_MAX: Duration = Duration::from_secs(3);
 /// Pauses between two requests of a busy user, of one that is not, and of one that rests.
 const PAUSES: [Duration; 3] =
     [Duration::from_millis(1), Duration::from_millis(12), Duration::from_secs(1)];
-/// The same average, for a load below it.
+/// Has a limit with an equal average, and a load below it.
 const MODEST_HOST: &str = "modest.test";
 /// What the cluster guide asks for where requests are spread at random.
 const MODEST_BURST_PER_PEER: usize = 10;

@@ -112,6 +112,38 @@ async fn far_peers_adapt_their_timeout_write_and_fail_over() {
     peers.wait_proxied((leader + 2) % 3, "/after").await;
 }
 
+/// Between far peers a write is first checked against the local copy, which may lack the write before it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_at_a_far_peer_sees_every_write_that_was_acknowledged() {
+    let (peers, switches) = relayed("  electionTimeout: 3s").await;
+    let leader = peers.wait_leader(&ALL).await;
+    let far = (leader + 1) % 3;
+    set_round_trip(&switches, 20);
+    switches[far].send_modify(|link| link.round_trip = Duration::from_millis(500));
+    eventually("a measured distance", || async {
+        at_least(&peers.status(far).await["peers"][leader]["roundTripMs"], 20.0)
+    })
+    .await;
+    let (middleware, path) = (r#"{"addPrefix":{"prefix":"/a"}}"#, "/api/config/http/middlewares/m");
+    let user = |priority: u32| {
+        format!(
+            r#"{{"rule":"Path(`/`)","service":"app","middlewares":["m"],"priority":{priority}}}"#
+        )
+    };
+    assert_eq!(peers.put(leader, "http/middlewares/m", middleware).await.status, 201);
+    assert_eq!(
+        peers.put(far, "http/routers/r", &user(1)).await.status,
+        201,
+        "the middleware exists"
+    );
+    assert_eq!(peers.call(leader, "DELETE", path).await.status / 100, 2);
+    let refused = peers.put(far, "http/routers/r", &user(2)).await;
+    assert_eq!(refused.status, 422, "the middleware is gone: {}", refused.text());
+    assert_eq!(peers.put(leader, "http/middlewares/m", middleware).await.status, 201);
+    assert_eq!(peers.call(far, "DELETE", path).await.status / 100, 2);
+    assert_eq!(peers.call(leader, "GET", path).await.status, 404);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_configured_timeout_that_is_too_short_stays_and_draws_a_warning() {
     let (peers, switches) = relayed("  electionTimeout: 600ms").await;

@@ -11,16 +11,16 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::log::LogStore;
-use super::replicated::Shared;
-use super::running_hash::{Checkpoint, RunningHash};
-use super::snapshot_transfer::{Partial, Received};
-use super::{Raft, Snapshot, SnapshotMeta, Types, Vote};
 use crate::base::Base;
 use crate::catch_up::CatchUp;
 use crate::codec::{self, proto};
 use crate::contacts::Contacts;
 use crate::health::Health;
+use crate::raft::log::LogStore;
+use crate::raft::replicated::Shared;
+use crate::raft::running_hash::{Checkpoint, RunningHash};
+use crate::raft::snapshot_transfer::{Partial, Received};
+use crate::raft::{Raft, Snapshot, SnapshotMeta, Types, Vote};
 use crate::timing::Timing;
 
 pub(crate) struct Receiver {
