@@ -51,7 +51,7 @@ pub(crate) struct LogStore {
     writer: Writer,
 }
 
-fn size(entry: &RaftEntry) -> usize {
+pub(super) fn size(entry: &RaftEntry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.0.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,

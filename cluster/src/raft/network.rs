@@ -12,13 +12,13 @@ use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 
 use super::replicated::Shared;
-use super::{Peer, Snapshot, Types, Vote, snapshot_transfer};
+use super::{Peer, Snapshot, Types, Vote, log, snapshot_transfer};
 use crate::codec::{self, proto};
 use crate::platform::Host;
 use crate::transport::client::{Failure, Link, Links, Purpose};
@@ -27,6 +27,8 @@ use crate::transport::client::{Failure, Link, Links, Purpose};
 pub(super) const BACKOFF: Duration = Duration::from_millis(200);
 /// Longest wait for a heartbeat or a vote. A late reply counts; keep-alive pings end a dead connection sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// Less than this fits the first window of a paced call, and so costs no round trip.
+const INHERITED_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Clone)]
 pub(crate) struct Network {
@@ -77,6 +79,22 @@ fn append_to(request: &AppendEntriesRequest<Types>, shared: &Shared) -> proto::A
     }
 }
 
+/// A new leader looks for the end of a follower's log by sending it entries of earlier terms, which it usually has. If these
+/// are large, returns the request that follows them: a follower that accepts it has them all.
+fn without_inherited(request: &AppendEntriesRequest<Types>) -> Option<AppendEntriesRequest<Types>> {
+    let term = request.vote.leader_id.term;
+    let count = request.entries.partition_point(|entry| entry.log_id.leader_id.term < term);
+    let (inherited, own) = request.entries.split_at(count);
+    (inherited.iter().map(log::size).sum::<usize>() > INHERITED_BYTES_MAX).then(|| {
+        AppendEntriesRequest {
+            vote: request.vote,
+            prev_log_id: inherited.last().map(|entry| entry.log_id),
+            entries: own.to_vec(),
+            leader_commit: request.leader_commit,
+        }
+    })
+}
+
 fn appended_of(response: &proto::AppendResponse) -> Result<AppendEntriesResponse<Types>, Failure> {
     match response.result() {
         proto::append_response::Result::Success => Ok(AppendEntriesResponse::Success),
@@ -112,6 +130,35 @@ impl Client {
     fn link(&self, purpose: Purpose) -> Link {
         self.network.links.member(purpose, self.target, &self.peer)
     }
+
+    /// Sends appends without waiting for their responses.
+    fn append_all(
+        &self,
+        requests: BoxStream<'static, AppendEntriesRequest<Types>>,
+    ) -> BoxStream<'static, Result<StreamAppendResult<Types>, RPCError<Types>>> {
+        // A response does not repeat which entries it is about.
+        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
+        let (sent, shared) = (Arc::clone(&unanswered), Arc::clone(&self.network.shared));
+        let requests = requests.map(move |request| {
+            let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+            sent.lock().push_back((request.prev_log_id, last));
+            append_to(&request, &shared)
+        });
+        let result = move |response: proto::AppendResponse| {
+            let response = appended_of(&response)?;
+            match unanswered.lock().pop_front() {
+                Some((previous, last)) if previous.is_some() || !response.is_conflict() => {
+                    Ok(response.into_stream_result(previous, last))
+                }
+                _ => Err(Failure::Malformed("request")),
+            }
+        };
+        let responses = self.link(Purpose::Bulk).append_all(requests.boxed());
+        let results = responses.map(move |response| {
+            response.and_then(&result).map_err(|failure| unreachable(&failure))
+        });
+        results.boxed()
+    }
 }
 
 impl RaftNetworkV2<Types> for Client {
@@ -143,34 +190,20 @@ impl RaftNetworkV2<Types> for Client {
         if self.heartbeats {
             return openraft::network::stream_append_sequential(self, input, option);
         }
-        // A response does not repeat which entries it is about.
-        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
-        let (sent, shared) = (Arc::clone(&unanswered), Arc::clone(&self.network.shared));
-        let requests = input.map(move |request| {
-            let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            sent.lock().push_back((request.prev_log_id, last));
-            append_to(&request, &shared)
-        });
-        let result = move |response: proto::AppendResponse| {
-            let response = appended_of(&response)?;
-            match unanswered.lock().pop_front() {
-                Some((previous, last)) if previous.is_some() || !response.is_conflict() => {
-                    Ok(response.into_stream_result(previous, last))
-                }
-                _ => Err(Failure::Malformed("request")),
-            }
-        };
         // openraft backs off only before a request. A call that is opened without one would be retried at once, for ever.
-        let responses = requests.boxed().into_future().map(|(first, rest)| match first {
-            Some(first) => {
-                self.link(Purpose::Bulk).append_all(stream::iter([first]).chain(rest).boxed())
+        let results = input.into_future().then(move |(first, rest)| async move {
+            let Some(first) = first else { return stream::empty().boxed() };
+            let Some(shortened) = without_inherited(&first) else {
+                return self.append_all(stream::iter([first]).chain(rest).boxed());
+            };
+            match self.append_all(stream::iter([shortened]).boxed()).next().await {
+                Some(Ok(Err(StreamAppendError::Conflict(_)))) | None => {
+                    self.append_all(stream::iter([first]).chain(rest).boxed())
+                }
+                Some(result) => stream::iter([result]).boxed(),
             }
-            None => stream::empty().boxed(),
         });
-        let results = responses.flatten_stream().map(move |response| {
-            response.and_then(&result).map_err(|failure| unreachable(&failure))
-        });
-        std::future::ready(Ok(results.boxed())).boxed()
+        std::future::ready(Ok(results.flatten_stream().boxed())).boxed()
     }
 
     async fn vote(
