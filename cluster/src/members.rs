@@ -388,6 +388,10 @@ impl Changes {
             return Tried::NoQuorum;
         }
         let before = self.contacts.members();
+        // A leader that has finished its own removal is about to step down.
+        if !before.contains_key(&self.own) {
+            return Tried::NotLeader;
+        }
         let settled = Instant::now() + SETTLES_WITHIN;
         let verdict = loop {
             let verdict = judge(&self.judged().await);
