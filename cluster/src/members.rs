@@ -392,6 +392,11 @@ impl Changes {
         if !before.contains_key(&self.own) {
             return Tried::NotLeader;
         }
+        // Half way through a replacement two voters share a name, and a change could hit either. `finish` ends that.
+        let mut names = BTreeSet::new();
+        if before.values().any(|(peer, role)| *role == Role::Voter && !names.insert(&peer.name)) {
+            return Tried::NoQuorum;
+        }
         let settled = Instant::now() + SETTLES_WITHIN;
         let verdict = loop {
             let verdict = judge(&self.judged().await);
