@@ -291,11 +291,10 @@ impl Arrival {
         all.take(ADDRESSES_MAX).cloned().collect()
     }
 
-    /// Asks all others at once. The first that is in a cluster decides.
-    async fn announce(&self, joins: bool) -> Round {
+    fn announcement(&self, joins: bool) -> proto::ArriveRequest {
         let applied = self.shared.read().applied.filter(|_| joins);
         let own_cluster = self.shared.progress().cluster;
-        let request = proto::ArriveRequest {
+        proto::ArriveRequest {
             cluster: own_cluster.current,
             former_cluster: own_cluster.former,
             peer: Some(self.own_address()),
@@ -304,7 +303,12 @@ impl Arrival {
             forwarded: false,
             release: self.options.release.clone(),
             applied: applied.as_ref().map(codec::log_id_to),
-        };
+        }
+    }
+
+    /// Asks all others at once. The first that is in a cluster decides.
+    async fn announce(&self, joins: bool) -> Round {
+        let request = self.announcement(joins);
         let calls = self.addresses().into_iter().map(|address| {
             let request = request.clone();
             async move {

@@ -131,16 +131,13 @@ impl Monitor {
         let (before, now) = (self.health.findings().borrow().clock, self.clocks.verdict());
         let is_same = std::mem::discriminant(&before) == std::mem::discriminant(&now);
         if !is_same || before.skew_ms().abs_diff(now.skew_ms()) > SKEW_NOISE_MS {
-            match now {
-                ClockVerdict::Trusted => {
-                    tracing::info!("this peer's clock agrees with the other voters' again")
-                }
-                ClockVerdict::Skewed(ahead_ms) | ClockVerdict::Disputed(ahead_ms) => {
-                    tracing::error!(
-                        ahead_seconds = ahead_ms / 1000,
-                        "this peer's clock differs from the other voters', so it does not lead: check its time synchronization"
-                    )
-                }
+            if now == ClockVerdict::Trusted {
+                tracing::info!("this peer's clock agrees with the other voters' again");
+            } else {
+                tracing::error!(
+                    ahead_seconds = now.skew_ms() / 1000,
+                    "this peer's clock differs from the other voters', so it does not lead: check its time synchronization"
+                );
             }
             self.health.change_findings(|findings| findings.clock = now);
         }

@@ -345,7 +345,7 @@ impl Worker {
             match self.book.store(DOCUMENT, changes).await {
                 Ok(_) => return Done::Noted(place),
                 Err(error) => {
-                    warn!(%error, names = ?record.names, "certificate order not recorded")
+                    warn!(%error, names = ?record.names, "certificate order not recorded");
                 }
             }
             tokio::time::sleep(AGAIN).await;

@@ -57,7 +57,7 @@ fn all() -> &'static Mutex<Sockets> {
             match adopt(descriptor) {
                 Ok(socket) => sockets.entry(name).or_default().push(socket),
                 Err(error) => {
-                    warn!(%error, name, "systemd passed a descriptor that is not a socket")
+                    warn!(%error, name, "systemd passed a descriptor that is not a socket");
                 }
             }
         }

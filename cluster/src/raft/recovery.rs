@@ -30,7 +30,7 @@ impl Whole {
             if replicated.applied.is_some_and(|applied| index <= applied.index) {
                 continue;
             }
-            let taken = replicated.take(entry);
+            let taken = replicated.take(&entry);
             taken.map_err(|error| match error {
                 codec::Error::Level(_) | codec::Error::Newer => Error::Newer(error.to_string()),
                 _ => Error::Corrupt { what: format!("log record {index} ({error})") },
@@ -68,7 +68,7 @@ impl Whole {
         let membership = Membership::new(vec![[id].into()], BTreeMap::from([(id, peer)]));
         let payload = EntryPayload::Membership(membership.map_err(|error| corrupt(&error))?);
         self.replicated
-            .take(RaftEntry { log_id: last, payload })
+            .take(&RaftEntry { log_id: last, payload })
             .map_err(|error| corrupt(&error))?;
         // At an older level the cluster gets its id when it raises the level, as soon as it runs.
         if self.replicated.state.level() >= level::LINEAGE {

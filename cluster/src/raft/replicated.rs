@@ -26,7 +26,7 @@ pub(crate) struct Replicated {
 
 impl Replicated {
     /// Applies an entry. One that cannot be read must stop this peer: others may read it.
-    pub(super) fn take(&mut self, entry: RaftEntry) -> Result<Option<Outcome>, codec::Error> {
+    pub(super) fn take(&mut self, entry: &RaftEntry) -> Result<Option<Outcome>, codec::Error> {
         let id = entry.log_id;
         let outcome = match &entry.payload {
             EntryPayload::Blank => None,
@@ -41,7 +41,7 @@ impl Replicated {
         };
         // Older snapshots hold no hash, so all peers start it at the entry that raises the level.
         let is_hashed = self.state.level() >= level::LINEAGE;
-        let hash = if is_hashed { running_hash::chain(self.hashes.current(), &entry) } else { 0 };
+        let hash = if is_hashed { running_hash::chain(self.hashes.current(), entry) } else { 0 };
         self.hashes.push(Checkpoint { id, hash }, matches!(entry.payload, EntryPayload::Normal(_)));
         self.applied = Some(id);
         Ok(outcome)

@@ -132,14 +132,12 @@ impl RunningHash {
             return true;
         }
         let place = self.checkpoints.partition_point(|known| known.id.index <= id.index);
-        match place.checked_sub(1).and_then(|place| self.checkpoints.get(place)) {
-            Some(known) => known.id.leader_id != id.leader_id,
-            // It is older than all checkpoints, and terms rise with the log.
-            None => {
-                let oldest = self.checkpoints.front();
-                oldest.is_some_and(|oldest| id.leader_id.term > oldest.id.leader_id.term)
-            }
+        if let Some(known) = place.checked_sub(1).and_then(|place| self.checkpoints.get(place)) {
+            return known.id.leader_id != id.leader_id;
         }
+        // It is older than all checkpoints, and terms rise with the log.
+        let oldest = self.checkpoints.front();
+        oldest.is_some_and(|oldest| id.leader_id.term > oldest.id.leader_id.term)
     }
 
     /// Whether an entry of the leader's log differs from the one applied here.

@@ -135,7 +135,7 @@ impl StateMachine {
             if let EntryPayload::Normal(proposal) = &entry.payload {
                 self.shared.unsaved_bytes.fetch_add(proposal.0.len() as u64, Ordering::Relaxed);
             }
-            let outcome = replicated.take(entry).map_err(io::Error::other)?;
+            let outcome = replicated.take(&entry).map_err(io::Error::other)?;
             responses.extend(responder.map(|responder| (responder, outcome)));
         }
         drop(replicated);

@@ -183,7 +183,8 @@ pub(super) fn call<Request: Message + 'static, Response: Message + Default + 'st
     };
     let next = async |mut sender: Sender| {
         let Some(bytes) = sender.next_response().await? else { return Ok(None) };
-        let response = Response::decode(bytes).map_err(|_| Failure::Malformed("response"))?;
+        let response =
+            Response::decode(bytes).map_err(|_undecodable| Failure::Malformed("response"))?;
         Ok(Some((response, sender)))
     };
     stream::try_unfold(sender, next).boxed()

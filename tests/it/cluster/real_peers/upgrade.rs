@@ -87,7 +87,9 @@ async fn a_peer_can_be_downgraded_until_the_level_rises_and_replaced_after_that(
     peers.wait_proxied(0, "/new-7").await;
 
     peers.kill(&ALL).await;
-    ALL.into_iter().for_each(|peer| upgrade(&mut peers, peer));
+    for peer in ALL {
+        upgrade(&mut peers, peer);
+    }
     peers.spawn(&ALL).await;
     eventually("the new level", || async { (peers.status(0).await["level"] == 4).then_some(()) })
         .await;
