@@ -369,9 +369,9 @@ impl Cluster {
         self.0.core.health.unready()
     }
 
-    /// The slowest round trip to a voter that this peer reaches.
+    /// The shortest recent round trip to the farthest peer that this one reaches.
     pub fn round_trip(&self) -> Duration {
-        self.0.core.base.timing.round_trip()
+        self.0.core.reports.distance()
     }
 
     /// How this peer's wall clock compares with the other voters'. [`Self::condition`] changes with it.

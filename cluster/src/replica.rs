@@ -114,6 +114,11 @@ impl Replica {
         self.shared().read().state.changes_since(provider, revision)
     }
 
+    /// Whether this history has jumped over a revision, which then belongs to another one.
+    pub fn has_skipped(&self, revision: Revision) -> bool {
+        self.shared().read().state.lineage.check(revision).is_err()
+    }
+
     /// The entries of a document as of a revision.
     pub fn document_at(
         &self,

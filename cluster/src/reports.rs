@@ -185,6 +185,11 @@ impl Reports {
         })
     }
 
+    /// The round trip to the farthest reachable peer, without the delays of a busy machine.
+    pub(crate) fn distance(&self) -> Duration {
+        self.current(|_, seen| seen.round_trips.shortest()).into_iter().max().unwrap_or_default()
+    }
+
     pub(crate) fn round_trip(&self, id: u64) -> Option<Duration> {
         self.seen.lock().get(&id)?.round_trips.median()
     }

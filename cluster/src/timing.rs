@@ -26,6 +26,10 @@ impl Samples {
         self.0.push_back(sample);
     }
 
+    pub(crate) fn shortest(&self) -> Option<Duration> {
+        self.0.iter().min().copied()
+    }
+
     pub(crate) fn median(&self) -> Option<Duration> {
         let mut sorted: Vec<Duration> = self.0.iter().copied().collect();
         sorted.sort_unstable();
@@ -76,10 +80,6 @@ impl Timing {
 
     pub(crate) fn adapt(&self, slowest: Slowest) {
         *self.slowest.lock() = slowest;
-    }
-
-    pub(crate) fn round_trip(&self) -> Duration {
-        self.slowest.lock().round_trip
     }
 
     pub(crate) fn note_sync(&self, took: Duration) {

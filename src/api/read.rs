@@ -103,6 +103,9 @@ impl Inner {
             revision.map_err(|_error| Problem::bad_request("the revision must be a number"))?;
         let replica = self.replica();
         let before = Revision(revision.0.saturating_sub(1));
+        if replica.has_skipped(revision) || replica.has_skipped(before) {
+            return Err(Problem::not_found(format!("this cluster has no revision {revision}")));
+        }
         let gone = |compacted: Compacted| watch::gone(compacted.floor);
         let changes = replica.changes_since(PROVIDER, before).map_err(gone)?;
         let change = changes.iter().find(|change| change.revision == revision);

@@ -32,8 +32,9 @@ const TRIES_MAX: usize = 8;
 /// Longest wait for the plan to hold what was read.
 const CATCH_UP: Duration = Duration::from_secs(2);
 
-/// From this round trip on, the read before a write takes longer than a write that conflicts now and then.
-const FAR: Duration = Duration::from_millis(10);
+/// From this round trip on, a write skips its read. Below it the read is cheap, and turns a lost leader into a clear 503
+/// instead of an unknown outcome.
+const FAR: Duration = Duration::from_millis(50);
 
 /// Which objects must be without mistakes.
 enum Strict<'a> {
@@ -313,6 +314,9 @@ impl Inner {
         let replica = self.replica();
         if revision > replica.documents().revision {
             return Err(Problem::not_found(format!("there is no revision {revision} yet")));
+        }
+        if replica.has_skipped(revision) {
+            return Err(Problem::not_found(format!("this cluster has no revision {revision}")));
         }
         let then = replica
             .document_at(PROVIDER, revision)

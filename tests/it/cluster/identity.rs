@@ -30,6 +30,9 @@ async fn assert_never_matches(peers: &Peers, peer: usize, revision: u64) {
     }
     let watch = peers.call(peer, "GET", &format!("/api/config/watch?from={revision}")).await;
     assert_eq!(watch.status, 410, "{}", watch.text());
+    let rollback =
+        peers.call(peer, "POST", &format!("/api/config/rollback?revision={revision}")).await;
+    assert_eq!(rollback.status, 404, "{}", rollback.text());
 }
 
 #[tokio::test]

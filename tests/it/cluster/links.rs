@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::news::{wait_ready, wait_trouble};
-use super::peers::{ALL, Peers, json, peer_addresses, text};
+use super::peers::{ALL, Peers, json, peer_addresses, router, text};
 use crate::support::running::eventually;
 
 /// What happens to the connections that other peers open to one peer.
@@ -108,7 +108,13 @@ async fn far_peers_adapt_their_timeout_write_and_fail_over() {
     }
     let leader = peers.wait_leader(&ALL).await;
     peers.kill(&[leader]).await;
-    peers.write_until_accepted((leader + 1) % 3, "after").await;
+    // A far peer forwards a write without a read before it, and the failover outlasts the `requestTimeout` of these tests.
+    eventually("an accepted write", || async {
+        let answer = peers.put((leader + 1) % 3, "http/routers/after", &router("/after", 1)).await;
+        assert!([200, 201, 503, 504].contains(&answer.status), "{}", answer.text());
+        (answer.status / 100 == 2).then_some(())
+    })
+    .await;
     peers.wait_proxied((leader + 2) % 3, "/after").await;
 }
 
@@ -118,10 +124,10 @@ async fn a_write_at_a_far_peer_sees_every_write_that_was_acknowledged() {
     let (peers, switches) = relayed("  electionTimeout: 3s").await;
     let leader = peers.wait_leader(&ALL).await;
     let far = (leader + 1) % 3;
-    set_round_trip(&switches, 20);
+    set_round_trip(&switches, 80);
     switches[far].send_modify(|link| link.round_trip = Duration::from_millis(500));
     eventually("a measured distance", || async {
-        at_least(&peers.status(far).await["peers"][leader]["roundTripMs"], 20.0)
+        at_least(&peers.status(far).await["peers"][leader]["roundTripMs"], 80.0)
     })
     .await;
     let (middleware, path) = (r#"{"addPrefix":{"prefix":"/a"}}"#, "/api/config/http/middlewares/m");
