@@ -61,11 +61,17 @@ fn judge(mut ahead: Vec<i64>, own_counts: bool, majority: usize) -> ClockVerdict
     }
 }
 
+#[derive(Clone, Copy)]
+struct Reading {
+    wall_ms: u64,
+    at: Instant,
+}
+
 #[derive(Default)]
 struct Known {
     /// What each member's clock showed at a moment. It is carried forward by the monotonic clock, so that a jump of this
     /// peer's own wall clock shows at once, and a peer that is down still bears witness.
-    readings: BTreeMap<u64, (u64, Instant)>,
+    readings: BTreeMap<u64, Reading>,
     /// Members of older releases, which answer without their clock.
     unreported: BTreeSet<u64>,
     voters: Vec<u64>,
@@ -77,8 +83,8 @@ pub(crate) struct PeerClocks {
     known: Mutex<Known>,
 }
 
-fn ahead_ms(own_ms: u64, reading: (u64, Instant)) -> i64 {
-    let (theirs_ms, at) = reading;
+fn ahead_ms(own_ms: u64, reading: Reading) -> i64 {
+    let Reading { wall_ms: theirs_ms, at } = reading;
     let passed = i128::try_from(at.elapsed().as_millis()).unwrap_or(0);
     let ahead = i128::from(own_ms) - i128::from(theirs_ms) - passed;
     i64::try_from(ahead).unwrap_or(if ahead < 0 { i64::MIN } else { i64::MAX })
@@ -94,7 +100,7 @@ impl PeerClocks {
         let (round_trip, mut known) = (asked.elapsed(), self.known.lock());
         match wall_ms {
             Some(wall_ms) if round_trip <= ROUND_TRIP_MAX => {
-                known.readings.insert(peer, (wall_ms, asked + round_trip / 2));
+                known.readings.insert(peer, Reading { wall_ms, at: asked + round_trip / 2 });
             }
             Some(_) => {}
             None => _ = known.unreported.insert(peer),
