@@ -321,8 +321,14 @@ async fn a_large_write_reaches_a_peer_behind_a_slow_line() {
     reaches(&clusters[2], revision).await;
 
     // One that had to go to a leader there began anew every few seconds, until its time was over.
-    let lead = pontoon_cluster::MemberChange::Transfer(Some("three".into()));
-    clusters[2].change(lead, false).await.unwrap();
+    let lead = || pontoon_cluster::MemberChange::Transfer(Some("three".into()));
+    let deadline = Instant::now() + LIMIT;
+    // The leader learns from the next report that the peer has caught up.
+    while let Err(error) = clusters[2].change(lead(), false).await {
+        let behind = error.to_string().contains("has fallen behind");
+        assert!(behind && Instant::now() < deadline, "{error}");
+        sleep(Duration::from_millis(100)).await;
+    }
     stored(&clusters[0], "larger", &"0123456789abcdef".repeat(2 << 16)).await;
     for cluster in clusters {
         cluster.shutdown().await;
@@ -447,7 +453,8 @@ async fn copies_that_elect_their_leader_of_that_term_again_are_told_from_the_ori
     for cluster in &clusters {
         reaches(cluster, revision).await;
     }
-    for cluster in clusters {
+    // `one` stops last: a handover appends an entry, and only a peer with the longest log can be elected again.
+    for cluster in clusters.into_iter().rev() {
         cluster.shutdown().await;
     }
     let patient = async |name| {
