@@ -12,6 +12,7 @@ use crate::platform::Host;
 use crate::raft::Raft;
 use crate::raft::log::LogStore;
 use crate::raft::replicated::Shared;
+use crate::restarts::Restarts;
 use crate::timing::Timing;
 use crate::transport::client::Links;
 
@@ -21,6 +22,7 @@ pub(crate) struct Base {
     pub(crate) timing: Arc<Timing>,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) clocks: Arc<PeerClocks>,
+    pub(crate) restarts: Arc<Restarts>,
     pub(crate) raft: Raft,
     pub(crate) log: LogStore,
     pub(crate) shared: Arc<Shared>,

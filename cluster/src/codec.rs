@@ -171,7 +171,7 @@ fn operation_of(operation: proto::command::Operation) -> Result<Operation, Error
 }
 
 pub(crate) fn proposal_to(proposal: &Proposal) -> proto::Proposal {
-    let Proposal { command, stamp_ms, wall_ms, passed_ms, nonce, proposer } = proposal;
+    let Proposal { command, stamp_ms, wall_ms, passed_ms, nonce, skip_id, proposer } = proposal;
     proto::Proposal {
         command: Some(proto::Command {
             operation: Some(operation_to(&command.operation)),
@@ -187,6 +187,7 @@ pub(crate) fn proposal_to(proposal: &Proposal) -> proto::Proposal {
         wall_ms: *wall_ms,
         passed_ms: *passed_ms,
         nonce: *nonce,
+        skip_id: *skip_id,
         proposer: Some(proto::Proposer {
             peer: proposer.peer,
             boot: proposer.boot,
@@ -217,6 +218,7 @@ pub(crate) fn proposal_of(bytes: Bytes) -> Result<Proposal, Error> {
         wall_ms: message.wall_ms,
         passed_ms: message.passed_ms,
         nonce: message.nonce,
+        skip_id: message.skip_id,
         proposer: Proposer {
             peer: proposer.peer,
             boot: proposer.boot,
@@ -448,15 +450,15 @@ fn answers_of(
 }
 
 fn lineage_to(lineage: &Lineage) -> proto::Lineage {
-    let Lineage { cluster, former_cluster, generation, offset, ref gaps } = *lineage;
+    let Lineage { cluster, former_cluster, generation, offset, ref gaps, skip_id } = *lineage;
     let gaps = gaps.iter().map(|gap| proto::RevisionGap { first: *gap.start(), last: *gap.end() });
-    proto::Lineage { cluster, former_cluster, generation, offset, gaps: gaps.collect() }
+    proto::Lineage { cluster, former_cluster, generation, offset, gaps: gaps.collect(), skip_id }
 }
 
 fn lineage_of(message: proto::Lineage) -> Lineage {
-    let proto::Lineage { cluster, former_cluster, generation, offset, gaps } = message;
+    let proto::Lineage { cluster, former_cluster, generation, offset, gaps, skip_id } = message;
     let gaps = gaps.into_iter().map(|gap| gap.first..=gap.last).collect();
-    Lineage { cluster, former_cluster, generation, offset, gaps }
+    Lineage { cluster, former_cluster, generation, offset, gaps, skip_id }
 }
 
 pub(crate) fn state_to(state: &State) -> proto::State {

@@ -13,6 +13,7 @@ use crate::contacts::Contacts;
 use crate::raft::log::LogStore;
 use crate::raft::runtime::RaftClock;
 use crate::raft::{LogId, Raft, observe};
+use crate::restarts::Restarts;
 use crate::status::Leadership;
 use crate::timing::Timing;
 
@@ -171,7 +172,7 @@ impl Lead {
     }
 
     /// Publishes who leads, whenever that changes, until Raft ends.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, restarts: &Restarts) {
         let mut changes = self.raft.metrics();
         // The term in which a quorum has confirmed this peer, and when it did so last.
         let mut confirmed: Option<(u64, Instant)> = None;
@@ -182,6 +183,7 @@ impl Lead {
             };
             let view =
                 View { leader: self.contacts.leader(), term, confirmed: self.leads(), membership };
+            restarts.set_confirmed_term(view.confirmed.then_some(term));
             if view.confirmed {
                 confirmed = Some((term, Instant::now()));
             }

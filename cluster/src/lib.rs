@@ -32,6 +32,7 @@ mod reads;
 mod recovery;
 mod replica;
 mod reports;
+mod restarts;
 mod rounds;
 mod secret;
 mod start;
@@ -39,6 +40,7 @@ mod start;
 mod state_tests;
 mod status;
 mod store;
+mod time_bounds;
 mod timing;
 mod transfer;
 mod transport;
@@ -106,6 +108,8 @@ pub use self::status::{Leadership, PeerReport, PeerStatus, Role, Standing, Start
 use self::store::Backend;
 
 pub use self::store::Error as StoreError;
+
+pub use self::time_bounds::TimeBounds;
 
 pub use self::transport::tls::Error as TlsError;
 
@@ -382,6 +386,11 @@ impl Cluster {
     /// The time that the cluster goes by, in milliseconds since 1970: the wall clock, unless that is off.
     pub fn now_ms(&self) -> u64 {
         self.0.core.base.clocks.now_ms()
+    }
+
+    /// Bounds on the time that hold while a minority of the voters has a wrong clock. None until enough of them have answered.
+    pub fn time_bounds(&self) -> Option<TimeBounds> {
+        self.0.core.base.clocks.bounds()
     }
 
     /// Says that this peer is about to stop: it hands leadership over, and leaves elections to the others.

@@ -9,12 +9,15 @@ use pontoon_state::known_fault::{self, KnownFault};
 use tokio::time::Instant;
 
 use crate::platform::Host;
+use crate::time_bounds::TimeBounds;
 
 /// Clocks that differ by more than this disagree. It is far above the error of a measurement, and below what matters to
 /// certificates and sessions.
 const TOLERANCE_MS: i64 = 30_000;
 /// A reading that took longer says too little about when it was made.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
+/// Older readings do not bound the time: a clock that was wrong then would count beside one that is wrong now.
+const READING_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// How this peer's wall clock compares with those of the other voters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -65,6 +68,7 @@ fn judge(mut ahead: Vec<i64>, own_counts: bool, majority: usize) -> ClockVerdict
 struct Reading {
     wall_ms: u64,
     at: Instant,
+    bounds: TimeBounds,
 }
 
 #[derive(Default)]
@@ -75,6 +79,8 @@ struct Known {
     /// Members of older releases, which answer without their clock.
     unreported: BTreeSet<u64>,
     voters: Vec<u64>,
+    /// The last bounds on which enough voters agreed.
+    agreed: Option<TimeBounds>,
 }
 
 pub(crate) struct PeerClocks {
@@ -84,7 +90,7 @@ pub(crate) struct PeerClocks {
 }
 
 fn ahead_ms(own_ms: u64, reading: Reading) -> i64 {
-    let Reading { wall_ms: theirs_ms, at } = reading;
+    let Reading { wall_ms: theirs_ms, at, .. } = reading;
     let passed = i128::try_from(at.elapsed().as_millis()).unwrap_or(0);
     let ahead = i128::from(own_ms) - i128::from(theirs_ms) - passed;
     i64::try_from(ahead).unwrap_or(if ahead < 0 { i64::MIN } else { i64::MAX })
@@ -100,7 +106,11 @@ impl PeerClocks {
         let (round_trip, mut known) = (asked.elapsed(), self.known.lock());
         match wall_ms {
             Some(wall_ms) if round_trip <= ROUND_TRIP_MAX => {
-                known.readings.insert(peer, Reading { wall_ms, at: asked + round_trip / 2 });
+                let bounds = TimeBounds::of(Duration::from_millis(wall_ms), asked);
+                known
+                    .readings
+                    .insert(peer, Reading { wall_ms, at: asked + round_trip / 2, bounds });
+                known.unreported.remove(&peer);
             }
             Some(_) => {}
             None => _ = known.unreported.insert(peer),
@@ -109,7 +119,7 @@ impl PeerClocks {
 
     /// Whether a majority of the voters has been asked for the time since this peer started.
     pub(crate) fn is_compared(&self) -> bool {
-        let Known { readings, unreported, voters } = &*self.known.lock();
+        let Known { readings, unreported, voters, .. } = &*self.known.lock();
         let is_known =
             |id: &&u64| **id == self.own || readings.contains_key(id) || unreported.contains(id);
         2 * voters.iter().filter(is_known).count() > voters.len()
@@ -126,6 +136,25 @@ impl PeerClocks {
     pub(crate) fn offset_ms(&self, peer: u64) -> Option<i64> {
         let reading = *self.known.lock().readings.get(&peer)?;
         Some(ahead_ms(self.host.wall_clock_ms(), reading).saturating_neg())
+    }
+
+    /// See [`crate::Cluster::time_bounds`].
+    pub(crate) fn bounds(&self) -> Option<TimeBounds> {
+        let asked = Instant::now();
+        let own = TimeBounds::of(Duration::from_millis(self.host.wall_clock_ms()), asked);
+        let Known { readings, unreported, voters, agreed } = &mut *self.known.lock();
+        let recent = |voter: &u64| match readings.get(voter) {
+            _ if *voter == self.own => Some(own),
+            reading => reading
+                .map(|reading| reading.bounds)
+                .filter(|bounds| bounds.age() <= READING_AGE_MAX),
+        };
+        let all: Vec<TimeBounds> = voters.iter().filter_map(recent).collect();
+        // Beside an older release, which does not report its clock, each peer goes by its own as that release does.
+        let is_mixed = voters.iter().any(|voter| unreported.contains(voter));
+        let minority = voters.len().saturating_sub(1) / 2;
+        *agreed = TimeBounds::agree(&all, minority).or(is_mixed.then_some(own)).or(*agreed);
+        *agreed
     }
 
     fn verdict_at(&self, own_ms: u64) -> ClockVerdict {

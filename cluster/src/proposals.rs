@@ -24,6 +24,7 @@ use crate::peer_clocks::PeerClocks;
 use crate::platform::Host;
 use crate::raft::replicated::Shared;
 use crate::raft::{self, Encoded, NotLeader, Raft};
+use crate::restarts::Restarts;
 use crate::timing::{RETRY_PAUSE, Timing};
 use crate::transport::client::{Failure, Link, Purpose};
 
@@ -92,6 +93,7 @@ pub(crate) struct Proposals {
     contacts: Arc<Contacts>,
     lead: Arc<Lead>,
     clocks: Arc<PeerClocks>,
+    restarts: Arc<Restarts>,
     host: Arc<dyn Host>,
     counters: Arc<Counters>,
     numbering: Mutex<Numbering>,
@@ -109,6 +111,7 @@ impl Proposals {
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
             clocks: Arc::clone(&base.clocks),
+            restarts: Arc::clone(&base.restarts),
             host: Arc::clone(&base.host),
             counters: Arc::clone(&base.counters),
             numbering: Mutex::new(Numbering::new(
@@ -140,6 +143,7 @@ impl Proposals {
             wall_ms: None,
             passed_ms: None,
             nonce: 0,
+            skip_id: 0,
             proposer,
         });
         let bytes = message.encoded_len();
@@ -237,6 +241,13 @@ impl Proposals {
         }
     }
 
+    /// See [`Restarts::skip_id`].
+    pub(crate) fn skip_id(&self) -> u64 {
+        self.lead
+            .elected_term()
+            .map_or(0, |term| self.restarts.skip_id(term, || self.host.random()))
+    }
+
     /// Puts a proposal into the log, if this peer leads.
     pub(crate) async fn append(&self, mut message: proto::Proposal, limit: Duration) -> Attempt {
         if !self.lead.is_leader() {
@@ -264,6 +275,7 @@ impl Proposals {
         message.passed_ms = Some(stamp.passed_ms);
         message.wall_ms = Some(wall_ms);
         message.nonce = self.host.random();
+        message.skip_id = self.skip_id();
         let proposal = Encoded(Bytes::from(message.encode_to_vec()));
         match timeout_at(deadline, raft::write(&self.raft, proposal)).await {
             Ok(Ok(Some(outcome))) => Attempt::Done(outcome),

@@ -95,8 +95,7 @@ impl Survivor {
 
     /// The newest entry of which it knows that a majority had it.
     pub fn committed(&self) -> Revision {
-        let unconfirmed = self.whole.last().saturating_sub(self.whole.committed);
-        Revision(self.last().0.saturating_sub(unconfirmed))
+        self.whole.committed
     }
 
     /// When something was last written, in milliseconds since 1970.

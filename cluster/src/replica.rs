@@ -161,6 +161,7 @@ impl Alone {
             wall_ms: Some(wall_ms),
             passed_ms: Some(stamp.passed_ms),
             nonce: 0,
+            skip_id: 0,
             proposer,
         };
         let outcome = replicated.state.apply(Position { index, term: TERM }, &proposal);

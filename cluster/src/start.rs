@@ -26,6 +26,7 @@ use crate::raft::log::LogStore;
 use crate::raft::network::Network;
 use crate::raft::runtime::RaftClock;
 use crate::raft::state_machine::StateMachine;
+use crate::restarts::Restarts;
 use crate::secret::{self, Keyring};
 use crate::store;
 use crate::store::disk::{Disk, Owed};
@@ -216,8 +217,13 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         Acquaintances::open(&identity, Arc::clone(&shared), backend.as_ref(), writer)?;
     let acquaintances = Arc::new(acquaintances);
     let links = Arc::new(Links::new(dialer, Arc::clone(&acquaintances)));
-    let network =
-        Network { links: Arc::clone(&links), shared: Arc::clone(&shared), host: Arc::clone(&host) };
+    let restarts = Arc::new(Restarts::new(log.vote().is_some()));
+    let network = Network {
+        links: Arc::clone(&links),
+        shared: Arc::clone(&shared),
+        restarts: Arc::clone(&restarts),
+        host: Arc::clone(&host),
+    };
     if read_only {
         log.try_disk().await.map_err(|error| Error::Raft(error.to_string()))?;
     }
@@ -239,6 +245,7 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         identity,
         timing,
         host,
+        restarts,
         raft,
         log,
         shared,
@@ -261,10 +268,11 @@ fn tasks(
     core: &Arc<Core>,
     clock: Arc<RaftClock>,
     stop: &CancellationToken,
-) -> [BoxFuture<'static, ()>; 9] {
+) -> [BoxFuture<'static, ()>; 10] {
     let (lead, compacting, stop) = (Arc::clone(&core.base.lead), Arc::clone(core), stop.clone());
+    let restarts = Arc::clone(&core.base.restarts);
     let leadership = async move {
-        lead.run().await;
+        lead.run(&restarts).await;
         // Raft also ends when this peer is stopped, and may be noticed first.
         if !stop.is_cancelled() {
             tracing::error!("raft has ended: no news from here on, until this peer is restarted");
@@ -277,6 +285,9 @@ fn tasks(
         Arc::clone(&core.base.contacts).keep_connected().boxed(),
         core.monitor().run().boxed(),
         Arc::clone(&core.catch_up).run().boxed(),
+        Arc::clone(&core.base.restarts)
+            .run(Arc::clone(&core.reads), Arc::clone(&core.base.shared))
+            .boxed(),
         core.upkeep().run().boxed(),
         Arc::clone(&core.arrival).run().boxed(),
         async move { compaction::run(&compacting).await }.boxed(),

@@ -15,7 +15,15 @@ fn position(index: u64) -> Position {
 
 fn proposal(sequence: u64, command: Command) -> Proposal {
     let proposer = Proposer { peer: 1, boot: 1, sequence };
-    Proposal { command, stamp_ms: 1000, wall_ms: None, passed_ms: None, nonce: 0, proposer }
+    Proposal {
+        command,
+        stamp_ms: 1000,
+        wall_ms: None,
+        passed_ms: None,
+        nonce: 0,
+        skip_id: 0,
+        proposer,
+    }
 }
 
 fn entries(list: &[(&str, &str)]) -> Vec<(String, Value)> {
@@ -321,6 +329,7 @@ fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
         let command = Command { operation, author: "t".into(), idempotency };
         Proposal {
             nonce: stamp_ms,
+            skip_id: stamp_ms % 3,
             command,
             stamp_ms,
             wall_ms: None,

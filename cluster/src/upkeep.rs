@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_state::command::{Command, Operation};
+use pontoon_state::level;
 use tokio::time::{sleep, timeout};
 
 use crate::base::Base;
@@ -26,6 +27,10 @@ pub(crate) struct Upkeep {
     changes: Arc<Changes>,
 }
 
+fn own(operation: Operation) -> Command {
+    Command { operation, author: "cluster".to_owned(), idempotency: None }
+}
+
 impl Upkeep {
     pub(crate) fn new(
         base: &Base,
@@ -42,6 +47,7 @@ impl Upkeep {
         let mut leadership = self.lead.view();
         loop {
             if leadership.borrow_and_update().confirmed {
+                self.skip_revisions().await;
                 self.changes.finish().await;
                 self.raise_level().await;
             }
@@ -56,6 +62,20 @@ impl Upkeep {
         }
     }
 
+    /// Skips at once where that is due. A change of members is no command, and would take a revision that may be lost.
+    async fn skip_revisions(&self) {
+        let id = self.proposals.skip_id();
+        let is_due = id != 0 && id != self.shared.progress().skip_id;
+        if is_due && self.shared.level() >= level::LINEAGE {
+            // Any command carries the skip, and this one changes nothing else.
+            if let Err(error) =
+                self.proposals.carry(own(Operation::RaiseLevel(level::LINEAGE))).await
+            {
+                tracing::debug!(%error, "cannot skip revisions");
+            }
+        }
+    }
+
     /// Raises the cluster's level, if all members have reported a higher one.
     async fn raise_level(&self) {
         let Some(lowest) =
@@ -63,9 +83,7 @@ impl Upkeep {
         else {
             return;
         };
-        let operation = Operation::RaiseLevel(lowest);
-        let command = Command { operation, author: "cluster".to_owned(), idempotency: None };
-        match self.proposals.carry(command).await {
+        match self.proposals.carry(own(Operation::RaiseLevel(lowest))).await {
             Ok(_) => tracing::info!(level = self.shared.level(), "the cluster's level is raised"),
             Err(error) => tracing::debug!(%error, "the cluster's level is not raised"),
         }

@@ -256,5 +256,7 @@ pub struct Proposal {
     pub passed_ms: Option<u64>,
     /// Random, chosen by the leader. It makes the entries of two histories differ, and seeds the [`crate::Lineage`].
     pub nonce: u64,
+    /// Not 0 if the leader's quorum may have lost writes: the first command with this id skips their revisions.
+    pub skip_id: u64,
     pub proposer: Proposer,
 }

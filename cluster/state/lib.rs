@@ -87,6 +87,9 @@ impl State {
 
     /// Carries out a command. None: it was sent twice, and its answer is no longer known.
     pub fn apply(&mut self, position: Position, proposal: &Proposal) -> Option<Outcome> {
+        if self.level() >= level::LINEAGE {
+            self.lineage.skip_once(position.index, proposal.skip_id);
+        }
         let wall_ms = proposal.wall_ms.filter(|_| self.level() >= level::APART);
         let stamp_ms = proposal.stamp_ms.max(self.stamp_ms.saturating_add(1));
         if let Some(passed_ms) = proposal.passed_ms.filter(|_| self.level() >= level::LEAPS) {
@@ -186,6 +189,7 @@ impl State {
             Operation::RaiseLevel(level) if *level > self.level() => {
                 if self.level() < level::LINEAGE && *level >= level::LINEAGE {
                     self.lineage.found(position.index, proposal.nonce);
+                    self.lineage.skip_id = proposal.skip_id;
                 }
                 self.level = *level;
                 let revision = self.lineage.revision(position.index);

@@ -1,7 +1,8 @@
 //! Which history a state belongs to: the cluster id, and the range of revisions that is this history's own.
 //!
-//! A revision is the log index plus an offset. The offset grows by a random amount when a cluster gets its id, and at each
-//! `restore` and `recover`. So an `ETag` or a watch position from another history matches nothing here, and stays a plain number.
+//! A revision is the log index plus an offset. The offset grows by a random amount when a cluster gets its id, at each
+//! `restore` and `recover`, and when restarted voters may have lost writes. So an `ETag` or a watch position from another history
+//! matches nothing here, and stays a plain number.
 
 use std::ops::RangeInclusive;
 
@@ -13,7 +14,7 @@ use super::history::Compacted;
 const JUMP_MIN: u64 = 100_000_000;
 const JUMP_MAX: u64 = 999_000_000;
 /// Most gaps that are remembered. The two oldest are merged beyond that.
-const GAPS_MAX: usize = 64;
+const GAPS_MAX: usize = 1024;
 
 /// See the module. All fields are 0 before [`crate::level::LINEAGE`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub struct Lineage {
     pub offset: u64,
     /// The revisions that were skipped, oldest first.
     pub gaps: Vec<RangeInclusive<u64>>,
+    /// See [`crate::command::Proposal::skip_id`].
+    pub skip_id: u64,
 }
 
 /// The finalizer of `SplitMix64`: derives further random values from one.
@@ -54,6 +57,22 @@ impl Lineage {
     /// Starts a new history in the same cluster with the entry at `index`, at a revision above `above`.
     pub fn renew(&mut self, index: u64, random: u64, above: Revision) {
         self.generation = random;
+        self.jump(index, random, above);
+    }
+
+    /// Skips revisions before the entry at `index`, unless `id` is 0 or that of the last skip.
+    pub fn skip_once(&mut self, index: u64, id: u64) {
+        if id != 0 && std::mem::replace(&mut self.skip_id, id) != id {
+            self.jump(index, id, Revision(0));
+        }
+    }
+
+    /// Passes a new leader's blank entry. It takes no revision, because it comes before that leader's skip.
+    pub fn pass(&mut self) {
+        self.offset = self.offset.saturating_sub(1);
+    }
+
+    fn jump(&mut self, index: u64, random: u64, above: Revision) {
         let skipped = self.revision(index).0;
         let jump = JUMP_MIN + mix(random) % (JUMP_MAX - JUMP_MIN);
         let next = skipped.max(above.0).saturating_add(jump);
@@ -110,9 +129,27 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_skips_once_and_no_lost_revision_is_used_again() {
+        let mut lineage = Lineage::default();
+        lineage.found(3, 1);
+        let (kept, lost) = (lineage.revision(9), lineage.revision(10));
+        // The new leader's blank entry has the index of the lost command.
+        lineage.pass();
+        assert_eq!(lineage.revision(10), kept);
+        lineage.skip_once(11, 7);
+        let skipped = lineage.clone();
+        lineage.skip_once(12, 7);
+        lineage.skip_once(13, 0);
+        assert_eq!(lineage, skipped);
+        assert_eq!(lineage.check(kept), Ok(()));
+        assert!(lineage.check(lost).is_err());
+        assert!(lineage.revision(11).0 >= lost.0 + JUMP_MIN);
+    }
+
+    #[test]
     fn old_gaps_are_merged_and_still_rejected() {
         let mut lineage = Lineage::default();
-        for index in 1..200 {
+        for index in 1..1100 {
             lineage.renew(index * 10, index, Revision(0));
         }
         assert_eq!(lineage.gaps.len(), GAPS_MAX);

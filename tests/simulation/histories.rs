@@ -1,4 +1,4 @@
-//! `recover` and `restore` after a disaster: a new history begins, in which no revision of the lost one matches.
+//! `recover`, `restore` and old copies after a disaster: a new history begins, in which no revision of the lost one matches.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use pontoon_cluster::{Cluster, Documents, Expected, PEOPLE, Revision, Survivor, 
 use crate::ledger::{Failure, Verdict, require};
 use crate::liveness::{converge, leader, repair, settling_time};
 use crate::network::{Cut, Presence};
+use crate::scenarios::{calm, minority};
 use crate::time::seconds;
 use crate::world::World;
 
@@ -44,6 +45,30 @@ pub(crate) fn recover(world: &mut World) -> Verdict {
     converge(world)?;
     // The survivor's own unconfirmed entries take their revisions into the new history.
     rejects_old_history(world, old_id.as_deref(), Some(lost).filter(|lost| *lost > last))
+}
+
+/// A majority is put back from copies of its disks. The others have been cut off since before the copies, and keep running.
+pub(crate) fn old_copies(world: &mut World) -> Verdict {
+    calm(world)?;
+    let apart = if world.dice.chance(0.7) { minority(world)? } else { Vec::new() };
+    world.isolate(&apart, Cut::Packets);
+    world.advance(world.dice.ms(0..=3000))?;
+    let copied = world.all_but(&apart);
+    let copy = |peer: &usize| Arc::new((*world.machine(*peer).hardware.lock().content).clone());
+    let copies: Vec<_> = copied.iter().map(copy).collect();
+    let kept = world.ledger.lock().floor;
+    let moved_on = |world: &World| world.ledger.lock().acknowledged_after(kept) > 30;
+    let limit = seconds(60) + 2 * settling_time(world);
+    require!(world.until(limit, moved_on)?, "writes", "{}", world.describe());
+    let lost = world.ledger.lock().floor;
+    for (&peer, copy) in copied.iter().zip(copies) {
+        world.crash(peer, Presence::Closed);
+        world.machine(peer).hardware.lock().content = copy;
+    }
+    world.ledger.lock().rewind(kept);
+    repair(world);
+    converge(world)?;
+    rejects_old_history(world, None, [lost])
 }
 
 fn values(documents: &Documents) -> Vec<(Arc<str>, Value)> {

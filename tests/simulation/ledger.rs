@@ -106,6 +106,10 @@ impl Ledger {
         self.term = 0;
     }
 
+    pub(crate) fn acknowledged_after(&self, revision: Revision) -> usize {
+        self.acknowledged.range(Revision(revision.0 + 1)..).count()
+    }
+
     pub(crate) fn leadership(
         &mut self,
         name: &str,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_ai::peers::{Quota, Quotas};
+use pontoon_ai::peers::{Quota, Quotas, WallClock};
 use pontoon_base::task::Group;
 use pontoon_cluster::platform::Host as _;
 use pontoon_replica::limits::OnNoQuorum;
@@ -38,8 +38,8 @@ type Shared = Arc<Mutex<Traffic>>;
 
 async fn serve(client: Client, traffic: Shared) {
     let (tasks, machine) = (Group::new(Handle::current()), client.machine.clone());
-    let clock = Arc::new(move || ms(machine.wall_clock_ms()));
-    let quotas = Quotas::start(&client.cluster, clock, client.dice.number(), &tasks);
+    let clock: WallClock = Arc::new(move || ms(machine.wall_clock_ms()));
+    let quotas = Quotas::start(&client.cluster, &clock, client.dice.number(), &tasks);
     loop {
         sleep(client.dice.ms(50..=600)).await;
         for quota in traffic.lock().quotas.clone() {

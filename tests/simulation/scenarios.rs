@@ -47,6 +47,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { prepare: explicit_timeout, ..anywhere("explicit-timeout", keeps_explicit_timeout) },
     anywhere("recover", histories::recover),
     anywhere("restore", histories::restore),
+    anywhere("old-copies", histories::old_copies),
     Scenario { prepare: lossless, after_chaos: false, ..anywhere("limits", limits::run) },
     Scenario { after_chaos: false, ..anywhere("quota-deny", quotas::deny) },
     Scenario { after_chaos: false, ..anywhere("quota-lenient", quotas::lenient) },

@@ -141,6 +141,9 @@ pub struct Proposal {
     /// Random, chosen by the leader; used since level 4.
     #[prost(fixed64, tag = "6")]
     pub nonce: u64,
+    /// Revisions are skipped when this is new, and not 0; used since level 4.
+    #[prost(fixed64, tag = "7")]
+    pub skip_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Stored {
@@ -421,6 +424,8 @@ pub struct Lineage {
     pub offset: u64,
     #[prost(message, repeated, tag = "5")]
     pub gaps: ::prost::alloc::vec::Vec<RevisionGap>,
+    #[prost(fixed64, tag = "6")]
+    pub skip_id: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct State {
@@ -540,6 +545,9 @@ pub struct AppendResponse {
     pub matching: ::core::option::Option<LogId>,
     #[prost(message, optional, tag = "4")]
     pub vote: ::core::option::Option<Vote>,
+    /// See `ElectResponse`.
+    #[prost(bool, tag = "5")]
+    pub restarted: bool,
 }
 /// Nested message and enum types in `AppendResponse`.
 pub mod append_response {
@@ -611,6 +619,9 @@ pub struct ElectResponse {
     pub granted: bool,
     #[prost(message, optional, tag = "4")]
     pub last: ::core::option::Option<LogId>,
+    /// The voter has restarted, and has not applied a new entry since.
+    #[prost(bool, tag = "5")]
+    pub restarted: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InstallRequest {

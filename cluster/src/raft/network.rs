@@ -21,6 +21,7 @@ use super::replicated::Shared;
 use super::{Peer, Snapshot, Types, Vote, log, snapshot_transfer};
 use crate::codec::{self, proto};
 use crate::platform::Host;
+use crate::restarts::Restarts;
 use crate::transport::client::{Failure, Link, Links, Purpose};
 
 /// Wait before a peer that could not be reached is tried again.
@@ -34,6 +35,7 @@ const INHERITED_BYTES_MAX: usize = 32 << 10;
 pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
     pub(crate) shared: Arc<Shared>,
+    pub(crate) restarts: Arc<Restarts>,
     pub(crate) host: Arc<dyn Host>,
 }
 
@@ -141,13 +143,17 @@ impl Client {
         let (sent, shared) = (Arc::clone(&unanswered), Arc::clone(&self.network.shared));
         let requests = requests.map(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            sent.lock().push_back((request.prev_log_id, last));
+            sent.lock().push_back((request.vote.leader_id.term, request.prev_log_id, last));
             append_to(&request, &shared)
         });
-        let result = move |response: proto::AppendResponse| {
-            let response = appended_of(&response)?;
+        let restarts = Arc::clone(&self.network.restarts);
+        let result = move |message: proto::AppendResponse| {
+            let response = appended_of(&message)?;
             match unanswered.lock().pop_front() {
-                Some((previous, last)) if previous.is_some() || !response.is_conflict() => {
+                Some((term, previous, last)) if previous.is_some() || !response.is_conflict() => {
+                    if message.restarted {
+                        restarts.note_support(term);
+                    }
                     Ok(response.into_stream_result(previous, last))
                 }
                 _ => Err(Failure::Malformed("request")),
@@ -171,6 +177,9 @@ impl RaftNetworkV2<Types> for Client {
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let message = append_to(&request, &self.network.shared);
         let response = self.link(Purpose::Raft).append(message, CALL_TIMEOUT).await;
+        if response.as_ref().is_ok_and(|response| response.restarted) {
+            self.network.restarts.note_support(request.vote.leader_id.term);
+        }
         response
             .and_then(|response| appended_of(&response))
             .map_err(|failure| unreachable(&failure))
@@ -212,6 +221,9 @@ impl RaftNetworkV2<Types> for Client {
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let response = self.link(Purpose::Raft).elect(elect_to(&request), CALL_TIMEOUT).await;
+        if response.as_ref().is_ok_and(|response| response.granted && response.restarted) {
+            self.network.restarts.note_support(request.vote.leader_id.term);
+        }
         response.and_then(elected_of).map_err(|failure| unreachable(&failure))
     }
 

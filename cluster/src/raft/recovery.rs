@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use openraft::EntryPayload;
+use pontoon_state::command::Revision;
 use pontoon_state::level;
 
 use super::log::{self, Stored};
@@ -17,7 +18,7 @@ use crate::store::{Backend, Error};
 pub(crate) struct Whole {
     pub(crate) replicated: Replicated,
     /// The newest entry that was known to be committed.
-    pub(crate) committed: u64,
+    pub(crate) committed: Revision,
     vote: Vote,
 }
 
@@ -25,6 +26,7 @@ impl Whole {
     pub(crate) fn read(backend: &dyn Backend) -> Result<Self, Error> {
         let mut replicated = state_machine::load(backend)?.unwrap_or_default();
         let Stored { vote, committed, entries } = log::stored(backend)?;
+        let mut confirmed = replicated.revision();
         for entry in entries {
             let index = entry.log_id.index;
             if replicated.applied.is_some_and(|applied| index <= applied.index) {
@@ -35,8 +37,11 @@ impl Whole {
                 codec::Error::Level(_) | codec::Error::Newer => Error::Newer(error.to_string()),
                 _ => Error::Corrupt { what: format!("log record {index} ({error})") },
             })?;
+            if index <= committed {
+                confirmed = replicated.revision();
+            }
         }
-        Ok(Self { replicated, committed, vote: vote.unwrap_or(Vote::new(0, 0)) })
+        Ok(Self { replicated, committed: confirmed, vote: vote.unwrap_or(Vote::new(0, 0)) })
     }
 
     /// The names of the members.

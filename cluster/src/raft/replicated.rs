@@ -29,7 +29,10 @@ impl Replicated {
     pub(super) fn take(&mut self, entry: &RaftEntry) -> Result<Option<Outcome>, codec::Error> {
         let id = entry.log_id;
         let outcome = match &entry.payload {
-            EntryPayload::Blank => None,
+            EntryPayload::Blank => {
+                self.state.lineage.pass();
+                None
+            }
             EntryPayload::Normal(proposal) => {
                 let position = Position { index: id.index, term: id.leader_id.term };
                 self.state.apply(position, &codec::proposal_of(proposal.0.clone())?)
@@ -68,6 +71,7 @@ impl Replicated {
             level: self.state.level(),
             cluster: ClusterIds { current: lineage.cluster, former: lineage.former_cluster },
             generation: lineage.generation,
+            skip_id: lineage.skip_id,
         }
     }
 }
@@ -98,6 +102,7 @@ pub(crate) struct Progress {
     pub(crate) level: u32,
     pub(crate) cluster: ClusterIds,
     generation: u64,
+    pub(crate) skip_id: u64,
 }
 
 impl Progress {
@@ -105,7 +110,7 @@ impl Progress {
         self.applied.map_or(0, |applied| applied.id.index)
     }
 
-    /// The revision that the entry at a later `index` will have, unless a restore comes before it.
+    /// The revision that the entry at a later `index` will have, unless an election or a restore comes before it.
     pub(crate) fn revision_at(&self, index: u64) -> Revision {
         Revision(self.revision.0 + index.saturating_sub(self.index()))
     }

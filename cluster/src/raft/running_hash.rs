@@ -45,7 +45,9 @@ pub(super) fn chain(previous: u64, entry: &RaftEntry) -> u64 {
     }
     match &entry.payload {
         EntryPayload::Normal(proposal) => context.update(&proposal.0),
-        EntryPayload::Blank | EntryPayload::Membership(_) => {
+        // It takes no revision, and equal revisions have equal hashes.
+        EntryPayload::Blank => return previous,
+        EntryPayload::Membership(_) => {
             context.update(&codec::entry_to(entry).encode_to_vec());
         }
     }

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use super::{Backend, Error, Record, Step};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Content {
     log: BTreeMap<u64, Vec<u8>>,
     meta: BTreeMap<String, Vec<u8>>,
@@ -16,6 +16,12 @@ struct Content {
 /// A [`Backend`] that keeps everything in memory.
 #[derive(Default)]
 pub struct Memory(Mutex<Content>);
+
+impl Clone for Memory {
+    fn clone(&self) -> Self {
+        Self(Mutex::new(self.0.lock().clone()))
+    }
+}
 
 impl Backend for Memory {
     fn write(&self, steps: &[Step]) -> Result<(), Error> {

@@ -21,6 +21,7 @@ use crate::raft::replicated::Shared;
 use crate::raft::running_hash::{Checkpoint, RunningHash};
 use crate::raft::snapshot_transfer::{Partial, Received};
 use crate::raft::{Raft, Snapshot, SnapshotMeta, Types, Vote};
+use crate::restarts::Restarts;
 use crate::timing::Timing;
 
 pub(crate) struct Receiver {
@@ -30,6 +31,7 @@ pub(crate) struct Receiver {
     shared: Arc<Shared>,
     timing: Arc<Timing>,
     contacts: Arc<Contacts>,
+    restarts: Arc<Restarts>,
     health: Arc<Health>,
     catch_up: Arc<CatchUp>,
     snapshot: Mutex<Partial>,
@@ -53,8 +55,8 @@ fn vote_of(vote: Option<proto::Vote>) -> Result<Vote, Status> {
     Ok(codec::vote_of(&vote.ok_or_else(|| malformed(&codec::Error::Missing("vote")))?))
 }
 
-fn appended_to(response: &AppendEntriesResponse<Types>) -> proto::AppendResponse {
-    let mut message = proto::AppendResponse::default();
+fn appended_to(response: &AppendEntriesResponse<Types>, restarted: bool) -> proto::AppendResponse {
+    let mut message = proto::AppendResponse { restarted, ..Default::default() };
     let result = match response {
         AppendEntriesResponse::Success => proto::append_response::Result::Success,
         AppendEntriesResponse::PartialSuccess(matching) => {
@@ -80,6 +82,7 @@ impl Receiver {
             shared: Arc::clone(&base.shared),
             timing: Arc::clone(&base.timing),
             contacts: Arc::clone(&base.contacts),
+            restarts: Arc::clone(&base.restarts),
             health,
             catch_up,
             snapshot: Mutex::default(),
@@ -163,7 +166,7 @@ impl Receiver {
         if response.is_success() {
             self.catch_up.note_matched(last);
         }
-        Ok(appended_to(&response))
+        Ok(appended_to(&response, self.restarts.may_have_forgotten()))
     }
 
     /// As [`Self::append`], but a request does not wait until the one before it is on disk.
@@ -182,7 +185,7 @@ impl Receiver {
             if let Ok(last) = result {
                 self.catch_up.note_matched(last);
             }
-            Ok(appended_to(&result.into()))
+            Ok(appended_to(&result.into(), self.restarts.may_have_forgotten()))
         });
         let rejection = stream::once(async move { rejection.lock().take().map(Err) });
         responses.chain(rejection.filter_map(std::future::ready)).boxed()
@@ -198,6 +201,7 @@ impl Receiver {
         let last = message.last.as_ref().map(codec::log_id_of);
         let mut request = VoteRequest::new(vote_of(message.vote)?, last);
         request.leadership_transfer = message.transfer;
+        let restarted = self.restarts.may_have_forgotten();
         let response = if is_pre_vote {
             self.raft.pre_vote(request).await.map_err(|error| unavailable(&error))?
         } else {
@@ -207,6 +211,7 @@ impl Receiver {
             caller: None,
             vote: Some(codec::vote_to(&response.vote)),
             granted: response.vote_granted,
+            restarted,
             last: response.last_log_id.as_ref().map(codec::log_id_to),
         })
     }

@@ -477,8 +477,9 @@ async fn copies_that_elect_their_leader_of_that_term_again_are_told_from_the_ori
     }
     let (two, one) = (patient("two").await, peers.start("one").await);
     for number in 0..3 {
-        stored(&one, "after", &number.to_string()).await;
+        assert_ne!(stored(&one, "after", &number.to_string()).await, revision);
     }
+    assert!(one.replica().changes_since("cluster", revision).is_err(), "it is of the lost history");
     let three = patient("three").await;
     let deadline = Instant::now() + LIMIT;
     while !three.status().peers.iter().any(|peer| peer.name == "three" && peer.trouble.is_some()) {

@@ -14,9 +14,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::clock::WallClock;
 use crate::accounts::{Budgets, Statement};
 use crate::ledger::Ledger;
+
+/// A peer's wall clock: the time since the Unix epoch.
+pub type WallClock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// By the names of accounts.
 const DOCUMENT: &str = ".budgets";

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_base::{hex, log_throttle};
-use pontoon_cluster::{Cluster, Command, Document, Entry, Expected, PatchDocument, Reply, Value};
+use pontoon_cluster::{
+    Cluster, Command, Document, Entry, Expected, PatchDocument, Reply, TimeBounds, Value,
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
-use super::clock::Reading;
 use crate::accounts::{Account, Budgets};
 use crate::ledger::Ledger;
 
@@ -31,6 +31,8 @@ const DOCUMENT_BYTES_MAX: usize = 24 << 20;
 const ENTRY_BYTES_MAX: usize = 64 << 10;
 /// By how much clocks that are right may differ.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
+/// How often a peer that has just started checks whether it knows the time.
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest wait for a write, which may span an election.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How often the leader deletes expired entries, and how many at a time.
@@ -55,7 +57,7 @@ struct Seen {
 
 impl Seen {
     /// With its ledger as it is now. A ledger that is aged too little counts for too long, which is safe.
-    fn record(&self, time: &Reading) -> Option<Record> {
+    fn record(&self, time: &TimeBounds) -> Option<Record> {
         let mut record: Record = serde_json::from_slice(&self.entry.bytes).ok()?;
         let written = Duration::from_millis(record.written_ms) + CLOCK_TOLERANCE;
         let age = time.earliest().saturating_sub(written).max(self.at.elapsed());
@@ -74,7 +76,7 @@ struct Index {
 
 impl Index {
     /// Merges what has changed into the accounts.
-    fn catch_up(&mut self, document: Arc<Document>, budgets: &Budgets, time: &Reading) {
+    fn catch_up(&mut self, document: Arc<Document>, budgets: &Budgets, time: &TimeBounds) {
         let known = std::mem::replace(&mut self.document, document);
         let document = self.document.clone();
         let mut changes = known.entries.differences(&document.entries, |old, new| old == new);
@@ -105,7 +107,7 @@ impl Index {
         &self,
         account: &Account,
         peer: &str,
-        time: &Reading,
+        time: &TimeBounds,
         room: &mut usize,
     ) -> Option<(String, Value, Expected)> {
         let prefix = format!("{:.32}/", hex::lower(&Sha256::digest(account.name.as_bytes())));
@@ -137,17 +139,12 @@ impl Index {
 pub(super) struct Leases {
     cluster: Cluster,
     budgets: Arc<Budgets>,
-    time: watch::Receiver<Option<Reading>>,
     index: Mutex<Index>,
 }
 
 impl Leases {
-    pub(super) fn new(
-        cluster: Cluster,
-        budgets: Arc<Budgets>,
-        time: watch::Receiver<Option<Reading>>,
-    ) -> Self {
-        Self { cluster, budgets, time, index: Mutex::default() }
+    pub(super) fn new(cluster: Cluster, budgets: Arc<Budgets>) -> Self {
+        Self { cluster, budgets, index: Mutex::default() }
     }
 
     /// Commits the claims of `accounts`, and merges all that the log has before them. Those that it does not reach stay uncommitted.
@@ -158,7 +155,7 @@ impl Leases {
     }
 
     async fn commit(&self, accounts: &[&Account], peer: &str) -> Option<()> {
-        let time = self.catch_up().await?;
+        let time = self.catch_up().await;
         let (staged, set): (Vec<&Account>, Vec<_>) = {
             let index = self.index.lock();
             let mut room = DOCUMENT_BYTES_MAX.saturating_sub(index.bytes);
@@ -174,7 +171,7 @@ impl Leases {
             return None;
         }
         self.patch(PatchDocument { set, ..PatchDocument::default() }).await?;
-        self.catch_up().await?;
+        self.catch_up().await;
         for account in staged {
             account.commit();
         }
@@ -205,18 +202,26 @@ impl Leases {
     }
 
     /// Waits until the time of day is known, and merges all that is applied here.
-    async fn catch_up(&self) -> Option<Reading> {
-        let time = (*self.time.clone().wait_for(Option::is_some).await.ok()?)?;
+    async fn catch_up(&self) -> TimeBounds {
+        let time = loop {
+            match self.cluster.time_bounds() {
+                Some(time) => break time,
+                None => sleep(CLOCK_POLL_INTERVAL).await,
+            }
+        };
         let mut index = self.index.lock();
         let document = self.cluster.replica().documents().documents.get(DOCUMENT).cloned();
         index.catch_up(document.unwrap_or_default(), &self.budgets, &time);
-        Some(time)
+        time
     }
 
     /// Merges entries as they are applied, so that every peer shows what is spent.
     pub(super) async fn follow(self: Arc<Self>) {
         let mut applied = self.cluster.replica().watch();
-        while self.catch_up().await.is_some() && applied.changed().await.is_ok() {}
+        self.catch_up().await;
+        while applied.changed().await.is_ok() {
+            self.catch_up().await;
+        }
     }
 
     /// Deletes expired entries while this peer leads.

@@ -2,7 +2,6 @@
 
 mod budgets;
 mod checkpoints;
-mod clock;
 mod leases;
 mod quotas;
 
@@ -19,7 +18,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
-pub use self::clock::WallClock;
+pub use self::checkpoints::WallClock;
 pub use self::quotas::{Quota, Quotas};
 pub use crate::accounts::Refusal;
 use crate::gateway::Gateway;
@@ -67,7 +66,8 @@ pub fn start(gateway: &Arc<Gateway>, startup: &Startup, store: &Store, tasks: &G
             gateway.targets.rest(id, time);
         }
     });
-    quotas::start(&gateway.budgets, cluster, Arc::new(pontoon_base::clock::now), tasks);
+    let clock: WallClock = Arc::new(pontoon_base::clock::now);
+    quotas::start(&gateway.budgets, cluster, &clock, tasks);
     tasks.spawn_until_stopped(tell_rests(gateway.clone(), cluster.clone()));
 }
 

@@ -7,9 +7,8 @@ use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
 use pontoon_cluster::known_fault::{self, KnownFault};
 use pontoon_replica::limits::OnNoQuorum;
-use tokio::sync::watch;
 
-use super::clock::{self, WallClock};
+use super::checkpoints::WallClock;
 use super::leases::Leases;
 use super::{budgets, checkpoints};
 use crate::accounts::{Budgets, Refusal};
@@ -31,7 +30,7 @@ pub struct Quotas(Arc<Budgets>);
 
 impl Quotas {
     /// `seed` is random, and different at each start.
-    pub fn start(cluster: &Cluster, clock: WallClock, seed: u64, tasks: &Group) -> Self {
+    pub fn start(cluster: &Cluster, clock: &WallClock, seed: u64, tasks: &Group) -> Self {
         let budgets = Arc::new(Budgets::new(seed));
         start(&budgets, cluster, clock, tasks);
         Self(budgets)
@@ -49,16 +48,13 @@ impl Quotas {
     }
 }
 
-pub(super) fn start(budgets: &Arc<Budgets>, cluster: &Cluster, clock: WallClock, tasks: &Group) {
+pub(super) fn start(budgets: &Arc<Budgets>, cluster: &Cluster, clock: &WallClock, tasks: &Group) {
     if !known_fault::has(KnownFault::ForgetfulQuota) {
         budgets.link.use_log();
     }
-    let (reading, time) = watch::channel(None);
-    let leases = Arc::new(Leases::new(cluster.clone(), budgets.clone(), time));
-    checkpoints::start(budgets, cluster, &clock, tasks);
+    let leases = Arc::new(Leases::new(cluster.clone(), budgets.clone()));
+    checkpoints::start(budgets, cluster, clock, tasks);
     budgets::start(budgets, cluster, leases.clone(), tasks);
-    clock::answer(cluster, clock.clone());
-    tasks.spawn_until_stopped(clock::run(cluster.clone(), clock, reading));
     tasks.spawn_until_stopped(leases.clone().follow());
     tasks.spawn_until_stopped(leases.sweep());
 }
