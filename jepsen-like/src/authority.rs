@@ -49,7 +49,7 @@ pub(crate) struct Authority {
 /// An authority of its own for pebble's API, which is HTTPS.
 fn write_certificates(folder: &Path) -> anyhow::Result<()> {
     let mut authority = CertificateParams::default();
-    authority.distinguished_name.push(DnType::CommonName, "authority of pebble's API");
+    authority.distinguished_name.push(DnType::CommonName, "CA of pebble's API");
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate()?;
     std::fs::write(folder.join("ca.pem"), authority.self_signed(&key)?.pem())?;
@@ -111,7 +111,7 @@ impl Authority {
         let deadline = Instant::now() + START_MAX;
         for address in [&api, &names] {
             while TcpStream::connect(address).await.is_err() {
-                ensure!(Instant::now() < deadline, "pebble does not listen after {START_MAX:?}");
+                ensure!(Instant::now() < deadline, "pebble is not listening after {START_MAX:?}");
                 sleep(Duration::from_millis(20)).await;
             }
         }
@@ -152,7 +152,7 @@ impl Authority {
         let request = Request { method: "POST", target: "/add-a", host, headers: &[], body };
         let answer = http::once(host, &request, ANSWER_MAX).await?;
         if answer.status != 200 {
-            bail!("the DNS server refuses {name}: {} {}", answer.status, answer.text());
+            bail!("the DNS server rejects {name}: {} {}", answer.status, answer.text());
         }
         Ok(())
     }
@@ -169,7 +169,7 @@ impl Authority {
                 Some((orders.get(order)?.clone(), u64::from_str_radix(serial, 16).ok()?))
             });
             let (name, serial) =
-                found.with_context(|| format!("pebble has issued the unknown {rest}"))?;
+                found.with_context(|| format!("pebble issued an unknown certificate: {rest}"))?;
             issued.entry(name).or_default().push(serial);
         }
         Ok(issued)

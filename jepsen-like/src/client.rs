@@ -208,7 +208,7 @@ impl Client {
     /// Names and roles of all members, as the peer knows them.
     pub(crate) async fn members(&self, peer: usize) -> anyhow::Result<Vec<(String, String)>> {
         let value = self.json(peer, "/api/cluster").await?;
-        let members = value.get("peers").and_then(Value::as_array).context("it names no peers")?;
+        let members = value.get("peers").and_then(Value::as_array).context("it lists no peers")?;
         let text = |member: &Value, key| Some(member.get(key)?.as_str()?.to_owned());
         let members = members.iter().map(|one| Some((text(one, "name")?, text(one, "role")?)));
         members.collect::<Option<_>>().context("a peer without name or role")

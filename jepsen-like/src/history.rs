@@ -178,7 +178,7 @@ impl fmt::Display for Operation {
             Outcome::Ok { revision, value } => write!(formatter, ": {value} at {revision}"),
             Outcome::Fail { reason, .. } => write!(formatter, ": failed: {reason}"),
             Outcome::Unknown { reason } => write!(formatter, ": unknown: {reason}"),
-            Outcome::Wrong { reason } => write!(formatter, ": not to be answered: {reason}"),
+            Outcome::Wrong { reason } => write!(formatter, ": no response expected: {reason}"),
         }
     }
 }

@@ -18,13 +18,13 @@ pub(crate) enum Error {
     /// Nothing was sent.
     #[error("connecting: {0}")]
     Connect(#[source] io::Error),
-    #[error("connecting took too long")]
+    #[error("connect timeout")]
     ConnectTimeout,
     #[error("the connection broke: {0}")]
     Broken(#[from] io::Error),
-    #[error("no answer in time")]
+    #[error("response timeout")]
     Timeout,
-    #[error("the answer is not HTTP/1.1: {0}")]
+    #[error("the response is not HTTP/1.1: {0}")]
     Malformed(&'static str),
 }
 
@@ -177,14 +177,14 @@ impl Connection {
             let line = self.line(&mut left).await?;
             let size = line.split(';').next().unwrap_or_default().trim();
             let size = usize::from_str_radix(size, 16)
-                .map_err(|_error| Error::Malformed("no size of a chunk"))?;
+                .map_err(|_error| Error::Malformed("no chunk size"))?;
             if size == 0 {
                 while !self.line(&mut left).await?.is_empty() {}
                 return Ok(body);
             }
             self.take(size, &mut body).await?;
             if !self.line(&mut left).await?.is_empty() {
-                return Err(Error::Malformed("a chunk without an end"));
+                return Err(Error::Malformed("an unterminated chunk"));
             }
         }
     }
@@ -210,8 +210,9 @@ impl Connection {
             return Err(Error::Broken(io::ErrorKind::UnexpectedEof.into()));
         }
         *left -= line.len();
-        let line = line.strip_suffix(b"\r\n").ok_or(Error::Malformed("a line without an end"))?;
-        String::from_utf8(line.to_vec()).map_err(|_error| Error::Malformed("a head in no UTF-8"))
+        let line = line.strip_suffix(b"\r\n").ok_or(Error::Malformed("an unterminated line"))?;
+        String::from_utf8(line.to_vec())
+            .map_err(|_error| Error::Malformed("headers that are not UTF-8"))
     }
 }
 

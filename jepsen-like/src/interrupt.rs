@@ -20,7 +20,11 @@ impl Interrupt {
         let told = interrupt.clone();
         tasks.spawn(async move {
             for (token, text) in [
-                (told.enough, "interrupted: no more faults; the verdict follows. Once more breaks the run off"),
+                (
+                    told.enough,
+                    "interrupted: no more faults; the verdict follows. Interrupt again to abort \
+                     the run",
+                ),
                 (told.at_once, "interrupted again"),
             ] {
                 if tokio::signal::ctrl_c().await.is_err() {

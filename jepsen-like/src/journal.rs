@@ -421,7 +421,7 @@ impl History {
         let mut history = Self::default();
         for (number, line) in (1..).zip(BufReader::new(file).lines()) {
             let record: Record = serde_json::from_str(&line?)
-                .with_context(|| format!("{}, line {number}: no record", path.display()))?;
+                .with_context(|| format!("{}, line {number}: invalid record", path.display()))?;
             history.add(record);
         }
         Ok(history)
@@ -447,11 +447,11 @@ impl Journal {
         let answered: u64 = history.answered.iter().sum();
         let counts = [
             (history.operations.len(), "operations on registers"),
-            (usize::try_from(answered).unwrap_or(usize::MAX), "requests answered"),
+            (usize::try_from(answered).unwrap_or(usize::MAX), "requests served"),
             (history.adds.len(), "elements"),
             (history.told.len(), "changes watched"),
             (history.passed.len(), "requests within the limit"),
-            (history.visits.len(), "visits of sessions"),
+            (history.visits.len(), "session requests"),
             (history.learned.len(), "sessions learned"),
             (history.seen.len(), "versions of the provider"),
             (history.certificates.names.len(), "names with certificates"),

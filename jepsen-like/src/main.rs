@@ -35,10 +35,10 @@ use random::Random;
 use schedule::{Distance, Length, Plan};
 use workload::{WORKLOADS, Workload};
 
-/// Starts real peers of Pontoon, puts them under load, breaks them, and checks what they promised.
+/// Starts real peers of Pontoon, puts them under load, injects faults, and checks their guarantees.
 ///
-/// The proxy is the program `pontoon` beside this one, or the one that `PONTOON_BIN` names. The exit code is 1 if a promise
-/// did not hold.
+/// The proxy is the `pontoon` binary in the same directory, or the one in `PONTOON_BIN`. The exit code is 1 if a guarantee
+/// was violated.
 #[derive(Debug, Parser)]
 #[command(name = "pontoon-jepsen", version, max_term_width = 100)]
 struct Arguments {
@@ -50,19 +50,19 @@ struct Arguments {
 enum Command {
     /// Lists workloads, faults and checkers, and what this machine lacks for them
     List,
-    /// Runs workloads while things break, and judges what was seen
+    /// Runs workloads while injecting faults, and checks the history
     Run(RunArguments),
     /// Repeats the run of a history: the same workloads, and the same faults in the same order
     ///
-    /// How the machine's threads interleave is not repeated: a failure may need some tries.
+    /// Thread scheduling is not reproduced: a failure may take several attempts.
     Replay {
         /// The file `history.jsonl` of a run
         history: PathBuf,
-        /// Where history and report are put
+        /// Output directory for the history and the report
         #[arg(long, value_name = "FOLDER")]
         folder: Option<PathBuf>,
     },
-    /// Judges a history again, without any peers, and writes its report anew
+    /// Checks a history again, without starting peers, and rewrites its report
     Check {
         /// The file `history.jsonl` of a run
         history: PathBuf,
@@ -71,30 +71,30 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct RunArguments {
-    /// Decides on all faults and on what each user does [default: by the clock]
+    /// Random seed for all faults and client operations [default: from the clock]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
-    /// Ends after so many steps, of one or two faults each
+    /// Stops after this many steps, of one or two faults each
     #[arg(long, value_name = "NUMBER", default_value_t = 20, conflicts_with = "minutes",
           value_parser = clap::value_parser!(u32).range(..=100_000))]
     steps: u32,
-    /// Ends after so many minutes instead; 240 at most, since all that happens is kept in memory
+    /// Stops after this many minutes instead; 240 at most, since the history is kept in memory
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..=240))]
     minutes: Option<u64>,
-    /// Faults, with commas between [default: all that this machine allows]
+    /// Faults, comma-separated [default: all that this machine allows]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = fault)]
     faults: Vec<Kind>,
-    /// Workloads, with commas between [default: all]
+    /// Workloads, comma-separated [default: all]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = workload)]
     workloads: Vec<Workload>,
-    /// Faults that last on a minority at the end, one round each, as NAME:leader or NAME:follower with commas between
+    /// Lasting faults on a minority at the end, one round each, as comma-separated NAME:leader or NAME:follower
     /// [default: one that the seed chooses]
     #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
     liveness: Vec<Lasting>,
     /// How long each of them lasts
     #[arg(long, value_name = "NUMBER", default_value_t = 60, value_parser = clap::value_parser!(u64).range(15..=600))]
     liveness_seconds: u64,
-    /// Leaves out the liveness rounds
+    /// Skips the liveness rounds
     #[arg(long, conflicts_with_all = ["liveness", "liveness_seconds"])]
     no_liveness: bool,
     /// Every workload, fault and liveness round; fails if this machine lacks anything for them
@@ -112,19 +112,19 @@ struct RunArguments {
     /// Bandwidth of each direction of each link, in kbit/s [default: no limit]
     #[arg(long, value_name = "KBITS", value_parser = clap::value_parser!(u32).range(64..=1_000_000))]
     bandwidth: Option<u32>,
-    /// Where history and report are put [default: pontoon-jepsen-SEED in the folder for temporary files]
+    /// Output directory for the history and the report [default: pontoon-jepsen-SEED in the temporary directory]
     #[arg(long, value_name = "FOLDER")]
     folder: Option<PathBuf>,
 }
 
 fn fault(name: &str) -> Result<Kind, String> {
     let known = KINDS.iter().find(|(_, known, _)| *known == name).map(|(kind, ..)| *kind);
-    known.ok_or_else(|| "there is no such fault; `list` names all".to_owned())
+    known.ok_or_else(|| "unknown fault; `list` shows all".to_owned())
 }
 
 fn workload(name: &str) -> Result<Workload, String> {
     let known = WORKLOADS.iter().find(|(_, known, _)| *known == name).map(|(one, ..)| *one);
-    known.ok_or_else(|| "there is no such workload; `list` names all".to_owned())
+    known.ok_or_else(|| "unknown workload; `list` shows all".to_owned())
 }
 
 fn peers(number: &str) -> Result<usize, &'static str> {
@@ -193,7 +193,7 @@ impl RunArguments {
 /// Whether the machine lacks nothing for a default; says so if it is left out.
 fn available(name: &str, lacks: Option<&str>) -> bool {
     if let Some(lacks) = lacks {
-        output::line(&format!("`{name}` is left out: it needs {lacks}"));
+        output::line(&format!("`{name}` is skipped: it needs {lacks}"));
     }
     lacks.is_none()
 }
@@ -201,17 +201,17 @@ fn available(name: &str, lacks: Option<&str>) -> bool {
 fn list() {
     output::line("workloads");
     for (workload, name, what) in WORKLOADS {
-        let lacks = workload.lacks().map(|lacks| format!(" (not here: needs {lacks})"));
+        let lacks = workload.lacks().map(|lacks| format!(" (unavailable: needs {lacks})"));
         output::line(&format!("  {name:<13} {what}{}", lacks.unwrap_or_default()));
     }
     output::line("faults");
     for (kind, name, what) in KINDS {
-        let lacks = kind.lacks().map(|lacks| format!(" (not here: needs {lacks})"));
+        let lacks = kind.lacks().map(|lacks| format!(" (unavailable: needs {lacks})"));
         output::line(&format!("  {name:<13} {what}{}", lacks.unwrap_or_default()));
     }
     output::line("liveness faults");
     for (harm, name, what) in HARMS {
-        let lacks = harm.kind().lacks().map(|lacks| format!(" (not here: needs {lacks})"));
+        let lacks = harm.kind().lacks().map(|lacks| format!(" (unavailable: needs {lacks})"));
         output::line(&format!("  {name:<13} {what}{}", lacks.unwrap_or_default()));
     }
     output::line("checkers");
@@ -241,7 +241,7 @@ fn check(path: &Path) -> anyhow::Result<bool> {
     let history = History::read(path)?;
     let wrong = checker::judge(&history);
     run::tell(&history, &wrong);
-    let folder = path.parent().context("the history is in no folder")?;
+    let folder = path.parent().context("the history file has no parent directory")?;
     run::keep(history, &wrong, folder)?;
     Ok(wrong.is_empty())
 }
@@ -301,7 +301,7 @@ mod tests {
             ("--steps x", "invalid"),
             ("--steps 1 --minutes 1", "cannot be used with"),
             ("--minutes 999", "240"),
-            ("--faults rain", "`list` names all"),
+            ("--faults rain", "`list` shows all"),
             ("--peers 4", "3 or 5"),
             ("--liveness kill", "NAME:leader"),
             ("--liveness bridge:leader", "--peers 5"),

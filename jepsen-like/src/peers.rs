@@ -93,15 +93,15 @@ pub(crate) struct Peers {
 pub(crate) fn program() -> anyhow::Result<PathBuf> {
     if let Some(path) = std::env::var_os("PONTOON_BIN") {
         let path = PathBuf::from(path);
-        ensure!(path.is_file(), "PONTOON_BIN: there is no file {}", path.display());
+        ensure!(path.is_file(), "PONTOON_BIN: no such file: {}", path.display());
         return Ok(path);
     }
-    let own = std::env::current_exe().context("finding this program")?;
+    let own = std::env::current_exe().context("locating this executable")?;
     let path = own.with_file_name("pontoon");
     ensure!(
         path.is_file(),
-        "there is no {}: build the proxy first with `cargo build` (`cargo build --release` for a release), \
-         or name it in PONTOON_BIN",
+        "{} does not exist: build the proxy first with `cargo build` (`cargo build --release` for \
+         a release), or set PONTOON_BIN",
         path.display()
     );
     Ok(path)
@@ -113,7 +113,7 @@ async fn printed(program: &Path, arguments: &[&str]) -> anyhow::Result<String> {
     let output = output.with_context(|| format!("running {}", program.display()))?;
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(output.status.success(), "{} {}: {errors}", program.display(), arguments.join(" "));
-    String::from_utf8(output.stdout).context("its output is no UTF-8")
+    String::from_utf8(output.stdout).context("its output is not UTF-8")
 }
 
 /// The token, and its line for `api.tokenFile`, of what `pontoon token` prints.
@@ -132,7 +132,8 @@ pub(crate) fn addresses(peers: usize) -> anyhow::Result<Vec<Address>> {
     let (high, low) = (1 + run / 250 % 250, 1 + run % 250);
     let listen = |number: usize, port: u16| {
         let host = format!("127.{high}.{low}.{number}");
-        TcpListener::bind((host.as_str(), port)).with_context(|| format!("taking a port on {host}"))
+        TcpListener::bind((host.as_str(), port))
+            .with_context(|| format!("reserving a port on {host}"))
     };
     let numbers = 1..=peers + 1;
     // Held until all are known, so that no two are the same.
@@ -365,14 +366,14 @@ impl Peers {
         self.falls(index, now, true);
         self.signal(index, "TERM").await?;
         if timeout(STOP_MAX, self.wait_end(index)).await.is_err() {
-            bail!("{} has not ended {STOP_MAX:?} after SIGTERM", self.name(index));
+            bail!("{} has not exited {STOP_MAX:?} after SIGTERM", self.name(index));
         }
         Ok(begin.elapsed())
     }
 
     async fn wait_end(&mut self, index: usize) -> anyhow::Result<()> {
         if let Some(child) = self.child(index) {
-            child.wait().await.context("waiting for the end of a peer")?;
+            child.wait().await.context("waiting for a peer to exit")?;
         }
         if let Some(peer) = self.all.get_mut(index) {
             peer.child = None;
@@ -430,7 +431,7 @@ impl Peers {
                 return Ok(None);
             }
             if Instant::now() > deadline {
-                bail!("{} neither listens nor ends after {within:?}", peer.address.name);
+                bail!("{} is not listening and has not exited after {within:?}", peer.address.name);
             }
             sleep(LOOK).await;
         }
@@ -442,7 +443,7 @@ impl Peers {
             let Some(child) = &mut peer.child else { continue };
             if let Some(status) = child.try_wait()? {
                 let log = last_lines(&peer.home, LOG_LINES);
-                bail!("{} ended by itself ({status})\n{log}", peer.address.name);
+                bail!("{} exited unexpectedly ({status})\n{log}", peer.address.name);
             }
             let open = |outage: &&mut Outage| outage.peer == index && outage.to.is_none();
             if let Some(outage) = self.outages.iter_mut().find(open)
@@ -478,7 +479,7 @@ impl Peers {
             if Instant::now() > deadline {
                 let log = self.all.get(index).map(|peer| last_lines(&peer.home, LOG_LINES));
                 bail!(
-                    "{} does not listen after {START_MAX:?}\n{}",
+                    "{} is not listening after {START_MAX:?}\n{}",
                     self.name(index),
                     log.unwrap_or_default()
                 );

@@ -161,7 +161,7 @@ fn timeline(history: &History) -> String {
     for (class, what) in [
         ("down", "not listening"),
         ("ok", "done"),
-        ("fail", "refused or lost"),
+        ("fail", "rejected or lost"),
         ("unknown", "unknown"),
     ] {
         key(&mut svg, class, what);

@@ -106,7 +106,7 @@ impl Load {
     async fn end(&mut self) -> anyhow::Result<()> {
         self.setting.stop.cancel();
         while let Some(ended) = self.tasks.join_next().await {
-            ended.context("a user of the run died")?;
+            ended.context("a client thread panicked")?;
         }
         Ok(())
     }
@@ -133,7 +133,7 @@ impl Load {
         }
         self.watched.cancel();
         while let Some(ended) = self.watchers.join_next().await {
-            ended.context("a user of the run died")?;
+            ended.context("a client thread panicked")?;
         }
         Ok(())
     }
@@ -143,7 +143,7 @@ impl Load {
 pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
     let program = peers::program()?;
     std::fs::create_dir_all(folder)
-        .with_context(|| format!("making the folder {}", folder.display()))?;
+        .with_context(|| format!("creating the directory {}", folder.display()))?;
     let faults: Vec<&str> = plan.faults.iter().map(|kind| kind.name()).collect();
     let text = format!("{} peers, {:?}, faults: {}", plan.peers, plan.length, faults.join(", "));
     output::line(&format!("seed {}, {text}, {}", plan.seed, program.display()));
@@ -199,7 +199,7 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
     let mut wrong = result
         .as_ref()
         .err()
-        .map_or(Vec::new(), |error| vec![format!("the run broke off: {error:#}")]);
+        .map_or(Vec::new(), |error| vec![format!("the run was aborted: {error:#}")]);
     // Of a run that broke off before the load began there is nothing more to say.
     if result.is_ok() || history.operations.len() > documents::REGISTERS {
         wrong.extend(checker::judge(&history));
@@ -254,7 +254,10 @@ pub(crate) fn keep(history: History, wrong: &[String], folder: &Path) -> anyhow:
     let text = report::page(&history, wrong, &figures(&history));
     std::fs::write(&page, text).with_context(|| format!("writing {}", page.display()))?;
     history.write(&folder.join("history.jsonl"))?;
-    output::line(&format!("report: {}; history: history.jsonl beside it", page.display()));
+    output::line(&format!(
+        "report: {}; history: history.jsonl in the same directory",
+        page.display()
+    ));
     Ok(())
 }
 
@@ -511,19 +514,18 @@ fn figures(history: &History) -> Vec<String> {
         figures.push(format!("{}: {}", round.fault, checker::liveness::summary(round)));
     }
     for (name, tally) in checker::tallies(history) {
-        figures
-            .push(format!("{name}: {} of {} judgements were excused", tally.excused, tally.judged));
+        figures.push(format!("{name}: {} of {} checks were excused", tally.excused, tally.judged));
     }
     if !history.stalls.is_empty() {
         let stalled: Duration = history.stalls.iter().map(|stall| stall.length()).sum();
         figures.push(format!(
-            "this program stood still {} times, for {stalled:.1?} in all",
+            "the test harness stalled {} times, for {stalled:.1?} in total",
             history.stalls.len()
         ));
     }
     for (guard, seen) in &history.guarded {
         let [served, refused] = [&seen.served, &seen.refused].map(|all| all.iter().sum::<u64>());
-        figures.push(format!("{}: {served} requests served, {refused} refused", guard.name()));
+        figures.push(format!("{}: {served} requests served, {refused} rejected", guard.name()));
     }
     figures.extend(failover(history));
     figures
@@ -542,7 +544,7 @@ fn failover(history: &History) -> Option<String> {
     times.sort();
     let (median, longest) = (times.get(times.len() / 2)?, times.last()?);
     Some(format!(
-        "the leader alone was killed {} times: next write accepted after {} ms (median), {} ms (longest)",
+        "only the leader was killed {} times: next write accepted after {} ms (median), {} ms (longest)",
         times.len(),
         median.as_millis(),
         longest.as_millis()

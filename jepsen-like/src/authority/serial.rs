@@ -100,7 +100,7 @@ async fn last_request(from: impl AsyncRead + Unpin) -> anyhow::Result<Vec<u8>> {
     let (mut request, mut length) = (Vec::new(), 0);
     loop {
         let mut line = String::new();
-        ensure!(from.read_line(&mut line).await? > 0, "the head ends early");
+        ensure!(from.read_line(&mut line).await? > 0, "the headers are truncated");
         if line == "\r\n" {
             break;
         }
@@ -111,7 +111,7 @@ async fn last_request(from: impl AsyncRead + Unpin) -> anyhow::Result<Vec<u8>> {
     }
     request.extend(b"Connection: close\r\n\r\n");
     let read = from.take(length).read_to_end(&mut request).await?;
-    ensure!(read as u64 == length, "the body ends early");
+    ensure!(read as u64 == length, "the body is truncated");
     Ok(request)
 }
 

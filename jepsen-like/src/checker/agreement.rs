@@ -16,10 +16,10 @@ pub(crate) struct End {
 pub(crate) fn check(ends: &[End]) -> Vec<String> {
     let mut wrong = Vec::new();
     let Some((first, others)) = ends.split_first() else {
-        return vec!["no peer tells how it ended".to_owned()];
+        return vec!["no peer reported its final state".to_owned()];
     };
     if first.status.plan_digest.is_empty() {
-        wrong.push(format!("{} follows no plan", first.status.name));
+        wrong.push(format!("{} has no active plan", first.status.name));
     }
     if first.document.as_object().is_none_or(serde_json::Map::is_empty) {
         wrong.push(format!("{} has no document", first.status.name));

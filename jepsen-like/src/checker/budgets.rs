@@ -99,11 +99,11 @@ pub(crate) fn check(history: &History) -> Vec<String> {
     for (team, quota) in &quotas {
         if let Some((last, tokens)) = quota.overshoot(&lapses, &shares) {
             let (mode, bound) = (mode(quota.denies()), quota.bound(&shares));
-            wrong.push(format!("{last} has got {tokens} tokens, of {bound} that `{mode}` allows"));
+            wrong.push(format!("{last} received {tokens} tokens, but `{mode}` allows {bound}"));
         }
         let tokens = quota.tokens();
         if tokens < TOKENS_MIN && quota.spent_calmly(history) {
-            wrong.push(format!("team {team} was refused after {tokens} of {LIMIT} tokens"));
+            wrong.push(format!("team {team} was rejected after {tokens} of {LIMIT} tokens"));
         }
     }
     let absences = history.absences();
@@ -114,14 +114,14 @@ pub(crate) fn check(history: &History) -> Vec<String> {
         } else if one.delivery == Delivery::Lost
             && !outages.any(|outage| outage.touches(one.start, one.end))
         {
-            wrong.push(format!("{one} got no whole answer from a peer that was up"));
+            wrong.push(format!("{one} got no complete response from a peer that was up"));
         }
     }
     for denies in [true, false] {
         let mut own = quotas.values().filter(|quota| quota.denies() == denies);
         if !own.any(|quota| quota.spent().is_some() && quota.tokens() >= TOKENS_MIN) {
             wrong.push(format!(
-                "no quota was used up with `{}`: the run shows nothing",
+                "no quota was used up with `{}`: the run is inconclusive",
                 mode(denies)
             ));
         }

@@ -8,7 +8,7 @@ use crate::journal::{Deadline, History, Name, Served};
 pub(crate) fn check(history: &History) -> Vec<String> {
     let (names, mut wrong) = (&history.certificates.names, Vec::new());
     if names.values().all(|known| known.renewals == 0) {
-        wrong.push("no certificate was renewed: the run shows nothing".to_owned());
+        wrong.push("no certificate was renewed: the run is inconclusive".to_owned());
     }
     for (name, known) in names {
         let peers =
@@ -86,7 +86,7 @@ mod tests {
         finds(&history(|name| name.renewals = 2), "b: 2 certificates were issued, with 2 renewals");
         let unknown = history(|name| (name.renewals, name.renewals_unknown) = (0, 1));
         assert_eq!(check(&unknown), Vec::<String>::new());
-        finds(&History::default(), "shows nothing");
+        finds(&History::default(), "is inconclusive");
     }
 
     #[test]

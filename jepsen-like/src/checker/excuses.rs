@@ -18,14 +18,14 @@ pub(crate) fn check(history: &History, tallies: &[(&str, Tally)]) -> Vec<String>
     let lenient = tallies.iter().filter(|(_, tally)| 2 * tally.excused > tally.judged);
     let mut wrong: Vec<String> = lenient
         .map(|(name, Tally { judged, excused })| {
-            format!("`{name}` excused {excused} of {judged} judgements: the run shows too little")
+            format!("`{name}` excused {excused} of {judged} checks: the run is inconclusive")
         })
         .collect();
     let run = Span { from: Moment(0), to: history.end() };
     let stalled = run.covered(&history.stalls);
     if stalled * 100 > run.length() * STALLED_PERCENT_MAX {
         wrong.push(format!(
-            "this program stood still for {stalled:.1?} of {}: the machine is too busy",
+            "the test harness stalled for {stalled:.1?} of {}: the machine is too busy",
             run.to
         ));
     }

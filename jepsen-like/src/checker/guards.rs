@@ -16,7 +16,7 @@ pub(crate) fn check(
         seen.breaches.iter().map(|(at, what)| format!("[{at}] the server got {what}")).collect();
     wrong.extend(traffic::check(&seen.served, &seen.losses, outages, stalls));
     if guard == Guard::Firewall && seen.refused.contains(&0) {
-        wrong.push("a peer has refused no request: the run shows nothing".to_owned());
+        wrong.push("a peer rejected no request: the run is inconclusive".to_owned());
     }
     wrong
 }

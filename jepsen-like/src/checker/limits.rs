@@ -80,7 +80,7 @@ pub(crate) fn fullest(passed: &[Passed], outages: &[Outage], limit: Limit) -> Op
 /// What is wrong.
 pub(crate) fn check(passed: &[Passed], outages: &[Outage], limit: Limit) -> Vec<String> {
     let Some(fullest) = fullest(passed, outages, limit) else {
-        return vec!["no request passed the limit: the run shows nothing".to_owned()];
+        return vec!["no request passed the limit: the run is inconclusive".to_owned()];
     };
     let bound = limit.burst + limit.slack();
     if fullest.above <= bound {
@@ -94,7 +94,8 @@ pub(crate) fn check(passed: &[Passed], outages: &[Outage], limit: Limit) -> Vec<
         }
     }
     vec![format!(
-        "[{} to {}] {:.1} requests more than the average passed, of {bound:.1} that may; by peer: {by_peer:?}",
+        "[{} to {}] {:.1} requests above the average passed, but only {bound:.1} are allowed; by \
+         peer: {by_peer:?}",
         fullest.from, fullest.to, fullest.above
     )]
 }
@@ -107,7 +108,7 @@ pub(crate) fn check_offers(offers: &[Offer], stalls: &[Span]) -> Vec<String> {
     };
     let mut wrong: Vec<String> = wrong.map(text).collect();
     if offers.iter().all(|offer| offer.sent < OFFERED_MIN) {
-        wrong.push("no load below the limit was offered: the run shows nothing".to_owned());
+        wrong.push("no load below the limit was offered: the run is inconclusive".to_owned());
     }
     wrong
 }
@@ -266,7 +267,7 @@ mod tests {
         assert_eq!(check_offers(&offer(379), &[Span::of(11, 12)]), Vec::<String>::new());
         assert_eq!(tally(&offer(379), &[Span::of(11, 12)]), Tally { judged: 1, excused: 1 });
         assert_eq!(check_offers(&offer(299), &[Span::of(11, 12)]).len(), 1);
-        assert!(check_offers(&[], &[])[0].contains("shows nothing"));
+        assert!(check_offers(&[], &[])[0].contains("is inconclusive"));
     }
 
     #[test]

@@ -130,7 +130,7 @@ fn search(register: usize, steps: &[Step<'_>]) -> Option<String> {
         }
         let before: HashSet<u64> = orders.iter().map(|(value, _)| *value).collect();
         let Some(after) = ended(index, orders, &under_way, steps) else {
-            return Some(format!("register {register}: too many orders are possible to look at"));
+            return Some(format!("register {register}: too many possible orders to check"));
         };
         under_way.retain(|other| *other != index);
         if after.is_empty() {

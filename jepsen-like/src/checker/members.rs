@@ -7,7 +7,7 @@ use crate::journal::Stay;
 pub(crate) fn check(stays: &[Stay]) -> Vec<String> {
     let mut wrong = Vec::new();
     if stays.is_empty() {
-        wrong.push("no peer has joined: the run shows nothing".to_owned());
+        wrong.push("no peer has joined: the run is inconclusive".to_owned());
     }
     for Stay { start, end, how, problem, .. } in stays {
         if let Some(problem) = problem {

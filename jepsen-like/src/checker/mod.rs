@@ -27,25 +27,28 @@ use excuses::Tally;
 /// Name and what it says.
 pub(crate) const CHECKERS: &[(&str, &str)] = &[
     ("registers", "no acknowledged write is lost or reordered; reads follow the revisions"),
-    ("linearizable", "an order of all operations explains each answer (Wing and Gong's search)"),
-    ("changes", "each acknowledged write stands in the history of every peer"),
-    ("sets", "no acknowledged element is lost, and none is there by half"),
-    ("watch", "each change is told once and in order, across connections and peers"),
+    ("linearizable", "an order of all operations explains each response (Wing and Gong's search)"),
+    ("changes", "each acknowledged write is in the history of every peer"),
+    ("sets", "no acknowledged element is lost, and none is partially written"),
+    ("watch", "each change is delivered once and in order, across connections and peers"),
     ("traffic", "no proxied request is lost at a peer that is not down, no byte of it differs"),
-    ("limits", "no window has more than burst and average allow; 95 % of a load below that passes"),
+    (
+        "limits",
+        "no window exceeds what burst and average allow; 95 % of a load below the limit passes",
+    ),
     ("sessions", "no session leaves its server"),
     ("provider", "the version never goes back, and rises again after each fault"),
     ("certificates", "each order and renewal is issued once, and every peer serves it promptly"),
-    ("members", "who joins gets a vote, who is to go is gone"),
-    ("budgets", "no team gets more than `onNoQuorum` allows, or far less; no text is doubled"),
+    ("members", "a joining peer becomes a voter, and a leaving peer is removed"),
+    ("budgets", "no team gets more than `onNoQuorum` allows, or far less; no text is duplicated"),
     ("plugin", "each request is served, and none without the plugin's mark"),
-    ("firewall", "no forbidden request reaches the server, each harmless one does"),
+    ("firewall", "no forbidden request reaches the server, and every harmless one does"),
     (
         "liveness",
-        "a majority takes writes under a stable leader; other peers are current or not ready",
+        "a majority accepts writes under a stable leader; other peers are current or not ready",
     ),
     ("agreement", "all peers have equal documents and plans, before and after they are restarted"),
-    ("excuses", "no checker excuses most of its judgements"),
+    ("excuses", "no checker excuses most of its checks"),
 ];
 
 /// The limit that the workload `limits` has put in force.

@@ -11,7 +11,7 @@ use crate::history::{Action, Condition, Operation, Outcome};
 pub(crate) fn check(operations: &[Operation]) -> Vec<String> {
     let mut wrong = Vec::new();
     if !operations.iter().any(|operation| operation.acknowledged().is_some()) {
-        wrong.push("no write was acknowledged: the run shows nothing".to_owned());
+        wrong.push("no write was acknowledged: the run is inconclusive".to_owned());
     }
     for operation in operations {
         if let Outcome::Wrong { .. } = operation.outcome {
@@ -78,9 +78,11 @@ fn check_origins(
     }
     for (value, (_, seen)) in &values.by_value {
         match writes.get(value) {
-            None => wrong.push(format!("register {register}: nobody wrote what was read: {seen}")),
+            None => wrong.push(format!(
+                "register {register}: a value was read that was never written: {seen}"
+            )),
             Some(write) if matches!(write.outcome, Outcome::Fail { .. }) => {
-                wrong.push(format!("a failed write was carried out: {write} / {seen}"));
+                wrong.push(format!("a failed write was applied: {write} / {seen}"));
             }
             Some(write) if write.start > seen.end => {
                 wrong.push(format!("read before it was written: {write} / {seen}"));
@@ -105,17 +107,19 @@ fn check_conditions(operations: &[&Operation], values: &Values<'_>, wrong: &mut 
         };
         if let Some(revision) = operation.acknowledged() {
             if first >= revision {
-                wrong.push(format!("a write at a revision that was to come: {operation}"));
+                wrong.push(format!("a write was conditional on a future revision: {operation}"));
             } else if let Some((_, (_, between))) =
                 values.by_revision.range(first + 1..revision).next()
             {
-                wrong.push(format!("a write overlooked another one: {operation} / {between}"));
+                wrong.push(format!(
+                    "a conditional write missed an intervening write: {operation} / {between}"
+                ));
             }
         }
         if let Outcome::Fail { current: Some(current), .. } = operation.outcome
             && current == first
         {
-            wrong.push(format!("refused although its condition was met: {operation}"));
+            wrong.push(format!("rejected although its condition was met: {operation}"));
         }
     }
 }
@@ -125,10 +129,10 @@ fn check_presence(operation: &Operation, values: &Values<'_>, wrong: &mut Vec<St
     if let Some(revision) = operation.acknowledged()
         && values.by_revision.range(..revision).next().is_none()
     {
-        wrong.push(format!("a write to what was not there: {operation}"));
+        wrong.push(format!("a conditional write to a value that did not exist: {operation}"));
     }
     if let Outcome::Fail { current: Some(1..), .. } = operation.outcome {
-        wrong.push(format!("refused although its condition was met: {operation}"));
+        wrong.push(format!("rejected although its condition was met: {operation}"));
     }
 }
 
@@ -180,7 +184,7 @@ fn check_clock(
         if let Some(before) = newest.filter(|before| !holds(before, after)) {
             let what = match (before.action, after.action) {
                 (Action::Write { .. }, Action::Read) => "an acknowledged write is lost",
-                (Action::Read, Action::Read) => "a read went back",
+                (Action::Read, Action::Read) => "a read returned a stale value",
                 (_, Action::Write { .. }) => "a write was reordered",
             };
             wrong.push(format!("{what}: {before} / {after}"));
@@ -268,7 +272,7 @@ mod tests {
     #[test]
     fn a_stale_read_is_found() {
         let history = [write(1, 0..1, 10), unknown(2, 2..9), read(2, 3..4, 11), read(1, 5..6, 10)];
-        refused(&history, "a read went back");
+        refused(&history, "a read returned a stale value");
     }
 
     #[test]
@@ -295,12 +299,15 @@ mod tests {
     fn a_failed_write_that_came_is_found() {
         let history =
             [write(1, 0..1, 10), failed(Condition::At(3), 2, 2..3, 10), read(2, 4..5, 11)];
-        refused(&history, "a failed write was carried out");
+        refused(&history, "a failed write was applied");
     }
 
     #[test]
     fn values_from_nowhere_and_from_the_future_are_found() {
-        refused(&[write(1, 0..1, 10), read(7, 2..3, 11)], "nobody wrote what was read");
+        refused(
+            &[write(1, 0..1, 10), read(7, 2..3, 11)],
+            "a value was read that was never written",
+        );
         refused(&[read(1, 0..1, 10), write(1, 2..3, 10)], "read before it was written");
     }
 
@@ -308,19 +315,19 @@ mod tests {
     fn overlooked_writes_are_found() {
         let history =
             [write(1, 0..1, 10), write(2, 2..9, 11), write_if(Condition::At(10), 3, 2..9, 12)];
-        refused(&history, "a write overlooked another one");
+        refused(&history, "a conditional write missed an intervening write");
         let history = [write(1, 0..9, 10), write_if(Condition::Absent, 2, 0..9, 12)];
-        refused(&history, "a write overlooked another one");
+        refused(&history, "a conditional write missed an intervening write");
         let history = [write_if(Condition::At(13), 2, 0..9, 12)];
-        refused(&history, "a write at a revision that was to come");
+        refused(&history, "a write was conditional on a future revision");
     }
 
     #[test]
     fn a_condition_that_was_met_must_not_be_refused() {
         let history = [write(1, 0..1, 10), failed(Condition::At(10), 2, 2..3, 10)];
-        refused(&history, "refused although its condition was met");
+        refused(&history, "rejected although its condition was met");
         let history = [write(1, 0..1, 10), failed(Condition::Present, 2, 2..3, 10)];
-        refused(&history, "refused although its condition was met");
+        refused(&history, "rejected although its condition was met");
     }
 
     #[test]
@@ -329,7 +336,7 @@ mod tests {
         accepted(&[write(1, 2..5, 10), failed(Condition::Present, 2, 0..3, 0)]);
         refused(
             &[write_if(Condition::Present, 1, 0..1, 10), write(2, 2..3, 12)],
-            "a write to what was not there",
+            "a conditional write to a value that did not exist",
         );
     }
 

@@ -29,7 +29,7 @@ pub(crate) fn check(history: &History) -> Vec<String> {
         }
         if first.server != visit.server && moved.insert(visit.session) {
             wrong.push(format!(
-                "[{} to {}, peer {}] session {} of {} came to {}",
+                "[{} to {}, peer {}] session {} of {} was routed to {}",
                 visit.start,
                 visit.end,
                 visit.peer + 1,
@@ -40,12 +40,10 @@ pub(crate) fn check(history: &History) -> Vec<String> {
         }
     }
     if returned.range(..SESSIONS).next().is_none() {
-        wrong.push("no session came again through another peer: the run shows nothing".to_owned());
+        wrong.push("no session returned through another peer: the run is inconclusive".to_owned());
     }
     if returned.range(SESSIONS..).next().is_none() {
-        wrong.push(
-            "no session that began during the run came again through another peer".to_owned(),
-        );
+        wrong.push("no session that began during the run returned through another peer".to_owned());
     }
     wrong
 }
@@ -118,7 +116,7 @@ mod tests {
         for moved in [visit(1, 2, 30, "b"), visit(NEW, 0, 12, "b"), visit(NEW, 1, 30, "passing-4")]
         {
             let wrong = check(&history(moved));
-            assert!(wrong.len() == 1 && wrong[0].contains("of a came to"), "{wrong:?}");
+            assert!(wrong.len() == 1 && wrong[0].contains("of a was routed to"), "{wrong:?}");
         }
     }
 

@@ -9,23 +9,23 @@ use crate::journal::{Add, Listed};
 pub(crate) fn check(adds: &[Add], lists: &[Listed]) -> Vec<String> {
     let mut wrong = Vec::new();
     if !adds.iter().any(|add| matches!(add.outcome, Outcome::Ok { .. })) || lists.is_empty() {
-        wrong.push("no element was added, or none was read: the run shows nothing".to_owned());
+        wrong.push("no element was added, or none was read: the run is inconclusive".to_owned());
     }
     let by_element: BTreeMap<u64, &Add> = adds.iter().map(|add| (add.element, add)).collect();
     for Listed { peer, start, end, elements, halves } in lists {
         let read = format!("[{start} to {end}, peer {}]", peer + 1);
         if !halves.is_empty() {
-            wrong.push(format!("{read} elements of which only a part is there: {halves:?}"));
+            wrong.push(format!("{read} partially written elements: {halves:?}"));
         }
         let there: BTreeSet<u64> = elements.iter().copied().collect();
         for element in &there {
             match by_element.get(element) {
-                None => wrong.push(format!("{read} nobody added {element}")),
+                None => wrong.push(format!("{read} {element} was never added")),
                 Some(add) if matches!(add.outcome, Outcome::Fail { .. }) => {
-                    wrong.push(format!("{read} {element} is there, but adding it has failed"));
+                    wrong.push(format!("{read} {element} is present, but adding it failed"));
                 }
                 Some(add) if add.start > *end => {
-                    wrong.push(format!("{read} {element} is there before it was added"));
+                    wrong.push(format!("{read} {element} is present before it was added"));
                 }
                 Some(_) => {}
             }
@@ -82,9 +82,9 @@ mod tests {
     fn what_is_lost_halved_or_from_nowhere_is_found() {
         for (list, why) in [
             (listed(30, &[3], &[]), "are lost: [1]"),
-            (listed(30, &[1], &[3]), "only a part"),
-            (listed(30, &[1, 2], &[]), "adding it has failed"),
-            (listed(30, &[1, 9], &[]), "nobody added 9"),
+            (listed(30, &[1], &[3]), "partially written"),
+            (listed(30, &[1, 2], &[]), "adding it failed"),
+            (listed(30, &[1, 9], &[]), "9 was never added"),
             (listed(0, &[3], &[]), "before it was added"),
         ] {
             let wrong = check(&adds(), &[list]);

@@ -19,7 +19,7 @@ pub(crate) fn check(
     let mut wrong = Vec::new();
     for (peer, &count) in answered.iter().enumerate() {
         if count == 0 {
-            wrong.push(format!("peer {} has answered no request", peer + 1));
+            wrong.push(format!("peer {} responded to no request", peer + 1));
         }
     }
     for loss in losses.iter().filter(|loss| !excused(loss, outages, stalls)) {
@@ -123,6 +123,6 @@ mod tests {
 
     #[test]
     fn a_peer_without_answers_is_found() {
-        assert_eq!(check(&[1, 0], &[], &OUTAGES, &[]), ["peer 2 has answered no request"]);
+        assert_eq!(check(&[1, 0], &[], &OUTAGES, &[]), ["peer 2 responded to no request"]);
     }
 }

@@ -35,7 +35,7 @@ pub(crate) fn check(told: &[Told], operations: &[Operation], watchers: usize) ->
             let here = stretch.changes.get(&revision);
             if !here.is_some_and(|routers| routers.contains(&name)) {
                 let watcher = stretch.watcher;
-                wrong.push(format!("watcher {watcher} was not told of a write: {write}"));
+                wrong.push(format!("watcher {watcher} was not notified of a write: {write}"));
             }
         }
     }
@@ -45,7 +45,7 @@ pub(crate) fn check(told: &[Told], operations: &[Operation], watchers: usize) ->
         let own = stretches.iter().filter(|stretch| stretch.watcher == watcher);
         let last = own.map(Stretch::last).max().unwrap_or(0);
         if last < newest {
-            wrong.push(format!("watcher {watcher} was told as far as {last} of {newest}"));
+            wrong.push(format!("watcher {watcher} was notified only up to {last} of {newest}"));
         }
     }
     wrong
@@ -61,7 +61,7 @@ fn stretches<'a>(told: &'a [Told], wrong: &mut Vec<String>) -> Vec<Stretch<'a>> 
                 if *revision <= stretch.last() {
                     let last = stretch.last();
                     wrong.push(format!(
-                        "[{at}, peer {}] watcher {watcher} was told of {revision} after {last}",
+                        "[{at}, peer {}] watcher {watcher} was notified of {revision} after {last}",
                         peer + 1
                     ));
                 }
@@ -97,7 +97,8 @@ fn compare(stretches: &[Stretch<'_>], wrong: &mut Vec<String>) {
         if let Some((revision, routers)) = one.symmetric_difference(&two).next() {
             let (first, other) = (first.watcher, other.watcher);
             wrong.push(format!(
-                "watchers {first} and {other} were told differently of {revision}: {routers:?}"
+                "watchers {first} and {other} received different changes for {revision}: \
+                 {routers:?}"
             ));
         }
     }
@@ -146,13 +147,13 @@ mod tests {
     #[test]
     fn what_is_missing_repeated_or_different_is_found() {
         let one = [told(0, 5, Some(0)), told(0, 9, Some(0))];
-        refused(&one, &[write(1, 7)], "was not told of a write");
-        refused(&one, &[write(1, 9)], "was not told of a write");
-        refused(&[told(0, 5, Some(0)), told(0, 5, Some(0))], &[], "was told of 5 after 5");
+        refused(&one, &[write(1, 7)], "was not notified of a write");
+        refused(&one, &[write(1, 9)], "was not notified of a write");
+        refused(&[told(0, 5, Some(0)), told(0, 5, Some(0))], &[], "was notified of 5 after 5");
         let two =
             [told(0, 5, Some(0)), told(0, 7, Some(0)), told(1, 5, Some(0)), told(1, 8, Some(0))];
-        refused(&two, &[], "were told differently of 7");
-        refused(&one, &[write(0, 5), write(0, 9), write(0, 11)], "as far as 9 of 11");
-        refused(&one, &[write(0, 5)], "watcher 1 was told as far as 0");
+        refused(&two, &[], "received different changes for 7");
+        refused(&one, &[write(0, 5), write(0, 9), write(0, 11)], "only up to 9 of 11");
+        refused(&one, &[write(0, 5)], "watcher 1 was notified only up to 0");
     }
 }

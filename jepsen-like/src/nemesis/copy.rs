@@ -33,7 +33,7 @@ pub(super) async fn begin(
     let old = Old { peer, data: tempfile::tempdir()?, client: client.clone() };
     damage::copy(&peers.data(peer), old.data.path()).context("copying a store")?;
     peers.spawn(peer).await?;
-    let text = format!("copied the data of {}, to which it goes back", peers.name(peer));
+    let text = format!("copied the data of {}, to restore it later", peers.name(peer));
     Ok(Begun { peers: vec![peer], text, mend: Mend::PutBack(old) })
 }
 
@@ -69,7 +69,7 @@ impl Old {
         let others: Vec<usize> = (0..peers.count()).filter(|&peer| peer != self.peer).collect();
         self.agree(&others, peers).await?;
         damage::clear(&data).context("clearing a store")?;
-        damage::copy(self.data.path(), &data).context("putting a store back")?;
+        damage::copy(self.data.path(), &data).context("restoring a store")?;
         peers.spawn(self.peer).await?;
         peers.wait_up().await?;
         self.agree(&(0..peers.count()).collect::<Vec<_>>(), peers).await

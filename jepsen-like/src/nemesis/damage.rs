@@ -133,17 +133,17 @@ pub(super) async fn begin(peer: usize, how: &How, peers: &mut Peers) -> anyhow::
     peers.spawn(peer).await?;
     let refusal = peers.refusal(peer, DECIDES_WITHIN).await?;
     let Some(refusal) = refusal else {
-        let text = format!("damaged the store of {name} ({damage}), which started all the same");
+        let text = format!("damaged the store of {name} ({damage}), which started anyway");
         return Ok(Begun { peers: vec![peer], text, mend: Mend::Start(Vec::new()) });
     };
     let folder = data.display().to_string();
     ensure!(
         refusal.contains(&folder) || refusal.contains("corrupt") || refusal.contains("damaged"),
-        "{name} has ended without saying what is wrong with its store ({damage}): {refusal}"
+        "{name} exited without reporting what is wrong with its store ({damage}): {refusal}"
     );
     clear(&data).context("clearing a store")?;
-    copy(kept.path(), &data).context("putting a store back")?;
-    let text = format!("damaged the store of {name} ({damage}), which refused it: {refusal}");
+    copy(kept.path(), &data).context("restoring a store")?;
+    let text = format!("damaged the store of {name} ({damage}), which rejected it: {refusal}");
     Ok(Begun { peers: vec![peer], text, mend: Mend::Start(vec![peer]) })
 }
 

@@ -89,7 +89,7 @@ pub(crate) fn unmount(path: &Path) {
 }
 
 pub(super) fn slow(peer: usize, delay: Duration, peers: &Peers) -> anyhow::Result<Begun> {
-    let process = peers.process(peer).context("a peer that does not run cannot be traced")?;
+    let process = peers.process(peer).context("cannot trace a peer that is not running")?;
     let calls = "fsync,fdatasync,sync_file_range,msync";
     let tracer = Command::new("strace")
         .args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("trace={calls}")])
@@ -111,7 +111,7 @@ pub(super) async fn untrace(mut tracer: Child) -> anyhow::Result<()> {
     if let Some(id) = tracer.id() {
         crate::peers::signal(id, "TERM").await?;
     }
-    tracer.wait().await.context("waiting for the end of strace")?;
+    tracer.wait().await.context("waiting for strace to exit")?;
     Ok(())
 }
 
@@ -126,7 +126,7 @@ fn fill_up(path: &Path) -> anyhow::Result<()> {
             Err(_) => piece /= 2,
         }
     }
-    ensure!(offset > 0, "no room was taken by {}", path.display());
+    ensure!(offset > 0, "no disk space was allocated by {}", path.display());
     Ok(())
 }
 
@@ -143,7 +143,7 @@ pub(super) async fn fill(peer: usize, peers: &mut Peers) -> anyhow::Result<Begun
 /// It hears the news again by itself.
 pub(super) fn make_room(peer: usize, peers: &Peers) -> anyhow::Result<()> {
     let data = peers.data(peer);
-    std::fs::remove_file(data.join(FILLER)).context("making room on a disk")?;
+    std::fs::remove_file(data.join(FILLER)).context("freeing disk space")?;
     // The next fault may be one of power, which would bring the file back for good.
-    std::fs::File::open(data)?.sync_all().context("syncing the room on a disk")
+    std::fs::File::open(data)?.sync_all().context("syncing the freed disk space")
 }

@@ -48,7 +48,7 @@ pub(crate) const HARMS: &[(Harm, &str, &str)] = &[
     (Harm::Flap, "flap", "all links are cut for 3 s of every 6 s"),
     (Harm::Reject, "reject", "peer connections are refused in both directions"),
     (Harm::Inbound, "inbound", "inbound peer connections are refused"),
-    (Harm::ThinLink, "thin-link", "all links carry 2 Mbit/s"),
+    (Harm::ThinLink, "thin-link", "all links are limited to 2 Mbit/s"),
     (Harm::SlowDisk, "slow-disk", "each sync takes 0.5 s"),
     (Harm::HungDisk, "hung-disk", "no sync returns"),
     (Harm::Pause, "pause", "SIGSTOP"),
@@ -196,7 +196,7 @@ impl FromStr for Lasting {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let known = Self::all(usize::MAX).into_iter().find(|one| one.to_string() == text);
-        known.ok_or("expected NAME:leader or NAME:follower; `list` names all")
+        known.ok_or("expected NAME:leader or NAME:follower; `list` shows all")
     }
 }
 

@@ -43,9 +43,9 @@ pub(super) fn begin(trouble: Trouble, peers: &mut Peers) -> Begun {
     };
     peers.network().change_where(|_, _| true, worsen);
     let text = match trouble {
-        Trouble::Delay(most) => format!("all links are slow by up to {} ms", most.as_millis()),
+        Trouble::Delay(most) => format!("all links are delayed by up to {} ms", most.as_millis()),
         Trouble::Loss(percent) => format!("all links lose {percent} %"),
-        Trouble::Narrow(bytes) => format!("all links carry {} KiB a second", bytes >> 10),
+        Trouble::Narrow(bytes) => format!("all links are limited to {} KiB/s", bytes >> 10),
     };
     Begun { peers: (0..peers.count()).collect(), text, mend: Mend::Links }
 }

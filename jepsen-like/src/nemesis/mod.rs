@@ -46,28 +46,28 @@ pub(crate) enum Kind {
 /// Name and what it does.
 pub(crate) const KINDS: &[(Kind, &str, &str)] = &[
     (Kind::Kill, "kill", "kill -9 of a minority, a majority or all peers, then a restart"),
-    (Kind::Restart, "restart", "SIGTERM, which lets a peer finish what it does, then a restart"),
+    (Kind::Restart, "restart", "SIGTERM (graceful shutdown), then a restart"),
     (Kind::Pause, "pause", "SIGSTOP and SIGCONT: a peer that does not know that time has passed"),
     (
         Kind::Partition,
         "partition",
         "a minority cut off, one link cut, one direction only, flapping, or refused",
     ),
-    (Kind::Link, "link", "delays, losses or little bandwidth between peers"),
+    (Kind::Link, "link", "latency, loss or low bandwidth between peers"),
     (Kind::Packets, "packets", "real packets between peers are lost"),
     (Kind::Clock, "clock", "a wall clock that jumps forward or back, or runs at another speed"),
     (Kind::Sync, "sync", "a disk that takes long to sync"),
-    (Kind::Full, "full", "a full disk, then room, without a restart"),
+    (Kind::Full, "full", "a full disk, then free space, without a restart"),
     (
         Kind::Outside,
         "outside",
-        "a provider that gives half a document, an authority without answer",
+        "a provider that returns a truncated document, a CA that does not respond",
     ),
     (Kind::Damage, "damage", "a killed peer's store is damaged before it starts again"),
     (
         Kind::Copy,
         "copy",
-        "a peer is put back from a copy of its data, when the others have all of it",
+        "a peer is restored from a copy of its data, while the others have all of it",
     ),
     (Kind::Power, "power", "some or all peers lose what they had not synced, then a restart"),
 ];
@@ -94,7 +94,7 @@ impl Kind {
             Self::Clock if clock::library().is_none() => {
                 Some("libfaketime (Debian's package libfaketime)")
             }
-            Self::Sync if !disk::can_trace() => Some("strace, and the right to trace"),
+            Self::Sync if !disk::can_trace() => Some("strace, and permission to trace"),
             Self::Packets if !packets::can_filter() => {
                 Some("root, and nft (Debian's package nftables)")
             }

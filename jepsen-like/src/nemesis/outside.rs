@@ -27,7 +27,7 @@ impl Outside {
 
 pub(super) async fn begin(peers: &Peers) -> anyhow::Result<Begun> {
     peers.outside().set(true).await?;
-    let text = "provider and certificate authority fail".to_owned();
+    let text = "the provider and the CA fail".to_owned();
     Ok(Begun { peers: Vec::new(), text, mend: Mend::Outside })
 }
 

@@ -82,9 +82,9 @@ impl Barrier {
         }
         match self {
             Self::Closed => "cut off",
-            Self::Mute => "not heard by the others",
-            Self::Deaf => "not hearing the others",
-            Self::Flapping(_) => "cut off again and again",
+            Self::Mute => "unable to send to the others",
+            Self::Deaf => "unable to receive from the others",
+            Self::Flapping(_) => "cut off repeatedly",
             Self::Rejecting => "all peer connections refused",
             Self::RejectingInbound => "inbound peer connections refused",
         }
@@ -114,7 +114,7 @@ pub(super) async fn begin(shape: Shape, peers: &mut Peers, leader: Option<usize>
         Shape::Ring(first) => {
             let second = (first + 1) % peers.count();
             sever(peers, |from, to| (from, to) == (first, second));
-            (vec![first, second], "not reaching each other")
+            (vec![first, second], "unable to reach each other")
         }
     };
     let leads = leader.is_some_and(|leader| victims.contains(&leader));

@@ -5,6 +5,6 @@ use crate::peers::Peers;
 
 pub(super) async fn begin(peer: usize, peers: &mut Peers) -> anyhow::Result<Begun> {
     peers.signal(peer, "STOP").await?;
-    let text = format!("{} stands still", peers.name(peer));
+    let text = format!("{} is paused", peers.name(peer));
     Ok(Begun { peers: vec![peer], text, mend: Mend::Continue(peer) })
 }

@@ -5,6 +5,7 @@ use crate::peers::Peers;
 
 pub(super) async fn begin(peer: usize, peers: &mut Peers) -> anyhow::Result<Begun> {
     let took = peers.stop(peer).await?;
-    let text = format!("asked {} to end, which took {} ms", peers.name(peer), took.as_millis());
+    let text =
+        format!("stopped {} gracefully, which took {} ms", peers.name(peer), took.as_millis());
     Ok(Begun { peers: vec![peer], text, mend: Mend::Start(vec![peer]) })
 }

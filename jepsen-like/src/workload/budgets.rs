@@ -227,6 +227,6 @@ fn read(question: Question, response: &Response) -> Delivery {
         429 if response.header("x-should-retry") == Some("false") => Delivery::Spent,
         429 => Delivery::Reserved,
         503 => Delivery::NoQuorum,
-        status => Delivery::Wrong(format!("answered {status} `{}`", response.text().trim_end())),
+        status => Delivery::Wrong(format!("returned {status} `{}`", response.text().trim_end())),
     }
 }

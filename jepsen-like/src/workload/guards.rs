@@ -198,7 +198,7 @@ impl User {
         self.sent = connection.sent();
         let (status, text) = response.map(|response| (response.status, response.text()))?;
         let right = if forbidden { status == 403 } else { status == 200 && text == target };
-        ensure!(right, "answered {status} `{}` to `{target}`", text.trim_end());
+        ensure!(right, "returned {status} `{}` to `{target}`", text.trim_end());
         Ok(())
     }
 }

@@ -103,9 +103,9 @@ impl Host {
             if let Some(child) = &mut self.child
                 && let Some(status) = child.try_wait()?
             {
-                bail!("the guest has ended by itself: {status}");
+                bail!("the guest exited unexpectedly: {status}");
             }
-            ensure!(Instant::now() < deadline, "the guest has no vote after {CHANGE_MAX:?}");
+            ensure!(Instant::now() < deadline, "the guest is not a voter after {CHANGE_MAX:?}");
             sleep(LOOK).await;
         }
         let mut user = documents::User::new(USER, self.own.clone());
@@ -137,17 +137,17 @@ impl Host {
             ensure!(Instant::now() < deadline, "the guest cannot leave: {said:?}");
             sleep(LOOK).await;
         }
-        let mut child = self.child.take().context("the guest does not run")?;
+        let mut child = self.child.take().context("the guest is not running")?;
         let status =
-            timeout(CHANGE_MAX, child.wait()).await.context("the guest does not end")??;
+            timeout(CHANGE_MAX, child.wait()).await.context("the guest does not exit")??;
         // With 1 where nobody could tell it in time whether it is out.
         let known = matches!(status.code(), Some(0 | 1));
-        ensure!(known, "the guest that was told to leave ended with {status}");
+        ensure!(known, "the guest that was told to leave exited with {status}");
         Ok(())
     }
 
     async fn die(&mut self) -> anyhow::Result<()> {
-        let mut child = self.child.take().context("the guest does not run")?;
+        let mut child = self.child.take().context("the guest is not running")?;
         child.kill().await.context("killing the guest")
     }
 

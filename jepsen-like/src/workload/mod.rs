@@ -52,8 +52,12 @@ pub(crate) const WORKLOADS: &[(Workload, &str, &str)] = &[
         "registers written and read through every peer, with and without conditions",
     ),
     (Workload::Changes, "changes", "the history of changes, read from every peer"),
-    (Workload::Sets, "sets", "elements put into the document, two parts at once; all of it read"),
-    (Workload::Watch, "watch", "changes as they come, over connections that break"),
+    (
+        Workload::Sets,
+        "sets",
+        "elements added to the document, two parts atomically; the whole set is read",
+    ),
+    (Workload::Watch, "watch", "a watch of changes, over connections that break"),
     (
         Workload::Traffic,
         "traffic",
@@ -63,20 +67,20 @@ pub(crate) const WORKLOADS: &[(Workload, &str, &str)] = &[
     (
         Workload::Sessions,
         "sessions",
-        "sessions that ask any peer, while servers come and go beside theirs",
+        "sticky sessions through any peer, while other servers are added and removed",
     ),
     (
         Workload::Provider,
         "provider",
         "a configuration that the leader polls, whose version only rises",
     ),
-    (
-        Workload::Certificates,
-        "certificates",
-        "certificates ordered and renewed at an authority of the run's own",
-    ),
+    (Workload::Certificates, "certificates", "certificates ordered and renewed at a local test CA"),
     (Workload::Members, "members", "one more peer that joins, votes, leaves, dies, loses its disk"),
-    (Workload::Budgets, "budgets", "whole and streamed AI completions, until a quota is spent"),
+    (
+        Workload::Budgets,
+        "budgets",
+        "non-streamed and streamed AI completions, until a quota is spent",
+    ),
     (
         Workload::Plugin,
         "plugin",

@@ -74,7 +74,7 @@ pub(crate) async fn set_up(servers: &[String], setting: &Setting) -> anyhow::Res
     for session in 0..SESSIONS {
         ensure!(
             visit(session, session % setting.peers(), setting).await,
-            "a new session gets no answer"
+            "a new session gets no response"
         );
     }
     let deadline = Instant::now() + LEARNED_MAX;
@@ -98,7 +98,7 @@ async fn known(peer: usize, setting: &Setting) -> anyhow::Result<usize> {
     let metrics = setting.client.call(peer, client::Call::new("GET", "/metrics", "")).await?.text();
     let line = metrics.lines().find(|line| line.starts_with("pontoon_sessions_learned{"));
     let count = line.and_then(|line| line.rsplit(' ').next()).unwrap_or("0");
-    count.parse().with_context(|| format!("`{count}` is no number of sessions"))
+    count.parse().with_context(|| format!("`{count}` is not a number of sessions"))
 }
 
 /// One request of a session through a peer; true if it was answered.

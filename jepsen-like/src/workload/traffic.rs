@@ -101,12 +101,12 @@ impl User {
         let response = response.with_context(|| host.clone())?;
         ensure!(
             response.status == 200,
-            "{host}: answered {} `{}` to `{target}`",
+            "{host}: returned {} `{}` to `{target}`",
             response.status,
             response.text().trim_end()
         );
         let expected = expected(target.as_bytes(), &body);
-        ensure!(response.body == expected, "{host}: another answer than `{target}` must have");
+        ensure!(response.body == expected, "{host}: unexpected response to `{target}`");
         self.connection = Some(connection);
         Ok(())
     }

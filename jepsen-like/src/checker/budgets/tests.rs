@@ -64,7 +64,7 @@ fn nothing_excuses_deny() {
     history.completions.push(Completion { team: 0, ..completion(60, Delivery::Tokens(100)) });
     holds(&history);
     history.completions.push(Completion { team: 0, ..completion(60, Delivery::Tokens(1)) });
-    finds(&history, "5101 tokens, of 5100 that `deny` allows");
+    finds(&history, "5101 tokens, but `deny` allows 5100");
 }
 
 #[test]
@@ -75,10 +75,10 @@ fn a_peer_without_a_quorum_admits_its_share_once() {
     };
     holds(&cut(&[0], 40, 60, 1766));
     holds(&cut(&[1, 2], 40, 60, 1766));
-    finds(&cut(&[0], 40, 60, 1767), "6767 tokens, of 6766");
+    finds(&cut(&[0], 40, 60, 1767), "6767 tokens, but `share` allows 6766");
     // Peer 0 delivers: it has a quorum, has not lacked it for long, or has it again.
     for history in [cut(&[1], 40, 60, 500), cut(&[0], 49, 60, 500), cut(&[0], 30, 40, 500)] {
-        finds(&history, "5500 tokens, of 5100");
+        finds(&history, "5500 tokens, but `share` allows 5100");
     }
 }
 
@@ -133,7 +133,7 @@ fn the_death_of_all_forgets_only_what_came_since_the_checkpoint() {
 fn quotas_that_cannot_be_used_are_found() {
     let mut early = history(0);
     early.completions.push(Completion { team: 2, ..completion(60, Delivery::Spent) });
-    finds(&early, "team 2 was refused after 0");
+    finds(&early, "team 2 was rejected after 0");
     holds(&History { troubles: vec![trouble("kill", 59, 61)], ..early });
     finds(&History::default(), "no quota was used up");
     finds(&History::default(), "peer 3 has delivered no streamed");
@@ -146,7 +146,7 @@ fn an_outage_excuses_a_lost_answer_and_no_wrong_one() {
         history.completions.push(completion(60, delivery));
         history
     };
-    finds(&with(Delivery::Lost), "no whole answer");
+    finds(&with(Delivery::Lost), "no complete response");
     holds(&killed(1, 60, with(Delivery::Lost)));
     finds(&killed(1, 60, with(Delivery::Wrong("doubled".to_owned()))), "doubled");
 }
