@@ -61,8 +61,9 @@ impl Places {
         for address in known.into_iter().filter(|known| *known != own).chain([own.clone()]) {
             if self.boot_at(*id, &address).await.is_ok_and(|other| other != *boot) {
                 return Some(format!(
-                    "`{name}` runs already, at {address}, and this peer has a copy of its data directory: start it with an \
-                     empty one and a name of its own"
+                    "`{name}` is running elsewhere, at {address}, and this peer has a copy of its \
+                     data directory: start this peer with an empty data directory and a unique \
+                     name"
                 ));
             }
         }
@@ -79,15 +80,16 @@ impl Places {
         let Peer { name, address: old } = member;
         match (there, here) {
             (Ok(there), Ok(here)) if there != here => {
-                tracing::error!(peer = %name, %old, new = %address, "a peer runs twice: stop one of them");
+                tracing::error!(peer = %name, %old, new = %address, "duplicate peer identity: stop one of the two processes");
                 Some(format!(
-                    "`{name}` runs twice, at {old} and at {address}, with one data directory or a copy of it: stop one of \
-                     them, and give it an empty data directory and another name"
+                    "`{name}` is running twice, at {old} and at {address}, with the same data \
+                     directory or a copy of it: stop one of them, and give it an empty data \
+                     directory and another name"
                 ))
             }
             // Others may reach it: the leader has to.
             (Err(error), _) if self.lead.leads() => Some(format!(
-                "the leader cannot reach `{name}` at {address}: {error}. Look at `cluster.advertise`"
+                "the leader cannot reach `{name}` at {address}: {error}. Check `cluster.advertise`"
             )),
             _ => None,
         }

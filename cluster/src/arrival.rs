@@ -134,7 +134,7 @@ impl Arrival {
     /// Asks until this peer is a member; later only when no leader is known, which may be because it was removed.
     pub(crate) async fn run(self: Arc<Self>) {
         if let Some(reason) = self.places.twin().await {
-            tracing::error!(%reason, "this peer takes no part in the cluster");
+            tracing::error!(%reason, "this peer is not participating in the cluster");
             loop {
                 self.stand(Standing::Outside(reason.clone()));
                 sleep(LONG_PAUSE).await;
@@ -161,7 +161,7 @@ impl Arrival {
                 Round::Waiting(reason) if self.arrived.load(Ordering::Relaxed) => {
                     rounds += 1;
                     if rounds == EAGER_ROUNDS {
-                        tracing::warn!(%reason, "this peer hears no news of its cluster");
+                        tracing::warn!(%reason, "this peer receives no updates from its cluster");
                     }
                     if rounds < EAGER_ROUNDS { PAUSE } else { LONG_PAUSE }
                 }
@@ -169,7 +169,7 @@ impl Arrival {
                     rounds += 1;
                     let news = self.stand(Standing::Outside(reason.clone()));
                     if rounds == EAGER_ROUNDS || rounds > EAGER_ROUNDS && news {
-                        tracing::warn!(%reason, "this peer is in no cluster yet");
+                        tracing::warn!(%reason, "this peer has not joined a cluster yet");
                     }
                     if rounds < EAGER_ROUNDS { PAUSE } else { LONG_PAUSE }
                 }
@@ -190,8 +190,8 @@ impl Arrival {
     async fn leave_off(&self, wishes: &mut watch::Receiver<Vec<String>>) {
         if self.stand(Standing::Removed) {
             tracing::error!(
-                "this peer was removed from the cluster: it serves what it has, and hears no news. `pontoon cluster \
-                 join` takes it back"
+                "this peer was removed from the cluster: it serves its last configuration and \
+                 receives no updates. Run `pontoon cluster join` to rejoin"
             );
         }
         self.health.hold_elections(Hold::Removed, true);
@@ -277,7 +277,7 @@ impl Arrival {
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),
         };
-        Err(format!("this peer is a member, and cannot store it: {reason}"))
+        Err(format!("this peer is a member, but cannot store its membership: {reason}"))
     }
 
     /// Where others may be: as configured, as wished, and as the membership says.
@@ -342,7 +342,7 @@ impl Arrival {
                             others.insert(peer.name.clone(), peer);
                         } else {
                             reason = format!(
-                                "`{}` has other `initialPeers`: make them equal",
+                                "`{}` has different `initialPeers`: use the same list on all peers",
                                 peer.name
                             );
                         }
@@ -350,12 +350,13 @@ impl Arrival {
                     Answer::Unspecified | Answer::Later => _ = leaderless.insert(address),
                 },
                 Err(error) if error.is_unimplemented() => {
-                    reason =
-                        format!("{address} runs an older release, which adds no peers: update it");
+                    reason = format!(
+                        "{address} runs an older release that cannot add peers: upgrade it"
+                    );
                 }
                 Err(error @ Failure::Refused(_)) => reason = format!("{address}: {error}"),
                 Err(Failure::Untrusted(why)) => {
-                    reason = format!("{address} has another secret: {why}");
+                    reason = format!("{address} has a different cluster secret: {why}");
                 }
                 Err(_) => {}
             }
@@ -377,12 +378,14 @@ impl Arrival {
             .map(|(id, (peer, _))| *id == self.identity.id || addresses.contains(&peer.address));
         let (running, stopped): (Vec<bool>, Vec<bool>) = runs.partition(|runs| *runs);
         if running.len() > stopped.len() {
-            return "most voters run, but have elected no leader: check the links between them, and their disks".to_owned();
+            return "a majority of voters is running, but no leader was elected: check the network \
+                 between them, and their disks".to_owned();
         }
         let address = addresses.first().map_or("", String::as_str);
         format!(
-            "the cluster of the peer at {address} has no leader with a quorum: start its other peers. If most of them are \
-             lost for good, `pontoon cluster recover` makes that one a cluster of its own"
+            "the cluster of the peer at {address} has no leader with a quorum: start its other \
+             peers. If a majority is permanently lost, `pontoon cluster recover` turns that peer \
+             into a single-peer cluster"
         )
     }
 
@@ -395,7 +398,8 @@ impl Arrival {
         if !missing.is_empty() {
             let missing = missing.join("`, `");
             return Round::Waiting(format!(
-                "a new cluster forms once all of `initialPeers` are there; missing: `{missing}` ({reason})"
+                "a new cluster forms once all of `initialPeers` are reachable; missing: \
+                 `{missing}` ({reason})"
             ));
         }
         let first = founders.first();
@@ -434,7 +438,7 @@ impl Arrival {
             initial: Vec::new(),
         };
         let Some(peer) = request.peer.clone() else {
-            return answer(Answer::Refused, "the question does not say who asks".to_owned());
+            return answer(Answer::Refused, "the request does not identify its sender".to_owned());
         };
         let theirs = ClusterIds { current: request.cluster, former: request.former_cluster };
         if self.shared.progress().cluster.exclude(theirs) {
@@ -460,7 +464,7 @@ impl Arrival {
                 Ok(answer) => answer,
                 Err(error) if error.is_unimplemented() => answer(
                     Answer::Refused,
-                    "the leader runs an older release: update it".to_owned(),
+                    "the leader runs an older release: upgrade it".to_owned(),
                 ),
                 Err(_) => answer(Answer::Later, String::new()),
             };
@@ -471,8 +475,8 @@ impl Arrival {
             && !self.log.has(applied).await
         {
             let reason = format!(
-                "`{}` holds writes that this cluster does not: it was recovered without them. Start that peer with an \
-                 empty data directory",
+                "`{}` holds writes that this cluster lacks, because the cluster was recovered \
+                 without them. Start that peer with an empty data directory",
                 peer.name
             );
             return answer(Answer::Refused, reason);
@@ -505,16 +509,14 @@ impl Arrival {
             }
         }
         self.arrived.store(false, Ordering::Relaxed);
-        self.stand(Standing::Outside("asked to join".to_owned()));
+        self.stand(Standing::Outside("join requested".to_owned()));
         self.wish.send_replace(addresses);
         let deadline = Instant::now() + self.options.request_timeout;
         while !(arrived() && self.is_led()) {
             if Instant::now() >= deadline {
                 return match &*self.standing.borrow() {
                     Standing::Outside(reason) | Standing::Returning(reason) => {
-                        Err(ChangeError::Refused(format!(
-                            "not a voter yet, and goes on asking: {reason}"
-                        )))
+                        Err(ChangeError::Refused(format!("not a voter yet, retrying: {reason}")))
                     }
                     Standing::Member | Standing::Removed => Err(ChangeError::Unknown),
                 };
@@ -533,8 +535,8 @@ impl Arrival {
         }
         let names: Vec<&str> = members.values().map(|(peer, _)| peer.name.as_str()).collect();
         Err(ChangeError::Refused(format!(
-            "this peer is in a cluster already, that of `{}`: to have it join another one, take it out with `leave`, and \
-             start it with an empty data directory",
+            "this peer is already in the cluster of `{}`: to join another one, remove it with \
+             `pontoon cluster leave`, and start it with an empty data directory",
             names.join("`, `")
         )))
     }

@@ -13,10 +13,10 @@ const CHECKSUM: usize = 32;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// Not made by `pontoon cluster backup`.
-    #[error("this is not a backup of pontoon, or one of a newer release")]
+    #[error("this is not a pontoon backup, or it is from a newer release")]
     Foreign,
     /// The end is missing, or there is something after it.
-    #[error("the backup has {found} bytes instead of {expected}: it was not copied whole")]
+    #[error("the backup has {found} bytes instead of {expected}: the copy is incomplete")]
     Length {
         /// As the backup says.
         expected: u64,
@@ -24,7 +24,7 @@ pub enum Error {
         found: u64,
     },
     /// The checksum does not match.
-    #[error("the backup is damaged: its checksum does not match")]
+    #[error("the backup is corrupt: its checksum does not match")]
     Damaged,
     /// Sealed under another secret, or it cannot be sealed.
     #[error("cannot open the backup")]

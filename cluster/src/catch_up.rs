@@ -69,7 +69,9 @@ impl CatchUp {
     async fn catch_up(&self) {
         let now = self.await_newest().await;
         if now == Start::Alone {
-            tracing::warn!("this peer does not know what is newest, and goes on with what it has");
+            tracing::warn!(
+                "cannot determine the latest revision: continuing with this peer's local state"
+            );
         }
         self.start.send_replace(now);
         self.health.tell_news();

@@ -41,9 +41,10 @@ pub(crate) enum Error {
     Malformed(#[from] prost::DecodeError),
     #[error("message without `{0}`")]
     Missing(&'static str),
-    #[error("a command of a newer release: update this peer")]
+    #[error("command from a newer release: upgrade this peer")]
     Newer,
-    #[error("the cluster's level is {0}, this release understands {own}: update this peer", own = level::OWN)]
+    #[error("the cluster's feature level is {0}, but this release supports only {own}: upgrade this \
+         peer", own = level::OWN)]
     Level(u32),
 }
 

@@ -127,10 +127,10 @@ impl Health {
     fn disk_trouble(&self) -> Option<String> {
         Some(match self.log.trouble().borrow().as_ref()? {
             DiskTrouble::Failing(reason) => {
-                format!("no news until there is room on its disk: {reason}")
+                format!("it receives no updates until there is free space on its disk: {reason}")
             }
             DiskTrouble::Hanging => {
-                "it receives no updates because a write to its disk does not finish".to_owned()
+                "it receives no updates because a write to its disk is stalled".to_owned()
             }
         })
     }
@@ -144,12 +144,14 @@ impl Health {
     fn lasting_trouble(&self) -> Option<String> {
         if let Some(others) = self.histories.others() {
             return Some(format!(
-                "it holds writes that the cluster has lost: `{others}` were put back from older data, or recovered without \
-                 them. Keep what it has with `pontoon config get --local`, and start it with an empty data directory"
+                "it holds writes that the cluster has lost: `{others}` were restored from older \
+                 data, or recovered without them. Save its configuration with `pontoon config get \
+                 --local`, and start it with an empty data directory"
             ));
         }
         self.lead.ended().then(|| {
-            "no news until it is restarted: its part in Raft has ended, and its log says why"
+            "it receives no updates until it is restarted: Raft has stopped, see its log for the \
+             cause"
                 .to_owned()
         })
     }
@@ -160,10 +162,11 @@ impl Health {
         if news && contradicts {
             tracing::error!(
                 peer = %self.contacts.name(peer),
-                "a peer has another history than this one: one of them was put back from older data"
+                "a peer's history diverges from this peer's: one of them was restored from older \
+                 data"
             );
             if let Some(trouble) = self.trouble() {
-                tracing::error!(%trouble, "this peer hears no news");
+                tracing::error!(%trouble, "this peer receives no updates");
             }
         }
         if news {

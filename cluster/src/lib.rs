@@ -456,7 +456,7 @@ impl Cluster {
                 // What waits for room would wait for ever.
                 drop(core.base.host.run(Work::Compute, close.clone()).await);
             } else if let Err(error) = core.base.log.flush().await {
-                tracing::warn!(%error, "cannot store what is committed");
+                tracing::warn!(%error, "cannot store the commit index");
             }
             if let Err(error) = core.base.raft.shutdown().await {
                 tracing::warn!(%error, "raft did not stop cleanly");
@@ -467,7 +467,7 @@ impl Cluster {
         };
         let stopped = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.0.handle.spawn(stop)).await;
         if stopped.is_err() {
-            tracing::warn!("shutdown took too long");
+            tracing::warn!("shutdown timed out");
         }
         if let Some(runtime) = self.0.runtime.lock().take() {
             runtime.shutdown_background();

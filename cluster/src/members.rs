@@ -49,13 +49,13 @@ pub enum ChangeError {
     #[error("{0}")]
     Refused(String),
     /// No leader with a quorum; nothing was changed.
-    #[error("no quorum: too few peers are reachable to change who is in the cluster")]
+    #[error("no quorum: too few peers are reachable to change the cluster's membership")]
     NoQuorum {
         /// When to try again.
         retry_after: Duration,
     },
     /// It was begun, but did not end in time. Sent again it does no harm.
-    #[error("no answer in time: the outcome is unknown, see the status")]
+    #[error("timed out: the outcome is unknown, check `pontoon cluster status`")]
     Unknown,
 }
 
@@ -148,7 +148,7 @@ pub(crate) fn judge(change: &Change, members: &[Member], me: u64) -> Verdict {
     let newcomer = matches!(change, Change::Promote(_));
     let named = members.iter().filter(|member| member.peer.name == *name);
     let Some(member) = named.min_by_key(|member| member.votes == newcomer) else {
-        return Verdict::Refuse(format!("no peer has the name `{name}`"));
+        return Verdict::Refuse(format!("no peer is named `{name}`"));
     };
     let rest = || {
         let mut rest = voters(members);
@@ -214,7 +214,8 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
     if newcomer.level < level {
         let own = newcomer.level;
         return Verdict::Refuse(format!(
-            "the cluster has level {level}, and the release of `{name}` understands {own}: update it"
+            "the cluster's feature level is {level}, but the release of `{name}` supports only \
+             {own}: upgrade it"
         ));
     }
     let others: Vec<&Member> = members
@@ -228,7 +229,8 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
     if let Some(other) = others.iter().find(|other| other.reachable) {
         let address = &other.peer.address;
         return Verdict::Refuse(format!(
-            "a peer `{name}` is in the cluster and reachable at {address}: stop it, or take another name"
+            "a peer named `{name}` is already in the cluster and reachable at {address}: stop it, \
+             or use another name"
         ));
     }
     // Also for a newcomer that is a learner already: its predecessor may have been demoted since.
@@ -244,7 +246,7 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
         Some(member) if newcomer.joins => {
             match promote(&Member { reachable: true, ..member.clone() }, members) {
                 Verdict::Wait if !member.reachable => Verdict::Refuse(format!(
-                    "the leader cannot reach `{name}` at {}: look at `cluster.advertise`",
+                    "the leader cannot reach `{name}` at {}: check `cluster.advertise`",
                     member.peer.address
                 )),
                 verdict => verdict,
@@ -253,7 +255,9 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
         Some(_) => Verdict::Done,
         None => {
             if members.len() >= PEERS_MAX {
-                return Verdict::Refuse(format!("the cluster has {PEERS_MAX} peers already"));
+                return Verdict::Refuse(format!(
+                    "the cluster already has the maximum of {PEERS_MAX} peers"
+                ));
             }
             Verdict::Make(Step::Set(newcomer.id, newcomer.peer.clone()))
         }
@@ -327,7 +331,9 @@ impl Changes {
                 // Removed by the first try, whose answer was lost.
                 Tried::Refused(_) if begun && self.is_gone(&change) => return Ok(()),
                 Tried::Refused(reason) => return Err(ChangeError::Refused(reason)),
-                Tried::Stranger => return Err(ChangeError::Refused("no member".to_owned())),
+                Tried::Stranger => {
+                    return Err(ChangeError::Refused("not a member of the cluster".to_owned()));
+                }
                 Tried::Unknown if !begun => {
                     begun = true;
                     deadline = Instant::now() + self.timing.request;
@@ -360,7 +366,7 @@ impl Changes {
                 Tried::NotLeader
             }
             Err(error) if error.is_unimplemented() => {
-                Tried::Refused("the leader runs an older release: update it first".to_owned())
+                Tried::Refused("the leader runs an older release: upgrade it first".to_owned())
             }
             Err(Failure::Refused(_) | Failure::Timeout | Failure::Malformed(_)) => Tried::Unknown,
         }
@@ -417,7 +423,7 @@ impl Changes {
             Verdict::Yield => return self.hand_over(None, Tried::NotLeader).await,
             Verdict::Make(step) => step,
         };
-        tracing::info!(?step, "changing the members");
+        tracing::info!(?step, "changing the membership");
         match timeout_at(deadline, step.make(&self.raft)).await {
             Ok(Ok(())) => {
                 self.tell_removed(before).await;
@@ -439,7 +445,9 @@ impl Changes {
             self.transfer.best(others.map(|one| one.id))
         };
         let Some(successor) = successor else {
-            return Tried::Refused("no other voter is reachable to lead".to_owned());
+            return Tried::Refused(
+                "no other voter is reachable to take over leadership".to_owned(),
+            );
         };
         match self.transfer.hand_over(successor).await {
             Ok(()) => done,
@@ -475,7 +483,10 @@ impl Changes {
         if let Some(ids) = changes::unfinished(&self.raft) {
             let finished = Step::Voters { ids, keep: false }.make(&self.raft);
             let finished = timeout(CHANGE_TIMEOUT, finished).await;
-            tracing::info!(?finished, "finished a change of members that another leader had begun");
+            tracing::info!(
+                ?finished,
+                "completed a membership change that a previous leader had started"
+            );
             sleep(RETRY_PAUSE).await;
         }
     }

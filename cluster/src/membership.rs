@@ -31,7 +31,8 @@ const NAME_BYTES_MAX: usize = 253;
 const FILE: &str = "identity.json";
 /// Beside the members of an [`Identity`] in its file; not there in those of release 0.1.
 const CHECKSUM: &str = "checksum";
-const DAMAGED: &str = "it is damaged: restore this data directory from a copy, or remove it and let the peer join anew";
+const DAMAGED: &str =
+    "it is corrupt: restore this data directory from a copy, or remove it and let the peer rejoin";
 
 /// Why this peer cannot be what it is configured to be.
 #[derive(Debug, thiserror::Error)]
@@ -55,8 +56,8 @@ pub enum Error {
     },
     /// The data directory is of another peer.
     #[error(
-        "the data directory belongs to peer `{found}`, not to `{name}`: set the name back, or use \
-         another data directory"
+        "the data directory belongs to peer `{found}`, not to `{name}`: restore the previous \
+         name, or use another data directory"
     )]
     OtherName {
         /// As configured.
@@ -65,12 +66,12 @@ pub enum Error {
         found: String,
     },
     /// A name is empty or too long.
-    #[error("peer name `{0}` must have 1 to {NAME_BYTES_MAX} bytes")]
+    #[error("peer name `{0}` must be 1 to {NAME_BYTES_MAX} bytes long")]
     Name(String),
     /// `initialPeers` is needed.
     #[error(
-        "peer `{0}` has no data yet, and `initialPeers` does not name it: add it there, or name peers of a running \
-         cluster under `join`"
+        "peer `{0}` has no data yet, and `initialPeers` does not list it: add it there, or list \
+         peers of a running cluster under `join`"
     )]
     NotInitial(String),
     /// Too many.
@@ -152,7 +153,7 @@ impl Identity {
             // With another id it would pass for somebody else, and its vote would be missing for good.
             None if directory.join(store::LOG_FOLDER).exists() => {
                 let path = directory.join(FILE).display().to_string();
-                return Err(Error::Identity { path, reason: format!("it is gone; {DAMAGED}") });
+                return Err(Error::Identity { path, reason: format!("it is missing; {DAMAGED}") });
             }
             None if joins || peers.contains_key(name) => {
                 peers.keys().try_for_each(|name| check_name(name))?;
@@ -232,15 +233,15 @@ impl Identity {
 /// Why a message is not heard.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Stranger {
-    #[error("the message does not say who sent it")]
+    #[error("the message does not identify its sender")]
     Nobody,
     #[error("the message is for another peer: two peers' addresses are mixed up")]
     WrongTarget,
-    #[error("peer {0:x} has another data directory than the one that is known")]
+    #[error("peer {0:x} has a different data directory than the one on record")]
     Replaced(u64),
     #[error("peer {0:x} has the same secret, but belongs to another cluster")]
     OtherCluster(u64),
-    #[error("cannot remember peer {peer:x}: {reason}")]
+    #[error("cannot record peer {peer:x}: {reason}")]
     Store { peer: u64, reason: String },
 }
 
@@ -407,7 +408,7 @@ mod tests {
                     assert_eq!((id, incarnation), (was.id, was.incarnation));
                     assert!(boot > was.boot);
                 }
-                Err(error) => assert!(error.to_string().contains("damaged"), "{error}"),
+                Err(error) => assert!(error.to_string().contains("corrupt"), "{error}"),
             }
         }
         // The order of JSON members must not count: a build that sorts them would refuse all files.
@@ -416,7 +417,7 @@ mod tests {
         open().unwrap();
         fs::remove_file(&file).unwrap();
         fs::create_dir(directory.path().join(store::LOG_FOLDER)).unwrap();
-        assert!(open().unwrap_err().to_string().contains("it is gone"));
+        assert!(open().unwrap_err().to_string().contains("it is missing"));
     }
 
     #[test]

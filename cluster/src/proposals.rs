@@ -49,23 +49,24 @@ pub struct Applied {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// No leader with a quorum; nothing was changed.
-    #[error("no quorum: too few peers are reachable to store anything")]
+    #[error("no quorum: too few peers are reachable to commit writes")]
     NoQuorum {
         /// When to try again.
         retry_after: Duration,
     },
     /// It was sent, but no answer came in time. It may yet be carried out.
-    #[error("no answer in time: the outcome is unknown")]
+    #[error("timed out: the outcome is unknown")]
     Unknown,
     /// Larger than [`COMMAND_BYTES_MAX`].
-    #[error("the command has {0} bytes, more than {COMMAND_BYTES_MAX}")]
+    #[error("the command has {0} bytes, more than the limit of {COMMAND_BYTES_MAX}")]
     TooLarge(usize),
     /// This peer is shutting down, or its store has failed.
-    #[error("this peer ends, or cannot write to its disk: its log says which")]
+    #[error("this peer is shutting down or cannot write to its disk: see its log")]
     Shutdown,
     /// Not all peers understand it yet; nothing was changed.
     #[error(
-        "this needs level {needed}, and the cluster has {level}: possible once all peers run this release"
+        "this requires feature level {needed}, but the cluster is at {level}: upgrade all peers \
+         to this release"
     )]
     Level {
         /// From which level on it is possible.

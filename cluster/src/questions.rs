@@ -41,15 +41,15 @@ pub struct Answer {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
     /// No leader is known, or who was asked does not lead with a quorum.
-    #[error("no leader answers")]
+    #[error("no response from a leader")]
     NoLeader,
     /// Longer than [`QUESTION_BYTES_MAX`].
-    #[error("the question has {0} bytes, more than {QUESTION_BYTES_MAX}")]
+    #[error("the request has {0} bytes, more than the limit of {QUESTION_BYTES_MAX}")]
     TooLarge(usize),
     /// The leader could not be reached in time.
-    #[error("no answer: {0}")]
+    #[error("no response: {0}")]
     Failed(String),
     /// This peer is shutting down.
-    #[error("this peer ends, or cannot write to its disk: its log says which")]
+    #[error("this peer is shutting down or cannot write to its disk: see its log")]
     Shutdown,
 }

@@ -20,13 +20,13 @@ use crate::timing::{RETRY_PAUSE, Timing};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// No leader with a quorum.
-    #[error("no quorum: too few peers are reachable to say what is newest")]
+    #[error("no quorum: too few peers are reachable to determine the latest revision")]
     NoQuorum {
         /// When to try again.
         retry_after: Duration,
     },
     /// This peer is shutting down, or its store has failed.
-    #[error("this peer ends, or cannot write to its disk: its log says which")]
+    #[error("this peer is shutting down or cannot write to its disk: see its log")]
     Shutdown,
 }
 

@@ -29,10 +29,10 @@ pub enum Error {
     #[error(transparent)]
     Store(#[from] store::Error),
     /// There is nothing to recover.
-    #[error("`{}` holds no data of a peer", .0.display())]
+    #[error("`{}` contains no peer data", .0.display())]
     Empty(PathBuf),
     /// The store is locked.
-    #[error("the peer of `{}` runs: stop it first", .0.display())]
+    #[error("the peer that uses `{}` is running: stop it first", .0.display())]
     Running(PathBuf),
 }
 

@@ -254,7 +254,7 @@ impl Reports {
             self.probe();
         }
         if back {
-            tracing::info!(peer = %self.contacts.name(peer), "peer is back");
+            tracing::info!(peer = %self.contacts.name(peer), "peer is reachable again");
         }
     }
 
@@ -290,7 +290,7 @@ impl Reports {
                 }
             }
             Err(error) => {
-                tracing::debug!(peer = %self.contacts.name(id), %error, "peer does not answer");
+                tracing::debug!(peer = %self.contacts.name(id), %error, "peer does not respond");
             }
         }
         id

@@ -31,7 +31,7 @@ const HEADER: usize = ID + SALT + COUNTER;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// No secret was given.
-    #[error("no cluster secret: make one with `pontoon cluster secret`")]
+    #[error("no cluster secret: generate one with `pontoon cluster secret`")]
     None,
     /// More than 16 secrets.
     #[error("more than {SECRETS_MAX} cluster secrets")]
@@ -39,17 +39,17 @@ pub enum Error {
     /// Too short, or too uniform.
     #[error(
         "cluster secret {0} is too weak: it needs at least {SECRET_CHARACTERS_MIN} characters, \
-         {SECRET_VARIETY_MIN} of them different; make one with `pontoon cluster secret`"
+         {SECRET_VARIETY_MIN} of them different; generate one with `pontoon cluster secret`"
     )]
     Weak(usize),
     /// Sealed under a secret that is not among the accepted ones.
-    #[error("sealed under another cluster secret: add that secret as a further line")]
+    #[error("encrypted with a different cluster secret: add that secret as another line")]
     Unknown,
     /// Changed since it was sealed, or never sealed.
-    #[error("what was sealed is damaged")]
+    #[error("the encrypted data is corrupt")]
     Damaged,
     /// The cryptographic library failed.
-    #[error("cannot seal")]
+    #[error("cannot encrypt")]
     Library,
 }
 

@@ -74,7 +74,7 @@ pub enum Error {
     #[error("cannot start the threads of the cluster")]
     Threads(#[source] std::io::Error),
     /// The options do not go together.
-    #[error("heartbeat and election timeouts do not go together: {0}")]
+    #[error("heartbeat interval and election timeout are incompatible: {0}")]
     Timing(String),
     /// Raft failed, most likely because of the store.
     #[error("raft did not start: {0}")]
@@ -85,7 +85,9 @@ fn config(options: &Options, timing: &Timing) -> Result<Config, Error> {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (heartbeat, election) = (ms(timing.heartbeat), ms(timing.base_election()));
     if heartbeat == 0 || heartbeat.saturating_add(2) > election {
-        return Err(Error::Timing("an election must wait for longer than a heartbeat".to_owned()));
+        return Err(Error::Timing(
+            "the election timeout must be longer than the heartbeat interval".to_owned(),
+        ));
     }
     // A follower waits for the leader's lease, which is as long as the longest timeout, and then for a timeout of its own.
     let shortest = election.div_ceil(2);
@@ -275,7 +277,9 @@ fn tasks(
         lead.run(&restarts).await;
         // Raft also ends when this peer is stopped, and may be noticed first.
         if !stop.is_cancelled() {
-            tracing::error!("raft has ended: no news from here on, until this peer is restarted");
+            tracing::error!(
+                "raft has stopped: this peer receives no updates until it is restarted"
+            );
         }
     };
     [

@@ -104,7 +104,7 @@ impl Transfer {
         let limit = CATCH_UP_TIMEOUT + self.timing.election();
         let has_whole_log = || changes::behind(&self.raft).get(&successor) == Some(&0);
         if timeout(limit, wait_until(&self.raft, has_whole_log)).await != Ok(true) {
-            return Err(Kept::Here(format!("`{name}` has not caught up in time")));
+            return Err(Kept::Here(format!("`{name}` did not catch up before the timeout")));
         }
         tracing::info!(to = %name, "transferring leadership");
         let serves = |id| self.contacts.link(id).is_some_and(|link| link.serves_streams());
@@ -134,7 +134,7 @@ impl Transfer {
         for tried in 0..CAMPAIGNS {
             let deadline = Instant::now() + election / 2 * 2_u32.pow(tried);
             if let Err(error) = link.campaign(proto::CampaignRequest::default(), election).await {
-                tracing::debug!(%error, "the successor does not answer");
+                tracing::debug!(%error, "the successor does not respond");
             }
             if let Some(leader) = self.new_leader(deadline).await {
                 return if leader == successor { Ok(()) } else { Err(Kept::Open) };
@@ -142,7 +142,9 @@ impl Transfer {
         }
         if self.lead.elected_term() == Some(term) {
             let name = self.contacts.name(successor);
-            return Err(Kept::Here(format!("`{name}` was not elected; this peer leads on")));
+            return Err(Kept::Here(format!(
+                "`{name}` was not elected; this peer remains the leader"
+            )));
         }
         Err(Kept::Open)
     }

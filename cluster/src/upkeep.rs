@@ -84,8 +84,8 @@ impl Upkeep {
             return;
         };
         match self.proposals.carry(own(Operation::RaiseLevel(lowest))).await {
-            Ok(_) => tracing::info!(level = self.shared.level(), "the cluster's level is raised"),
-            Err(error) => tracing::debug!(%error, "the cluster's level is not raised"),
+            Ok(_) => tracing::info!(level = lowest, "raised the cluster's feature level"),
+            Err(error) => tracing::debug!(%error, "cannot raise the cluster's feature level"),
         }
         // A cluster that takes no writes is not asked all the time.
         sleep(PAUSE).await;

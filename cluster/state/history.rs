@@ -15,7 +15,7 @@ const CHANGE_OVERHEAD: usize = 128;
 
 /// A revision is too old to be told about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("revisions before {floor} are compacted away")]
+#[error("revisions before {floor} have been compacted")]
 pub struct Compacted {
     /// The oldest revision that can be asked for.
     pub floor: Revision,

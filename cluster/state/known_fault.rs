@@ -46,7 +46,7 @@ pub fn has(fault: KnownFault) -> bool {
     static CHOSEN: std::sync::LazyLock<Option<KnownFault>> = std::sync::LazyLock::new(|| {
         let name = std::env::var("PONTOON_KNOWN_FAULT").ok()?;
         let chosen = NAMES.iter().find(|(known, _)| *known == name).map(|(_, fault)| *fault);
-        tracing::warn!(name, ?chosen, "this build breaks a promise on purpose");
+        tracing::warn!(name, ?chosen, "this build contains a deliberate fault");
         chosen
     });
     *CHOSEN == Some(fault)

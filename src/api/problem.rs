@@ -221,7 +221,7 @@ mod tests {
             pontoon_cluster::SecretError::Unknown,
         ));
         let told = with_causes(&error);
-        assert!(told.starts_with("cannot open the backup: sealed under another"), "{told}");
+        assert!(told.starts_with("cannot open the backup: encrypted with a different"), "{told}");
     }
 
     #[test]

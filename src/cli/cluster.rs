@@ -265,8 +265,12 @@ mod tests {
         assert_eq!(lines[4..], ["leader b, term 3, seen by a"]);
 
         let mut status = status;
-        status["peers"][1]["trouble"] = json!("no news until there is room on its disk");
-        assert_eq!(table(&status)[5], "b: no news until there is room on its disk");
+        status["peers"][1]["trouble"] =
+            json!("it receives no updates until there is free space on its disk");
+        assert_eq!(
+            table(&status)[5],
+            "b: it receives no updates until there is free space on its disk"
+        );
         status["peers"][1]["trouble"] = Value::Null;
         for (peer, digest) in ["other", "1", "1"].into_iter().enumerate() {
             status["peers"][peer]["files"] = json!({"file": digest});

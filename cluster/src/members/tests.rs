@@ -87,7 +87,7 @@ fn a_name_that_is_taken_and_an_old_release_are_refused() {
     let refused = reason(admit(&newcomer(9, "c"), &three(true), 2));
     assert!(refused.contains("c:7300"), "{refused}");
     let refused = reason(admit(&newcomer(9, "d"), &three(true), 3));
-    assert!(refused.contains("level 3") && refused.contains("update"), "{refused}");
+    assert!(refused.contains("level 3") && refused.contains("upgrade"), "{refused}");
     let full: Vec<Member> = (0..64).map(|id| member(id, &id.to_string(), true, true)).collect();
     assert!(reason(admit(&newcomer(99, "d"), &full, 2)).contains("64"));
 }

@@ -239,7 +239,7 @@ impl LogStore {
     /// Flushes, and lets go of what is committed and need not stay in memory.
     async fn settle(&self) {
         if let Err(error) = self.flush().await {
-            tracing::debug!(%error, "cannot store what is committed");
+            tracing::debug!(%error, "cannot store the commit index");
         }
         let durable = *self.writer.durable().borrow();
         let mut cache = self.cache.lock();

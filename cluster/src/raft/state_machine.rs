@@ -74,7 +74,7 @@ pub(super) fn load(backend: &dyn Backend) -> Result<Option<Replicated>, store::E
         _ => store::Error::Corrupt { what: format!("the state snapshot ({error})") },
     })?;
     if log::purged(backend)? > replicated.as_ref().and_then(|replicated| replicated.applied) {
-        let what = "the state snapshot (it is gone, or older than the log)".to_owned();
+        let what = "the state snapshot (it is missing, or older than the log)".to_owned();
         return Err(store::Error::Corrupt { what });
     }
     Ok(replicated)
@@ -118,7 +118,7 @@ impl StateMachine {
                         let error = error.whole();
                         tracing::error!(
                             error,
-                            "no state snapshot until there is room: the log grows"
+                            "no disk space for a state snapshot: the log keeps growing"
                         );
                     }
                 }

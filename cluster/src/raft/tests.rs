@@ -82,7 +82,7 @@ async fn a_log_without_the_state_before_it_is_refused() {
         StateMachine::open(Storage::of(Arc::clone(&backend)), all_durable()).err().unwrap();
     let recovered = Whole::read(backend.as_ref()).err().unwrap();
     for error in [opened, recovered] {
-        assert!(error.to_string().starts_with("the state snapshot (it is gone"), "{error}");
+        assert!(error.to_string().starts_with("the state snapshot (it is missing"), "{error}");
     }
 }
 

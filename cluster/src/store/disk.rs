@@ -227,7 +227,7 @@ impl Disk {
         }
         let wanted = ROOM_BYTES + 2 * bytes as u64;
         let system = rustix::fs::statvfs(directory.as_path()).map_err(io::Error::from);
-        let system = system.map_err(file_error("look at", directory))?;
+        let system = system.map_err(file_error("check the free space of", directory))?;
         if system.f_bavail.saturating_mul(system.f_frsize) < wanted {
             return Err(file_error("write", directory)(io::ErrorKind::StorageFull.into()));
         }
@@ -336,7 +336,7 @@ impl Disk {
             self.save_state(&state)?;
         }
         let Some(mut next) = self.first_old()? else { return Ok(()) };
-        tracing::info!("sealing the log anew, with the first secret");
+        tracing::info!("re-encrypting the log with the first secret");
         loop {
             let records = self.read(next, u64::MAX, RESEAL_BYTES)?;
             let Some((last, _)) = records.last() else { return Ok(()) };
@@ -467,7 +467,7 @@ impl Backend for Disk {
                 match error {
                     // It gave up while it wrote: what is on disk is seen when it is opened again.
                     Error::Damaged { path } => {
-                        file_error("write", &path)(io::Error::other("its library gave up"))
+                        file_error("write", &path)(io::Error::other("the storage engine failed"))
                     }
                     error => error,
                 }

@@ -75,8 +75,9 @@ pub enum Error {
     },
     /// The database is so damaged that its library gave up.
     #[error(
-        "the database in `{}` is damaged: restore this data directory from a copy, or, if there \
-         are other peers, remove it: they hold everything committed, and this one joins them as a new one",
+        "the database in `{}` is corrupt: restore this data directory from a copy, or, if there \
+         are other peers, remove it: they hold all committed data, and this peer rejoins as a new \
+         member",
         .path.display()
     )]
     Damaged {
@@ -85,8 +86,8 @@ pub enum Error {
     },
     /// A checksum does not match, or a part is missing.
     #[error(
-        "{what} is damaged: restore this data directory from a copy, or, if there are other peers, remove it: \
-         they hold everything committed, and this one joins them as a new one"
+        "{what} is corrupt: restore this data directory from a copy, or, if there are other \
+         peers, remove it: they hold all committed data, and this peer rejoins as a new member"
     )]
     Corrupt {
         /// What does not match.
@@ -96,7 +97,7 @@ pub enum Error {
     #[error("{0}")]
     Newer(String),
     /// It cannot be unsealed.
-    #[error("cannot open {what}")]
+    #[error("cannot decrypt {what}")]
     Sealed {
         /// What was sealed.
         what: String,

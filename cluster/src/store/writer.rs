@@ -164,7 +164,7 @@ impl Task {
             let error = match self.write_once(Arc::clone(&steps), bytes).await {
                 Ok(()) => {
                     if self.trouble.send_if_modified(|trouble| trouble.take().is_some()) {
-                        tracing::info!("the store is written again: this peer hears the news");
+                        tracing::info!("the store is writable again: this peer receives updates");
                     }
                     return Ok(());
                 }
@@ -173,14 +173,18 @@ impl Task {
             };
             let whole = error.whole();
             if !error.may_pass() {
-                tracing::error!(error = whole, "cannot write to the store: no news from here on");
+                tracing::error!(
+                    error = whole,
+                    "cannot write to the store: this peer no longer receives updates"
+                );
                 return Err(error);
             }
             let before = self.trouble.send_replace(Some(DiskTrouble::Failing(whole.clone())));
             if !matches!(before, Some(DiskTrouble::Failing(_))) {
                 tracing::error!(
                     error = whole,
-                    "cannot write to the store: no news from here on, until there is room"
+                    "cannot write to the store: this peer receives no updates until there is free \
+                     disk space"
                 );
             }
             sleep(RETRY).await;
@@ -202,7 +206,7 @@ impl Task {
             }
             waited += 1;
             if waited == STEPS && self.trouble.borrow().is_none() {
-                tracing::error!(waited = ?start.elapsed(), "a write to the disk does not finish");
+                tracing::error!(waited = ?start.elapsed(), "a write to the disk is stalled");
                 self.trouble.send_replace(Some(DiskTrouble::Hanging));
             }
         };

@@ -40,13 +40,13 @@ pub(crate) enum Failure {
     /// Not connected either: the peer's certificate is not signed with any of our secrets.
     #[error("cannot connect: {0}")]
     Untrusted(String),
-    #[error("the peer refused: {}", .0.message())]
+    #[error("the peer rejected the request: {}", .0.message())]
     Refused(Status),
     #[error(transparent)]
     Stranger(#[from] Stranger),
-    #[error("no answer in time")]
+    #[error("request timed out")]
     Timeout,
-    #[error("answer without `{0}`")]
+    #[error("response without `{0}`")]
     Malformed(&'static str),
 }
 

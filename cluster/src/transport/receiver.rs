@@ -48,7 +48,7 @@ fn unavailable(error: &impl ToString) -> Status {
 }
 
 fn other_history() -> Status {
-    Status::failed_precondition("this peer has applied other entries than the caller")
+    Status::failed_precondition("this peer has applied different log entries than the caller")
 }
 
 fn vote_of(vote: Option<proto::Vote>) -> Result<Vote, Status> {

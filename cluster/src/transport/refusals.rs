@@ -31,7 +31,7 @@ impl Refusals {
     pub(crate) fn note(&self, who: &str, reason: &dyn Display) {
         self.counters.refused.fetch_add(1, Ordering::Relaxed);
         if self.is_news(who, Instant::now()) {
-            tracing::warn!(who, %reason, "refused at the peer port; further tries are only counted");
+            tracing::warn!(who, %reason, "connection rejected at the peer port; further attempts are only counted");
         }
     }
 
@@ -41,7 +41,7 @@ impl Refusals {
         if of_tls.is_some() {
             self.note(who, error);
         } else {
-            tracing::debug!(who, %error, "a connection to the peer port has ended");
+            tracing::debug!(who, %error, "a connection to the peer port was closed");
         }
     }
 

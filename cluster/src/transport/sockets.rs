@@ -111,7 +111,7 @@ async fn accept(
         let (stream, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection of a peer");
+                tracing::warn!(%error, "cannot accept a connection from a peer");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -131,7 +131,7 @@ async fn accept(
                     drop(secured.send(Box::new(Secured { stream, who, refusals })).await);
                 }
                 Ok(Err(error)) => refusals.note_broken(&who, &error),
-                Err(_elapsed) => tracing::debug!("a connection did not say who it is"),
+                Err(_elapsed) => tracing::debug!("TLS handshake timed out at the peer port"),
             }
         });
         handshakes.push_back((from.ip(), handshake));

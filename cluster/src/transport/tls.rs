@@ -30,10 +30,10 @@ pub enum Error {
     #[error(transparent)]
     Secret(#[from] secret::Error),
     /// A certificate could not be made.
-    #[error("cannot make the certificates of the peers")]
+    #[error("cannot generate the peer certificates")]
     Certificate(#[from] rcgen::Error),
     /// TLS does not take them.
-    #[error("cannot use the certificates of the peers")]
+    #[error("cannot use the peer certificates")]
     Tls(#[from] rustls::Error),
     /// TLS does not take the authority.
     #[error("cannot verify peers")]

@@ -161,11 +161,11 @@ async fn a_copy_of_a_peer_that_runs_takes_no_part() {
     let copy = started(copy).await;
     let mut standing = copy.standing();
     let told = standing.wait_for(
-        |now| matches!(now, Standing::Outside(reason) if reason.contains("`three` runs ")),
+        |now| matches!(now, Standing::Outside(reason) if reason.contains("`three` is running ")),
     );
     timeout(LIMIT, told).await.expect("in time").unwrap();
     let refused = copy.join(Vec::new()).await.unwrap_err();
-    assert!(refused.to_string().contains("`three` runs "), "{refused}");
+    assert!(refused.to_string().contains("`three` is running "), "{refused}");
     let status = clusters[0].status();
     let three = status.peers.iter().find(|peer| peer.name == "three").unwrap();
     assert_eq!(three.address, peers.addresses["three"]);
@@ -317,7 +317,7 @@ async fn of_two_peers_the_leader_may_go_and_come_back_but_not_the_last_one() {
     removed(&first).await;
     let elsewhere = vec!["127.0.0.1:1".to_owned()];
     let refused = last.join(elsewhere).await.unwrap_err();
-    assert!(refused.to_string().contains("in a cluster already"), "{refused}");
+    assert!(refused.to_string().contains("already in the cluster of"), "{refused}");
     rejoined(&first).await;
     voters(&last, &["one", "two"]).await;
     first.linearizable().await.unwrap();
@@ -342,7 +342,7 @@ async fn who_has_other_initial_peers_forms_no_cluster_of_its_own() {
     for cluster in [&one, &other] {
         let mut standing = cluster.standing();
         let told = standing.wait_for(
-            |now| matches!(now, Standing::Outside(reason) if reason.contains("make them equal")),
+            |now| matches!(now, Standing::Outside(reason) if reason.contains("use the same list")),
         );
         timeout(LIMIT, told).await.expect("in time").unwrap();
     }

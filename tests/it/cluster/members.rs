@@ -123,6 +123,6 @@ async fn the_secret_is_changed_with_three_rolling_restarts() {
     }
     for peer in ALL {
         peers.wait_proxied(peer, "/step-0").await;
-        assert!(!peers.log(peer).contains("refused at the peer port"), "{}", peers.log(peer));
+        assert!(!peers.log(peer).contains("rejected at the peer port"), "{}", peers.log(peer));
     }
 }

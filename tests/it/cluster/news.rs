@@ -98,10 +98,10 @@ async fn a_peer_without_room_says_so_and_catches_up_when_there_is_some() {
     })
     .await;
     peers.write_until_accepted(0, "later").await;
-    wait_trouble(&peers, 2, "no news until there is room on its disk").await;
-    wait_for_trouble(&peers, 0, 2, Some("no news until there is room")).await;
+    wait_trouble(&peers, 2, "no updates until there is free space on its disk").await;
+    wait_for_trouble(&peers, 0, 2, Some("no updates until there is free space")).await;
     let shown = text(&peers.cli(1, &["cluster", "status"]).await);
-    assert!(shown.contains("edge-3: no news until there is room"), "{shown}");
+    assert!(shown.contains("edge-3: it receives no updates until there is free space"), "{shown}");
     limit(&peers, "unlimited");
     peers.wait_proxied(2, "/later").await;
     wait_ready(&peers, 2).await;

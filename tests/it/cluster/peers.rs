@@ -267,7 +267,7 @@ impl Peers {
         let ended = tokio::time::timeout(PATIENCE, child.wait()).await;
         let log = self.log(peer);
         assert!(ended.expect("it ends").unwrap().success(), "{log}");
-        assert!(!log.contains("raft has ended"), "an end that was wished is no error: {log}");
+        assert!(!log.contains("raft has stopped"), "an end that was wished is no error: {log}");
     }
 
     /// Waits until a peer sees exactly these voters, all of them reachable, and nobody else: a killed one seems to be there for

@@ -154,7 +154,7 @@ async fn replayed_traffic_does_nothing(peers: &Peers, relays: &[Relay]) {
     }
     let named = eventually("a line about it", || async {
         let log = peers.log(0);
-        let named = log.lines().filter(|line| line.contains("refused at the peer port")).count();
+        let named = log.lines().filter(|line| line.contains("rejected at the peer port")).count();
         (named > 0).then_some(named)
     });
     assert_eq!(named.await, 1, "once, not at each try");

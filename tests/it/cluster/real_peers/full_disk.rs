@@ -48,7 +48,7 @@ async fn a_peer_starts_on_a_disk_that_takes_nothing() {
         peers.write_until_accepted(0, kind).await;
         peers.spawn(&[2]).await;
         assert_eq!(peers.proxied(2, "/all").await, 200, "{}", peers.log(2));
-        wait_trouble(&peers, 2, "no news until there is room on its disk").await;
+        wait_trouble(&peers, 2, "no updates until there is free space on its disk").await;
         assert_eq!(peers.proxied(2, &format!("/{kind}")).await, 404);
         match kind {
             "full" => std::fs::remove_file(&filler).unwrap(),

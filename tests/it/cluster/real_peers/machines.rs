@@ -96,7 +96,7 @@ async fn a_leader_whose_disk_hangs_is_replaced_and_a_write_in_flight_follows() {
     let written = peers.put(follower, "http/routers/moved", &router("/moved", 1)).await;
     assert_eq!(written.status, 201, "{}", written.text());
     assert_ne!(peers.status(follower).await["leader"], *peers.all[leader].name);
-    wait_trouble(&peers, leader, "a write to its disk does not finish").await;
+    wait_trouble(&peers, leader, "a write to its disk is stalled").await;
 
     strace.kill().await.unwrap();
     peers.wait_proxied(leader, "/moved").await;
