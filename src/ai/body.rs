@@ -36,9 +36,9 @@ static ROOM: Semaphore = Semaphore::const_new(if usize::BITS < 64 { 1 << 28 } el
 enum Error {
     #[error("is larger than {0} bytes")]
     TooLarge(usize),
-    #[error("finds no room beside the other large ones")]
+    #[error("exceeds the memory available for buffering large bodies")]
     NoRoom,
-    #[error("has broken off: {0}")]
+    #[error("was aborted: {0}")]
     Broken(#[from] BodyError),
 }
 
@@ -178,10 +178,10 @@ pub(crate) fn forward(request: &mut Request, body: Bytes) {
 /// The body of an answer, which keeps it.
 pub(crate) async fn of_response(response: &mut Response) -> Result<Bytes, Failure> {
     if is_encoded(response.headers()) {
-        return Err(Failure::broken("the answer is compressed in a way that was not asked for"));
+        return Err(Failure::broken("the response uses a Content-Encoding that was not requested"));
     }
     let bytes = gather(std::mem::take(response.body_mut()), ANSWER_BYTES_MAX).await;
-    let bytes = bytes.map_err(|error| Failure::broken(format!("the answer {error}")))?;
+    let bytes = bytes.map_err(|error| Failure::broken(format!("the response {error}")))?;
     *response.body_mut() = bytes.clone().into();
     Ok(bytes)
 }

@@ -144,23 +144,23 @@ impl Limit {
         let code = if self.budget.refills { "rate_limit_exceeded" } else { "insufficient_quota" };
         let (message, wait, is_worth_retry) = match refusal {
             Refusal::TooLarge => (
-                format!("the prompt alone is more than {limit}"),
+                format!("the prompt alone exceeds {limit}"),
                 Duration::from_millis(self.budget.period_ms),
                 false,
             ),
             Refusal::Spent(wait) => (
-                format!("too little is left of {limit}"),
+                format!("not enough is left of {limit}"),
                 wait,
                 self.budget.refills && wait <= RETRY_WAIT_MAX,
             ),
             Refusal::Reserved => {
-                (format!("requests under way hold the rest of {limit}"), soon, true)
+                (format!("requests in flight have reserved the rest of {limit}"), soon, true)
             }
             Refusal::NoQuorum => {
                 let failure = Failure::new(
                     503,
                     "budget_unavailable",
-                    format!("{limit} cannot be checked just now"),
+                    format!("{limit} cannot be checked at the moment"),
                 );
                 return Denied { failure, wait: soon, is_worth_retry: true };
             }

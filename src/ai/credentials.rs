@@ -31,17 +31,17 @@ pub(crate) fn token<'a>(token: &'a str, file: &str, variable: &str) -> Result<&'
     let unread = |option: &str, name: &str| {
         let name = if is_name(name) { name } else { "…" };
         format!(
-            "`{option}`: `{name}` is missing or empty, or is named elsewhere than in a configuration file"
+            "`{option}`: `{name}` is missing or empty, or is referenced outside a configuration file"
         )
     };
     match token.trim() {
         _ if !file.is_empty() => Err(unread("tokenFile", file)),
         _ if !variable.is_empty() => Err(unread("tokenEnv", variable)),
         token if token.starts_with("urn:k8s:secret:") => {
-            Err("`token` names a secret that Kubernetes has not given".to_owned())
+            Err("`token` refers to a secret that Kubernetes has not provided".to_owned())
         }
         token if !token.bytes().all(|byte| byte.is_ascii_graphic()) => {
-            Err("the token has a blank, or a character that is not ASCII".to_owned())
+            Err("the token contains whitespace or a non-ASCII character".to_owned())
         }
         token => Ok(token),
     }

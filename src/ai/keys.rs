@@ -49,12 +49,17 @@ impl KeyOptions {
             || self.name.len() > 64
             || !self.name.chars().all(is_plain)
         {
-            return Err("the `name` of a key begins with a letter or a digit, and has up to 64 bytes of those and of `-_.@`".to_owned());
+            return Err(
+                "the `name` of a key must begin with a letter or digit, and contain up to 64 \
+                 letters, digits and `-_.@`"
+                    .to_owned(),
+            );
         }
         let sha256 = self.sha256.trim().to_ascii_lowercase();
         if sha256.len() != 64 || !sha256.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(format!(
-                "key `{}`: `sha256` is the 64 digits that `printf %s KEY | sha256sum` prints",
+                "key `{}`: `sha256` must be the 64 hex digits that `printf %s KEY | sha256sum` \
+                 prints",
                 self.name
             ));
         }

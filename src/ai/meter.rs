@@ -153,7 +153,7 @@ impl<M: Meter> Relayed<M> {
                 break self.relay.end(Some(Failure::new(
                     504,
                     "timeout",
-                    "the provider has fallen silent",
+                    "the provider's stream timed out",
                 )));
             };
             self.is_waiting = false;
@@ -161,7 +161,7 @@ impl<M: Meter> Relayed<M> {
                 // Behind a failure a provider might go on for ever.
                 Some(Ok(_)) if self.relay.is_given_up() => break Bytes::new(),
                 Some(Ok(frame)) => self.relay.feed(frame.into_data().unwrap_or_default()),
-                Some(Err(_)) => Err(Failure::broken("the provider has broken off")),
+                Some(Err(_)) => Err(Failure::broken("the provider's stream ended unexpectedly")),
                 None => break self.relay.end(None),
             };
             if let Err(failure) = fed {

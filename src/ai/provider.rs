@@ -73,8 +73,9 @@ pub(crate) fn headers(given: &BTreeMap<String, Secret>) -> Result<HeaderMap, Str
     headers.insert(USER_AGENT, HeaderValue::from_static("pontoon"));
     for (name, value) in given {
         let field = HeaderName::try_from(name).ok().zip(sensitive(value.expose().trim()));
-        let (name, value) = field
-            .ok_or_else(|| format!("`{name}` is no header, or its value cannot stand in one"))?;
+        let (name, value) = field.ok_or_else(|| {
+            format!("`{name}` is not a valid header name, or its value is invalid")
+        })?;
         headers.insert(name, value);
     }
     Ok(headers)
@@ -98,7 +99,8 @@ impl Endpoint {
         let [_, origin, usual_path] = facts(provider);
         let url = Some(base_url.trim()).filter(|url| !url.is_empty()).unwrap_or(origin);
         let wrong = || {
-            "`baseUrl` must be a URL such as `http://10.0.0.5:8000/v1`, without a login".to_owned()
+            "`baseUrl` must be a URL such as `http://10.0.0.5:8000/v1`, without credentials"
+                .to_owned()
         };
         let uri: Uri = url.parse().map_err(|_invalid| wrong())?;
         let address = uri.authority().filter(|address| !address.as_str().contains('@'));
@@ -134,7 +136,7 @@ impl Endpoint {
         body: Bytes,
     ) -> Result<::http::Request<Bytes>, Failure> {
         let Self { path, query, .. } = self;
-        let unfit = || Failure::invalid("the name of the model cannot stand in the provider's URL");
+        let unfit = || Failure::invalid("the model name is not valid in the provider's URL");
         let target = if operation.server == Format::Gemini {
             let model = operation.model;
             if !model.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._@".contains(&byte)) {

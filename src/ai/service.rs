@@ -61,7 +61,7 @@ impl Ai {
         gateway: Arc<Gateway>,
     ) -> Result<Self, BuildError> {
         if options.retries > RETRIES_MAX {
-            return Err(BuildError::option("ai.retries", format!("is {RETRIES_MAX} at most")));
+            return Err(BuildError::option("ai.retries", format!("must be at most {RETRIES_MAX}")));
         }
         let transport = lookup.transport(&options.servers_transport)?;
         let (mut targets, mut warnings, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
@@ -72,18 +72,18 @@ impl Ai {
             }
             let called = target.name.clone();
             if !names.insert(called.clone()) {
-                return Err(BuildError::option("ai.targets", format!("two are called `{called}`")));
+                return Err(BuildError::option("ai.targets", format!("duplicate name `{called}`")));
             }
             match Target::new(target, options, name, transport.clone(), gateway.clone()) {
                 Ok(target) => targets.push(Arc::new(target)),
-                Err(problem) => warnings.push(format!("target `{called}` is left out: {problem}")),
+                Err(problem) => warnings.push(format!("target `{called}` is skipped: {problem}")),
             }
         }
         if targets.is_empty() {
             let problem = warnings
                 .into_iter()
                 .reduce(|all, one| format!("{all}; {one}"))
-                .unwrap_or_else(|| "name one, such as `- {provider: ollama}`".to_owned());
+                .unwrap_or_else(|| "add one, such as `- {provider: ollama}`".to_owned());
             return Err(BuildError::option("ai.targets", problem));
         }
         Ok(Self {
@@ -176,7 +176,7 @@ impl Ai {
         Failure::new(
             404,
             "model_not_found",
-            format!("there is no model `{model:.256}` here; there are `{known}`"),
+            format!("unknown model `{model:.256}`; available are `{known}`"),
         )
     }
 
@@ -204,7 +204,8 @@ impl Ai {
             None => Err(Failure::new(
                 404,
                 "unknown_url",
-                "there are POST /v1/chat/completions, /v1/responses, /v1/messages and /v1/embeddings, and GET /v1/models",
+                "supported endpoints are POST /v1/chat/completions, /v1/responses, /v1/messages \
+                 and /v1/embeddings, and GET /v1/models",
             )),
         }
     }

@@ -209,19 +209,19 @@ impl Statistics {
                 Kind::Call => all.add_call(&labels, &series),
                 Kind::Cache => all.add(
                     "pontoon_ai_cache_requests_total",
-                    "Look-ups in AI caches.",
+                    "AI cache lookups.",
                     &[middleware, ("status", outcome)],
                     count,
                 ),
                 Kind::Guard => all.add(
                     "pontoon_ai_guarded_total",
-                    "What budgets and content guards have refused or masked.",
+                    "Requests rejected or masked by budgets and content guards.",
                     &verdict,
                     count,
                 ),
                 Kind::LlmGuard => all.add(
                     "traefik_hub_llm_guard_requests_total",
-                    "Verdicts of models that guard.",
+                    "Verdicts of guard models.",
                     &verdict,
                     count,
                 ),
@@ -233,7 +233,7 @@ impl Statistics {
                     ];
                     all.add(
                         "mcp.client.operation.duration",
-                        "Until an MCP server begins to answer.",
+                        "Time to the start of an MCP server's response.",
                         &labels,
                         series.duration.value(SECONDS),
                     );
@@ -322,7 +322,7 @@ impl Families {
         for (kind, tokens) in [("input", &series.input), ("output", &series.output)] {
             self.add(
                 "gen_ai.client.token.usage",
-                "Tokens of a call.",
+                "Tokens per call.",
                 &[&common[..], &[("gen_ai.token.type", kind)]].concat(),
                 tokens.value(TOKENS),
             );
@@ -335,7 +335,7 @@ impl Families {
         }
         self.add(
             "pontoon_ai_cost_total",
-            "Money, by the prices of targets.",
+            "Cost, based on the prices of targets.",
             &own,
             Value::Counter(series.cost),
         );
@@ -348,13 +348,13 @@ impl Families {
         );
         self.add(
             "gen_ai.client.operation.time_to_first_chunk",
-            "Until the first output of a stream.",
+            "Time to the first output of a stream.",
             &common,
             series.first_token.value(SECONDS),
         );
         self.add(
             "gen_ai.server.time_per_output_token",
-            "Time a token, behind the first.",
+            "Time per output token after the first.",
             &common,
             series.per_token.value(SECONDS),
         );

@@ -48,7 +48,9 @@ impl<F: Filter> HttpBody for Filtered<F> {
         {
             let fed = match ready!(Pin::new(body).poll_frame(cx)) {
                 Some(Ok(frame)) => events.feed(frame.into_data().unwrap_or_default()).map_err(Some),
-                Some(Err(_)) => Err(Some(Failure::broken("the provider has broken off"))),
+                Some(Err(_)) => {
+                    Err(Some(Failure::broken("the provider's stream ended unexpectedly")))
+                }
                 None => Err(None),
             };
             let last = fed.is_err().then(|| events.rest()).flatten();

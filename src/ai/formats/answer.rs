@@ -19,7 +19,7 @@ pub struct Answer {
 }
 
 fn foreign() -> Failure {
-    Failure::broken("the provider's answer is incomplete, or not in its format")
+    Failure::broken("the provider's response is incomplete, or not in the expected format")
 }
 
 impl Answer {

@@ -79,7 +79,7 @@ impl Failure {
         let value = json::parse(body).unwrap_or_default();
         let mut failure = Self { status, ..Self::within(value.get(0).unwrap_or(&value)) };
         if failure.message.is_empty() {
-            failure.message = format!("the provider has answered {status}");
+            failure.message = format!("the provider returned {status}");
         }
         failure
     }

@@ -15,10 +15,10 @@ const VALUES_MAX: usize = 500_000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the body is no JSON object: {0}")]
+    #[error("the body is not a JSON object: {0}")]
     Syntax(#[from] serde_json::Error),
     /// Servers differ in which of the two they take, and some ignore case.
-    #[error("the body has the member `{0}` twice")]
+    #[error("the body has a duplicate member `{0}`")]
     Twice(String),
     #[error("write the member `{0}` in lower case")]
     Spelling(String),
@@ -27,7 +27,7 @@ pub enum Error {
     )]
     TooMany,
     #[error(
-        "`{0}` is no JSON query: write one such as `.messages[].content` or `.choices[0].text`"
+        "`{0}` is not a JSON query: write one such as `.messages[].content` or `.choices[0].text`"
     )]
     Query(String),
 }

@@ -157,7 +157,8 @@ impl Reader {
             | "abort"
             | "insufficient_system_resource"
             | "MALFORMED_FUNCTION_CALL") => {
-                return self.fail(Failure::broken(format!("the provider has given up: {reason}")));
+                return self
+                    .fail(Failure::broken(format!("the provider reported an error: {reason}")));
             }
             "" | "FINISH_REASON_UNSPECIFIED" => return,
             "length"
@@ -195,7 +196,7 @@ impl Reader {
         self.progress.count(text.len());
         if self.progress.bytes > OUTPUT_BYTES_MAX {
             self.fail(Failure::broken(format!(
-                "the answer has more than {OUTPUT_BYTES_MAX} bytes of text"
+                "the response has more than {OUTPUT_BYTES_MAX} bytes of text"
             )));
         }
         text

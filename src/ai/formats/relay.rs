@@ -111,7 +111,7 @@ impl Relay {
             if *data == *sse::DONE {
                 self.reader.finish();
             } else if !self.passes() && data.starts_with(b"{") {
-                self.reader.fail(Failure::broken("an event of the provider's stream is no JSON"));
+                self.reader.fail(Failure::broken("an event of the provider's stream is not JSON"));
             }
             return self.forward(event);
         };
@@ -169,7 +169,7 @@ impl Relay {
             self.progress().stop.is_some() || (self.from == Format::Custom && failure.is_none());
         let ending = if !is_complete {
             self.fail(failure.unwrap_or_else(|| {
-                Failure::broken("the provider's stream has ended before its answer")
+                Failure::broken("the provider's stream ended before its response was complete")
             }))
         } else if self.passes() && self.from != Format::Messages {
             self.reader.finish();

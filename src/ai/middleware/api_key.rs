@@ -77,13 +77,13 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
             source
                 .header
                 .parse()
-                .map_err(|_invalid| "`keySource.header` is no name of a header")?,
+                .map_err(|_invalid| "`keySource.header` is not a valid header name")?,
             source.header_auth_scheme.clone(),
         )]
     };
     let secret = |secret: &Secret| {
         let hash = Hash::parse(secret.expose().trim()).ok_or(
-            "`secretValues` are hashes, as `htpasswd -nbB '' KEY | cut -c 2-` prints them",
+            "`secretValues` must be hashes, as `htpasswd -nbB '' KEY | cut -c 2-` prints them",
         )?;
         let name = format!("secret-{:.8}", hex::lower(&Sha256::digest(secret.expose())));
         Ok::<_, &str>((

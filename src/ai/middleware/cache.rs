@@ -77,9 +77,10 @@ pub(super) fn build(mut options: Options, context: &Context<'_>) -> Result<Share
         context.core.warn("of `vectorDB` only `maxDistance` and `ttl` are used: the peers hold the cache themselves");
     }
     if options.ignore_system {
-        context
-            .core
-            .warn("`ignoreSystem` has no effect: no answer is given under another system prompt");
+        context.core.warn(
+            "`ignoreSystem` has no effect: a cached response is never served for a different \
+                 system prompt",
+        );
     }
     let of_store = |name: &str| {
         options.vector_db.values().find_map(|store| json::option(store, name)).map(json::printed)
@@ -187,8 +188,8 @@ impl Cache {
             return Some(hit);
         }
         let vector = self.vectorizer.as_ref()?.vector(&text?).await.inspect_err(|error| {
-            if let Some(left_out) = log_throttle::due(&self.place.name, "no vector") {
-                warn!(middleware = %self.place.name, %error, left_out, "no vector: only equal requests are answered from the cache");
+            if let Some(left_out) = log_throttle::due(&self.place.name, "no embedding") {
+                warn!(middleware = %self.place.name, %error, left_out, "no embedding: only identical requests are served from the cache");
             }
         });
         entry.vector = vector.ok()?;
@@ -345,7 +346,7 @@ impl Step for Cache {
         if tenant::identity(&exchange) != identity {
             // A hit would pass by the middleware that checks the client, also after its key is revoked.
             if log_throttle::due(&self.place.name, "order").is_some() {
-                warn!(middleware = %self.place.name, "nothing is cached: put the cache behind the middleware that authenticates");
+                warn!(middleware = %self.place.name, "nothing is cached: put the cache after the authentication middleware");
             }
         } else if hit.is_none() && response.status() == 200 && !self.options.read_only {
             entry.about.key = counter.labels.key.to_string();

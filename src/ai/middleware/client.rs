@@ -44,7 +44,7 @@ impl Default for Options {
 pub(super) enum Error {
     #[error(transparent)]
     Fetch(#[from] FetchError),
-    #[error("it answers {0}")]
+    #[error("it returned {0}")]
     Status(::http::StatusCode),
     #[error("{0}")]
     Unusable(String),
@@ -54,7 +54,7 @@ impl Options {
     pub(super) fn transport(&self) -> Result<Arc<Transport>, String> {
         if self.timeout_seconds == 0 || self.max_retries > 10 {
             return Err(
-                "`clientConfig`: `timeoutSeconds` is 1 or more, and `maxRetries` 10 at most"
+                "`clientConfig`: `timeoutSeconds` must be at least 1, and `maxRetries` at most 10"
                     .to_owned(),
             );
         }

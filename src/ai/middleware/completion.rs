@@ -131,7 +131,7 @@ pub(super) fn build(
         names: [API_KEY, AUTHORIZATION].into_iter().collect(),
         version: version
             .parse()
-            .map_err(|_invalid| "`anthropicVersion` is a date such as 2023-06-01")?,
+            .map_err(|_invalid| "`anthropicVersion` must be a date such as 2023-06-01")?,
         profile: Profile {
             id: context.core.name.into(),
             provider: if is_messages { "anthropic" } else { "openai" },
@@ -204,7 +204,7 @@ impl Completion {
     async fn call(&self, request: &mut Request) -> Result<Call, Failure> {
         if request.method() != Method::POST {
             return Err(Failure::invalid(format!(
-                "this route takes a POST as for /v1{}",
+                "this route expects a POST in the format of /v1{}",
                 self.format.path()
             )));
         }
@@ -214,7 +214,7 @@ impl Completion {
             call.model.clone_from(model);
         }
         if call.model.is_empty() {
-            return Err(Failure::invalid("the request names no `model`"));
+            return Err(Failure::invalid("the request has no `model`"));
         }
         if let Some(most) = max_tools
             && items(&json::parse(
@@ -274,7 +274,7 @@ impl Step for Completion {
                 Failure::new(
                     error.status().as_u16(),
                     "provider_error",
-                    "the provider has not answered",
+                    "the provider did not respond",
                 ),
             )
         });

@@ -64,11 +64,11 @@ struct RuleOptions {
 
 pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, String> {
     if option(&options.engine, "presidio").is_some() {
-        context.core.warn("`engine.presidio` is not asked: its entities are found here");
+        context.core.warn("`engine.presidio` is not called: its entities are detected locally");
     }
     let window = options.window.unwrap_or(64);
     if !(32..=4096).contains(&window) {
-        return Err("`window` is from 32 to 4096 bytes".to_owned());
+        return Err("`window` must be from 32 to 4096 bytes".to_owned());
     }
     if options.request.rules.is_empty() && options.response.rules.is_empty() {
         return Err(
@@ -100,7 +100,7 @@ fn entity(name: &str, is_regex: bool) -> Result<Entity, String> {
             && name.bytes().all(|byte| byte.is_ascii_uppercase() || b"_, ".contains(&byte)) =>
         {
             Err(format!(
-                "there is no entity `{name}`; there are {}, and `({name})` finds the word itself",
+                "unknown entity `{name}`; supported are {}, and `({name})` matches the word itself",
                 Entity::names().join(", ")
             ))
         }

@@ -45,7 +45,9 @@ impl Deny {
     pub(super) fn checked(self) -> Result<Self, String> {
         match self.status_code {
             None | Some(200 | 400..600) => Ok(self),
-            Some(_) => Err("`onDenyResponse.statusCode` is 200, or from 400 to 599".to_owned()),
+            Some(_) => {
+                Err("`onDenyResponse.statusCode` must be 200, or from 400 to 599".to_owned())
+            }
         }
     }
 

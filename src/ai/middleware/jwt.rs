@@ -80,20 +80,22 @@ fn keys(options: &Options) -> Result<Vec<Key>, &'static str> {
     let mut keys = Key::of_pem(&options.public_key);
     if keys.is_empty() && !options.public_key.is_empty() {
         return Err(
-            "`publicKey` is a public key or a certificate in PEM; only a configuration file may name its file",
+            "`publicKey` must be a public key or a certificate in PEM; only a configuration file \
+             may name its file",
         );
     }
     let set = Key::of_set(&serde_json::from_str(&options.jwks_file).unwrap_or_default());
     if set.is_empty() && !options.jwks_file.is_empty() {
         return Err(
-            "`jwksFile` is a JWK set with a public key; only a configuration file may name its file",
+            "`jwksFile` must be a JWK set with a public key; only a configuration file may name \
+             its file",
         );
     }
     keys.extend(set);
     match options.signing_secret.expose() {
         "" => {}
         secret if secret.starts_with("urn:k8s:secret:") => {
-            return Err("`signingSecret` names a secret that Kubernetes has not given");
+            return Err("`signingSecret` refers to a secret that Kubernetes has not provided");
         }
         secret if options.signing_secret_base64_encoded => {
             let key = STANDARD.decode(secret.trim()).ok().and_then(|secret| Key::secret(&secret));
@@ -131,8 +133,9 @@ pub(super) fn build(options: Options) -> Result<Shared, String> {
     let mut forwarded: Vec<(HeaderName, String)> = Vec::new();
     for (name, path) in &options.forward_headers {
         forwarded.push((
-            name.parse()
-                .map_err(|_invalid| format!("`forwardHeaders`: `{name}` is no name of a header"))?,
+            name.parse().map_err(|_invalid| {
+                format!("`forwardHeaders`: `{name}` is not a valid header name")
+            })?,
             path.clone(),
         ));
     }
@@ -159,7 +162,7 @@ impl Guard {
         let token = token
             .filter(|token| token.len() <= TOKEN_BYTES_MAX)
             .ok_or_else(|| invalid("the request has no bearer token"))?;
-        let token = Token::parse(&token).ok_or_else(|| invalid("the token is no JWT"))?;
+        let token = Token::parse(&token).ok_or_else(|| invalid("the token is not a JWT"))?;
         let claims = &token.claims;
         let mut is_signed = Some(token.is_signed_by(&self.keys));
         for issuer in &self.issuers {
@@ -170,7 +173,7 @@ impl Guard {
             }
         }
         let is_signed = is_signed.ok_or_else(|| {
-            Failure::new(503, "keys_unavailable", "the issuer's keys cannot be had just now")
+            Failure::new(503, "keys_unavailable", "the issuer's keys are currently unavailable")
         })?;
         let Options { issuer, audience, leeway, .. } = &self.options;
         let (now, leeway) =
@@ -182,7 +185,7 @@ impl Guard {
             (is_signed, "the token is not signed by a known key"),
             (holds("exp", &|time| now - leeway < time), "the token has expired"),
             (holds("nbf", &|time| now + leeway >= time), "the token is not valid yet"),
-            (issuer.is_empty() || claims["iss"] == *issuer, "the token is of another issuer"),
+            (issuer.is_empty() || claims["iss"] == *issuer, "the token is from another issuer"),
             (
                 audience.is_empty()
                     || items(&claims["aud"])

@@ -92,7 +92,7 @@ pub(super) fn build(
         );
     }
     if !options.prices.values().all(price::is_valid) {
-        return Err("a price is 0 or more".to_owned());
+        return Err("a price must not be negative".to_owned());
     }
     if options.store.is_some() {
         context.core.warn("`store` is not used: the peers share budgets themselves");
@@ -194,7 +194,7 @@ impl Cashier {
             && Members::parse(&call.bytes)
                 .is_ok_and(|members| members.get("background") == Some(true))
         {
-            return Err(Failure::invalid("tokens are limited here, and those of a response in the `background` cannot be counted").into());
+            return Err(Failure::invalid("a token limit applies, and the tokens of a `background` response cannot be counted").into());
         }
         let names_model = !call.model.is_empty() || request.uri().path().contains("/models/");
         Ok((format != Format::Custom
@@ -239,7 +239,7 @@ impl Cashier {
             Failure::new(
                 400,
                 "model_without_price",
-                format!("money is limited here, and the model `{}` has no price", call.model),
+                format!("a cost limit applies, and the model `{}` has no price", call.model),
             )
         })?;
         let output =

@@ -118,7 +118,7 @@ pub(super) fn build_parallel(
             .as_ref()
             .and_then(|plugin| plugin.only().ok())
             .filter(|(kind, _)| is_guard(kind));
-        let (_, options) = guard.ok_or_else(|| format!("`{name}` is no `llm-guard`"))?;
+        let (_, options) = guard.ok_or_else(|| format!("`{name}` is not an `llm-guard`"))?;
         // Its mistakes are shown with itself.
         context.core.lookup.middleware(name).map_err(|error| error.to_string())?;
         Judge::new(typed(&options)?, Place::of(context))
@@ -215,7 +215,7 @@ impl Judge {
         let said = read
             .ok()
             .filter(|said| !said.trim().is_empty())
-            .ok_or_else(|| Error::Unusable("its answer has no text".to_owned()))?;
+            .ok_or_else(|| Error::Unusable("its response has no text".to_owned()))?;
         Ok((answer, said.into()))
     }
 
@@ -228,10 +228,10 @@ impl Judge {
             Err(error) => {
                 counter.count("failed", "");
                 if let Some(left_out) = log_throttle::due(&self.place.name, "no verdict") {
-                    warn!(middleware = %self.place.name, %error, left_out, "a guarding model gives no verdict");
+                    warn!(middleware = %self.place.name, %error, left_out, "a guard model returned no verdict");
                 }
                 let failure =
-                    Failure::new(503, "guard_unavailable", "the guarding model gives no verdict");
+                    Failure::new(503, "guard_unavailable", "the guard model returned no verdict");
                 return (self.options.on_failure == OnFailure::Closed)
                     .then(|| (failure, Deny::default()));
             }
@@ -259,7 +259,7 @@ impl Judge {
         let message = if side.send_reason_as_error || self.options.send_reason_as_error {
             &reason
         } else {
-            "blocked by a guarding model"
+            "blocked by a guard model"
         };
         Some((Failure::new(403, "content_blocked", message), side.on_deny_response.clone()))
     }

@@ -66,7 +66,7 @@ impl TryFrom<String> for Predicate {
 fn term(parser: &mut Parser<'_>) -> Result<Term, String> {
     if parser.eat("!") {
         return if parser.eat("!") {
-            Err("`!` stands twice".to_owned())
+            Err("duplicate `!`".to_owned())
         } else {
             Ok(Term::Not(Box::new(parser.one(&mut term)?)))
         };
@@ -104,7 +104,7 @@ fn term(parser: &mut Parser<'_>) -> Result<Term, String> {
         ("Gte", [_]) => Test::Compare(Operator::GreaterOrEqual),
         _ => {
             return Err(format!(
-                "there is no `{name}` with these arguments; there are {FUNCTIONS}"
+                "there is no function `{name}` with these arguments; supported are {FUNCTIONS}"
             ));
         }
     };

@@ -35,7 +35,8 @@ pub(super) struct Resource {
 
 impl Resource {
     pub(super) fn new(options: &Options) -> Result<Self, String> {
-        let wrong = "`resourceMetadata.resource` is the URL that clients use, such as `https://mcp.example.com/mcp`";
+        let wrong = "`resourceMetadata.resource` must be the URL that clients use, such as \
+             `https://mcp.example.com/mcp`";
         let uri: Uri = options.resource.parse().map_err(|_invalid| wrong)?;
         let (scheme, host) = uri.scheme().zip(uri.authority()).ok_or(wrong)?;
         let path = uri.path().trim_end_matches('/').to_owned();

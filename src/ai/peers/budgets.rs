@@ -218,7 +218,7 @@ impl Exchange {
         }
         let is_isolated = progress.failing_since.is_some_and(|since| since.elapsed() >= PATIENCE);
         match (self.budgets.link.is_isolated.swap(is_isolated, Relaxed), is_isolated) {
-            (false, true) => warn!("no majority answers: AI budgets go by onNoQuorum"),
+            (false, true) => warn!("no quorum: AI budgets follow onNoQuorum"),
             (true, false) => info!("AI budgets are shared again"),
             _ => {}
         }

@@ -164,7 +164,8 @@ impl Leases {
         };
         if staged.len() < accounts.len() && log_throttle::due(DOCUMENT, "full").is_some() {
             warn!(
-                "no room in the log for leases: some AI budgets with onNoQuorum: deny reject requests"
+                "no space in the log for leases: some AI budgets with onNoQuorum: deny reject \
+                 requests"
             );
         }
         if set.is_empty() {
@@ -183,7 +184,7 @@ impl Leases {
         let patch = PatchDocument { provider: DOCUMENT.to_owned(), ..patch };
         let outcome = self.cluster.propose(Command::patch(patch, AUTHOR)).await;
         let (reply, revision) = outcome
-            .inspect_err(|error| debug!(%error, "leases of AI budgets are not written to the log"))
+            .inspect_err(|error| debug!(%error, "AI budget leases are not written to the log"))
             .map(|applied| (applied.reply, applied.revision))
             .ok()?;
         match reply {
@@ -194,7 +195,7 @@ impl Leases {
             Reply::Conflict { .. } => None,
             Reply::Refused { reason, .. } => {
                 if log_throttle::due(DOCUMENT, "refused").is_some() {
-                    warn!(reason, "leases of AI budgets are not written to the log");
+                    warn!(reason, "AI budget leases are not written to the log");
                 }
                 None
             }

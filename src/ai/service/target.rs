@@ -68,7 +68,7 @@ async fn before<T>(
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let mut work = std::pin::pin!(work);
-    let late = |()| Err(Failure::new(504, "timeout", "the provider has not answered in time"));
+    let late = |()| Err(Failure::new(504, "timeout", "timed out waiting for the provider"));
     std::future::poll_fn(|cx| match work.as_mut().poll(cx) {
         Poll::Pending => timer.poll(cx).map(late),
         done @ Poll::Ready(_) => done,
@@ -95,7 +95,7 @@ impl Target {
             transport,
         )?;
         if options.price.is_some_and(|price| !price::is_valid(&price)) {
-            return Err("a price is 0 or more".to_owned());
+            return Err("a price must not be negative".to_owned());
         }
         let profile = gateway.targets.add(Profile {
             id: format!("{service}/{}", options.name).into(),
@@ -105,7 +105,10 @@ impl Target {
             price: options.price,
         });
         Ok(Self {
-            name: options.name.parse().map_err(|_invalid| "the name cannot stand in a header")?,
+            name: options
+                .name
+                .parse()
+                .map_err(|_invalid| "the name is not a valid header value")?,
             profile,
             options,
             endpoint,
@@ -143,7 +146,7 @@ impl Target {
         let (targets, time) = (&self.gateway.targets, wait.unwrap_or(self.cooldown));
         if !time.is_zero() {
             if targets.rest(self.profile.id.clone(), time) {
-                warn!(ai_target = %self.profile.id, ?cause, ?time, "AI target has failed, and is asked last for a while");
+                warn!(ai_target = %self.profile.id, ?cause, ?time, "AI target failed; it is tried last during its cooldown");
             }
             targets.news.notify_one();
         }
@@ -265,7 +268,7 @@ impl Target {
         let result = self.endpoint.server.call(outgoing, request.exchange).await;
         let mut response = result.map_err(|error| {
             error.log(&self.profile.id);
-            let what = if error.nothing_sent() { "cannot be reached" } else { "has not answered" };
+            let what = if error.nothing_sent() { "cannot be reached" } else { "did not respond" };
             let status = if error.status() == 504 { 504 } else { 502 };
             Failure::new(
                 status,
@@ -306,11 +309,11 @@ impl Target {
         let told = Failure::read(if status < 400 { 502 } else { status }, whole);
         let (cause, failure) = (told.cause(), self.discreet(told.clone()));
         report.fail(&failure);
-        debug!(ai_target = %self.profile.id, status, ?cause, "AI target refuses");
+        debug!(ai_target = %self.profile.id, status, ?cause, "AI target rejected the credentials");
         if cause == Cause::Credentials {
             // With 401 the client would doubt its own key.
             let message = format!(
-                "the target `{}` refuses the gateway's key or account with {status}",
+                "the target `{}` rejects the gateway's key or account with {status}",
                 self.options.name
             );
             response =

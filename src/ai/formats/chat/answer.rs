@@ -82,9 +82,8 @@ fn read_call(reader: &mut Reader, index: u64, call: &Value) {
         let delta = Delta { kind: reader.name_call(id, name), text: reader.counted(arguments) };
         reader.deferred.push((Some(index), delta));
     } else {
-        reader.fail(Failure::broken(format!(
-            "the answer has more than {DEFERRED_MAX} calls of tools"
-        )));
+        reader
+            .fail(Failure::broken(format!("the response has more than {DEFERRED_MAX} tool calls")));
     }
 }
 

@@ -147,7 +147,7 @@ fn write_part(part: &Part<'_>) -> Result<Value, Failure> {
             }
         }
         Part::Link { .. } | Part::Call { .. } | Part::Result { .. } => {
-            return Err(Failure::untranslatable("a document by its URL"));
+            return Err(Failure::untranslatable("a document given by URL"));
         }
     })
 }

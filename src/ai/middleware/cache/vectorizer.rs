@@ -54,7 +54,7 @@ impl Vectorizer {
             Provider::deserialize(json!(name)).map_err(|error| format!("`vectorizer`: {error}"))?
         };
         if !named.is_empty() || options.model.is_empty() || provider == Provider::Anthropic {
-            return Err("`vectorizer` names one provider of embeddings and its model, such as `ollama: {model: nomic-embed-text}`".to_owned());
+            return Err("`vectorizer` must name one embedding provider and its model, such as `ollama: {model: nomic-embed-text}`".to_owned());
         }
         let token =
             credentials::token(options.token.expose(), &options.token_file, &options.token_env)?;
@@ -95,6 +95,6 @@ impl Vectorizer {
         let vector = numbers.and_then(|numbers| Vec::deserialize(numbers).ok());
         vector
             .filter(|vector| vector.len() <= DIMENSIONS_MAX)
-            .ok_or_else(|| Error::Unusable("its answer has no vector".to_owned()))
+            .ok_or_else(|| Error::Unusable("its response has no vector".to_owned()))
     }
 }

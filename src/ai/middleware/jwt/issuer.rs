@@ -54,7 +54,7 @@ impl Issuer {
             // In a task, so that a client that hangs up neither ends the fetch nor causes another.
             let fetch = tokio::runtime::Handle::current().spawn(async move {
                 if let Err(error) = issuer.fetch().await {
-                    warn!(issuer = issuer.name, %error, "the keys at jwksUrl cannot be had");
+                    warn!(issuer = issuer.name, %error, "cannot fetch the keys from jwksUrl");
                 }
                 *asked = Some(Instant::now());
             });
@@ -65,7 +65,8 @@ impl Issuer {
 
     async fn fetch(&self) -> Result<(), Error> {
         let set = self.client.ask(Method::GET, Bytes::new()).await?;
-        set.get("keys").ok_or_else(|| Error::Unusable("its answer is no JWK set".to_owned()))?;
+        set.get("keys")
+            .ok_or_else(|| Error::Unusable("its response is not a JWK set".to_owned()))?;
         self.known.store(Some(Arc::new((Instant::now(), Key::of_set(&set)))));
         Ok(())
     }

@@ -76,7 +76,7 @@ class Formats(Case):
         self.serve(ai(provider.target("openai")), {"content-guard": {"response": {"rules": [{"entities": ["EMAIL_ADDRESS"]}]}}})
         self.assertEqual(answer()[1:3], ("To " + "*" * 15, [("mail", {"to": "*" * 15})]))
         provider.does(fault="close", after=5)
-        self.assertRaisesRegex(openai.APIError, "broken off", answer)
+        self.assertRaisesRegex(openai.APIError, "ended unexpectedly", answer)
         provider.does(words=400)
         self.serve(ai(provider.target(nativeFormats=["responses"])), quota(100))
         self.assertEqual((answer()[1:4], provider.last.path), (("tok " * 100, [], "length"), "/v1/responses"))
@@ -153,7 +153,7 @@ class Formats(Case):
 
     def test_bad_bodies_are_refused_by_their_cause(self):
         self.serve(ai((provider := Provider()).target("anthropic")))
-        for body, status, words in [(b"{", 400, b"no JSON"), (b'{"model":"a","Model":"b"}', 400, b"twice"), (b'{"model":"m"}', 400, b"messages"),
+        for body, status, words in [(b"{", 400, b"not a JSON"), (b'{"model":"a","Model":"b"}', 400, b"duplicate member"), (b'{"model":"m"}', 400, b"messages"),
                                     (b'{"messages":' + b"[" * 9000 + b"]" * 9000 + b"}", 400, b"recursion"), (said("x" * 100_000), 413, b"maxRequestBodySize")]:
             answer = self.ask(body)
             self.assertEqual((answer.status, words in answer.raw, provider.requests), (status, True, []), answer.raw)
