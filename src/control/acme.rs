@@ -79,7 +79,7 @@ impl Resolvers {
                 let stored = match read {
                     Ok(Ok(stored)) => stored,
                     Ok(Err(error)) => {
-                        error!(%error, resolver = name, "stored certificates are not read");
+                        error!(%error, resolver = name, "cannot read the stored certificates");
                         self.unreadable().insert(name.clone());
                         continue;
                     }
@@ -91,7 +91,7 @@ impl Resolvers {
             if let Some(stored) = stored
                 && let Err(error) = take_over(book, name, options, stored).await
             {
-                warn!(%error, resolver = name, "stored certificates are not taken over");
+                warn!(%error, resolver = name, "cannot import the stored certificates");
             }
         }
     }
@@ -184,7 +184,7 @@ async fn take_over(
     info!(
         resolver = name,
         certificates = stored.certificates.len(),
-        "stored certificates taken over"
+        "stored certificates imported"
     );
     let set = stored.certificates.iter().map(state::certificate_entry).collect();
     book.store(&state::document_of(name), Changes { set, ..Changes::default() }).await.map(drop)
@@ -285,7 +285,7 @@ impl Shelf {
             match self.store(DOCUMENT, Changes { set, ..Changes::default() }).await {
                 Ok(revision) if self.view.reached(revision, EVERYWHERE_MAX).await => return,
                 Ok(_) => {}
-                Err(error) => warn!(%error, "certificate orders wait"),
+                Err(error) => warn!(%error, "certificate orders are delayed"),
             }
             tokio::time::sleep(SOON).await;
         }
@@ -351,6 +351,10 @@ impl Book for Shelf {
         let peers = cluster.wait_serving(revision, EVERYWHERE_MAX).await;
         let late: Vec<String> =
             peers.into_iter().filter(|(_, applied)| !applied).map(|(name, _)| name).collect();
-        if late.is_empty() { Ok(()) } else { Err(BookError(format!("late: {}", late.join(", ")))) }
+        if late.is_empty() {
+            Ok(())
+        } else {
+            Err(BookError(format!("not applied in time by: {}", late.join(", "))))
+        }
     }
 }

@@ -48,7 +48,10 @@ pub async fn start(options: &startup::Cluster) -> Result<Cluster, Error> {
     let translated = translated(options)?;
     if let Some(mode) = open_to_all(options) {
         let file = &options.secret_file;
-        warn!(file, mode, "every user may read or change the cluster's secret: `chmod o= FILE`");
+        warn!(
+            file,
+            mode, "the cluster secret is world-readable or world-writable: `chmod o= FILE`"
+        );
     }
     Ok(Cluster::start(translated).await?)
 }
@@ -149,8 +152,8 @@ fn listens(given: &str, advertise: &str) -> Result<SocketAddr, Error> {
         }
         warn!(
             advertise,
-            "`cluster.advertise` is no address of this machine: listening on its port of all addresses; set \
-             `cluster.address` to choose"
+            "`cluster.advertise` is not an address of this machine: listening on its port on all \
+             addresses; set `cluster.address` to choose"
         );
     }
     let port = advertise.rsplit_once(':').map_or("", |(_, port)| port);
@@ -196,7 +199,8 @@ pub fn secrets(options: &startup::Cluster) -> Result<Vec<String>, Error> {
             _ => {
                 return Err(option(
                     "secretFile",
-                    "is required: make a secret with `pontoon cluster secret` and give all peers the same file",
+                    "is required: generate a secret with `pontoon cluster secret` and give all \
+                     peers the same file",
                 ));
             }
         },
@@ -223,7 +227,7 @@ pub async fn leave(cluster: &Cluster) -> Result<(), ChangeError> {
     };
     match &left {
         Ok(()) => info!("this peer has left the cluster"),
-        Err(error) => error!(%error, "this peer ends, but it could not leave the cluster"),
+        Err(error) => error!(%error, "this peer is shutting down, but could not leave the cluster"),
     }
     left
 }

@@ -19,7 +19,7 @@ pub struct Store(Replica);
 pub enum PublishError {
     #[error("{0}")]
     Propose(#[from] ProposeError),
-    #[error("refused: {0}")]
+    #[error("rejected: {0}")]
     Refused(String),
 }
 

@@ -164,7 +164,7 @@ impl Follower {
         let (sources, compiled) = match tokio::task::spawn_blocking(work).await {
             Ok(done) => done,
             Err(error) => {
-                error!(%error, "compiling failed; the last plan stays in force");
+                error!(%error, "compiling the configuration failed; the last plan stays active");
                 return;
             }
         };

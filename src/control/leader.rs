@@ -103,7 +103,7 @@ fn start(
         match provider.run(updates, stop).await {
             Ok(()) => source_errors::end(document),
             Err(error) => {
-                error!(%error, provider = document, "provider ended");
+                error!(%error, provider = document, "provider stopped");
                 source_errors::note(document, &[error.to_string()]);
             }
         }
@@ -113,7 +113,7 @@ fn start(
 /// What earlier leaders have published, to the last: a new leader may not have applied all of it yet.
 async fn published(cluster: &Cluster, document: &str) -> Option<Arc<Document>> {
     while let Err(error) = cluster.linearizable().await {
-        debug!(%error, provider = document, "what is in force is not known yet");
+        debug!(%error, provider = document, "the active configuration is not known yet");
         tokio::time::sleep(AGAIN).await;
     }
     cluster.replica().documents().documents.get(document).cloned()

@@ -143,7 +143,7 @@ impl Asking {
                     self.desk.limits.follow(answer.term, &grants, sent, Instant::now());
                 }
             }
-            Err(error) => debug!(%error, "no shares of limits"),
+            Err(error) => debug!(%error, "cannot get rate limit shares from the leader"),
         }
     }
 }

@@ -78,28 +78,28 @@ impl Source for Numbers {
         let now = self.view.load();
         let report = &now.compiled.report;
         let mut numbers = vec![
-            gauge("pontoon_plan_revision", "Revision of the plan in force.", now.revision.0 as f64),
+            gauge("pontoon_plan_revision", "Revision of the active plan.", now.revision.0 as f64),
             gauge(
                 "pontoon_plan_compile_duration_seconds",
-                "How long compiling the plan in force took.",
+                "Time taken to compile the active plan.",
                 now.took.as_secs_f64(),
             ),
-            gauge("pontoon_plan_objects", "Objects of all documents.", report.objects() as f64),
+            gauge("pontoon_plan_objects", "Objects in all documents.", report.objects() as f64),
             gauge(
                 "pontoon_plan_disabled_objects",
-                "Objects that do not work.",
+                "Objects that are disabled because of an error.",
                 report.disabled() as f64,
             ),
             counter(
                 "pontoon_log_errors_total",
-                "Errors in the log: each wants somebody to act.",
+                "Errors logged; each requires action by an operator.",
                 errors::count() as f64,
             ),
         ];
         if let Some(dropped) = &self.dropped_lines {
             numbers.push(number(
                 "pontoon_access_log_dropped_lines_total",
-                "Lines of the access log that were dropped because the disk was too slow.",
+                "Access log lines that were dropped because the disk was too slow.",
                 Kind::Counter,
                 dropped.load(Ordering::Relaxed) as f64,
             ));
@@ -111,7 +111,7 @@ impl Source for Numbers {
                 labels: vec![("name", name), ("serial", pair.serial())],
                 ..gauge(
                     "pontoon_certificate_expiry_timestamp_seconds",
-                    "When a certificate ends, in seconds since 1970.",
+                    "When a certificate expires, in seconds since the Unix epoch.",
                     pair.not_after as f64,
                 )
             });
@@ -151,7 +151,7 @@ fn of_limits(limits: &Limits, numbers: &mut Vec<Number>) {
         let [admitted, denied] = tally.sums();
         for (name, help, value) in [
             ("pontoon_ratelimit_admitted_total", "Requests that a rate limit admitted.", admitted),
-            ("pontoon_ratelimit_denied_total", "Requests that a rate limit refused.", denied),
+            ("pontoon_ratelimit_denied_total", "Requests that a rate limit rejected.", denied),
         ] {
             let labels = vec![("middleware", middleware.clone())];
             numbers.push(Number { labels, ..counter(name, help, value as f64) });
@@ -167,7 +167,7 @@ fn of_orders(orders: &Counts, numbers: &mut Vec<Number>) {
             labels: vec![("result", result.to_owned())],
             ..counter(
                 "pontoon_acme_orders_total",
-                "Certificate orders that have ended on this peer, by result.",
+                "Certificate orders completed on this peer, by result.",
                 count.load(Ordering::Relaxed) as f64,
             )
         });
@@ -181,14 +181,14 @@ fn of_sessions(sessions: &Sessions, numbers: &mut Vec<Number>) {
         return;
     }
     for (service, count) in services {
-        let help = "Learned sessions of a service, as all peers know them.";
+        let help = "Learned sessions of a service, across all peers.";
         let mut number = gauge("pontoon_sessions_learned", help, count as f64);
         number.labels.push(("service", service.to_string()));
         numbers.push(number);
     }
     numbers.push(counter(
         "pontoon_sessions_dropped_total",
-        "Learned sessions that were dropped before their time, since `maxEntries` was reached.",
+        "Learned sessions evicted early because `maxEntries` was reached.",
         dropped as f64,
     ));
 }
@@ -198,7 +198,11 @@ fn of_cluster(cluster: &Cluster, numbers: &mut Vec<Number>) {
     let metrics = cluster.metrics();
     let leads = status.leader.as_deref() == Some(status.name.as_str());
     numbers.extend([
-        gauge("pontoon_cluster_leader", "1 while this peer leads.", f64::from(u8::from(leads))),
+        gauge(
+            "pontoon_cluster_leader",
+            "1 while this peer is the leader.",
+            f64::from(u8::from(leads)),
+        ),
         gauge("pontoon_cluster_term", "Raft term.", status.term as f64),
         gauge(
             "pontoon_cluster_commit_index",
@@ -212,7 +216,8 @@ fn of_cluster(cluster: &Cluster, numbers: &mut Vec<Number>) {
         ),
         gauge(
             "pontoon_cluster_failed",
-            "1 while this peer receives no updates: it is behind, its disk fails, Raft has ended, or it holds lost writes.",
+            "1 while this peer receives no updates: it is behind, its disk fails, Raft has \
+             stopped, or it holds lost writes.",
             f64::from(u8::from(metrics.failed)),
         ),
         gauge("pontoon_cluster_peers", "Peers of the cluster.", status.peers.len() as f64),
@@ -223,7 +228,7 @@ fn of_cluster(cluster: &Cluster, numbers: &mut Vec<Number>) {
         ),
         counter(
             "pontoon_cluster_refused_total",
-            "Connections and messages refused at the peer port.",
+            "Connections and messages rejected at the peer port.",
             metrics.refused_total as f64,
         ),
         counter(
@@ -288,6 +293,6 @@ fn of_links(status: &Status, numbers: &mut Vec<Number>) {
 
 /// Sum and count, from which a rate gives the mean.
 fn duration([sum, count]: [&'static str; 2], histogram: &Histogram, numbers: &mut Vec<Number>) {
-    numbers.push(counter(sum, "Seconds in all.", histogram.sum));
-    numbers.push(counter(count, "How many.", histogram.count as f64));
+    numbers.push(counter(sum, "Total duration in seconds.", histogram.sum));
+    numbers.push(counter(count, "Number of observations.", histogram.count as f64));
 }

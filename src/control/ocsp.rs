@@ -231,7 +231,7 @@ async fn ask(question: &Question, responder: &str, transport: Arc<Transport>) ->
             Outcome::Revoked
         }
         Err(error) => {
-            warn!(%error, responder, "the OCSP response is of no use");
+            warn!(%error, responder, "the OCSP response cannot be used");
             Outcome::Failed
         }
     }
@@ -242,18 +242,18 @@ async fn fetch(
     responder: &str,
     transport: Arc<Transport>,
 ) -> Result<Bytes, String> {
-    let uri: Uri = responder.parse().map_err(|_error| "its address is no URL".to_owned())?;
+    let uri: Uri = responder.parse().map_err(|_error| "its address is not a URL".to_owned())?;
     let server = Server::new(responder, false, true, transport).map_err(|e| e.to_string())?;
     let mut request = Request::new(Bytes::from(question.request.clone()));
     *request.method_mut() = Method::POST;
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
-    *request.uri_mut() = target.parse().map_err(|_error| "its path is none".to_owned())?;
+    *request.uri_mut() = target.parse().map_err(|_error| "its path is invalid".to_owned())?;
     let kind = HeaderValue::from_static("application/ocsp-request");
     request.headers_mut().insert(CONTENT_TYPE, kind);
     let answer = server.fetch(request, true, ANSWER_MAX, ANSWER_BYTES_MAX).await;
     let answer = answer.map_err(|error| error.to_string())?;
     if !answer.status().is_success() {
-        return Err(format!("it answers with status {}", answer.status().as_u16()));
+        return Err(format!("it returned status {}", answer.status().as_u16()));
     }
     Ok(answer.into_body())
 }

@@ -45,7 +45,7 @@ impl Leftovers {
                 continue;
             }
             let reason = if has_left(name, &self.providers, &members) {
-                "its peer has left"
+                "its peer has left the cluster"
             } else if is_unwritten(name, &providers) {
                 unwritten.insert(name.clone());
                 if !before.contains(name) {
@@ -57,7 +57,9 @@ impl Leftovers {
             };
             match self.store.replace(name, &Entries::new()).await {
                 Ok(_revision) => info!(document = %name, reason, "document emptied"),
-                Err(error) => warn!(%error, document = %name, "not emptied; trying again"),
+                Err(error) => {
+                    warn!(%error, document = %name, "cannot empty the document; retrying")
+                }
             }
         }
     }
@@ -108,7 +110,7 @@ fn has_left(document: &str, providers: &[&str], members: &[String]) -> bool {
 #[async_trait]
 impl Duty for Leftovers {
     fn name(&self) -> &'static str {
-        "documents that nobody writes any more"
+        "cleanup of orphaned documents"
     }
 
     async fn run(&self, _term: u64, stop: CancellationToken) {

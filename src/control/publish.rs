@@ -54,7 +54,7 @@ pub(crate) async fn publish(
             match store.publish(provider, &entries, edits, term).await {
                 Ok(()) => info!(provider, "configuration published"),
                 Err(error) => {
-                    warn!(%error, provider, "configuration not published; trying again");
+                    warn!(%error, provider, "configuration not published; retrying");
                     updates.mark_changed();
                     if stop.run_until_cancelled(tokio::time::sleep(AGAIN)).await.is_none() {
                         return;

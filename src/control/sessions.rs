@@ -120,7 +120,7 @@ impl Sender {
             Ok(()) => {
                 self.sessions.settle(&noted);
                 if std::mem::take(&mut self.waits) {
-                    info!("learned sessions reach the other peers again");
+                    info!("learned sessions are replicated again");
                 }
             }
             Err(error) => {

@@ -72,13 +72,13 @@ impl Rotation {
         };
         match self.0.patch(patch, "tickets").await {
             Ok(Reply::Stored { .. } | Reply::Unchanged) => {
-                debug!("a new key for session tickets");
+                debug!("session ticket key rotated");
                 true
             }
             // Another leader was first.
             Ok(Reply::Conflict { .. } | Reply::Refused { .. }) => false,
             Err(error) => {
-                warn!(%error, "no new key for session tickets; the old one stays");
+                warn!(%error, "cannot rotate the session ticket key; keeping the old one");
                 false
             }
         }

@@ -42,7 +42,7 @@ impl Everywhere {
         let read = |(peer, answer): (String, Vec<u8>)| {
             let told = Told::from_bytes(&answer);
             if told.is_none() {
-                tracing::debug!(%peer, "traffic that cannot be read");
+                tracing::debug!(%peer, "cannot decode a peer's traffic statistics");
             }
             Some((peer, told?))
         };
