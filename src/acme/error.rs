@@ -39,7 +39,7 @@ pub(crate) enum Error {
     /// Somebody else has asked just now.
     #[error(transparent)]
     Before(Arc<Error>),
-    #[error("option `profile`: the CA has no `{profile}`, but `{offered}`")]
+    #[error("option `profile`: the CA does not offer `{profile}`, only `{offered}`")]
     Profile { profile: String, offered: String },
     #[error(transparent)]
     Key(#[from] KeyError),

@@ -182,7 +182,7 @@ impl Desk {
                 result => return result,
             }
         }
-        let last = last.ok_or(Failure::Late { what: "been named", after: None })?;
+        let last = last.ok_or(Failure::Late { what: "been configured", after: None })?;
         self.ask(job, &last).await
     }
 

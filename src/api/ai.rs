@@ -145,7 +145,7 @@ impl Inner {
             Reply::Refused { reason, .. } => {
                 return Err(Problem::new(
                     StatusCode::UNPROCESSABLE_ENTITY,
-                    format!("refused: {reason}"),
+                    format!("rejected: {reason}"),
                 ));
             }
         };

@@ -137,7 +137,7 @@ fn check_parameters(call: &Row, query: &Query) -> Result<(), Problem> {
     for (name, values) in VALUES {
         if let Some(other) = query.all(name).iter().find(|value| !values.contains(value)) {
             let values = values.join("` or `");
-            let detail = format!("{name} is `{values}`, not `{other}`; nothing was changed");
+            let detail = format!("{name} must be `{values}`, not `{other}`; nothing was changed");
             return Err(Problem::bad_request(detail));
         }
     }

@@ -24,7 +24,7 @@ impl Condition {
         match (matches, none_matches) {
             (None, None) => Ok(Self::None),
             (None, Some(tags)) if tags == ["*"] => Ok(Self::Absent),
-            (None, Some(_)) => Err(Problem::bad_request("If-None-Match of a write is `*`")),
+            (None, Some(_)) => Err(Problem::bad_request("If-None-Match on a write must be `*`")),
             (Some(tags), None) if tags == ["*"] => Ok(Self::Present),
             (Some(tags), None) => {
                 tags.into_iter().map(revision).collect::<Result<_, _>>().map(Self::At)
@@ -73,7 +73,7 @@ fn list<'a>(
 }
 
 fn bad_tag(name: &str) -> Problem {
-    Problem::bad_request(format!("{name} holds revisions in quotes, such as \"42\", or `*`"))
+    Problem::bad_request(format!("{name} must contain revisions in quotes, such as \"42\", or `*`"))
 }
 
 /// A strong tag; quotes may be left out.

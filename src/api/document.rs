@@ -237,7 +237,7 @@ pub(crate) fn patch(body: &Bytes) -> Result<Value, Problem> {
     if patch.is_object() {
         Ok(patch)
     } else {
-        Err(Problem::bad_request("a merge patch of the document is an object"))
+        Err(Problem::bad_request("a merge patch of the document must be an object"))
     }
 }
 

@@ -42,7 +42,7 @@ impl Asked {
             None | Some("http" | "ws") => false,
             Some("https" | "wss") => true,
             Some(other) => {
-                return Err(format!("the scheme of the URL is http or https, not {other}"));
+                return Err(format!("the scheme of the URL must be http or https, not {other}"));
             }
         };
         let client = match client {

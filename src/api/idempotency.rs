@@ -18,7 +18,11 @@ pub(super) fn of(write: &Write, head: &Head, body: &[u8]) -> Result<Option<Idemp
     let Some(key) = head.headers.get("idempotency-key") else { return Ok(None) };
     let key = match key.to_str() {
         Ok(key) if !key.is_empty() && key.len() <= KEY_BYTES_MAX => key.to_owned(),
-        _ => return Err(Problem::bad_request("Idempotency-Key has 1 to 256 visible characters")),
+        _ => {
+            return Err(Problem::bad_request(
+                "Idempotency-Key must have 1 to 256 visible characters",
+            ));
+        }
     };
     if head.query.get("dryRun") == Some("true") {
         return Ok(None);

@@ -88,7 +88,7 @@ impl Readiness {
         match &*cluster.standing().borrow() {
             Standing::Removed => Err("removed from the cluster: it receives no updates".into()),
             Standing::Outside(reason) if now.sources.is_empty() => {
-                Err(format!("in no cluster yet: {reason}").into())
+                Err(format!("not in a cluster yet: {reason}").into())
             }
             Standing::Returning(reason) => {
                 Err(format!("removed from the cluster, and not readmitted yet: {reason}").into())

@@ -56,7 +56,8 @@ impl Inner {
             }
             Some("local") => {}
             Some(other) => {
-                let detail = format!("consistency is `linearizable` or `local`, not `{other}`");
+                let detail =
+                    format!("consistency must be `linearizable` or `local`, not `{other}`");
                 return Err(Problem::bad_request(detail));
             }
         }

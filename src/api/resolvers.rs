@@ -123,7 +123,7 @@ impl Inner {
                 "a certificate was renewed meanwhile; those imported before it are kept: retry",
             )),
             Reply::Refused { reason, .. } => {
-                Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("refused: {reason}")))
+                Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("rejected: {reason}")))
             }
         }
     }

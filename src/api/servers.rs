@@ -37,7 +37,8 @@ impl Named {
     pub(super) fn parse(service: &str, server: &str) -> Result<Self, Problem> {
         let (service, server) = (decoded(service).into_owned(), decoded(server).into_owned());
         if service.is_empty() || server.is_empty() || server.contains(char::is_whitespace) {
-            let detail = "the path is /api/servers/SERVICE@PROVIDER/SERVER/state, with the server's URL encoded";
+            let detail = "the path must be /api/servers/SERVICE@PROVIDER/SERVER/state, with the server's \
+                 URL encoded";
             return Err(Problem::bad_request(detail));
         }
         Ok(Self { service, server })
@@ -167,7 +168,7 @@ fn wanted(body: &Bytes) -> Result<State, Problem> {
         Err(_) => text.to_owned(),
     };
     State::named(&name).ok_or_else(|| {
-        Problem::bad_request("the body is the new state: `ready`, `drain` or `down`")
+        Problem::bad_request("the body must be the new state: `ready`, `drain` or `down`")
     })
 }
 
@@ -339,7 +340,7 @@ impl Inner {
             Reply::Unchanged => Ok(self.parts.store.documents().revision),
             Reply::Conflict { current, .. } => Err(Problem::precondition(current)),
             Reply::Refused { reason, .. } => {
-                Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("refused: {reason}")))
+                Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("rejected: {reason}")))
             }
         }
     }

@@ -30,7 +30,7 @@ impl Of {
             Some("server") => Self::Each(Kind::Server),
             Some(other) => {
                 let known = "`all`, `peer`, `entryPoint`, `router`, `service` or `server`";
-                return Err(Problem::bad_request(format!("of is {known}, not `{other}`")));
+                return Err(Problem::bad_request(format!("`of` must be {known}, not `{other}`")));
             }
         })
     }
@@ -80,7 +80,7 @@ impl Inner {
         let points = number(head, "points")?
             .map_or(POINTS_DEFAULT, |points| usize::try_from(points).unwrap_or(POINTS_MAX));
         if !(2..=POINTS_MAX).contains(&points) {
-            return Err(Problem::bad_request(format!("points is 2 to {POINTS_MAX}")));
+            return Err(Problem::bad_request(format!("`points` must be from 2 to {POINTS_MAX}")));
         }
         let names: Vec<String> = head.query.all("name").into_iter().map(str::to_owned).collect();
         if names.len() > NAMES_MAX {

@@ -519,7 +519,7 @@ fn accepted(applied: Applied) -> Result<Applied, Problem> {
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, reason.clone())
         }
         Reply::Refused { reason, kind: Refusal::Other } => {
-            Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("refused: {reason}"))
+            Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("rejected: {reason}"))
         }
     };
     Err(problem.with("term", json!(applied.term)))

@@ -71,7 +71,7 @@ pub(crate) async fn answer(
         let state = if draining() {
             "shutting down"
         } else if tokio::time::timeout(HANGS_AFTER, all_answer(&cores)).await.is_err() {
-            "a core hangs"
+            "a worker thread is unresponsive"
         } else {
             WELL
         };

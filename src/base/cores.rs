@@ -120,7 +120,7 @@ impl Cores {
         self.stop.cancel();
         for (number, core) in self.cores.into_iter().enumerate() {
             if core.thread.join().is_err() {
-                error!(core = number, "the thread of a core has panicked");
+                error!(core = number, "a worker thread panicked");
             }
         }
     }

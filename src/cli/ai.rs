@@ -177,8 +177,10 @@ fn status(all: &Value) -> Vec<String> {
     }
     let resting = members(&all["targets"])
         .map(|(name, target)| [name.clone(), number(&target["restsSeconds"])]);
-    tables
-        .push(table(["asked last", "seconds more"], resting.filter(|[_, seconds]| seconds != "0")));
+    tables.push(table(
+        ["in cooldown", "seconds left"],
+        resting.filter(|[_, seconds]| seconds != "0"),
+    ));
     let columns = ["owner", "source", "kind", "used", "limit", "unit", "period"];
     let cell =
         |value: &Value| if value.is_number() { number(value) } else { printed(value).into_owned() };

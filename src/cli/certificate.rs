@@ -147,7 +147,7 @@ fn row(one: &Value) -> [String; COLUMNS.len()] {
     let next = match (text(one, "nextTry"), text(one, "renewAt")) {
         ("", "") => String::new(),
         ("", renewal) => format!("renewal {renewal}"),
-        (again, _) => format!("try {again}"),
+        (again, _) => format!("retry {again}"),
     };
     [
         format!("{first}{more}"),
@@ -172,7 +172,7 @@ fn details(one: &Value) -> Vec<String> {
         ("key", "keyType"),
         ("fingerprint", "certFingerprint"),
         ("renewal", "renewAt"),
-        ("next try", "nextTry"),
+        ("next retry", "nextTry"),
         ("last error", "lastError"),
     ];
     for (title, field) in shown {

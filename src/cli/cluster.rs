@@ -15,11 +15,11 @@ use super::{members, output, recover, secret};
 
 const EXAMPLES: &str = "Examples:
   pontoon cluster secret > cluster.secret    once; the same file on every peer
-  pontoon cluster status                     asks the peer on this machine
+  pontoon cluster status                     queries the peer on this machine
   pontoon cluster status --api http://10.0.0.2:8080
   pontoon cluster backup edge.backup --token-file admin.token
   pontoon cluster restore edge.backup --token-file admin.token
-  pontoon cluster remove edge-3              a peer that is lost for good
+  pontoon cluster remove edge-3              a peer that is permanently lost
   pontoon cluster leave --api http://10.0.0.2:8080";
 
 #[derive(Args)]
@@ -91,7 +91,7 @@ enum Command {
         #[command(flatten)]
         api: Api,
     },
-    /// Turn the last surviving peer into a cluster of one, after the quorum is lost for good
+    /// Turn the last surviving peer into a cluster of one, after the quorum is permanently lost
     Recover(Recover),
 }
 

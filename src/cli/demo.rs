@@ -171,7 +171,7 @@ impl Demo {
                         1 => "one is left, which serves traffic but accepts no changes",
                         _ => "the others continue",
                     };
-                    output::line(&format!("{name} ended ({status}); {others}; it is back in {BACK_AFTER:?}"));
+                    output::line(&format!("{name} exited ({status}); {others}; it restarts in {BACK_AFTER:?}"));
                     gone.push(async move {
                         tokio::time::sleep(BACK_AFTER).await;
                         name
@@ -181,7 +181,7 @@ impl Demo {
                     if let Some(peer) = self.peers.find(name) {
                         peer.start()?;
                         let id = peer.id().unwrap_or_default();
-                        output::line(&format!("{name} is started again, process {id}"));
+                        output::line(&format!("{name} restarted, process {id}"));
                     }
                 }
             }
@@ -197,7 +197,7 @@ impl Demo {
 Dashboard  http://{}/dashboard/{page}
 {what:10} http://{host}:{}/{path}
 
-Both lead to any of the three peers that runs. Sign in with the token {}",
+Both addresses reach any running peer. Sign in with the token {}",
             self.api,
             self.site.rsplit(':').next().unwrap_or_default(),
             self.peers.token()

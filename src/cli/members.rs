@@ -32,7 +32,8 @@ pub(super) fn leave(api: &Api) -> anyhow::Result<ExitCode> {
     let answer = api.json(&Call::new("POST", "/api/cluster/leave"))?;
     let name = text(&answer, "leaving").unwrap_or_default();
     output::line(&format!(
-        "{name} finishes its connections, leaves and ends; ask another peer for the status"
+        "{name} is draining its connections, and will leave the cluster and exit; query another \
+         peer for the status"
     ));
     Ok(ExitCode::SUCCESS)
 }

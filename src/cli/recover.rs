@@ -41,7 +41,8 @@ impl Recover {
         let loaded = super::load(&arguments)?;
         let Some(cluster) = &loaded.startup.cluster else {
             bail!(
-                "no startup configuration with `cluster` is found: name the secret with --secretFile"
+                "no startup configuration with `cluster` was found: pass the secret with \
+                 --secretFile"
             );
         };
         Ok(control::cluster::secrets(cluster)?)
@@ -76,17 +77,17 @@ fn told(survivor: &Survivor) -> Vec<String> {
     let mut lines = vec![
         format!("`{name}` would continue without {others}."),
         format!("It has everything up to revision {last}, written at {written}."),
-        "Lost is what the others had acknowledged after that, if anything.".to_owned(),
+        "Any writes that the others acknowledged after that are lost.".to_owned(),
     ];
     if last > committed {
         lines.push(format!(
-            "Revisions {} to {last} may never have been acknowledged to anybody; they are kept.",
+            "Revisions {} to {last} may never have been acknowledged to a client; they are kept.",
             committed.0 + 1
         ));
     }
     lines.push(
-        "Never start the others with their old data again: they could go on as a cluster of their own. Remove their data \
-         directories first."
+        "Never start the others with their old data again: they could continue as a cluster of \
+         their own. Remove their data directories first."
             .to_owned(),
     );
     lines

@@ -105,7 +105,7 @@ fn dashboard(started: &Started<'_>) -> Option<String> {
         Some((name, router)) => {
             format!("served by the router {name}: {}", router.options.rule)
         }
-        None => "on no port: `api.insecure`, or a router to `api@internal`, opens it".to_owned(),
+        None => "not exposed: `api.insecure`, or a router to `api@internal`, opens it".to_owned(),
     })
 }
 

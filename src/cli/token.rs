@@ -28,7 +28,7 @@ enum Role {
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     anyhow::ensure!(
         is_name(&arguments.name),
-        "the name of a token is one word of at most 128 bytes, without `#`"
+        "the name of a token must be one word of at most 128 bytes, without `#`"
     );
     let mut random = [0_u8; 32];
     aws_lc_rs::rand::fill(&mut random)

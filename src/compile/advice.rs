@@ -90,7 +90,8 @@ impl Compiled {
                     let (first, more) = (first.origin(), behind.count());
                     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
                     let message = format!(
-                        "takes all requests on {entry_point}, and {first}{more} none: its priority is higher"
+                        "receives all requests on {entry_point}, and {first}{more} none: its \
+                         priority is higher"
                     );
                     add(all, message);
                 }

@@ -10,7 +10,7 @@ use pontoon_http::{Body, ProxyError, fields};
 
 use super::options::{self, HeadersStrategy};
 
-const REFUSED: &str = "a header's name has other characters than letters, digits and `-`";
+const REFUSED: &str = "a header name contains characters other than letters, digits and `-`";
 
 /// What is done with such headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -149,7 +149,7 @@ impl Requests {
                     .unwrap_or_else(|_panic| Err(panicked(&route)))
                     .inspect_err(|error| error.log(&route.value.service)),
                 Ok((_, Err(error))) | Err(error) => {
-                    debug!(%error, "request refused");
+                    debug!(%error, "request rejected");
                     Err(error)
                 }
             };
@@ -289,7 +289,7 @@ impl Requests {
 /// says 200 to any method a client could go on to ask for anything, past all rules.
 fn answered_here(parts: &Parts) -> Option<StatusCode> {
     if parts.method == Method::CONNECT {
-        debug!("CONNECT is refused");
+        debug!("CONNECT is not supported");
         return Some(StatusCode::NOT_IMPLEMENTED);
     }
     (parts.method == Method::OPTIONS && parts.uri.path() == "*").then_some(StatusCode::OK)
@@ -321,7 +321,7 @@ impl h1::Service for Requests {
 }
 
 fn panicked(route: &Routed) -> ProxyError {
-    ProxyError::Internal(format!("a handler of router `{}` has panicked", route.name))
+    ProxyError::Internal(format!("a handler of router `{}` panicked", route.name))
 }
 
 #[cfg(test)]

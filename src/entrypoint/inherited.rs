@@ -89,7 +89,7 @@ fn one(sockets: &mut Vec<Socket>, kind: Type) -> io::Result<Option<Socket>> {
         ));
     }
     if kind == Type::STREAM && !socket.is_listener()? {
-        return Err(io::Error::other("the socket that systemd passed does not listen"));
+        return Err(io::Error::other("the socket that systemd passed is not listening"));
     }
     Ok(Some(socket))
 }

@@ -45,7 +45,7 @@ pub(super) fn connection(
             biased;
             begun = begin(socket, ends, open) => match begun {
                 Ok(conversation) => return conversation,
-                Err(error) => debug!(%error, %peer, "connection refused"),
+                Err(error) => debug!(%error, %peer, "connection rejected"),
             },
             () = poll_fn(|cx| timer.poll(cx)) => debug!(%peer, "timed out waiting for the client's first bytes"),
         }

@@ -53,7 +53,7 @@ pub enum ProxyError {
     #[error("certificate of {server}: {reason}")]
     Certificate { server: String, reason: String },
     /// The server broke off after something had been sent. 502.
-    #[error("talking to {server}: {reason}")]
+    #[error("communicating with {server}: {reason}")]
     Upstream { server: String, reason: String },
     /// What the server has answered cannot be understood. 500, as Traefik answers.
     #[error("{server} does not speak HTTP: {reason}")]

@@ -81,7 +81,7 @@ impl Malformed {
             Self::NoPath => "no `:path`",
             Self::UnsupportedScheme if is_h2 => "a scheme that is neither `http` nor `https`",
             Self::UnsupportedScheme => "a scheme that is not `https`",
-            Self::InvalidMethod if is_h2 => "the method",
+            Self::InvalidMethod if is_h2 => "invalid method",
             Self::InvalidPath | Self::AsteriskWithoutOptions if is_h2 => "invalid `:path`",
             Self::AsteriskWithoutOptions => "`*` is for OPTIONS",
             Self::InvalidMethod | Self::InvalidPath | Self::InvalidPseudoValue => {

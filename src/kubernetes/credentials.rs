@@ -37,7 +37,7 @@ pub(super) enum Error {
     Start(#[from] std::io::Error),
     #[error("auth exec command '{command}' failed with status {status}: {stderr}")]
     Failed { command: String, status: ExitStatus, stderr: String },
-    #[error("auth exec command did not end within {PLUGIN_TIMEOUT:?}")]
+    #[error("auth exec command did not finish within {PLUGIN_TIMEOUT:?}")]
     Timeout,
     /// Without the parser's message, which would quote the credential.
     #[error("failed to parse auth exec output")]

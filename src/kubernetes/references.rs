@@ -58,8 +58,8 @@ impl References {
     pub(crate) fn check_absolute(&self, own: &str, name: &str) -> Result<(), String> {
         if !self.cross_namespace && name.ends_with(CRD) {
             return Err(format!(
-                "refers to `{name}`, which may be of another namespace: name it without `{CRD}`, or set \
-                 `allowCrossNamespace`"
+                "refers to `{name}`, which may be in another namespace: name it without `{CRD}`, \
+                 or set `allowCrossNamespace`"
             ));
         }
         if !self.cross_provider.is_empty() && !self.cross_provider.iter().any(|one| one == own) {

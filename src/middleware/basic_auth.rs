@@ -64,11 +64,11 @@ impl Build for BasicAuth {
             }
         }
         if users.is_empty() {
-            context.warn("nobody can log in: no user has a hash by bcrypt, `$apr1$` or `{SHA}`");
+            context.warn("no user can log in: no password hash is bcrypt, `$apr1$` or `{SHA}`");
         }
         let header_field = UserField::parse(&self.header_field).unwrap_or_else(|problem| {
             users.clear();
-            context.warn(format!("nobody can log in: {problem}"));
+            context.warn(format!("no user can log in: {problem}"));
             None
         });
         let realm = if self.realm.is_empty() { "traefik" } else { &self.realm };
@@ -105,10 +105,7 @@ impl User {
     /// `None` where nobody can log in by that name. The log shows the name only.
     fn new(name: &str, hash: &str) -> Option<Self> {
         let Some(hash) = Hash::parse(hash).map(Arc::new) else {
-            tracing::warn!(
-                user = name,
-                "kind of password hash is unknown: this user cannot log in"
-            );
+            tracing::warn!(user = name, "unknown password hash type: this user cannot log in");
             return None;
         };
         let Ok(value) = HeaderValue::try_from(name) else {
@@ -355,7 +352,7 @@ mod tests {
         for options in all {
             assert_eq!(response(&options, login("sam", "sha-pass")).await.status(), 401);
             let warnings = warnings(&options);
-            assert!(warnings[0].starts_with("nobody can log in: "), "{warnings:?}");
+            assert!(warnings[0].starts_with("no user can log in: "), "{warnings:?}");
         }
         assert_eq!(warnings(&staff()), [""; 0]);
     }

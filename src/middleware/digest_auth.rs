@@ -58,7 +58,7 @@ impl Build for DigestAuth {
             let why = UserField::parse(&self.header_field).err();
             let why = why
                 .unwrap_or_else(|| format!("no user of the realm `{}` has a digest", guard.realm));
-            context.warn(format!("nobody can log in: {why}"));
+            context.warn(format!("no user can log in: {why}"));
         }
         Ok(Arc::new(guard))
     }
@@ -77,7 +77,7 @@ impl DigestAuth {
                 return Err(secret::refused(&self.users_file, line, expected));
             };
             if of != realm {
-                tracing::warn!(user = name, realm = of, "another realm: this user cannot log in");
+                tracing::warn!(user = name, realm = of, "different realm: this user cannot log in");
                 continue;
             }
             match User::new(name, ha1) {

@@ -67,7 +67,7 @@ impl LineFile {
         let pack = move || {
             let result = backups.pack(&backup).and_then(|()| backups.remove_old(rotation, now));
             if let Err(error) = result {
-                warn!(%error, path = %backup.display(), "cannot tidy up rotated files");
+                warn!(%error, path = %backup.display(), "cannot clean up rotated files");
             }
         };
         // Compressing takes seconds, in which lines must not wait.

@@ -12,7 +12,7 @@ const UNPACKED_BYTES_MAX: u64 = 256 << 20;
 pub enum Error {
     #[error("it is neither a .zip nor a .tar.gz")]
     Unknown,
-    #[error("the archive is damaged: {0}")]
+    #[error("the archive is corrupt: {0}")]
     Damaged(#[from] io::Error),
     #[error("the archive unpacks to more than {} MiB", UNPACKED_BYTES_MAX >> 20)]
     TooLarge,

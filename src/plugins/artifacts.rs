@@ -314,7 +314,7 @@ pub(super) async fn download(url: &str) -> Result<Bytes, Error> {
             http::Request::get(target).header("accept-encoding", "identity").body(Bytes::new())?;
         let response = server.fetch(request, true, DOWNLOAD_TIMEOUT, BYTES_MAX).await?;
         if !response.status().is_success() {
-            return Err(format!("the response is {}", response.status()).into());
+            return Err(format!("the server returned {}", response.status()).into());
         }
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(response.into_body())
     };

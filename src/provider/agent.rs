@@ -31,7 +31,7 @@ pub(crate) enum Error {
     Fetch(#[from] FetchError),
     #[error("{path}: returned {status}: {message}")]
     Status { path: String, status: StatusCode, message: String },
-    #[error("{path}: not understood: {source}")]
+    #[error("{path}: invalid response: {source}")]
     Answer { path: String, source: serde_json::Error },
     #[error("{path}: the agent's ACLs hide all results: give the token read permission")]
     Hidden { path: String },

@@ -111,7 +111,7 @@ fn decode(body: &[u8]) -> Result<(Configuration, Vec<String>), Vec<String>> {
     let text = &text_of(body).map_err(|error| vec![error.to_string()])?;
     let format = if text.trim_start().starts_with('{') { Format::Json } else { Format::Yaml };
     let document =
-        Document::parse("answer", text, format).map_err(|error| vec![error.line()])?.handmade();
+        Document::parse("response", text, format).map_err(|error| vec![error.line()])?.handmade();
     let (mut configuration, mistakes) = Configuration::decode_each(&document);
     let mut problems: Vec<String> = mistakes.iter().map(Error::line).collect();
     if !mistakes.iter().all(|mistake| mistake.in_object) {
@@ -215,6 +215,6 @@ mod tests {
     #[test]
     fn a_broken_answer_is_not_quoted() {
         let problems = decode(br#"{"users": ["ann:hash"] "#).unwrap_err().concat();
-        assert!(problems.starts_with("answer") && !problems.contains("ann:hash"), "{problems}");
+        assert!(problems.starts_with("response") && !problems.contains("ann:hash"), "{problems}");
     }
 }

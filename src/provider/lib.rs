@@ -80,7 +80,7 @@ pub enum ProviderError {
     #[error("{0}")]
     Source(String),
     /// Nobody takes updates any more.
-    #[error("the control loop has ended")]
+    #[error("the control loop has stopped")]
     Ended,
 }
 

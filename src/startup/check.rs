@@ -390,7 +390,7 @@ fn cluster(startup: &Startup, problems: &mut Vec<String>) {
         problems.push("cluster: exactly one of `secret` and `secretFile` is required".to_owned());
     }
     if !cluster.initial_peers.is_empty() && !cluster.join.is_empty() {
-        problems.push("cluster: `initialPeers` and `join` exclude each other".to_owned());
+        problems.push("cluster: `initialPeers` and `join` are mutually exclusive".to_owned());
     }
     let set = &cluster.stateful_set;
     if !set.is_empty() && set.split('/').filter(|part| !part.is_empty()).count() != 2 {
@@ -401,8 +401,8 @@ fn cluster(startup: &Startup, problems: &mut Vec<String>) {
     let is_named = !cluster.name.is_empty() || cluster.initial_peers.is_empty();
     if !is_alone && !Cluster::is_reachable(address) && (is_named || !cluster.advertise.is_empty()) {
         problems.push(format!(
-            "cluster.advertise: `{address}` is nothing that others can reach: set it to `host:port`, or name this \
-             peer in `initialPeers`"
+            "cluster.advertise: `{address}` is not reachable by other peers: set it to \
+             `host:port`, or name this peer in `initialPeers`"
         ));
     }
     for (key, value) in [

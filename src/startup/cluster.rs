@@ -16,17 +16,17 @@ use serde::{Deserialize, Serialize};
 pub struct Cluster {
     /// Unique name of this peer. Default: the host name.
     pub name: String,
-    /// Where this peer listens for the others (gRPC over mutual TLS), `IP:port` or `:port`. Default: at `advertise`, or on
-    /// its port of all addresses where `advertise` is a name or no address of this machine.
+    /// Address to listen on for other peers (gRPC over mutual TLS), `IP:port` or `:port`. Default: `advertise`, or its
+    /// port on all addresses if `advertise` is a name or not an address of this machine.
     pub address: String,
-    /// How the others reach it, `host:port`. Default: what `initialPeers` says of its name, else `address`.
+    /// Address at which other peers reach this one, `host:port`. Default: its entry in `initialPeers`, otherwise `address`.
     pub advertise: String,
     /// Directory for the Raft log, the snapshot and this peer's identity; created with mode 0700. Required.
     pub data_dir: String,
     /// The cluster's secret. One of `secret` and `secretFile` is required. Default for a single peer: generated, in the file
     /// `secret` of `dataDir`.
     pub secret: Secret,
-    /// File with the secret; the first line is used, further ones are still accepted. Read at start only.
+    /// File with the secret; the first line is used, further ones are still accepted. Read only at startup.
     pub secret_file: String,
     /// Names and addresses of the peers that form a new cluster once all of them are up. Must be equal on all of them. A
     /// peer that starts without data joins the cluster if it already exists.
@@ -38,10 +38,10 @@ pub struct Cluster {
     /// in `initialPeers` join the cluster, and a pod that is scaled away leaves it on shutdown. Needs permission to `get`
     /// the set. Default: none.
     pub stateful_set: String,
-    /// Time between two heartbeats of the leader. Default: 100 ms.
+    /// Interval between the leader's heartbeats. Default: 100 ms.
     #[default(Duration::from_millis(100))]
     pub heartbeat_interval: Duration,
-    /// A follower that hears no leader waits between this and twice this before it starts an election. A value that is too
+    /// Without a heartbeat, a follower starts an election after between one and two times this timeout. A value that is too
     /// short for the measured links and disks is used, with a warning. Default: adaptive; 500 ms, plus three times the slowest
     /// round trip to a voter, plus five times the slowest disk sync.
     pub election_timeout: Option<Duration>,
@@ -51,7 +51,7 @@ pub struct Cluster {
     /// Log entries between two snapshots. Default: 10000.
     #[default(10_000)]
     pub snapshot_threshold: u64,
-    /// Time between two exchanges of counters and sessions. Default: 50 ms.
+    /// Interval between exchanges of counters and sessions. Default: 50 ms.
     #[default(Duration::from_millis(50))]
     pub sync_interval: Duration,
 }

@@ -24,7 +24,7 @@ impl Startup {
             };
             let number = if port.is_empty() {
                 told.push(format!(
-                    "entryPoints.{name}.address: has no port: it listens on one that the system chooses"
+                    "entryPoints.{name}.address: has no port: it listens on one chosen by the system"
                 ));
                 0
             } else if let Some(number) = port_of(port, protocol, read) {

@@ -216,9 +216,9 @@ fn escape(text: &str) -> Result<(char, &str), String> {
         _ => return Err(format!("unknown escape `\\{sign}`")),
     };
     let (hex, after) = behind.split_at_checked(digits).ok_or("unterminated escape")?;
-    let code =
-        u32::from_str_radix(hex, 16).map_err(|_invalid| format!("wrong escape `\\{sign}{hex}`"))?;
-    Ok((char::from_u32(code).ok_or_else(|| format!("wrong escape `\\{sign}{hex}`"))?, after))
+    let code = u32::from_str_radix(hex, 16)
+        .map_err(|_invalid| format!("invalid escape `\\{sign}{hex}`"))?;
+    Ok((char::from_u32(code).ok_or_else(|| format!("invalid escape `\\{sign}{hex}`"))?, after))
 }
 
 fn number(text: &str) -> Result<(Kind, &str), String> {
@@ -247,6 +247,6 @@ fn number(text: &str) -> Result<(Kind, &str), String> {
     if let Some(int) = int.or_else(|| format!("{sign}{magnitude}").parse().ok()) {
         return Ok((Kind::Int(int), after));
     }
-    let float = plain.parse().map_err(|_invalid| format!("wrong number `{digits}`"))?;
+    let float = plain.parse().map_err(|_invalid| format!("invalid number `{digits}`"))?;
     Ok((Kind::Float(float), after))
 }

@@ -37,7 +37,7 @@ pub enum FetchError {
     #[error("no complete response within {0:?}")]
     Timeout(Duration),
     /// The server broke off, or does not speak HTTP.
-    #[error("talking to {server}: {reason}")]
+    #[error("communicating with {server}: {reason}")]
     Broken { server: String, reason: String },
     /// The body is longer than the caller takes.
     #[error("the body has more than {0} bytes")]
@@ -134,8 +134,8 @@ impl Server {
                 return Ok((server, response));
             };
             let refused = |problem| FetchError::Redirect { location: location.to_owned(), problem };
-            let (origin, target) = resolve(parts.uri.path(), location)
-                .ok_or_else(|| refused("it is not understood"))?;
+            let (origin, target) =
+                resolve(parts.uri.path(), location).ok_or_else(|| refused("it is invalid"))?;
             if let Some(origin) = origin {
                 let next = Self::new(&origin, false, true, server.transport().clone())
                     .map_err(|_error| refused("it is not a valid server URL"))?;

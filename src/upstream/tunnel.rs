@@ -12,7 +12,7 @@ pub(super) async fn run(client: OnUpgrade, mut server: Upgraded) {
     let mut client = match client.await {
         Ok(client) => client,
         Err(error) => {
-            tracing::debug!(%error, "the client left before its protocol switched");
+            tracing::debug!(%error, "the client disconnected before the protocol switch");
             return;
         }
     };

@@ -369,7 +369,7 @@ fn what_cannot_work_is_an_error_and_what_is_odd_a_warning() {
         (
             file(&[router("PathPrefix(`/`)", ", priority: 1000"), good.clone()], ""),
             0,
-            "takes all requests",
+            "receives all requests",
         ),
         (file(&[good.clone(), good.clone()], ""), 0, "has the same rule and priority as r0@file"),
     ] {

@@ -138,7 +138,7 @@ async fn the_printed_lines_work_and_a_killed_peer_comes_back() {
     read_until(&mut lines, "edge-3 ended").await;
     assert!(TcpStream::connect(&third).await.is_err(), "it is gone");
     assert!(serves(&first, HOST).await, "the others continue");
-    read_until(&mut lines, "edge-3 is started again").await;
+    read_until(&mut lines, "edge-3 restarted").await;
     eventually("the peer serves again", || async { serves(&third, HOST).await.then_some(()) })
         .await;
 

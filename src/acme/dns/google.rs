@@ -76,7 +76,7 @@ impl Identity {
         let text = v.optional("GCE_SERVICE_ACCOUNT").or_else(file).or_else(usual);
         let wrong = |error: serde_json::Error| {
             format!(
-                "GCE_SERVICE_ACCOUNT, or the file of GOOGLE_APPLICATION_CREDENTIALS, is not understood: {error}"
+                "GCE_SERVICE_ACCOUNT, or the file of GOOGLE_APPLICATION_CREDENTIALS, cannot be parsed: {error}"
             )
         };
         let origin = text.as_deref().map(serde_json::from_str).transpose().map_err(wrong)?;
@@ -210,7 +210,7 @@ impl Source {
             });
             request.send_raw().await.map_err(|error| format!("credential_source: {error}"))?
         } else {
-            return Err("credential_source: only `file` and `url` are known".to_owned());
+            return Err("credential_source: only `file` and `url` are supported".to_owned());
         };
         if text_at(&self.format, "/type") != "json" {
             return Ok(text.trim().to_owned());

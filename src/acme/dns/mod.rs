@@ -57,7 +57,7 @@ const CHANGE_MAX: Duration = Duration::from_mins(3);
 pub(crate) enum Error {
     #[error("dnsChallenge.provider is not set; it is one of: {known}")]
     NoProvider { known: String },
-    #[error("dnsChallenge.provider: unknown provider `{code}`; known are: {known}")]
+    #[error("dnsChallenge.provider: unknown provider `{code}`; supported providers: {known}")]
     Unknown { code: String, known: String },
     #[error("dnsChallenge.provider: lego's provider `{code}` is not built in: use {instead}")]
     NotBuilt { code: String, instead: String },

@@ -58,7 +58,7 @@ pub(super) fn new(v: &Variables, terms: &Terms) -> Result<Box<dyn Records>, Stri
     let names = ["OVH_APPLICATION_KEY", "OVH_APPLICATION_SECRET", "OVH_CONSUMER_KEY"];
     let who = if let Some((id, secret)) = client {
         if tokens.is_empty() {
-            return Err("OVH_CLIENT_ID: this endpoint knows no OAuth2 clients".to_owned());
+            return Err("OVH_CLIENT_ID: this endpoint does not support OAuth2 clients".to_owned());
         }
         Who::Client { api: Api::new(&tokens, terms.limit, &[]), id, secret, token: Lent::default() }
     } else if let Some(token) = v.optional("OVH_ACCESS_TOKEN") {

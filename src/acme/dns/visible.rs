@@ -87,7 +87,7 @@ async fn all_have(servers: &[Vec<String>], txt: &Txt<'_>) -> Result<(), String> 
         let texts = query::texts(addresses, &txt.name).await?;
         if !texts.contains(&txt.value) {
             let server = addresses.join(", ");
-            return Err(format!("{server} does not have it, but {} others", texts.len()));
+            return Err(format!("{server} does not have it, only {} other records", texts.len()));
         }
     }
     Ok(())

@@ -64,13 +64,13 @@ pub(super) fn to_try(peers: &[&str]) -> String {
     };
     format!(
         "
-Fallback: the first target is overloaded, and one of another family answers
+Fallback: the first target is overloaded, and one with another API format responds
   {}
 
-A limit: {TOKENS} tokens a minute for all three peers together; the third is refused
+A limit: {TOKENS} tokens a minute for all three peers together; the third is rejected
   {}
 
-A cache hit: the second peer knows what the first was asked
+A cache hit: the second peer serves the response that the first one cached
   {}
 
 Ctrl-C stops everything.",

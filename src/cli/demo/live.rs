@@ -69,7 +69,7 @@ pub(super) async fn run(demo: &mut Demo, ends: &mut [Signal; 2]) -> anyhow::Resu
             },
             Some(told) = live.running.next(), if !live.running.is_empty() => staying.push(told),
             (name, status) = live.demo.peers.ended() => {
-                staying.push(format!("{name} ended ({status}): r brings it back"));
+                staying.push(format!("{name} exited ({status}): r brings it back"));
             }
             _ = frame.tick() => {
                 live.look().await;

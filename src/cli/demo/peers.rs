@@ -238,7 +238,7 @@ impl Peers {
 impl Peer {
     /// Starts it, for the first time or again.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
-        let program = std::env::current_exe().context("finding this program")?;
+        let program = std::env::current_exe().context("locating this executable")?;
         let mut child = Command::new(program)
             .args(["demo", "--peer"])
             .arg(&self.config)

@@ -111,9 +111,10 @@ fn answer(name: &str, target: &str, head: &str) -> (u16, &'static str, Vec<u8>) 
     });
     let (kind, body) = if by_browser {
         let page = format!(
-            "<!doctype html><meta charset=utf-8><meta http-equiv=refresh content=1><title>{name}</title>\
-             <body style=\"background:{name};color:white;font:2rem sans-serif;text-align:center;padding-top:30vh\">\
-             The server {name} answers.<p style=\"font-size:1rem\">This page asks again each second.\n"
+            "<!doctype html><meta charset=utf-8><meta http-equiv=refresh \
+             content=1><title>{name}</title><body style=\"background:{name};color:white;font:2rem \
+             sans-serif;text-align:center;padding-top:30vh\">Served by the {name} server.<p \
+             style=\"font-size:1rem\">This page reloads every second.\n"
         );
         ("text/html", page)
     } else {

@@ -39,7 +39,7 @@ impl Site {
             _ => (rest, None),
         };
         let port = port.map(|port| port.parse().ok().filter(|_| !port.starts_with('+')));
-        ensure!(port != Some(None), "`{text}`: a port is a number up to 65535");
+        ensure!(port != Some(None), "`{text}`: the port must be a number up to 65535");
         let port = port.flatten();
         if host.is_empty() {
             ensure!(port.is_some(), "the host to serve is empty: omit it to serve any");

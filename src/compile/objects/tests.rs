@@ -73,5 +73,5 @@ fn a_guard_that_lets_nobody_in_keeps_its_router() {
     assert_eq!(report.routers["a@file"].status, Status::Enabled);
     let guard = &report.middlewares["m@file"];
     assert_eq!(guard.status, Status::Warning);
-    assert!(guard.errors[0].starts_with("nobody can log in: "), "{:?}", guard.errors);
+    assert!(guard.errors[0].starts_with("no user can log in: "), "{:?}", guard.errors);
 }

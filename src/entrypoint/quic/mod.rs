@@ -181,7 +181,7 @@ fn start(core: &Arc<Core>, incoming: Incoming, intake: &mut Intake) {
             let conversation = connection(core.clone(), handshake, connecting, ends, open);
             core.connections.spawn(conversation);
         }
-        Err(error) => debug!(%error, peer = %ends.remote, "a QUIC connection is refused"),
+        Err(error) => debug!(%error, peer = %ends.remote, "QUIC connection rejected"),
     }
 }
 
@@ -210,7 +210,7 @@ async fn connection(
     };
     let connection = match connected {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return debug!(%error, peer = %ends.remote, "connection refused"),
+        Ok(Err(error)) => return debug!(%error, peer = %ends.remote, "connection rejected"),
         Err(_elapsed) => return debug!(peer = %ends.remote, "handshake timed out"),
     };
     drop(handshake);

@@ -63,7 +63,7 @@ const fn bad(reason: &'static str) -> Refusal {
 const TOO_LARGE: Refusal =
     refused(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the request headers are too large");
 /// Its connection ends: a client that has not waited may have sent what was meant for the tunnel.
-const NO_TUNNEL: Refusal = refused(StatusCode::NOT_IMPLEMENTED, "CONNECT is refused");
+const NO_TUNNEL: Refusal = refused(StatusCode::NOT_IMPLEMENTED, "CONNECT is not supported");
 const NO_HOST: Refusal = Refusal { is_told: true, ..bad("missing required Host header") };
 const BAD_HOST: Refusal = Refusal { is_told: true, ..bad("malformed Host header") };
 
@@ -408,7 +408,7 @@ fn check_host(headers: &HeaderMap, facts: &Facts, version: Version) -> Result<()
         0 => Err(NO_HOST),
         1 if headers.get(header::HOST).is_some_and(|host| is_host(host.as_bytes())) => Ok(()),
         1 => Err(BAD_HOST),
-        _ => Err(bad("several Host")),
+        _ => Err(bad("duplicate Host header")),
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) enum Fault {
     Decode(DecodeError),
     #[error("{Late}")]
     TooSlow,
-    #[error("the request is over")]
+    #[error("the request has already completed")]
     Over,
 }
 

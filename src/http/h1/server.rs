@@ -339,7 +339,7 @@ impl<IO: Socket> Connection<IO> {
         tracing::debug!(
             status = refusal.status.as_u16(),
             reason = refusal.reason,
-            "request refused"
+            "request rejected"
         );
         self.close(true, drain).await;
     }

@@ -55,7 +55,7 @@ pub(super) enum Error {
     Client(Code, &'static str),
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("the client has closed")]
+    #[error("the client closed the connection")]
     Closed,
     #[error("ping timed out")]
     Dead,
@@ -240,7 +240,7 @@ where
             }
             Ok(Progress::Broken(code)) => self.reset(id, code),
             Err(_panic) => {
-                error!("a request has panicked");
+                error!("a request handler panicked");
                 self.reset(id, Code::INTERNAL_ERROR);
             }
         }

@@ -86,7 +86,7 @@ where
     };
     let input = match begun {
         Ok(input) => input,
-        Err(error) => return debug!(%error, "HTTP/2 did not begin"),
+        Err(error) => return debug!(%error, "HTTP/2 handshake failed"),
     };
     let mut connection = Connection::new(io, input, service, settings);
     let mut is_told = false;
@@ -101,7 +101,7 @@ where
         Ok(()) => connection.part(None).await,
         Err(Error::Closed) => {}
         Err(error) => {
-            debug!(%error, "HTTP/2 connection broke");
+            debug!(%error, "HTTP/2 connection failed");
             if let Error::Client(code, _) = error {
                 connection.part(Some(code)).await;
             }

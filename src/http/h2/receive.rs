@@ -129,7 +129,7 @@ where
 
     /// The client has done something wrong with one stream: it alone ends.
     fn give_up(&mut self, id: u32, code: Code, reason: &'static str) -> Result<(), Error> {
-        debug!(stream = id, ?code, reason, "a request is reset");
+        debug!(stream = id, ?code, reason, "request reset");
         let is_awaited = self.streams.get(id).is_some_and(|stream| stream.is_awaited());
         self.reset(id, code);
         let cost =
@@ -193,7 +193,7 @@ where
             frame::PING => self.ping(head, payload),
             frame::GOAWAY if payload.len() < 8 => Err(WRONG_SIZE),
             frame::GOAWAY => {
-                debug!(code = frame::number(payload, 4), "the client ends the connection");
+                debug!(code = frame::number(payload, 4), "the client is closing the connection");
                 self.end();
                 Ok(())
             }
@@ -365,7 +365,7 @@ where
                 }));
                 let stream = begun.map_or_else(
                     |_panic| {
-                        error!("a request has panicked");
+                        error!("a request handler panicked");
                         Stream::refused(id, refusal(StatusCode::INTERNAL_SERVER_ERROR))
                     },
                     |response| {
@@ -376,7 +376,7 @@ where
                 stream.with(upload)
             }
             Err(Refusal { status, reason }) => {
-                debug!(stream = id, %status, reason, "a request is refused");
+                debug!(stream = id, %status, reason, "request rejected");
                 let upload = if has_body { Upload::unread() } else { Upload::none() };
                 Stream::refused(id, refusal(status)).with(upload)
             }

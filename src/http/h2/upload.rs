@@ -34,7 +34,7 @@ const DISCARDED_MAX: usize = 64 * 1024 * 1024;
 pub(super) enum Broken {
     #[error("the client aborted the request")]
     Client,
-    #[error("the request is over")]
+    #[error("the request has already completed")]
     Over,
 }
 
@@ -182,7 +182,8 @@ impl Upload {
     ) -> Result<(), Fault> {
         const TOO_MUCH: Fault =
             Fault::Stream(Code::FLOW_CONTROL_ERROR, "flow control window exceeded");
-        const TOO_LONG: Fault = Fault::Stream(Code::PROTOCOL_ERROR, "more than `content-length`");
+        const TOO_LONG: Fault =
+            Fault::Stream(Code::PROTOCOL_ERROR, "the body is longer than `content-length`");
         self.held += size;
         self.intake.take(size).map_err(|_overflow| TOO_MUCH)?;
         if let Some(left) = &mut self.left {
@@ -204,7 +205,10 @@ impl Upload {
     /// The client has sent all of it.
     pub(super) fn end(&mut self, trailers: Option<HeaderMap>) -> Result<(), Fault> {
         if self.left.is_some_and(|left| left > 0) {
-            return Err(Fault::Stream(Code::PROTOCOL_ERROR, "less than `content-length`"));
+            return Err(Fault::Stream(
+                Code::PROTOCOL_ERROR,
+                "the body is shorter than `content-length`",
+            ));
         }
         self.is_open = false;
         if let Some(writer) = &self.writer {

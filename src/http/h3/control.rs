@@ -120,7 +120,7 @@ async fn control(frames: &mut Frames) -> Result<bool, Error> {
                 }
             }
             frames::CANCEL_PUSH => {
-                return Err(Error::Connection(code::ID_ERROR, "there are no pushes"));
+                return Err(Error::Connection(code::ID_ERROR, "server push is not supported"));
             }
             kind if matches!(kind, frames::DATA | frames::HEADERS)
                 || frames::is_misplaced(kind) =>
@@ -138,7 +138,7 @@ async fn control(frames: &mut Frames) -> Result<bool, Error> {
 
 async fn payload(frames: &mut Frames, head: Head, bytes_max: u64) -> Result<Vec<u8>, Error> {
     if head.length > bytes_max {
-        return Err(Error::Connection(code::EXCESSIVE_LOAD, "a frame that is too long"));
+        return Err(Error::Connection(code::EXCESSIVE_LOAD, "frame too large"));
     }
     let mut bytes = Vec::new();
     while let Some(piece) = critical(poll_fn(|cx| frames.poll_payload(cx)).await)? {
@@ -159,7 +159,7 @@ fn check_settings(bytes: &[u8]) -> Result<(), &'static str> {
     while let Some(id) = next() {
         next().ok_or("a setting without its value")?;
         if matches!(id, 0x0 | 0x2..=0x5) {
-            return Err("a setting of HTTP/2");
+            return Err("an HTTP/2 setting is not allowed");
         }
         if !seen.insert(id) {
             return Err("duplicate setting");

@@ -48,7 +48,9 @@ impl From<ReadError> for Error {
 impl From<qpack::Error> for Error {
     fn from(error: qpack::Error) -> Self {
         match error {
-            qpack::Error::Malformed => Self::Connection(code::DECOMPRESSION_FAILED, "no fields"),
+            qpack::Error::Malformed => {
+                Self::Connection(code::DECOMPRESSION_FAILED, "cannot decode the header block")
+            }
             qpack::Error::TooLong => Self::TooLong,
             qpack::Error::Refused(reason) => Self::Request(code::MESSAGE_ERROR, reason),
         }

@@ -119,7 +119,7 @@ fn build(pseudo: Pseudo, headers: HeaderMap) -> Result<Request, &'static str> {
                 parts.scheme = Some(scheme);
                 parts.authority = Some(authority);
                 parts.path_and_query = Some(path);
-                Uri::from_parts(parts).map_err(|_invalid| "the request target")?
+                Uri::from_parts(parts).map_err(|_invalid| "invalid request target")?
             }
         }
     };

@@ -238,7 +238,7 @@ where
         let request = AssertUnwindSafe(stream::answer(shared, service, send, receive));
         self.requests.push(Box::pin(request.catch_unwind().map(|end| {
             end.unwrap_or_else(|_panic| {
-                error!("a request has panicked");
+                error!("a request handler panicked");
                 End::Answered
             })
         })));

@@ -181,7 +181,7 @@ enum Failure {
 impl Reply {
     /// Tells the client what is wrong with its request.
     fn refuse(mut self, shared: &Shared, error: &Error) -> End {
-        debug!(%error, "a request is refused");
+        debug!(%error, "request rejected");
         match error {
             Error::Gone => {
                 self.reset = Some(code::REQUEST_INCOMPLETE);

@@ -92,7 +92,7 @@ fn extension(filter: &Filter, owner: Owner<'_>) -> Result<String, String> {
         return Err(format!("filter `{}/{}`: use a Middleware of traefik.io", to.group, to.kind));
     }
     let found = owner.finder.custom::<Middleware>(MIDDLEWARES, owner.route.namespace, &to.name);
-    found.ok_or_else(|| format!("Middleware `{}`: turn `kubernetesCRD` on", to.name))
+    found.ok_or_else(|| format!("Middleware `{}`: enable `kubernetesCRD`", to.name))
 }
 
 /// How many requests a service gets copies of.

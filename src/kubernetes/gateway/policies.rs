@@ -119,18 +119,18 @@ fn understood(policy: &Policy) -> Result<(), String> {
     let (spec, validation) = (&policy.spec, &policy.spec.validation);
     let is_known = |key: &str| OPTIONS.iter().any(|(known, _)| *known == key);
     if let Some(key) = spec.options.keys().find(|key| is_ours(key) && !is_known(key)) {
-        return Err(format!("option `{key}` is not known"));
+        return Err(format!("option `{key}` is unknown"));
     }
     if let Some(key) = spec.unknown.keys().chain(validation.unknown.keys()).next() {
-        return Err(format!("`{key}` is not known"));
+        return Err(format!("`{key}` is unknown"));
     }
     let strange = |one: &&AltName| !matches!(one.kind.as_str(), "Hostname" | "URI");
     if let Some(strange) = validation.subject_alt_names.iter().find(strange) {
-        return Err(format!("subjectAltNames: the type `{}` is not known", strange.kind));
+        return Err(format!("subjectAltNames: the type `{}` is unknown", strange.kind));
     }
     match validation.well_known.as_str() {
         "" | "System" => Ok(()),
-        other => Err(format!("`wellKnownCACertificates: {other}` is not known")),
+        other => Err(format!("`wellKnownCACertificates: {other}` is unknown")),
     }
 }
 

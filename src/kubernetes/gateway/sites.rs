@@ -39,8 +39,7 @@ impl<'a> Site<'a> {
     pub(super) fn new(gateway: &'a Object<Gateway>, objects: &'a Objects, placed: Placed) -> Self {
         let Placed { told: addresses, own } = placed;
         let parameters = gateway.spec.infrastructure.parameters_ref.as_ref().map(|to| {
-            let why =
-                format!("infrastructure.parametersRef: {}/{} is not known", to.group, to.kind);
+            let why = format!("infrastructure.parametersRef: {}/{} is unknown", to.group, to.kind);
             Condition::fails("Accepted", "InvalidParameters", why)
         });
         let misplaced = addresses.as_ref().err().filter(|problem| problem.kind == "Accepted");

@@ -657,7 +657,7 @@ fn a_policy_that_is_not_understood_serves_nobody() {
     for (more, why) in [
         (
             "validation: {hostname: a.test, wellKnownCACertificates: System, pins: [x]}",
-            "`pins` is not known",
+            "`pins` is unknown",
         ),
         (
             "validation: {hostname: a.test, wellKnownCACertificates: System}, options: {traefik.io/tls-colour: red}",

@@ -144,7 +144,7 @@ pub(super) fn reference<'a>(
         return Ok((namespace, name));
     }
     Err(format!(
-        "annotation `{annotation}`: `{text}` is of another namespace: set `allowCrossNamespaceResources` to allow it"
+        "annotation `{annotation}`: `{text}` is in another namespace: set `allowCrossNamespaceResources` to allow it"
     ))
 }
 

@@ -89,7 +89,7 @@ pub(super) fn client_auth<'a>(place: &Place<'a>) -> Result<Option<ClientAuth<'a>
         "optional_no_ca" => "RequestClientCert",
         "off" => return Ok(None),
         other => {
-            return Err(format!("annotation `auth-tls-verify-client`: `{other}` is not known"));
+            return Err(format!("annotation `auth-tls-verify-client`: `{other}` is unknown"));
         }
     };
     let (namespace, name) = reference(place, "auth-tls-secret", secret)?;

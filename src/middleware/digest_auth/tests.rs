@@ -192,7 +192,7 @@ async fn who_can_let_nobody_in_refuses_everybody() {
         let line = GOOD.line(&challenge(&guard).await);
         assert_eq!(asked(&guard, &line).await.0, 401, "{why}");
         let warnings = warnings(&options);
-        assert!(warnings[0].starts_with(&format!("nobody can log in: {why}")), "{warnings:?}");
+        assert!(warnings[0].starts_with(&format!("no user can log in: {why}")), "{warnings:?}");
     }
     assert_eq!(warnings(&vault()), [""; 0]);
 }

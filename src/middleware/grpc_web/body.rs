@@ -60,7 +60,7 @@ impl HttpBody for Decoded {
                 Some(Ok(frame)) => frame,
                 None if !self.begun.is_empty() => {
                     self.begun.clear();
-                    return Poll::Ready(Some(Err("the base64 text ends too early".into())));
+                    return Poll::Ready(Some(Err("the base64 data is truncated".into())));
                 }
                 end @ (None | Some(Err(_))) => return Poll::Ready(end),
             };

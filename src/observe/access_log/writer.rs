@@ -233,7 +233,7 @@ impl Writer {
             thread::sleep(Duration::from_millis(1));
         }
         if thread.join().is_err() {
-            warn!("the thread of the access log has panicked");
+            warn!("the access log thread panicked");
         }
     }
 }

@@ -151,7 +151,7 @@ impl Inspection<'_> {
         if let Some(location) = refusal.location.as_ref().and_then(|text| text.parse().ok()) {
             response.headers_mut().insert(LOCATION, location);
         }
-        because("Refused by the firewall", response)
+        because("Rejected by the firewall", response)
     }
 
     fn incident(&self, report: Report) -> Incident {
@@ -194,5 +194,5 @@ fn verdict(refusal: Option<Refusal>) -> Result<(), Stop> {
 }
 
 fn lost() -> Stop {
-    Stop::Failed(ProxyError::Internal("the firewall has panicked".to_owned()))
+    Stop::Failed(ProxyError::Internal("the firewall panicked".to_owned()))
 }

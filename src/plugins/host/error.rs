@@ -25,7 +25,8 @@ pub enum LoadError {
     #[error("wasm: guest exports the wrong signature for func[{name}]. should be {wanted}")]
     Signature { name: &'static str, wanted: &'static str },
     #[error(
-        "wasm: guest imports what is not offered: {0}; build it for http-wasm and WASI preview 1, without sockets"
+        "wasm: guest imports what is not provided: {0}; build it for http-wasm and WASI preview \
+         1, without sockets"
     )]
     Imports(String),
     #[error("invalid mount `{0}`: write src[:dst][:ro]")]

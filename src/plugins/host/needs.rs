@@ -14,7 +14,7 @@ const NOTES: [(&str, &str); 6] = [
     ("write_body", "may write bodies"),
     ("environ_get", "may need settings.envs: it sees no other environment variables"),
     ("path_", "may need settings.mounts: it sees no other files"),
-    ("sock_", "sockets are not offered: its calls for them fail"),
+    ("sock_", "sockets are not supported: its socket calls fail"),
 ];
 
 /// Shown as lines, without a line end after the last.

@@ -105,7 +105,7 @@ impl ResourceLimiter for State {
         }
         let limit = self.host.settings.limits.memory_bytes;
         if desired > limit {
-            bail!("the memory limit of {limit} bytes is exceeded: the guest asks for {desired}");
+            bail!("the memory limit of {limit} bytes is exceeded: the guest requests {desired}");
         }
         let more = desired.saturating_sub(self.memory_bytes);
         self.host.counters.memory_bytes.fetch_add(more, Relaxed);

@@ -36,7 +36,7 @@ pub enum Error {
     Fetch { source: FetchError },
     #[error("{path}: returned {status}: {message}")]
     Status { path: String, status: StatusCode, message: String },
-    #[error("{path}: not understood: {source}")]
+    #[error("{path}: invalid response: {source}")]
     Answer { path: String, source: serde_json::Error },
     #[error("the stream of events ended: {0}")]
     Events(String),
@@ -250,7 +250,7 @@ impl Events {
                     self.read.extend_from_slice(frame.data_ref().map_or(b"", |data| data));
                 }
                 Some(Err(error)) => return Err(Error::Events(error.to_string())),
-                None => return Err(Error::Events("the engine has closed it".to_owned())),
+                None => return Err(Error::Events("the engine closed it".to_owned())),
             }
         }
     }
@@ -341,7 +341,7 @@ mod tests {
         assert_eq!(events.next().await.unwrap().actor.id, "1");
         assert_eq!(events.next().await.unwrap().actor.attributes["container"], "2");
         let error = events.next().await.unwrap_err().to_string();
-        assert_eq!(error, "the stream of events ended: the engine has closed it");
+        assert_eq!(error, "the stream of events ended: the engine closed it");
     }
 
     #[test]

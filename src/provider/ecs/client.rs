@@ -21,7 +21,7 @@ pub(super) enum Error {
     Call { call: &'static str, source: aws::Error },
     #[error("{call}: returned {status}: {message}")]
     Status { call: &'static str, status: StatusCode, message: String },
-    #[error("{call}: not understood: {problem}")]
+    #[error("{call}: invalid response: {problem}")]
     Answer { call: &'static str, problem: String },
 }
 

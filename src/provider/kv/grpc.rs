@@ -22,7 +22,7 @@ pub(crate) enum Error {
     Fetch(#[from] FetchError),
     #[error("{call}: returned {status}")]
     Status { call: &'static str, status: StatusCode },
-    #[error("{call}: refused with gRPC status {code}: {message}")]
+    #[error("{call}: rejected with gRPC status {code}: {message}")]
     Refused { call: &'static str, code: String, message: String },
     #[error("{call}: invalid response: {problem}")]
     Answer { call: &'static str, problem: String },
@@ -170,6 +170,6 @@ mod tests {
         headers.insert("grpc-status", HeaderValue::from_static("7"));
         headers.insert("grpc-message", HeaderValue::from_static("permission denied"));
         let error = check("x", StatusCode::OK, &headers).unwrap_err().to_string();
-        assert_eq!(error, "x: refused with gRPC status 7: permission denied");
+        assert_eq!(error, "x: rejected with gRPC status 7: permission denied");
     }
 }

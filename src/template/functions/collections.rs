@@ -38,7 +38,7 @@ pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value
         "without" => {
             let gone = arguments.0.get(1..).unwrap_or_default();
             if gone.len() > 1000 {
-                return Err("more than 1000 values to leave out".to_owned());
+                return Err("more than 1000 values to omit".to_owned());
             }
             let mut left = Vec::new();
             for value in list()? {

@@ -34,7 +34,7 @@ pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value
                 return Err(format!("`{}` is not a duration", text(0)?));
             }
             let moved = at.checked_add(time::Duration::nanoseconds(length.unwrap_or(0)));
-            return record(moved.ok_or("the year is too far away")?, &zone).map(Some);
+            return record(moved.ok_or("the year is out of range")?, &zone).map(Some);
         }
         "date" => written(&text(0)?, given(arguments.get(1)?, now)?, "Local")?,
         "dateInZone" | "date_in_zone" => {
@@ -82,7 +82,7 @@ fn nothing() -> Result<Value, String> {
 
 /// A moment in UTC.
 pub(super) fn in_utc(at: OffsetDateTime) -> Result<Value, String> {
-    record(at.checked_to_offset(UtcOffset::UTC).ok_or("the year is too far away")?, "UTC")
+    record(at.checked_to_offset(UtcOffset::UTC).ok_or("the year is out of range")?, "UTC")
 }
 
 fn moment(value: &Value) -> Result<(OffsetDateTime, String), String> {
@@ -106,7 +106,7 @@ fn given(value: &Value, now: OffsetDateTime) -> Result<OffsetDateTime, String> {
 
 fn shifted(at: OffsetDateTime, shown: &Shown) -> Result<OffsetDateTime, String> {
     let offset = UtcOffset::from_whole_seconds(shown.offset).map_err(|error| error.to_string())?;
-    at.checked_to_offset(offset).ok_or_else(|| "the year is too far away".to_owned())
+    at.checked_to_offset(offset).ok_or_else(|| "the year is out of range".to_owned())
 }
 
 fn written(layout: &str, at: OffsetDateTime, zone: &str) -> Result<String, String> {

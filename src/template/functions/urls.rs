@@ -171,7 +171,7 @@ fn unescaped(text: &str) -> Result<String, String> {
     }
     let decoded = percent_decode_str(text).decode_utf8();
     Ok(decoded
-        .map_err(|_binary| format!("`{text}`: what it stands for is not a string"))?
+        .map_err(|_binary| format!("`{text}`: the decoded value is not a string"))?
         .into_owned())
 }
 

@@ -236,7 +236,7 @@ async fn of_process(command: &str) -> Result<Known, Error> {
         return Err(failed(format!("it exited with {status}")));
     }
     let lent: Lent = serde_json::from_slice(&printed)
-        .map_err(|error| failed(format!("what it prints is not understood: {error}")))?;
+        .map_err(|error| failed(format!("its output cannot be parsed: {error}")))?;
     Ok(lent.into())
 }
 

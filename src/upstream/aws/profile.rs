@@ -156,8 +156,7 @@ impl Profiles {
         }
         if let Some(file) = value("web_identity_token_file") {
             let role = role.cloned();
-            let role =
-                role.ok_or_else(|| wrong("a token of an identity needs `role_arn`".into()))?;
+            let role = role.ok_or_else(|| wrong("a web identity token needs `role_arn`".into()))?;
             return Ok(Origin::WebIdentity { role, file });
         }
         if let Some((account, role)) = value("sso_account_id").zip(value("sso_role_name")) {

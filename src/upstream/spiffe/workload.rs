@@ -66,7 +66,7 @@ pub(super) enum Error {
     Connect(#[source] io::Error),
     #[error("no response within {CONNECT_MAX:?}")]
     Timeout,
-    #[error("talking: {0}")]
+    #[error("communicating: {0}")]
     Protocol(#[from] h2::Error),
     #[error("it returned status {0}")]
     Status(StatusCode),
@@ -76,7 +76,7 @@ pub(super) enum Error {
     TooLarge(usize),
     #[error("its message cannot be used: {0}")]
     Message(String),
-    #[error("it has ended the stream")]
+    #[error("it closed the stream")]
     Ended,
 }
 

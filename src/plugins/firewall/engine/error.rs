@@ -55,13 +55,13 @@ pub enum Problem {
     Unknown { kind: &'static str, name: String },
     #[error("found `{found}`: write {expected}")]
     Invalid { found: String, expected: &'static str },
-    #[error("a quote is left open: close it")]
+    #[error("unterminated quote: close it")]
     OpenQuote,
     #[error("the expression does not compile ({0}): write it in the syntax of RE2")]
     Expression(String),
     #[error("the rule has no id: add `id:NUMBER` to its actions")]
     NoId,
-    #[error("id {id} is taken ({first}): give each rule an id of its own")]
+    #[error("id {id} is already used ({first}): give each rule a unique id")]
     DuplicateId { id: u32, first: Place },
     #[error("no `SecRule` follows `chain`: add one, or remove `chain`")]
     OpenChain,

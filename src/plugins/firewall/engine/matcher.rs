@@ -142,7 +142,7 @@ impl Matcher {
                 let hir = syntax(text)?;
                 Ok(Self::Expression(build(&hir)?, gate::required(&hir)))
             }
-            _ if text.is_empty() => Err(Problem::invalid(text, "what the operator is to look for")),
+            _ if text.is_empty() => Err(Problem::invalid(text, "an argument for the operator")),
             Kind::Phrases => Self::phrases(&words(&[' ', '\t'])),
             Kind::PhraseFiles => Self::phrases(&lines(library, text)?),
             Kind::Networks => Self::networks(&words(&[' ', ','])),

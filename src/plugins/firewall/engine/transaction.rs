@@ -176,7 +176,7 @@ impl Inspection {
         let mut error = None;
         match processor.parse(body, &mut Sink::new(&mut self.input, bounds)) {
             Ok(()) => {}
-            Err(Fault::Unfinished) => error = (!is_cut).then_some("it ends too early"),
+            Err(Fault::Unfinished) => error = (!is_cut).then_some("it is truncated"),
             Err(Fault::Malformed(why)) => error = Some(why),
             Err(Fault::TooLong) => self.exceed_limit(
                 Variable::RequestBody,

@@ -129,7 +129,7 @@ impl Selection {
             Ok(first..=number(last, first..=u32::MAX, IDS)?)
         };
         match by {
-            _ if text.is_empty() => Err(Problem::invalid(text, "which rules are meant")),
+            _ if text.is_empty() => Err(Problem::invalid(text, "a rule id, tag or message")),
             "id" => text
                 .split([' ', ','])
                 .filter(|id| !id.is_empty())

@@ -104,7 +104,7 @@ fn what_is_not_understood_is_an_error_with_its_place() {
         ("SecAction id:1,t:rot13", "`rot13`"),
         ("SecAction id:1,setvar:ip.a=1", "outlives"),
         ("SecAction id:1,chain", "`chain`"),
-        ("SecAction id:1\nSecAction id:1", "is taken"),
+        ("SecAction id:1\nSecAction id:1", "is already used"),
         ("Include /a.conf", "no file"),
         ("Include @owasp_crs/*.conf", "crsEnabled"),
         ("SecRule ARGS \"@pmFromFile ../a\" id:1", "no file"),
