@@ -13,13 +13,13 @@ metadata:
     app.kubernetes.io/instance: pontoon-pontoon
     app.kubernetes.io/name: pontoon
 spec:
-  # With two of three peers the cluster takes changes.
+  # With two of three peers the cluster still accepts changes.
   maxUnavailable: 1
   selector:
     matchLabels:
       app: pontoon
 ---
-# How the peers find each other: before they are ready, too.
+# Peer discovery, which includes peers that are not ready yet.
 apiVersion: v1
 kind: Service
 metadata:
@@ -79,7 +79,7 @@ spec:
     type: RollingUpdate
   serviceName: pontoon-peers
   replicas: 3
-  # All at once: a new cluster forms only when the first peers are there.
+  # In parallel: a new cluster forms only when all initial peers are running.
   podManagementPolicy: Parallel
   # A peer that has left the cluster must not come back with its old store.
   persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Retain}

@@ -1,6 +1,6 @@
-# What Pontoon may do: read what it routes by, and tell in the status of objects what has become of them. Take away the rules
-# of providers that you do not use. To give it some namespaces only, set `namespaces` in the provider's options, and bind
-# the first role by a RoleBinding in each of them in the place of the ClusterRoleBinding.
+# Pontoon's permissions: read the objects that it routes by, and update their status. Remove the rules
+# of providers that you do not use. To restrict it to some namespaces, set `namespaces` in the provider's options, and bind
+# the first role with a RoleBinding in each of them instead of the ClusterRoleBinding.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -12,14 +12,14 @@ kind: ClusterRole
 metadata:
   name: pontoon
 rules:
-  # All providers. Config maps are needed for the authorities of servers only; without them all else works.
+  # All providers. Config maps are needed only for upstream CA certificates; everything else works without them.
   - apiGroups: ['']
     resources: [services, secrets, configmaps]
     verbs: [list, watch]
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [list, watch]
-  # `cluster.statefulSet`: a pod that is told to end asks whether it comes back.
+  # `cluster.statefulSet`: a terminating pod checks whether it was scaled away.
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: [pontoon]
@@ -77,7 +77,7 @@ rules:
       - udproutes/status
     verbs: [update]
 ---
-# Objects that stand in no namespace. With `disableClusterScopeResources` the first two providers go without.
+# Cluster-scoped objects. With `disableClusterScopeResources`, the first two providers do not need them.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

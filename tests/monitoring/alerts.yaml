@@ -18,8 +18,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: pontoon, instance: a}
             exp_annotations:
-              summary: a does not answer
-              action: The others go on. Start it again; with half of the peers down nothing can be changed.
+              summary: a does not respond
+              action: The other peers keep serving. Restart it; with half of the peers down, the configuration cannot be changed.
       - {eval_time: 10m, alertname: PontoonDoesNotAnswer, exp_alerts: []}
       - {eval_time: 10m, alertname: PontoonPeerMissing, exp_alerts: []}
       - {eval_time: 10m, alertname: PontoonHasNoLeader, exp_alerts: []}
@@ -38,8 +38,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: No peer answers
-              action: Nobody is served, or Prometheus does not reach the peers. Start them again; most of them together can be changed.
+              summary: No peer responds
+              action: No traffic is served, or Prometheus cannot reach the peers. Restart them; configuration changes need a majority.
 
   - name: Kubernetes names the targets, and a pod is gone with its target
     interval: 15s
@@ -55,8 +55,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: Of 3 peers not all are there
-              action: "`pontoon cluster status` says who is missing. Start it again, or take it out: `pontoon cluster remove NAME`."
+              summary: Of 3 peers at least one is missing
+              action: "`pontoon cluster status` shows which one. Restart it, or remove it: `pontoon cluster remove NAME`."
 
   - name: no leader, and later a peer that hears nothing
     interval: 15s
@@ -76,21 +76,21 @@ tests:
           - exp_labels: {severity: warning, job: pontoon, instance: b}
             exp_annotations:
               summary: b receives no updates
-              action: "`pontoon cluster status` says why, such as a full disk. It serves on what it has."
+              action: "`pontoon cluster status` shows the cause, such as a full disk. It keeps serving its last configuration."
       - eval_time: 2m
         alertname: PontoonHasNoLeader
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: No peer leads
-              action: Traffic flows, but nothing can be changed and no certificate is renewed. Bring peers back until most are there.
+              summary: The cluster has no leader
+              action: Traffic flows, but the configuration cannot be changed and no certificate is renewed. Restart peers until a majority is running.
       - {eval_time: 8m, alertname: PontoonHasNoLeader, exp_alerts: []}
       - {eval_time: 12m, alertname: PontoonPeerIsBehind, exp_alerts: []}
       - eval_time: 15m
         alertname: PontoonPeerIsBehind
         exp_alerts:
           - exp_labels: {severity: warning, job: pontoon, instance: b}
-            exp_annotations: {summary: b serves an old configuration, action: Look at its disk and at its way to the leader.}
+            exp_annotations: {summary: b serves an old configuration, action: Check its disk and its network connection to the leader.}
 
   - name: all peers have the same disabled object, and one of them does not reach a server
     interval: 15s
@@ -108,14 +108,14 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: 1 objects of the configuration are disabled
-              action: The log, `/api` and the dashboard say which, and why.
+              action: The log, `/api` and the dashboard show which, and why.
       - eval_time: 10m
         alertname: PontoonServerDown
         exp_alerts:
           - exp_labels: {severity: warning, service: shop@file, url: http://two}
             exp_annotations:
               summary: http://two of shop@file fails its health check
-              action: The other servers of the service take its requests. Look at its log.
+              action: The other servers of the service receive its requests. Check its log.
 
   - name: a quiet site with three errors in six minutes
     interval: 15s
@@ -137,8 +137,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: 1.133 requests a second end with an error of the server
-              action: The access log names router and server.
+              summary: 1.133 requests per second fail with a 5xx status
+              action: The access log shows the router and the server.
 
   - name: a wrong clock
     interval: 15s
@@ -167,8 +167,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: pontoon, instance: a}
             exp_annotations:
-              summary: a refuses connections at its peer port
-              action: A peer has a wrong secret, or somebody tries. Its log names the address.
+              summary: a rejects connections at its peer port
+              action: A peer has the wrong secret, or an unknown client is connecting. The log shows the address.
 
   - name: one peer logs an error, another one only while it starts
     interval: 15s
@@ -183,5 +183,5 @@ tests:
         alertname: PontoonLogsErrors
         exp_alerts:
           - exp_labels: {severity: warning, job: pontoon, instance: a}
-            exp_annotations: {summary: The log of a has new errors, action: "Each names what is wrong, and what to do."}
+            exp_annotations: {summary: The log of a has new errors, action: "Check the log for the cause and the remedy."}
       - {eval_time: 35m, alertname: PontoonLogsErrors, exp_alerts: []}

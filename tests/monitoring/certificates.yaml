@@ -20,8 +20,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, name: quarter}
             exp_annotations:
-              summary: The certificate quarter ends within a week
-              action: "`pontoon certificate list` says what became of the last try to renew it."
+              summary: The certificate quarter expires within a week
+              action: "`pontoon certificate list` shows the result of the last renewal attempt."
 
   - name: a certificate of 160 hours that is not renewed
     interval: 1h
@@ -34,5 +34,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, name: hours}
             exp_annotations:
-              summary: The certificate hours ends within a week
-              action: "`pontoon certificate list` says what became of the last try to renew it."
+              summary: The certificate hours expires within a week
+              action: "`pontoon certificate list` shows the result of the last renewal attempt."

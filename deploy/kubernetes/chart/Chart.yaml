@@ -1,6 +1,6 @@
 apiVersion: v2
 name: pontoon
-description: An edge proxy that stays up, with the values of Traefik's chart
+description: A highly available reverse proxy and load balancer, with the values of Traefik's chart
 type: application
 version: 0.2.0
 appVersion: 0.2.0

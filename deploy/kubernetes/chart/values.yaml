@@ -1,20 +1,20 @@
-# The values of Traefik's chart, with the same names and meanings. README.md says which defaults differ, and what is our own.
+# The values of Traefik's chart, with the same names and meanings. README.md lists the defaults that differ, and Pontoon's extensions.
 
 image:
-  # Before the repository, with a slash between.
+  # Prepended to the repository, with a slash.
   registry: ""
   repository: pontoon
-  # Default: the release of this chart.
+  # Default: the chart's `appVersion`.
   tag: ""
-  # `sha256:…`, in the place of a tag.
+  # `sha256:…`, used instead of the tag.
   digest: ""
   pullPolicy: IfNotPresent
 
-# Our own: how the peers are one.
+# Pontoon extension: settings of the Raft cluster.
 cluster:
-  # Secret with the key `secret` (`pontoon cluster secret` prints one). Default: one is made when the chart is installed.
+  # Secret with the key `secret` (`pontoon cluster secret` prints one). Default: one is generated when the chart is installed.
   existingSecret: ""
-  # More options of `cluster`, such as `electionTimeout`.
+  # Additional options of `cluster`, such as `electionTimeout`.
   options: {}
 
 nameOverride: ""
@@ -26,11 +26,11 @@ commonLabels: {}
 
 deployment:
   enabled: true
-  # `Deployment` means the same as `StatefulSet`: peers have names and disks. With `DaemonSet` each pod stands alone.
+  # `Deployment` is treated as `StatefulSet`, because peers need stable names and volumes. With `DaemonSet`, each pod is standalone.
   kind: StatefulSet
   replicas: 3
   revisionHistoryLimit: null
-  # Begins with what is done before the end, below.
+  # Includes the `preStop` hook (see `preStopSeconds`).
   terminationGracePeriodSeconds: 60
   minReadySeconds: 0
   healthchecksPort: null
@@ -51,8 +51,8 @@ deployment:
   hostAliases: []
   imagePullSecrets: []
   lifecycle: {}
-  # Our own: so long a pod serves as before when it is told to end, until load balancers know that it goes. A `preStop` of
-  # `lifecycle` takes its place.
+  # Pontoon extension: how long a terminating pod keeps serving, so that load balancers can remove it first. A `preStop` hook
+  # in `lifecycle` replaces it.
   preStopSeconds: 15
   runtimeClassName: ""
 
@@ -77,8 +77,9 @@ experimental:
   kubernetesIngressNginx: false
   abortOnPluginFailure: false
   fastProxy: {enabled: false, debug: false}
-  # Not supported.
+  # WebAssembly plugins only; each needs its `hash`.
   plugins: {}
+  # Not supported: mount the `.wasm` file with `volumes`, and set it as the `source` of an entry of `plugins`.
   localPlugins: {}
 
 gateway:
@@ -108,7 +109,7 @@ ingressRoute:
     labels: {}
     matchRule: PathPrefix(`/dashboard`) || PathPrefix(`/api`)
     services: [{name: api@internal, kind: TraefikService}]
-    # This entry point is in no service.
+    # No service exposes this entry point.
     entryPoints: [traefik]
     middlewares: []
     tls: {}
@@ -124,7 +125,7 @@ ingressRoute:
 
 updateStrategy:
   type: RollingUpdate
-  # Only for a DaemonSet: peers are replaced one after the other.
+  # Only for a DaemonSet: the peers of a StatefulSet are replaced one at a time.
   rollingUpdate:
     maxUnavailable: 0
     maxSurge: 1
@@ -143,7 +144,7 @@ livenessProbe:
   timeoutSeconds: 2
 startupProbe: {}
 
-# Beside those here, each provider takes all of its options.
+# Each provider accepts all of its options, not only those listed here.
 providers:
   kubernetesCRD:
     enabled: true
@@ -208,7 +209,7 @@ logs:
 
 metrics:
   addInternals: false
-  # `prometheus: null` switches it off. The others (`datadog`, `influxdb2`, `statsd`) take their options.
+  # `prometheus: null` disables it. The other backends (`datadog`, `influxdb2`, `statsd`) accept their usual options.
   prometheus:
     entryPoint: metrics
     addEntryPointsLabels: null
@@ -244,7 +245,7 @@ metrics:
       namespace: ""
       # Default: deploy/monitoring/alerts.yaml.
       rules: []
-    # Our own: deploy/monitoring/dashboard.json as Grafana's sidecar finds it.
+    # Pontoon extension: a ConfigMap with deploy/monitoring/dashboard.json, for Grafana's sidecar.
     dashboard:
       enabled: false
       labels: {grafana_dashboard: "1"}
@@ -267,18 +268,18 @@ tracing:
   otlp: {enabled: false}
 
 global:
-  # Neither ever happens.
+  # Ignored: Pontoon never checks for new versions or sends usage statistics.
   checkNewVersion: false
   sendAnonymousUsage: false
   notAppendXForwardedFor: false
 
 globalArguments: []
-# The last flag of a name counts.
+# If a flag is repeated, the last one takes precedence.
 additionalArguments: []
 env: []
 envFrom: []
 
-# Entry points by name. Beside those here, each takes all of its options.
+# Entry points by name. Each accepts all entry point options, not only those listed here.
 ports:
   traefik:
     port: 8080
@@ -313,14 +314,14 @@ tlsStore: {}
 
 service:
   enabled: true
-  # `false`: TCP and UDP ports get a service each.
+  # If false, TCP and UDP ports get separate services.
   single: true
   type: LoadBalancer
   annotations: {}
   annotationsTCP: {}
   annotationsUDP: {}
   labels: {}
-  # For `LoadBalancer`, `externalTrafficPolicy` is `Local` unless it is set here: clients' addresses stay as they are.
+  # For `LoadBalancer`, `externalTrafficPolicy` defaults to `Local`, which preserves client IP addresses.
   spec: {}
   loadBalancerSourceRanges: []
   externalIPs: []
@@ -334,7 +335,7 @@ autoscaling:
   behavior: {}
   scaleTargetRef: {}
 
-# The log and the state of a peer.
+# The volume for each peer's Raft log and state.
 persistence:
   enabled: true
   name: data
@@ -347,7 +348,7 @@ persistence:
   annotations: {}
   subPath: ""
 
-# Certificates are kept by the cluster; `storage` counts where pods stand alone.
+# Certificates are stored in the cluster; `storage` applies only to standalone pods.
 certificatesResolvers: {}
 
 hostNetwork: false
@@ -356,7 +357,7 @@ rbac:
   enabled: true
   namespaced: false
   aggregateTo: []
-  # Not supported: secrets are listed.
+  # Not supported: Pontoon needs permission to list secrets.
   secretResourceNames: []
 
 serviceAccount:
@@ -366,7 +367,7 @@ serviceAccountAnnotations: {}
 resources:
   requests: {cpu: 100m, memory: 64Mi}
 
-# Default: other nodes are preferred, and other zones; with `hostNetwork` each pod needs a node of its own.
+# Default: pods prefer different nodes and zones; with `hostNetwork`, each pod requires a separate node.
 affinity: {}
 topologySpreadConstraints: []
 nodeSelector: {}
@@ -386,7 +387,7 @@ podSecurityContext:
 
 extraObjects: []
 
-# Of Traefik's enterprise edition: not supported. They are here so that a whole copy of its values can be used.
+# Values of Traefik's enterprise edition: not supported. They are accepted so that a complete copy of Traefik's values works.
 hub: {}
 podSecurityPolicy: {enabled: false}
 oci_meta: {enabled: false}

@@ -9,7 +9,7 @@ metadata:
   {{- include "pontoon.metadata" (dict "root" $ "name" $service "labels" .service.labels "annotations" .service.annotations) | nindent 2 }}
 spec:
   clusterIP: None
-  # A peer that is not ready has something to tell, too.
+  # Peers that are not ready are scraped, too.
   publishNotReadyAddresses: true
   selector: {{- include "pontoon.selector" $ | nindent 4 }}
   ports:

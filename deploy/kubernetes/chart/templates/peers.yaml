@@ -1,5 +1,5 @@
 {{- if and .Values.deployment.enabled (include "pontoon.isCluster" .) }}
-# How the peers find each other: before they are ready, too.
+# Peer discovery, which includes peers that are not ready yet.
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,7 +14,7 @@ spec:
 {{- $name := printf "%s-cluster" (include "pontoon.fullname" .) }}
 {{- $there := default dict (lookup "v1" "Secret" (include "pontoon.namespace" .) $name).data }}
 ---
-# Made once, and kept when the release goes: what is on the peers' disks can be read with it only.
+# Generated once, and kept on uninstall: it is needed to decrypt the peers' volumes.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -33,7 +33,7 @@ metadata:
   {{- include "pontoon.metadata" (dict "root" $) | nindent 2 }}
 spec:
   {{- if kindIs "invalid" .minAvailable }}
-  # With two of three peers the cluster takes changes.
+  # With two of three peers the cluster still accepts changes.
   maxUnavailable: {{ kindIs "invalid" .maxUnavailable | ternary 1 .maxUnavailable }}
   {{- else }}
   minAvailable: {{ .minAvailable }}

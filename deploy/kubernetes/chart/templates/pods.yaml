@@ -25,7 +25,7 @@ spec:
   {{- if not $.Values.autoscaling.enabled }}
   replicas: {{ include "pontoon.peersMin" $ }}
   {{- end }}
-  # All at once: a new cluster forms only when the first peers are there.
+  # In parallel: a new cluster forms only when all initial peers are running.
   podManagementPolicy: Parallel
   {{- with $.Values.persistence }}
   {{- if and .enabled (not .existingClaim) }}
