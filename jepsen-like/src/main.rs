@@ -59,7 +59,7 @@ enum Command {
         /// The file `history.jsonl` of a run
         history: PathBuf,
         /// Output directory for the history and the report
-        #[arg(long, value_name = "FOLDER")]
+        #[arg(long, value_name = "DIR")]
         folder: Option<PathBuf>,
     },
     /// Checks a history again, without starting peers, and rewrites its report
@@ -113,7 +113,7 @@ struct RunArguments {
     #[arg(long, value_name = "KBITS", value_parser = clap::value_parser!(u32).range(64..=1_000_000))]
     bandwidth: Option<u32>,
     /// Output directory for the history and the report [default: pontoon-jepsen-SEED in the temporary directory]
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     folder: Option<PathBuf>,
 }
 

@@ -79,7 +79,7 @@ impl Problem {
     /// 422 with all that is wrong.
     pub(crate) fn invalid(mistakes: &[Mistake]) -> Self {
         let count = mistakes.len();
-        let noun = if count == 1 { "mistake" } else { "mistakes" };
+        let noun = if count == 1 { "error" } else { "errors" };
         let detail = format!("the document has {count} {noun}; nothing was stored");
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, detail).with("errors", json!(mistakes))
     }

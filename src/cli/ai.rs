@@ -171,7 +171,7 @@ fn status(all: &Value) -> Vec<String> {
             })
         });
         tables.push(table(
-            [kind, "calls", "errors", "refused", "cached", "tokens in", "tokens out", "cost"],
+            [kind, "calls", "errors", "rejected", "cached", "tokens in", "tokens out", "cost"],
             rows,
         ));
     }

@@ -122,7 +122,7 @@ fn text<'a>(value: &'a Value, name: &str) -> &'a str {
     value[name].as_str().unwrap_or_default()
 }
 
-const COLUMNS: [&str; 5] = ["NAMES", "RESOLVER", "STATE", "ENDS", "NEXT"];
+const COLUMNS: [&str; 5] = ["NAMES", "RESOLVER", "STATE", "EXPIRES", "NEXT"];
 
 fn table(all: &Value) -> Vec<String> {
     let mut rows = vec![COLUMNS.map(str::to_owned)];
@@ -165,8 +165,8 @@ fn details(one: &Value) -> Vec<String> {
         ("resolver", "resolver"),
         ("id", "id"),
         ("state", "state"),
-        ("begins", "notBefore"),
-        ("ends", "notAfter"),
+        ("valid from", "notBefore"),
+        ("expires", "notAfter"),
         ("issuer", "issuerCN"),
         ("serial", "serialNumber"),
         ("key", "keyType"),
@@ -186,11 +186,13 @@ fn details(one: &Value) -> Vec<String> {
 fn imported(answer: &Value) -> Vec<String> {
     let list = |name: &str| answer[name].as_array().cloned().unwrap_or_default();
     let taken = list("taken");
-    let mut lines: Vec<String> =
-        taken.iter().map(|name| format!("taken  {}", name.as_str().unwrap_or_default())).collect();
+    let mut lines: Vec<String> = taken
+        .iter()
+        .map(|name| format!("imported {}", name.as_str().unwrap_or_default()))
+        .collect();
     for left in list("left") {
         let (id, resolver) = (text(&left, "id"), text(&left, "resolver"));
-        lines.push(format!("left   {id}@{resolver}: {}", text(&left, "reason")));
+        lines.push(format!("skipped  {id}@{resolver}: {}", text(&left, "reason")));
     }
     for warning in list("warnings") {
         lines.push(format!("warning: {}", warning.as_str().unwrap_or_default()));

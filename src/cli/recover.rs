@@ -73,7 +73,7 @@ fn told(survivor: &Survivor) -> Vec<String> {
     let written = OffsetDateTime::from_unix_timestamp_nanos(written).ok();
     let written = written.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default();
     let others = survivor.others();
-    let others = if others.is_empty() { "nobody".to_owned() } else { others.join(", ") };
+    let others = if others.is_empty() { "any other peer".to_owned() } else { others.join(", ") };
     let mut lines = vec![
         format!("`{name}` would continue without {others}."),
         format!("It has everything up to revision {last}, written at {written}."),

@@ -129,16 +129,18 @@ fn conflicted(
             Agreed::On(options) => {
                 served = true;
                 let instead = if *options == draft.tls_options { "" } else { "instead " };
-                format!("{CONFLICT}, {options} TLS options will be used {instead}for {names}").into()
+                format!("{CONFLICT}, {options} TLS options will be used {instead}for {names}")
+                    .into()
             }
             Agreed::Missing(options) => {
                 let text = format!(
-                    "{CONFLICT}, and {options} does not exist: connections for {names} are refused"
+                    "{CONFLICT}, and {options} does not exist: connections for {names} are rejected"
                 );
                 Reason::missing(Kind::TlsOptions, options, text)
             }
             Agreed::Nothing => format!(
-                "{CONFLICT}, and no client certificate can satisfy all of them: connections for {names} are refused"
+                "{CONFLICT}, and no client certificate can satisfy all of them: connections for \
+                 {names} are rejected"
             )
             .into(),
         };

@@ -163,7 +163,7 @@ fn start(core: &Arc<Core>, incoming: Incoming, intake: &mut Intake) {
         return;
     }
     let Ok(permit) = core.places.free().clone().try_acquire_owned() else {
-        debug!(entry_point = %core.entry.name, "QUIC connection refused: connection limit reached");
+        debug!(entry_point = %core.entry.name, "QUIC connection rejected: connection limit reached");
         incoming.refuse();
         return;
     };

@@ -4,10 +4,10 @@ use pontoon_dynamic::Configuration;
 use serde_json::{Map, Value, json};
 
 const HEADER: &str = "\
-# The custom resources of the provider `kubernetesCRD`. A cluster that has Traefik's definitions of them needs nothing from here.
+# The custom resources of the provider `kubernetesCRD`. Not needed in a cluster that already has Traefik's definitions.
 #
-# The API refuses what has another type, `kubectl apply` also what has no place here. Apply this file with each release: options
-# that a definition does not have are dropped before anybody sees them.
+# The API rejects values of the wrong type, and `kubectl apply` also unknown fields. Apply this file with each release: options
+# that a definition does not have are silently dropped.
 ";
 
 /// Lines are broken where they would be longer.

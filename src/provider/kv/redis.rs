@@ -134,7 +134,7 @@ impl RedisStore {
         let name = sentinel.master_name.as_bytes();
         let master = line.ask(&[b"SENTINEL", b"get-master-addr-by-name", name]).await?;
         let master = address(&texts(master)).ok_or_else(|| {
-            Error::Sentinel(format!("{endpoint} knows no master `{}`", sentinel.master_name))
+            Error::Sentinel(format!("{endpoint} reports no master `{}`", sentinel.master_name))
         })?;
         let only_replicas = sentinel.replica_strategy;
         if !(only_replicas || sentinel.latency_strategy || sentinel.random_strategy) {
@@ -149,7 +149,7 @@ impl RedisStore {
             servers.push(master.clone());
         }
         if servers.is_empty() {
-            return Err(Error::Sentinel(format!("{endpoint} knows no replica that can be used")));
+            return Err(Error::Sentinel(format!("{endpoint} reports no replica that can be used")));
         }
         let server = if sentinel.latency_strategy {
             self.nearest(servers).await?

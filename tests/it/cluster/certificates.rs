@@ -32,7 +32,7 @@ async fn certificates_of_traefik_are_taken_over_and_given_out() {
     let peers = Peers::serving("").await;
     let file = peers.folder.path().join("acme.json");
     let shown = file.display().to_string();
-    for (year, expected) in [(2090, "taken  a.test@le"), (2080, "left   a.test@le: ")] {
+    for (year, expected) in [(2090, "imported a.test@le"), (2080, "skipped  a.test@le: ")] {
         std::fs::write(&file, acme_json("a.test", year)).unwrap();
         let told = text(&peers.cli(0, &["certificate", "import", &shown]).await);
         assert!(told.contains(expected), "{told}");

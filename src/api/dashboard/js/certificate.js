@@ -18,7 +18,7 @@ export const life = one => {
 };
 export const left = one => {
   const value = days(one.notAfter);
-  return value <= 0 ? `ended ${duration(-value * 86400)} ago` : `${value < 10 ? value.toFixed(1) : Math.round(value)} of ${plural(Math.round(lifetime(one)), 'day')}`;
+  return value <= 0 ? `expired ${duration(-value * 86400)} ago` : `${value < 10 ? value.toFixed(1) : Math.round(value)} of ${plural(Math.round(lifetime(one)), 'day')}`;
 };
 const from = time => duration(Math.max(0, days(time) * 86400));
 export const next = one => one.state === 'ordering' ? 'being ordered' : one.lastError ? h('span', {class: 'badge warn', title: one.lastError}, one.nextTry ? `failed, retry in ${from(one.nextTry)}` : 'failed')

@@ -13,7 +13,7 @@ const field = (id, label, placeholder) => h('label', {class: 'field'}, label,
 export const oneMore = ({peers}) => h('div', {class: 'halves edit'},
   h('section', {}, h('h2', {}, 'Add a peer'), field('name', 'Its name', 'NAME'), field('advertise', 'Its address for other peers', 'HOST:7300'),
     peers.some(one => one.name === draft.name) && h('p', {class: 'notice warn'}, 'A peer already has this name. Reuse it only to replace a lost peer.'),
-    h('p', {class: 'hint'}, 'Copy the secret and the startup configuration of this peer there, replace its part ', h('code', {}, 'cluster'),
+    h('p', {class: 'hint'}, 'Copy the secret and the startup configuration of this peer there, replace its section ', h('code', {}, 'cluster'),
       ', and start it. It appears above, catches up, and then votes.')),
   h('section', {}, h('h2', {}, 'In its startup configuration'), h('pre', {class: 'whole'}, written({cluster: {name: draft.name || 'NAME',
     advertise: draft.advertise || 'HOST:7300', dataDir: '/var/lib/pontoon', secretFile: '/etc/pontoon/secret', join: peers.map(one => one.address)}}))));

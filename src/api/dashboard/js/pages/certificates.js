@@ -6,7 +6,7 @@ import {icon} from '../icons.js';
 import {isolate, link} from '../text.js';
 import {left, life, next, renewButton, state} from '../certificate.js';
 
-const WORDS = {ok: 'well', warn: 'needs attention', bad: 'ended'};
+const WORDS = {ok: 'valid', warn: 'needs attention', bad: 'expired or not issued'};
 const names = one => h('span', {title: one.sans.join(' ')}, link('certificates', one.name, {}, isolate(one.sans[0] ?? one.commonName)),
   one.sans.length > 1 && h('span', {class: 'provider'}, ` and ${one.sans.length - 1} more`));
 
