@@ -135,7 +135,7 @@ async fn the_printed_lines_work_and_a_killed_peer_comes_back() {
     pasted(&found(" explain ")).await;
 
     pasted(&found("kill -9 ")).await;
-    read_until(&mut lines, "edge-3 ended").await;
+    read_until(&mut lines, "edge-3 exited").await;
     assert!(TcpStream::connect(&third).await.is_err(), "it is gone");
     assert!(serves(&first, HOST).await, "the others continue");
     read_until(&mut lines, "edge-3 restarted").await;
