@@ -214,7 +214,7 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
     if newcomer.level < level {
         let own = newcomer.level;
         return Verdict::Refuse(format!(
-            "the cluster's feature level is {level}, but the release of `{name}` supports only \
+            "the cluster is at feature level {level}, but the release of `{name}` supports only \
              {own}: upgrade it"
         ));
     }
