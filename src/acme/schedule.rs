@@ -202,7 +202,8 @@ fn renewals(
         let names = if record.names.is_empty() { &leaf.names } else { &record.names };
         let unadvised = facts.unadvised.contains(place);
         let is_time = renew_at <= facts.now && !unadvised;
-        let due = !dropped && (is_time || facts.state.renewals.contains_key(place));
+        let is_requested = record.requested || facts.state.renewals.contains_key(place);
+        let due = !dropped && (is_time || is_requested);
         let next = Record {
             names: names.clone(),
             // Its certificate is there, and only the end of the order was not noted.

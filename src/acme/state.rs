@@ -102,6 +102,9 @@ pub struct Record {
     /// After these failures, an authority for tests has accepted the names.
     #[serde(skip_serializing_if = "is_default")]
     pub rehearsed: bool,
+    /// A renewal was requested and has not succeeded yet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested: bool,
     /// When the certificate that is there was issued, by the clock of the leader; 0: not here.
     #[serde(skip_serializing_if = "is_default")]
     pub issued_at: u64,
@@ -189,6 +192,15 @@ pub(crate) fn certificate_key(id: &str) -> String {
 /// The entry of `.acme` that asks the leader to renew a certificate now.
 pub fn renewal_wanted(resolver: &str, id: &str, now: u64) -> (String, Bytes) {
     (Key::Renewal { resolver, id }.to_string(), encoded(&now))
+}
+
+/// Whether a renewal was requested after the certificate was stored, so that this certificate does not satisfy the request.
+pub(crate) fn has_open_request(documents: &Documents, resolver: &str, id: &str) -> bool {
+    let revision = |document: &str, key: String| {
+        Some(documents.documents.get(document)?.entries.get(&*key)?.revision)
+    };
+    revision(DOCUMENT, Key::Renewal { resolver, id }.to_string())
+        > revision(&document_of(resolver), certificate_key(id))
 }
 
 /// JSON, equal for equal values.

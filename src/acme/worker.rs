@@ -335,9 +335,11 @@ impl Worker {
     }
 
     /// Stores what came of an order, however long that takes: without it, it would be ordered again at once.
-    async fn noted(&self, place: Place, record: Record) -> Done {
+    async fn noted(&self, place: Place, mut record: Record) -> Done {
         let (resolver, id) = (&*place.0, &*place.1);
         loop {
+            // The entry of a request overrides the backoff, so the record takes over one that this order has not satisfied.
+            record.requested |= state::has_open_request(&self.book.documents(), resolver, id);
             let changes = Changes {
                 set: vec![(Key::Certificate { resolver, id }.to_string(), encoded(&record))],
                 delete: vec![Key::Renewal { resolver, id }.to_string()],
