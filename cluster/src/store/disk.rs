@@ -4,8 +4,11 @@
 //! go to separate files whose names are not synced), and, since `flush` only starts write-back,
 //! a `sync_data` of the database file after each batch.
 
+mod database;
+mod keys;
+
 use std::collections::BTreeMap;
-use std::fs::{self, File, TryLockError};
+use std::fs;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -15,38 +18,21 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
-use super::stand_in::StandIn;
-use super::witness::Witness;
+use self::database::{BATCHES, Open};
+use self::keys::{META, after, check, checked, log_key, meta_key, parse_log_key};
 use super::{Backend, Error, LOG_FOLDER, Record, Step, file_error, replace_file};
 use crate::secret::Keyring;
 
-const SEGMENT_BYTES: usize = 8 << 20;
-/// Nothing is read twice but at the start: openraft gets the newest entries from memory.
-const CACHE_BYTES: u64 = 8 << 20;
 const CHUNK_BYTES: usize = 500 << 10;
 /// Records that are sealed anew in one go.
 const RESEAL_BYTES: usize = 8 << 20;
-const LOG: u8 = b'l';
-const META: u8 = b'm';
 const STATE_MAGIC: &[u8; 16] = b"pontoon state 1\n";
-
-/// The number of the newest batch, among what is not of the log.
-const BATCHES: &str = "batches";
 
 /// What must be free, beside twice what is to be written, before a database is opened again that found no room.
 const ROOM_BYTES: u64 = 1 << 20;
 /// Wait before a database is looked at again that somebody else still has, or that is being opened.
 const LOOK: Duration = Duration::from_millis(50);
 const LOOKS_MAX: usize = 20;
-
-struct Open {
-    database: sled::Db,
-    file: File,
-    batches: AtomicU64,
-    /// None where only a copy is read.
-    witness: Option<Witness>,
-    _stand_in: Option<StandIn>,
-}
 
 /// A file that could not be written when the peer started: its path, and what belongs there.
 pub(crate) type Owed = (PathBuf, Vec<u8>);
@@ -63,119 +49,6 @@ pub(crate) struct Disk {
     owed: Mutex<Option<Owed>>,
     /// The number of the last batch that was acknowledged.
     written: AtomicU64,
-}
-
-fn log_key(index: u64, chunk: u32) -> Vec<u8> {
-    [&[LOG], index.to_be_bytes().as_slice(), &chunk.to_be_bytes()].concat()
-}
-
-fn meta_key(name: &str) -> Vec<u8> {
-    [&[META], name.as_bytes()].concat()
-}
-
-/// The first key after those of the log up to `index`.
-fn after(index: u64) -> Vec<u8> {
-    index.checked_add(1).map_or_else(|| vec![META], |next| log_key(next, 0))
-}
-
-fn parse_log_key(key: &[u8]) -> Option<(u64, u32)> {
-    let rest = key.strip_prefix(&[LOG])?;
-    let (index, rest) = rest.split_first_chunk()?;
-    Some((u64::from_be_bytes(*index), u32::from_be_bytes(rest.try_into().ok()?)))
-}
-
-/// Checksum, number of chunks of the record, data. The checksum covers the key, so that a value cannot be read under another one.
-fn checked(key: &[u8], count: u32, data: &[u8]) -> Vec<u8> {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(key);
-    hasher.update(&count.to_be_bytes());
-    hasher.update(data);
-    [hasher.finalize().to_be_bytes().as_slice(), &count.to_be_bytes(), data].concat()
-}
-
-fn check<'a>(key: &[u8], value: &'a [u8]) -> Result<(u32, &'a [u8]), Error> {
-    let corrupt = || Error::Corrupt { what: format!("database entry {key:02x?}") };
-    let (_, rest) = value.split_first_chunk::<4>().ok_or_else(corrupt)?;
-    let (count, data) = rest.split_first_chunk::<4>().ok_or_else(corrupt)?;
-    let count = u32::from_be_bytes(*count);
-    if checked(key, count, data) == value { Ok((count, data)) } else { Err(corrupt()) }
-}
-
-/// Opens the database in `folder`, and says how many batches it has.
-fn open_database(folder: &Path) -> Result<(sled::Db, u64), Error> {
-    let config = sled::Config::new()
-        .path(folder)
-        .segment_size(SEGMENT_BYTES)
-        .cache_capacity(CACHE_BYTES)
-        .flush_every_ms(None)
-        .use_compression(false);
-    let damaged = || Error::Damaged { path: folder.to_owned() };
-    // Probed before and after sled tries: the holder may let go, or arrive, in between.
-    let was_locked = is_locked(folder);
-    let database = catch_unwind(AssertUnwindSafe(|| config.open()))
-        .map_err(|_panic| damaged())?
-        .map_err(|source| match source {
-            sled::Error::Corruption { .. } => damaged(),
-            sled::Error::Io(error) if was_locked || is_locked(folder) => {
-                let source = io::Error::new(io::ErrorKind::WouldBlock, error).into();
-                Error::Database { action: "open", path: folder.to_owned(), source }
-            }
-            source => Error::Database { action: "open", path: folder.to_owned(), source },
-        })?;
-    let batches = catch_unwind(AssertUnwindSafe(|| newest_batch(&database)))
-        .map_err(|_panic| damaged())?
-        .ok_or_else(damaged)?;
-    Ok((database, batches))
-}
-
-/// Whether the database in `folder` is open elsewhere. sled reports that only in the text of an error.
-fn is_locked(folder: &Path) -> bool {
-    let Ok(file) = File::open(folder.join("db")) else { return false };
-    match file.try_lock_shared() {
-        Ok(()) => {
-            // Closing is not enough while a child process that is being started shares the descriptor.
-            drop(file.unlock());
-            false
-        }
-        Err(TryLockError::WouldBlock) => true,
-        Err(TryLockError::Error(_)) => false,
-    }
-}
-
-impl Open {
-    fn new(directory: &Path) -> Result<Self, Error> {
-        let path = directory.join(LOG_FOLDER);
-        let (database, batches) = open_database(&path)?;
-        let file = path.join("db");
-        let file = File::open(&file).map_err(file_error("open", &file))?;
-        let sync = || {
-            file.sync_all()?;
-            // Where it is missing or cut short sled writes it anew, and leaves it to the kernel.
-            File::open(path.join("conf"))?.sync_all()?;
-            File::open(&path)?.sync_all()?;
-            File::open(directory)?.sync_all()
-        };
-        sync().map_err(file_error("sync", &path))?;
-        let witness = Some(Witness::open(directory.join("written"), batches, &path)?);
-        let batches = AtomicU64::new(batches);
-        Ok(Self { database, file, batches, witness, _stand_in: None })
-    }
-
-    /// A copy that can only be read.
-    fn copy(directory: &Path) -> Result<Self, Error> {
-        static COPIES: AtomicU64 = AtomicU64::new(0);
-        let path = directory.join(LOG_FOLDER);
-        let stand_in = StandIn::new(&path, COPIES.fetch_add(1, Ordering::Relaxed));
-        let stand_in = stand_in.map_err(file_error("copy to memory", &path))?;
-        let (database, batches) = open_database(&stand_in.folder)?;
-        Witness::compare(&directory.join("written"), batches, &path)?;
-        let file = stand_in.folder.join("db");
-        let file = File::open(&file).map_err(file_error("open", &file))?;
-        // What is open stays readable, and a peer that is killed leaves nothing behind.
-        stand_in.remove();
-        let batches = AtomicU64::new(batches);
-        Ok(Self { database, file, batches, witness: None, _stand_in: Some(stand_in) })
-    }
 }
 
 impl Disk {
@@ -219,7 +92,7 @@ impl Disk {
     }
 
     /// Opens the database anew, once there is room for `bytes`. Until then what is open goes on being read.
-    fn mend(&self, bytes: usize) -> Result<(), Error> {
+    fn reopen(&self, bytes: usize) -> Result<(), Error> {
         let (directory, path) = (&self.directory, self.directory.join(LOG_FOLDER));
         // A new one would be made in its place.
         if !path.join("db").exists() {
@@ -392,14 +265,6 @@ impl From<Error> for Failure {
 
 type Edits = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// The number of the newest batch; 0 where none has one, `None` where it cannot be read.
-fn newest_batch(database: &sled::Db) -> Option<u64> {
-    let key = meta_key(BATCHES);
-    let Some(value) = database.get(&key).ok()? else { return Some(0) };
-    let (_, number) = check(&key, &value).ok()?;
-    Some(u64::from_be_bytes(number.try_into().ok()?))
-}
-
 /// Deletes a range of keys, of those stored and of those that the batch adds.
 fn delete(
     database: &sled::Db,
@@ -458,7 +323,7 @@ impl Backend for Disk {
     /// What fails may have been written in part, or whole: it can be repeated.
     fn write(&self, steps: &[Step]) -> Result<(), Error> {
         if self.is_stale() {
-            self.mend(steps.iter().map(Step::bytes).sum())?;
+            self.reopen(steps.iter().map(Step::bytes).sum())?;
         }
         self.write_batch(steps).map_err(|error| match error {
             Error::Closed => Error::Closed,
@@ -559,137 +424,4 @@ impl Backend for Disk {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::secret;
-
-    fn disk(directory: &Path, secret: &str) -> Disk {
-        let keyring = Keyring::new(secret::parse(&[secret.to_owned()]).unwrap()).unwrap();
-        Disk::open(directory, Arc::new(keyring)).unwrap()
-    }
-
-    fn append(index: u64, record: &[u8]) -> Step {
-        Step::Append { index, record: record.to_vec() }
-    }
-
-    #[test]
-    fn only_a_held_lock_means_a_second_process() {
-        let directory = tempfile::tempdir().unwrap();
-        let _first = open_database(directory.path()).unwrap();
-        assert!(open_database(directory.path()).is_err_and(|error| error.is_locked()));
-        let source = io::Error::other("bad block").into();
-        assert!(!Error::Database { action: "open", path: PathBuf::new(), source }.is_locked());
-    }
-
-    #[test]
-    fn large_records_come_back_after_a_restart_and_only_with_the_secret() {
-        let directory = tempfile::tempdir().unwrap();
-        let secret = secret::new_secret().unwrap();
-        let large: Vec<u8> = (0..3_000_000_u32).map(|place| (place % 251) as u8).collect();
-        let store = disk(directory.path(), &secret);
-        store.write(&[append(1, b"one"), append(2, &large), append(3, b"three")]).unwrap();
-        store.save_state(b"state").unwrap();
-        store.close();
-        assert!(matches!(store.last(), Err(Error::Closed)));
-        let store = disk(directory.path(), &secret);
-        let records = store.read(1, 4, usize::MAX).unwrap();
-        assert_eq!(records, [(1, b"one".to_vec()), (2, large), (3, b"three".to_vec())]);
-        assert_eq!(store.read(1, 4, 4).unwrap().len(), 2);
-        assert_eq!(store.load_state().unwrap().unwrap(), b"state");
-        store.close();
-        let other = disk(directory.path(), &secret::new_secret().unwrap());
-        assert!(matches!(other.read(1, 4, 9), Err(Error::Sealed { .. })));
-        assert!(matches!(other.load_state(), Err(Error::Sealed { .. })));
-    }
-
-    #[test]
-    fn after_a_start_with_a_new_secret_in_front_the_old_one_can_go() {
-        let directory = tempfile::tempdir().unwrap();
-        let (old, new) = (secret::new_secret().unwrap(), secret::new_secret().unwrap());
-        let store = disk(directory.path(), &old);
-        let large = vec![7; 2 * CHUNK_BYTES];
-        store.write(&[append(1, &large), append(2, b"two")]).unwrap();
-        store.save_state(b"state").unwrap();
-        store.close();
-        let store = disk(directory.path(), &format!("{new}\n{old}"));
-        store.reseal().unwrap();
-        store.write(&[append(3, b"three")]).unwrap();
-        store.close();
-        let store = disk(directory.path(), &new);
-        assert_eq!(store.first_old().unwrap(), None);
-        let records = store.read(0, u64::MAX, usize::MAX).unwrap();
-        assert_eq!(records.len(), 3);
-        assert_eq!(records[0].1, large);
-        assert_eq!(store.load_state().unwrap().unwrap(), b"state");
-    }
-
-    #[test]
-    fn steps_of_a_batch_see_those_before_them() {
-        let directory = tempfile::tempdir().unwrap();
-        let store = disk(directory.path(), &secret::new_secret().unwrap());
-        store.write(&[append(1, b"a"), append(2, b"b"), append(3, b"c")]).unwrap();
-        let steps = [
-            append(4, b"d"),
-            Step::TruncateFrom(3),
-            append(3, b"e"),
-            Step::PurgeTo(1),
-            Step::Meta { name: "vote".to_owned(), value: b"v".to_vec() },
-        ];
-        store.write(&steps).unwrap();
-        let records = store.read(0, u64::MAX, usize::MAX).unwrap();
-        assert_eq!(records, [(2, b"b".to_vec()), (3, b"e".to_vec())]);
-        assert_eq!(store.last().unwrap(), Some(3));
-        assert_eq!(store.meta("vote").unwrap().unwrap(), b"v");
-        assert_eq!(store.meta("none").unwrap(), None);
-    }
-
-    /// sled drops what follows a damaged place, and goes on. A peer that starts so has forgotten what it acknowledged,
-    /// and a write was lost when another peer was behind (`pontoon-jepsen`, seed 3).
-    #[test]
-    fn a_damaged_log_is_whole_or_refused() {
-        let (whole, secret) = (tempfile::tempdir().unwrap(), secret::new_secret().unwrap());
-        let store = disk(whole.path(), &secret);
-        for index in 1..=60 {
-            store.write(&[append(index, &[7; 2000])]).unwrap();
-        }
-        store.close();
-        drop(store);
-        let bytes = fs::read(whole.path().join("log/db")).unwrap();
-        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        let keyring = || {
-            Arc::new(Keyring::new(secret::parse(std::slice::from_ref(&secret)).unwrap()).unwrap())
-        };
-        let mut refused = 0;
-        for part in 0..12 {
-            let damaged = tempfile::tempdir().unwrap();
-            fs::create_dir(damaged.path().join("log")).unwrap();
-            fs::copy(whole.path().join("written"), damaged.path().join("written")).unwrap();
-            fs::copy(whole.path().join("log/conf"), damaged.path().join("log/conf")).unwrap();
-            let (mut bytes, place) = (bytes.clone(), used * part / 12);
-            match part % 3 {
-                0 => bytes[place] ^= 1,
-                1 => bytes[place..place + 4096].fill(0),
-                _ => bytes.truncate(place),
-            }
-            fs::write(damaged.path().join("log/db"), bytes).unwrap();
-            let store = Disk::open(damaged.path(), keyring());
-            let read = store.and_then(|store| store.read(0, u64::MAX, usize::MAX));
-            match read {
-                Ok(records) => assert_eq!(records.len(), 60, "damaged at {place} of {used}"),
-                Err(error) => refused += usize::from(!error.to_string().is_empty()),
-            }
-        }
-        assert!(refused > 6, "{refused}");
-    }
-
-    #[test]
-    fn a_damaged_state_snapshot_is_noticed() {
-        let directory = tempfile::tempdir().unwrap();
-        let store = disk(directory.path(), &secret::new_secret().unwrap());
-        store.save_state(b"state").unwrap();
-        let mut bytes = fs::read(store.state_path()).unwrap();
-        *bytes.last_mut().unwrap() ^= 1;
-        fs::write(store.state_path(), bytes).unwrap();
-        assert!(matches!(store.load_state(), Err(Error::Corrupt { .. })));
-    }
-}
+mod tests;
