@@ -17,7 +17,7 @@ use crate::nemesis::lasting::{Harm, Lasting};
 use crate::schedule::Plan;
 use crate::workload::guards::Guard;
 
-/// A fault, from when it began until it was mended.
+/// A fault, from when it began until it was repaired.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Trouble {
     pub(crate) from: Moment,

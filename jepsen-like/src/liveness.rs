@@ -65,7 +65,7 @@ async fn round(
         watchers.spawn(watch(peer, setting.clone(), looks.clone()));
     }
     let from = clock.now();
-    let mends = fault.begin(&sides, peers).await?;
+    let repairs = fault.begin(&sides, peers).await?;
     for &peer in &sides.majority {
         writers.spawn(write(peer, setting.clone(), Arc::clone(&writes)));
     }
@@ -77,8 +77,8 @@ async fn round(
     tokio::try_join!(peers.pause(length), order)?;
     writers.shutdown().await;
     let span = Span { from, to: clock.now() };
-    for mend in mends {
-        mend.carry_out(peers).await?;
+    for repair in repairs {
+        repair.carry_out(peers).await?;
     }
     setting.journal.open().troubles.push(Trouble {
         from,

@@ -140,7 +140,7 @@ impl Network {
     }
 
     /// Ends all faults of links.
-    pub(crate) async fn mend(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn repair(&mut self) -> anyhow::Result<()> {
         self.links.send_replace(self.healthy);
         for (to, route) in self.routes.clone().into_iter().enumerate() {
             if let Some((relay, address)) = route
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refused_peer_loses_its_connections_until_the_link_is_mended() {
+    async fn a_refused_peer_loses_its_connections_until_the_link_is_repaired() {
         let mut tasks = JoinSet::new();
         let (mut network, relay) = echo(&mut tasks).await;
         let mut stream = TcpStream::connect(&relay).await.unwrap();
@@ -469,7 +469,7 @@ mod tests {
         assert_eq!(stream.read(&mut [0]).await.unwrap_or(0), 0);
         let error = TcpStream::connect(&relay).await.unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
-        network.mend().await.unwrap();
+        network.repair().await.unwrap();
         assert!(said(&mut TcpStream::connect(&relay).await.unwrap(), PATIENCE).await);
     }
 

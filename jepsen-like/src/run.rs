@@ -18,7 +18,7 @@ use crate::history::{Clock, Condition, Operation, Outcome};
 use crate::interrupt::Interrupt;
 use crate::journal::{History, Journal, Trouble};
 use crate::nemesis::outside::Outside;
-use crate::nemesis::{Begun, Kind, Mend, clock};
+use crate::nemesis::{Begun, Kind, Repair, clock};
 use crate::peers::{self, Address, Peers, Surroundings};
 use crate::random::Random;
 use crate::schedule::{Length, Plan, Step};
@@ -422,7 +422,7 @@ async fn carry_out(
     let mut lasting = Vec::new();
     for fault in &step.faults {
         let (from, calm) = (clock.now(), lasting.is_empty() && peers.all_up());
-        let Begun { peers: about, text, mend } = fault.begin(peers, &setting.client).await?;
+        let Begun { peers: about, text, repair } = fault.begin(peers, &setting.client).await?;
         output::progress(clock.now(), &format!("{number}: {text}"));
         let leader_alone = fault.kind() == Kind::Kill
             && calm
@@ -430,13 +430,13 @@ async fn carry_out(
             && leader.is_some_and(|leader| about == [leader]);
         let fault = fault.kind().name().to_owned();
         let trouble = Trouble { from, to: from, fault, peers: about, leader_alone, text };
-        lasting.push((trouble, mend));
+        lasting.push((trouble, repair));
     }
     peers.pause(step.lasts).await?;
-    for (mut trouble, mend) in lasting {
-        let forgets = matches!(mend, Mend::PutBack(_));
+    for (mut trouble, repair) in lasting {
+        let forgets = matches!(repair, Repair::PutBack(_));
         let _absent = if forgets { Some(setting.absence.lock().await) } else { None };
-        mend.carry_out(peers).await?;
+        repair.carry_out(peers).await?;
         trouble.to = clock.now();
         setting.journal.open().troubles.push(trouble);
     }

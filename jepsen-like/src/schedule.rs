@@ -91,7 +91,7 @@ impl Plan {
     }
 }
 
-/// One or two faults that begin together, and are mended together.
+/// One or two faults that begin together, and are repaired together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Step {
     /// From the end of the step before.

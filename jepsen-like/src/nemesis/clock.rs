@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::{Begun, Mend};
+use super::{Begun, Repair};
 use crate::peers::Peers;
 use crate::random::Random;
 
@@ -84,5 +84,5 @@ pub(super) fn begin(peer: usize, change: Change, peers: &Peers) -> anyhow::Resul
         }
     };
     set(peers, peer, &file)?;
-    Ok(Begun { peers: vec![peer], text, mend: Mend::Clock(peer) })
+    Ok(Begun { peers: vec![peer], text, repair: Repair::Clock(peer) })
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use tokio::time::{Instant, sleep};
 
-use super::{Begun, Mend, damage};
+use super::{Begun, Repair, damage};
 use crate::client::{Client, Status};
 use crate::peers::Peers;
 
@@ -34,7 +34,7 @@ pub(super) async fn begin(
     damage::copy(&peers.data(peer), old.data.path()).context("copying a store")?;
     peers.spawn(peer).await?;
     let text = format!("copied the data of {}, to restore it later", peers.name(peer));
-    Ok(Begun { peers: vec![peer], text, mend: Mend::PutBack(old) })
+    Ok(Begun { peers: vec![peer], text, repair: Repair::PutBack(old) })
 }
 
 impl Old {

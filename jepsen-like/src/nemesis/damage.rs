@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::{Begun, Mend};
+use super::{Begun, Repair};
 use crate::peers::Peers;
 use crate::random::Random;
 
@@ -134,7 +134,7 @@ pub(super) async fn begin(peer: usize, how: &How, peers: &mut Peers) -> anyhow::
     let refusal = peers.refusal(peer, DECIDES_WITHIN).await?;
     let Some(refusal) = refusal else {
         let text = format!("damaged the store of {name} ({damage}), which started anyway");
-        return Ok(Begun { peers: vec![peer], text, mend: Mend::Start(Vec::new()) });
+        return Ok(Begun { peers: vec![peer], text, repair: Repair::Start(Vec::new()) });
     };
     let folder = data.display().to_string();
     ensure!(
@@ -144,7 +144,7 @@ pub(super) async fn begin(peer: usize, how: &How, peers: &mut Peers) -> anyhow::
     clear(&data).context("clearing a store")?;
     copy(kept.path(), &data).context("restoring a store")?;
     let text = format!("damaged the store of {name} ({damage}), which rejected it: {refusal}");
-    Ok(Begun { peers: vec![peer], text, mend: Mend::Start(vec![peer]) })
+    Ok(Begun { peers: vec![peer], text, repair: Repair::Start(vec![peer]) })
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use tokio::process::{Child, Command};
 
-use super::{Begun, Mend};
+use super::{Begun, Repair};
 use crate::peers::Peers;
 use crate::random::Random;
 
@@ -103,7 +103,7 @@ pub(super) fn slow(peer: usize, delay: Duration, peers: &Peers) -> anyhow::Resul
         .spawn()
         .context("starting strace")?;
     let text = format!("each sync of {} takes {} ms more", peers.name(peer), delay.as_millis());
-    Ok(Begun { peers: vec![peer], text, mend: Mend::Sync(tracer) })
+    Ok(Begun { peers: vec![peer], text, repair: Repair::Sync(tracer) })
 }
 
 /// Ends a tracer; its process goes on.
@@ -137,7 +137,7 @@ pub(super) async fn fill(peer: usize, peers: &mut Peers) -> anyhow::Result<Begun
     let filled = tokio::task::spawn_blocking(move || fill_up(&path));
     filled.await?.context("filling a disk")?;
     let text = format!("the disk of {} is full", peers.name(peer));
-    Ok(Begun { peers: vec![peer], text, mend: Mend::Room(peer) })
+    Ok(Begun { peers: vec![peer], text, repair: Repair::Room(peer) })
 }
 
 /// It hears the news again by itself.

@@ -3,7 +3,7 @@
 //! SIGKILL ends a process between any two instructions, but the kernel still writes what it was given. `power` is the fault
 //! where it does not.
 
-use super::{Begun, Mend, minority, names};
+use super::{Begun, Repair, minority, names};
 use crate::peers::Peers;
 use crate::random::Random;
 
@@ -61,5 +61,5 @@ pub(super) async fn begin(
         if leads { " (with the leader)" } else { "" },
         if others_up { "" } else { " while peers were starting" },
     );
-    Ok(Begun { peers: victims.clone(), text, mend: Mend::Start(victims) })
+    Ok(Begun { peers: victims.clone(), text, repair: Repair::Start(victims) })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::partition::{Barrier, sever};
-use super::{Kind, Mend, clock, disk, minority, pause};
+use super::{Kind, Repair, clock, disk, minority, pause};
 use crate::peers::Peers;
 
 /// Long enough for an election timeout to pass in each turn.
@@ -128,7 +128,11 @@ impl Lasting {
     }
 
     /// Gives what ends it.
-    pub(crate) async fn begin(self, sides: &Sides, peers: &mut Peers) -> anyhow::Result<Vec<Mend>> {
+    pub(crate) async fn begin(
+        self,
+        sides: &Sides,
+        peers: &mut Peers,
+    ) -> anyhow::Result<Vec<Repair>> {
         let victims = sides.minority.as_slice();
         let barrier = match self.harm {
             Harm::Isolate => Barrier::Closed,
@@ -143,43 +147,43 @@ impl Lasting {
                     victims.contains(&from) && Some(to) != bridge
                         || sides.unreachable.contains(&from)
                 });
-                return Ok(vec![Mend::Links]);
+                return Ok(vec![Repair::Links]);
             }
             Harm::ThinLink => {
                 let touches = |from, to| victims.contains(&from) || victims.contains(&to);
                 peers
                     .network()
                     .change_where(touches, |link| link.bytes_per_second = THIN_BYTES_PER_SECOND);
-                return Ok(vec![Mend::Links]);
+                return Ok(vec![Repair::Links]);
             }
             Harm::Kill => {
                 peers.kill(victims).await?;
-                return Ok(vec![Mend::Start(victims.to_vec())]);
+                return Ok(vec![Repair::Start(victims.to_vec())]);
             }
             Harm::SlowDisk | Harm::HungDisk => {
                 let delay = if self.harm == Harm::SlowDisk { SLOW_SYNC } else { HUNG_SYNC };
                 return victims
                     .iter()
-                    .map(|&peer| Ok(disk::slow(peer, delay, peers)?.mend))
+                    .map(|&peer| Ok(disk::slow(peer, delay, peers)?.repair))
                     .collect();
             }
             Harm::Clock => {
                 let change = clock::Change::Leap(CLOCK_AHEAD_SECONDS);
                 return victims
                     .iter()
-                    .map(|&peer| Ok(clock::begin(peer, change, peers)?.mend))
+                    .map(|&peer| Ok(clock::begin(peer, change, peers)?.repair))
                     .collect();
             }
             Harm::Pause => {
-                let mut mends = Vec::new();
+                let mut repairs = Vec::new();
                 for &peer in victims {
-                    mends.push(pause::begin(peer, peers).await?.mend);
+                    repairs.push(pause::begin(peer, peers).await?.repair);
                 }
-                return Ok(mends);
+                return Ok(repairs);
             }
         };
         barrier.raise(victims, peers).await;
-        Ok(vec![Mend::Links])
+        Ok(vec![Repair::Links])
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Begun, Mend};
+use super::{Begun, Repair};
 use crate::network::Link;
 use crate::peers::Peers;
 use crate::random::Random;
@@ -47,5 +47,5 @@ pub(super) fn begin(trouble: Trouble, peers: &mut Peers) -> Begun {
         Trouble::Loss(percent) => format!("all links lose {percent} %"),
         Trouble::Narrow(bytes) => format!("all links are limited to {} KiB/s", bytes >> 10),
     };
-    Begun { peers: (0..peers.count()).collect(), text, mend: Mend::Links }
+    Begun { peers: (0..peers.count()).collect(), text, repair: Repair::Links }
 }

@@ -1,6 +1,6 @@
 //! What goes wrong during a run. One file each.
 //!
-//! A fault is chosen by the seed, begins, lasts, and is mended. Who leads is only known when it begins.
+//! A fault is chosen by the seed, begins, lasts, and is repaired. Who leads is only known when it begins.
 
 pub(crate) mod clock;
 pub(crate) mod copy;
@@ -77,7 +77,7 @@ impl Kind {
         KINDS.iter().find(|(kind, ..)| *kind == self).map_or("", |(_, name, _)| name)
     }
 
-    /// Longest time until it is mended.
+    /// Longest time until it is repaired.
     pub(crate) fn longest(self) -> Duration {
         Duration::from_millis(match self {
             Self::Kill | Self::Restart | Self::Damage | Self::Power => 1200,
@@ -154,11 +154,11 @@ pub(crate) struct Begun {
     pub(crate) peers: Vec<usize>,
     /// For people.
     pub(crate) text: String,
-    pub(crate) mend: Mend,
+    pub(crate) repair: Repair,
 }
 
 /// How a fault ends.
-pub(crate) enum Mend {
+pub(crate) enum Repair {
     /// These peers are started.
     Start(Vec<usize>),
     /// It goes on.
@@ -278,7 +278,7 @@ impl Fault {
     }
 }
 
-impl Mend {
+impl Repair {
     pub(crate) async fn carry_out(self, peers: &mut Peers) -> anyhow::Result<()> {
         match self {
             Self::Start(all) => {
@@ -287,7 +287,7 @@ impl Mend {
                 }
             }
             Self::Continue(peer) => peers.signal(peer, "CONT").await?,
-            Self::Links => peers.network().mend().await?,
+            Self::Links => peers.network().repair().await?,
             Self::Packets => packets::end().await?,
             Self::Clock(peer) => clock::set(peers, peer, clock::RIGHT)?,
             Self::Sync(tracer) => disk::untrace(tracer).await?,

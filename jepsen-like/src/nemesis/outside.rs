@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Begun, Mend};
+use super::{Begun, Repair};
 use crate::peers::{Peers, signal};
 
 /// What a run has outside of its peers.
@@ -28,7 +28,7 @@ impl Outside {
 pub(super) async fn begin(peers: &Peers) -> anyhow::Result<Begun> {
     peers.outside().set(true).await?;
     let text = "the provider and the CA fail".to_owned();
-    Ok(Begun { peers: Vec::new(), text, mend: Mend::Outside })
+    Ok(Begun { peers: Vec::new(), text, repair: Repair::Outside })
 }
 
 pub(super) async fn end(peers: &Peers) -> anyhow::Result<()> {

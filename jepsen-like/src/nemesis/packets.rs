@@ -5,7 +5,7 @@ use std::process::Stdio;
 use anyhow::{Context as _, ensure};
 use tokio::process::Command;
 
-use super::{Begun, Mend};
+use super::{Begun, Repair};
 use crate::peers::Peers;
 use crate::random::Random;
 
@@ -53,7 +53,7 @@ pub(super) async fn begin(lost: usize, peers: &Peers) -> anyhow::Result<Begun> {
     }
     change(&commands.join("; ")).await?;
     let text = format!("{lost} % of all packets between peers are lost");
-    Ok(Begun { peers: Vec::new(), text, mend: Mend::Packets })
+    Ok(Begun { peers: Vec::new(), text, repair: Repair::Packets })
 }
 
 pub(super) async fn end() -> anyhow::Result<()> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Begun, Mend, Target, minority, names};
+use super::{Begun, Repair, Target, minority, names};
 use crate::network::Cut;
 use crate::peers::Peers;
 use crate::random::Random;
@@ -120,7 +120,7 @@ pub(super) async fn begin(shape: Shape, peers: &mut Peers, leader: Option<usize>
     let leads = leader.is_some_and(|leader| victims.contains(&leader));
     let leads = if leads { " (with the leader)" } else { "" };
     let text = format!("{}{leads}: {what}", names(peers, &victims));
-    Begun { peers: victims, text, mend: Mend::Links }
+    Begun { peers: victims, text, repair: Repair::Links }
 }
 
 #[cfg(test)]

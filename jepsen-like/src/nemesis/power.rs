@@ -12,7 +12,7 @@ use std::path::Path;
 use anyhow::Context as _;
 
 use super::kill::Victims;
-use super::{Begun, Mend, disk, names};
+use super::{Begun, Repair, disk, names};
 use crate::peers::Peers;
 
 /// `FS_IOC_SHUTDOWN` of linux/fs.h: `_IOR('X', 125, __u32)`.
@@ -50,7 +50,7 @@ pub(super) async fn begin(
         disk::remount(&peers.data(peer))?;
     }
     let text = format!("cut the power of {}", names(peers, &victims));
-    Ok(Begun { peers: victims.clone(), text, mend: Mend::Start(victims) })
+    Ok(Begun { peers: victims.clone(), text, repair: Repair::Start(victims) })
 }
 
 #[cfg(test)]

@@ -132,7 +132,7 @@ async fn spend_on_both_sides(peers: &mut Peers, setting: &Setting) -> anyhow::Re
     sever(peers, |one, other| one <= pivot && other > pivot);
     Spender::new(SPLIT_TEAM, &first, setting).take_all().await?;
     peers.kill(&[pivot]).await?;
-    peers.network().mend().await?;
+    peers.network().repair().await?;
     sever(peers, |one, other| one < pivot && other >= pivot);
     peers.spawn(pivot).await?;
     peers.wait_up().await?;
@@ -141,7 +141,7 @@ async fn spend_on_both_sides(peers: &mut Peers, setting: &Setting) -> anyhow::Re
     while Instant::now() < until {
         spender.take(LARGE).await?;
     }
-    peers.network().mend().await?;
+    peers.network().repair().await?;
     setting.journal.open().troubles.push(Trouble {
         from,
         to: setting.clock.now(),

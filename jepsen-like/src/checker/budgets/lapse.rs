@@ -94,13 +94,13 @@ impl Fault {
     }
 }
 
-/// When each peer had delivered a completion that was asked for after `mended`.
-fn recovery(history: &History, mended: Moment) -> Moment {
+/// When each peer had delivered a completion that was asked for after `repaired`.
+fn recovery(history: &History, repaired: Moment) -> Moment {
     let completions = &history.completions;
-    let (_, later) = completions.split_at(completions.partition_point(|one| one.end < mended));
+    let (_, later) = completions.split_at(completions.partition_point(|one| one.end < repaired));
     let first = |peer| {
         let found =
-            later.iter().find(|one| one.peer == peer && one.start >= mended && one.tokens() > 0);
+            later.iter().find(|one| one.peer == peer && one.start >= repaired && one.tokens() > 0);
         found.map_or(NEVER, |one| one.end)
     };
     (0..history.plan.peers).map(first).max().unwrap_or(NEVER)
