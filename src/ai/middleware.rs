@@ -1,4 +1,8 @@
 //! The middlewares of the AI gateway, under the names and with the options of Traefik Hub. docs/AI.md has them all.
+//!
+//! Each one reads the body and follows the stream itself, so they work in any order and in front of
+//! any service. This is cheap because JSON members stay unparsed (`formats/json.rs`), and a delta
+//! is recognized by the bytes of the previous one (`formats/shape.rs`).
 
 mod api_key;
 mod cache;

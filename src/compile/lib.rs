@@ -7,6 +7,9 @@
 //!
 //! Differs: `rateLimit`, `inFlightReq` and `circuitBreaker` whose options are unchanged go on counting after a reload, where
 //! Traefik's start anew.
+//!
+//! Only HTTP is incremental; TCP and UDP visit every object. Visiting 100,000 routers and services
+//! takes 120 ms before anything is built, which is too slow for each change.
 
 mod advice;
 mod certificate_names;

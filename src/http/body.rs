@@ -1,4 +1,7 @@
 //! Bodies: streamed both ways, never gathered unless a middleware says so.
+//!
+//! A body yields frames or, to a reader that asks for it, bytes in a pipe (`splice.rs`). A wrapper
+//! sees all bytes unless it uses [`Body::counted`], so middlewares need not know about splicing.
 
 use std::error::Error;
 use std::fmt;

@@ -2,6 +2,8 @@
 //!
 //! `Box::new` and `Box::pin` make a value on the stack and copy all of it. A future is mostly room for what it will hold
 //! later: copying that costs more than the rest of its making, and writes memory that is not in the cache.
+//!
+//! Futures that every request passes use [`pinned`]; others use `async_trait`.
 
 use std::pin::Pin;
 

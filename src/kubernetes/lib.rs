@@ -2,6 +2,9 @@
 //!
 //! `follow` watches the kinds that a provider needs and keeps them in `objects`; each provider is a pure function from
 //! those to a document and to what is told in the status of objects.
+//!
+//! Objects decode into small types of this crate, so that one object of a newer API version does
+//! not invalidate a whole list.
 
 #![expect(
     clippy::indexing_slicing,

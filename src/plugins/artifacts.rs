@@ -1,6 +1,9 @@
 //! Plugins and rule sets by their SHA-256: one peer downloads them, the others get them from it in pieces, outside the log.
 //!
 //! Whatever the source, nothing is handed on whose digest is not the one asked for. Copies in `dataDir` let a peer start alone.
+//!
+//! Compiling reads the loaded ones from a registry, and rebuilds `plugin` middlewares when that
+//! changes.
 
 use std::collections::HashMap;
 use std::fmt;

@@ -1,4 +1,7 @@
 //! Sends a batch: by one system call through `io_uring`, else by one for each message. Neither waits for a socket.
+//!
+//! `io_uring` only submits batches. Waiting stays with epoll, because anything else would need
+//! another runtime, and Docker's default seccomp profile forbids `io_uring`.
 #![expect(
     unsafe_code,
     reason = "the kernel is given descriptors and buffers by number and address"

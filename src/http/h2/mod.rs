@@ -8,6 +8,9 @@
 //!
 //! Extended CONNECT (RFC 8441) is not offered, as in Traefik; CONNECT is answered 501 in front of all routers. Responses
 //! are written without HPACK's dynamic table and without its Huffman code.
+//!
+//! The `h2` crate is not used here: it takes about 18,000 instructions per request, of which
+//! patches would save an estimated 2,000. It is the client for upstreams and in tests.
 
 mod connection;
 mod flow;

@@ -11,6 +11,9 @@
 //!
 //! A request that is not recorded gets its ids and a header, and nothing else. A recorded one carries its [`Context`]
 //! among its extensions.
+//!
+//! OpenTelemetry's messages are used but not its SDK, so that a span is allocated only for a
+//! sampled request.
 
 mod context;
 mod query;

@@ -1,4 +1,6 @@
 //! WASI preview 1. All its functions link; those for sockets, signals, links and times of files say "not supported".
+//!
+//! `wasmtime-wasi` is not used, because it would add the component model to every build.
 
 mod call;
 mod descriptors;
