@@ -34,7 +34,10 @@ pub struct Acme {
     /// Directory URL of the CA. Default: Let's Encrypt.
     #[default("https://acme-v02.api.letsencrypt.org/directory".to_owned())]
     pub ca_server: String,
-    /// Fallback CAs, tried in this order after repeated failures. Default: none.
+    /// Fallback CAs, in order. The next one is tried immediately if a CA does not respond, and
+    /// otherwise after three failures. Certificates from a CA whose URL contains `staging` are
+    /// never served: names are validated there first, so that errors do not count against the
+    /// production CA's limits. Default: none.
     pub(crate) ca_servers: Vec<String>,
     /// Common name of the preferred root certificate. Default: the CA's choice.
     pub(crate) preferred_chain: String,
@@ -44,16 +47,19 @@ pub struct Acme {
     pub(crate) email_addresses: Vec<String>,
     /// Omits the common name from certificate requests. Default: false.
     pub(crate) disable_common_name: bool,
-    /// File that stores the account and certificates if no cluster is configured. Default: acme.json.
+    /// File that stores the account and certificates if no cluster is configured. In a cluster, the
+    /// leader imports it once, if the resolver is new. Default: acme.json.
     #[default("acme.json".to_owned())]
     pub storage: String,
     /// `EC256`, `EC384`, `RSA2048`, `RSA4096` or `RSA8192`. Default: RSA4096.
     #[default("RSA4096".to_owned())]
     pub key_type: String,
-    /// Certificate lifetime in hours; determines when certificates are renewed. Default: 2160.
+    /// Caps the certificate lifetime, in hours, that renewal times are calculated from.
+    /// Default: 2160.
     #[default(2160)]
     pub certificates_duration: i64,
-    /// How long a certificate that no router uses is still renewed. Default: 30 days.
+    /// How long a certificate that no router uses is still renewed; after that, it is deleted on
+    /// expiry. Default: 30 days.
     #[default(Duration::from_secs(30 * 24 * 3600))]
     pub(crate) keep_unused: Duration,
     /// Timeout of a request to the CA. Default: 2 min.
@@ -65,7 +71,9 @@ pub struct Acme {
     /// Timeout for the certificate to be issued. Default: 30 s.
     #[default(Duration::from_secs(30))]
     pub(crate) certificate_timeout: Duration,
-    /// CA certificates that verify the ACME server. Default: the system CAs.
+    /// CA certificates that verify the ACME server. If neither this nor `caServerName` is set,
+    /// `LEGO_CA_CERTIFICATES`, `LEGO_CA_SYSTEM_CERT_POOL` and `LEGO_CA_SERVER_NAME` apply. Default:
+    /// the system CAs.
     pub(crate) ca_certificates: Vec<FileOrContent>,
     /// Trusts the system CAs in addition to `caCertificates`. Default: false.
     pub(crate) ca_system_cert_pool: bool,

@@ -44,15 +44,17 @@ pub struct Log {
 pub struct AccessLog {
     /// File to write to; reopened on SIGUSR1. Default: standard output.
     pub(crate) file_path: String,
-    /// `common`, `genericCLF` or `json`. Default: common.
+    /// `common`, `genericCLF` or `json`. The first two escape quotes, backslashes and control
+    /// characters as nginx does (`\x22`). Default: common.
     #[default("common".to_owned())]
     pub format: String,
     /// Logs only requests that match at least one filter. Default: all requests.
     pub filters: Option<AccessLogFilters>,
     /// Fields to keep, drop or redact.
     pub fields: Option<AccessLogFields>,
-    /// If above 0, lines are batched for up to 20 ms, and requests do not wait for them. Default: 0, a line is written before the
-    /// client has its response, except under load.
+    /// If above 0, lines are batched for up to 20 ms, and requests do not wait for them. With 0, a
+    /// request waits up to 10 ms for its line, so that it is written before the client has the
+    /// response; above about 2,500 requests per second, lines are batched anyway. Default: 0.
     pub(crate) buffering_size: i64,
     /// Also logs requests to internal routers. Default: false.
     pub(crate) add_internals: bool,
@@ -303,7 +305,11 @@ pub struct Tracing {
     pub(crate) sample_rate: f64,
     /// Also traces requests to internal routers. Default: false.
     pub(crate) add_internals: bool,
-    /// The collector that spans are sent to.
+    /// The collector that spans are sent to. They are queued, up to 2048
+    /// (`OTEL_BSP_MAX_QUEUE_SIZE`; more are dropped), and sent in batches of 512
+    /// (`OTEL_BSP_MAX_EXPORT_BATCH_SIZE`) or every 5000 ms (`OTEL_BSP_SCHEDULE_DELAY`). A batch is
+    /// sent up to five times, with a backoff of 1, 2, 4 and 8 s, or as the collector requests
+    /// (`Retry-After`, `RetryInfo`; at most 30 s).
     pub otlp: Option<TracingOtlp>,
 }
 

@@ -161,15 +161,22 @@ pub struct Learn {
     pub header: String,
     /// Name of a query parameter. Pontoon extension.
     pub query: String,
-    /// Name of a cookie. If a server sets it, the session belongs to that server. Pontoon extension.
+    /// Name of a cookie. If a server sets it, the session belongs to that server. Other peers learn
+    /// this within `cluster.syncInterval`; if two bind a client concurrently, the first entry in
+    /// the Raft log wins. Pontoon extension.
     pub cookie: String,
     /// Uses the client's address. Default: false. Pontoon extension.
     #[serde(rename = "clientIP")]
     pub client_ip: bool,
-    /// Minimum lifetime of a session after its last request; it may last up to 3/8 longer. At least 1 s. Default: 1 h. Pontoon extension.
+    /// Minimum lifetime of a session after its last request; it may last up to 3/8 longer. At least
+    /// 1 s. Sessions expire if the leader's clock jumps forward by more than this; setting it back
+    /// does not extend them. Default: 1 h. Pontoon extension.
     #[default(Duration::from_secs(3600))]
     pub ttl: Duration,
-    /// Maximum sessions of the service, 1 to 1,000,000; then the least recently used are evicted. Default: 100,000. Pontoon extension.
+    /// Maximum sessions of the service, 1 to 1,000,000; then the least recently used are evicted.
+    /// Peers store keyed hashes, not client data: about 32 bytes per session in memory, and as much
+    /// in the Raft log per new session and per use every eighth of `ttl`. Default: 100,000. Pontoon
+    /// extension.
     #[default(100_000)]
     pub(crate) max_entries: i64,
 }

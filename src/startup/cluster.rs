@@ -16,10 +16,12 @@ use serde::{Deserialize, Serialize};
 pub struct Cluster {
     /// Unique name of this peer. Default: the host name.
     pub name: String,
-    /// Address to listen on for other peers (gRPC over mutual TLS), `IP:port` or `:port`. Default: `advertise`, or its
-    /// port on all addresses if `advertise` is a name or not an address of this machine.
+    /// Listen address for other peers (gRPC over mutual TLS), as `IP:port` or `:port`. Default:
+    /// `advertise`, or its port on all addresses if that is a name or not an address of this
+    /// machine.
     pub address: String,
-    /// Address at which other peers reach this one, `host:port`. Default: its entry in `initialPeers`, otherwise `address`.
+    /// Address at which other peers reach this one, as `host:port`. Default: its entry in
+    /// `initialPeers`, otherwise `address`.
     pub advertise: String,
     /// Directory for the Raft log, the snapshot and this peer's identity; created with mode 0700. Required.
     pub data_dir: String,
@@ -41,17 +43,21 @@ pub struct Cluster {
     /// Interval between the leader's heartbeats. Default: 100 ms.
     #[default(Duration::from_millis(100))]
     pub heartbeat_interval: Duration,
-    /// Without a heartbeat, a follower starts an election after between one and two times this timeout. A value that is too
-    /// short for the measured links and disks is used, with a warning. Default: adaptive; 500 ms, plus three times the slowest
-    /// round trip to a voter, plus five times the slowest disk sync.
+    /// A follower without contact to a leader starts an election after between this and twice this.
+    /// Setting it turns adaptation off; a value that is too short for the measured links and disks
+    /// is used, with a warning. Default: adaptive; 500 ms, plus three times the slowest round trip
+    /// to a voter, plus five times the slowest disk sync, and at most 10.5 s.
     pub election_timeout: Option<Duration>,
-    /// Timeout of a write. Default: 5 s.
+    /// Timeout of a write. It does not adapt: raise it if writes should outlast a failover between
+    /// distant peers, or if a large one takes longer on a slow link. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub request_timeout: Duration,
-    /// Log entries between two snapshots. Default: 10000.
+    /// Log entries between two snapshots; one is also taken after 64 MiB. The log then keeps at
+    /// most 1,000 entries and 32 MiB. Default: 10000.
     #[default(10_000)]
     pub snapshot_threshold: u64,
-    /// Interval between exchanges of counters and sessions. Default: 50 ms.
+    /// Interval at which counters and sessions are exchanged; rate limit shares are requested at
+    /// least every 250 ms. Default: 50 ms.
     #[default(Duration::from_millis(50))]
     pub sync_interval: Duration,
 }

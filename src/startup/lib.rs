@@ -54,9 +54,15 @@ pub struct Startup {
     pub core: Option<Core>,
     /// CNAME flattening for `Host` rules. Default: off.
     pub host_resolver: Option<pontoon_entrypoint::host_resolver::Options>,
-    /// Identity from a SPIFFE workload API. Default: none.
+    /// Identity from a SPIFFE Workload API: its first X.509-SVID. Updated SVIDs and bundles apply
+    /// to new connections. While the API is unavailable, the last ones are kept, and it is retried
+    /// with exponential backoff from 1 s to 30 s. Default: none.
     pub spiffe: Option<Spiffe>,
-    /// OCSP stapling. Default: off.
+    /// OCSP stapling. Each peer fetches responses in the background, halfway through their
+    /// validity, with a timeout of 10 s and a limit of 64 KiB. Retries use exponential backoff,
+    /// from one minute to one hour. A response must be current, match the certificate, and be
+    /// signed by the issuer or its delegated signer, with RSA (SHA-256 or better), ECDSA or
+    /// Ed25519. Default: off.
     pub ocsp: Option<Ocsp>,
     /// Addresses to listen on, by name. Default: `http` on port 80.
     pub entry_points: BTreeMap<String, pontoon_entrypoint::Options>,

@@ -187,7 +187,8 @@ pub struct Experimental {
     pub abort_on_plugin_failure: bool,
     /// Traefik's alternative HTTP/1 proxy. Differs: Pontoon has only one implementation; the option is reported at startup.
     pub(crate) fast_proxy: Option<FastProxy>,
-    /// Allows `otlp` in `log` and `accessLog`. Default: false.
+    /// Allows `otlp` in `log` and `accessLog`. Records are batched and retried as for
+    /// `tracing.otlp`, but every second, and the variables start with `OTEL_BLRP_`. Default: false.
     pub(crate) otlp_logs: bool,
     /// Allows `providers.knative`. Default: false.
     pub knative: bool,

@@ -110,7 +110,9 @@ providers! {
     "Etcd" => etcd: kv::Etcd;
     /// Keys in `ZooKeeper`.
     "ZooKeeper" => zoo_keeper: kv::ZooKeeper;
-    /// Keys in Redis.
+    /// Keys in Redis. Pontoon runs `CONFIG SET notify-keyspace-events KEA`; if notifications remain
+    /// off, or the user may not subscribe, it polls all keys every 3 s. Empty values are ignored:
+    /// write `true` for an empty object.
     "Redis" => redis: kv::Redis;
     /// An endpoint that is polled.
     "HTTP" => http: http::Http;

@@ -25,7 +25,10 @@ pub struct Options {
     pub sni_strict: bool,
     /// ALPN protocols, in order of preference. Default: `h2`, `http/1.1`.
     pub alpn_protocols: Vec<String>,
-    /// Disables session resumption. Default: false.
+    /// Disables session resumption. Otherwise a ticket is valid on any peer for at least 24 hours,
+    /// but only with the TLS options that it was issued under: the leader rotates the key every 12
+    /// hours, and the previous two stay valid. Without `cluster`, a restart invalidates all
+    /// tickets. Default: false.
     pub disable_session_tickets: bool,
     /// Deprecated and ignored: the server's order is always used.
     pub prefer_server_cipher_suites: Option<bool>,
@@ -95,8 +98,10 @@ pub struct GeneratedCert {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "SpiffeServers")]
 pub struct Spiffe {
-    /// Allowed IDs, each exactly `spiffe://DOMAIN/PATH`; they override `trustDomain`. Default: any in the trust domain.
+    /// Allowed IDs, each exactly `spiffe://DOMAIN/PATH`; they override `trustDomain`. The server's
+    /// certificate must contain exactly one URI, its ID, and chain to that trust domain's bundle.
+    /// Host names are not checked, and sessions are not resumed. Default: any in the trust domain.
     pub ids: Vec<String>,
-    /// The trust domain. Default: any.
+    /// The trust domain that servers must belong to. Default: any in the bundles.
     pub trust_domain: String,
 }

@@ -39,7 +39,9 @@ const COMPARED_BYTES_MAX: usize = 1000;
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
-    /// Embedding model for similarity, under the name of a provider or `infinity`. Default: none, only identical requests match.
+    /// Embedding model for similarity, under the name of a provider or `infinity`. Only the first
+    /// 1,000 bytes of the last message are compared by similarity, and its numbers, negations and
+    /// quoted words must match. Default: none, only identical requests match.
     vectorizer: BTreeMap<String, vectorizer::Options>,
     /// Maximum cosine distance of a hit. Default: 0.05.
     max_distance: Option<f32>,

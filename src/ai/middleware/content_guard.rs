@@ -52,7 +52,10 @@ struct SideOptions {
 struct RuleOptions {
     /// Fields to inspect, such as `.messages[].content`. In streams and other formats, all text is inspected. Default: all text.
     json_queries: Vec<Query>,
-    /// Regular expressions, or names of built-in entities such as `CREDIT_CARD`. Default: all built-in entities.
+    /// Regular expressions, or names of built-in entities: `CREDIT_CARD`, `IBAN_CODE`,
+    /// `EMAIL_ADDRESS`, `PHONE_NUMBER`, `IP_ADDRESS`, `STREET_ADDRESS` (English, German), `US_SSN`,
+    /// `UK_NINO`, `ES_NIF`, `IT_FISCAL_CODE`, `DE_TAX_ID`, `FR_NIR` and `SECRET` (API keys, JWTs,
+    /// private keys). Default: all built-in entities.
     entities: Vec<String>,
     /// Blocks instead of masking. Default: false.
     block: bool,

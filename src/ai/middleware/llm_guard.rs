@@ -59,7 +59,8 @@ pub(super) struct Options {
 struct Side {
     /// System prompt of the judge. Default: none.
     system_prompt: Option<String>,
-    /// Go template over the body, for the text to judge. Default: all text.
+    /// Go template over the body, for the text to judge. Configuration files are templates too, so
+    /// escape it there as ``{{`{{ (last .messages).content }}`}}``. Default: all text.
     prompt_template: Option<Template>,
     /// Go template for the whole JSON body, for a judge of another format; values inserted into strings are escaped. Default: none.
     template: Option<Template>,

@@ -6,8 +6,11 @@ use serde::Deserialize;
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Coraza {
-    /// `SecLang` directives; the other options override them. `Include` accepts `@owasp_crs/…`, `@crs-setup.conf.example` and
-    /// `@coraza.conf-recommended`. Default: none.
+    /// `SecLang` directives; the other options override them. `Include` accepts `@owasp_crs/…`,
+    /// `@crs-setup.conf.example` and `@coraza.conf-recommended`. These are errors: persistent
+    /// collections (`ip.*`), `expirevar`, `exec`, `@rbl`, `GEO`, `TIME`, look-around or macros in
+    /// `@rx`, and `XPath` other than `/*` and `//@*`. Audit log directives have no effect, and
+    /// `drop` acts as `deny`. Default: none.
     directives: Vec<String>,
     /// Loads the whole rule set, unless `directives` include only parts. Default: true without `directives`, or if they include
     /// `@owasp_crs/…`.

@@ -35,7 +35,10 @@ pub struct Ecs {
     pub(crate) ecs_anywhere: bool,
     /// AWS region. Default: the machine's.
     pub(crate) region: String,
-    /// Access key ID. Default: from the environment.
+    /// Access key ID. Without it, credentials come from the first of: `AWS_ACCESS_KEY_ID`,
+    /// `AWS_WEB_IDENTITY_TOKEN_FILE`, `AWS_PROFILE` in `~/.aws` (keys, `role_arn` with
+    /// `source_profile` or `credential_source`, `sso_session`, `credential_process`), the task
+    /// role, the instance role. Default: from the environment.
     #[serde(rename = "accessKeyID")]
     pub(crate) access_key_id: String,
     /// Secret access key. Default: from the environment.
