@@ -72,8 +72,8 @@ pub struct Acme {
     #[default(Duration::from_secs(30))]
     pub(crate) certificate_timeout: Duration,
     /// CA certificates that verify the ACME server. If neither this nor `caServerName` is set,
-    /// `LEGO_CA_CERTIFICATES`, `LEGO_CA_SYSTEM_CERT_POOL` and `LEGO_CA_SERVER_NAME` apply. Default:
-    /// the system CAs.
+    /// `LEGO_CA_CERTIFICATES`, `LEGO_CA_SYSTEM_CERT_POOL` and `LEGO_CA_SERVER_NAME` apply.
+    /// Default: the system CAs.
     pub(crate) ca_certificates: Vec<FileOrContent>,
     /// Trusts the system CAs in addition to `caCertificates`. Default: false.
     pub(crate) ca_system_cert_pool: bool,

@@ -175,8 +175,8 @@ pub struct Learn {
     pub ttl: Duration,
     /// Maximum sessions of the service, 1 to 1,000,000; then the least recently used are evicted.
     /// Peers store keyed hashes, not client data: about 32 bytes per session in memory, and as much
-    /// in the Raft log per new session and per use every eighth of `ttl`. Default: 100,000. Pontoon
-    /// extension.
+    /// in the Raft log per new session and per use every eighth of `ttl`. Default: 100,000.
+    /// Pontoon extension.
     #[default(100_000)]
     pub(crate) max_entries: i64,
 }

@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 pub struct Cluster {
     /// Unique name of this peer. Default: the host name.
     pub name: String,
-    /// Listen address for other peers (gRPC over mutual TLS), as `IP:port` or `:port`. Default:
-    /// `advertise`, or its port on all addresses if that is a name or not an address of this
-    /// machine.
+    /// Listen address for other peers (gRPC over mutual TLS), as `IP:port` or `:port`.
+    /// Default: `advertise`, or its port on all addresses if that is a name or not an address of
+    /// this machine.
     pub address: String,
     /// Address at which other peers reach this one, as `host:port`. Default: its entry in
     /// `initialPeers`, otherwise `address`.
@@ -43,10 +43,11 @@ pub struct Cluster {
     /// Interval between the leader's heartbeats. Default: 100 ms.
     #[default(Duration::from_millis(100))]
     pub heartbeat_interval: Duration,
-    /// A follower without contact to a leader starts an election after between this and twice this.
-    /// Setting it turns adaptation off; a value that is too short for the measured links and disks
-    /// is used, with a warning. Default: adaptive; 500 ms, plus three times the slowest round trip
-    /// to a voter, plus five times the slowest disk sync, and at most 10.5 s.
+    /// Time without contact to a leader after which a follower starts an election, plus a random
+    /// delay of up to as much again. Setting it turns adaptation off; a value that is too short for
+    /// the measured links and disks is used, with a warning. Default: adaptive; 500 ms, plus three
+    /// times the slowest round trip to a voter, plus five times the slowest disk sync, and at most
+    /// 10.5 s.
     pub election_timeout: Option<Duration>,
     /// Timeout of a write. It does not adapt: raise it if writes should outlast a failover between
     /// distant peers, or if a large one takes longer on a slow link. Default: 5 s.
