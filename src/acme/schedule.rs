@@ -412,6 +412,19 @@ mod tests {
         assert_eq!(pause(1, Some(7200), None), 7200);
     }
 
+    #[test]
+    fn a_requested_renewal_that_failed_is_retried_after_its_backoff() {
+        let decide = |requested, next_try| {
+            let record = Record { requested, failures: 1, next_try, ..Record::default() };
+            let world = World::default().wants(&["a.test"]).holds(&["a.test"], 1);
+            let decision = world.records(&["a.test"], record).decide();
+            (decision.due.len(), decision.next == Some(next_try))
+        };
+        assert_eq!(decide(true, NOW + 60), (0, true));
+        assert_eq!(decide(true, NOW), (1, false));
+        assert_eq!(decide(false, NOW), (0, false));
+    }
+
     /// A leader whose clock was ahead for seconds had stored its pause: nobody tried again for as long as it was ahead.
     #[test]
     fn a_pause_that_a_wrong_clock_has_stored_does_not_count() {

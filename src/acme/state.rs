@@ -367,6 +367,19 @@ mod tests {
     }
 
     #[test]
+    fn only_a_later_certificate_satisfies_a_request() {
+        let mut all = documents(DOCUMENT, &[renewal_wanted("le", "a.test", 7)]);
+        assert!(has_open_request(&all, "le", "a.test"), "there is no certificate");
+        assert!(!has_open_request(&all, "le", "b.test"));
+        for (revision, is_open) in [(Revision(0), true), (Revision(2), false)] {
+            let entry = Entry { revision, bytes: "{}".into() };
+            let entries = [(Arc::from(certificate_key("a.test")), entry)].into_iter().collect();
+            all.documents.insert(document_of("le"), Arc::new(Document { revision, entries }));
+            assert_eq!(has_open_request(&all, "le", "a.test"), is_open);
+        }
+    }
+
+    #[test]
     fn a_certificate_is_known_by_its_names_in_any_order_of_the_others() {
         let id_of = |names: &[&str]| id(&names.iter().map(|&name| name.into()).collect::<Vec<_>>());
         assert_eq!(id_of(&["a.test"]), "a.test");
