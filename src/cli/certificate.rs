@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(words(&lines[1]), ["a.test", "+1", "-", "enabled", "2027-01-01T00:00:00Z", "-"]);
         assert_eq!(
             words(&lines[2]),
-            ["c.test", "le", "failing", "-", "try", "2026-12-01T00:00:00Z"]
+            ["c.test", "le", "failing", "-", "retry", "2026-12-01T00:00:00Z"]
         );
     }
 }

@@ -1,3 +1,5 @@
+//! The disk store across restarts, new secrets and damage.
+
 use super::database::open_database;
 use super::*;
 use crate::secret;
