@@ -58,7 +58,7 @@ impl Leftovers {
             match self.store.replace(name, &Entries::new()).await {
                 Ok(_revision) => info!(document = %name, reason, "document emptied"),
                 Err(error) => {
-                    warn!(%error, document = %name, "cannot empty the document; retrying")
+                    warn!(%error, document = %name, "cannot empty the document; retrying");
                 }
             }
         }

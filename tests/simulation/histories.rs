@@ -9,7 +9,7 @@ use crate::liveness::{converge, leader, repair, settling_time};
 use crate::network::{Cut, Presence};
 use crate::scenarios::{calm, minority};
 use crate::time::seconds;
-use crate::world::World;
+use crate::world::{REQUEST_TIMEOUT, World};
 
 fn running(world: &World, peer: usize) -> Verdict<Cluster> {
     world.cluster(peer).ok_or_else(|| Failure::new("starts", format!("p{peer} does not run")))
@@ -66,6 +66,8 @@ pub(crate) fn old_copies(world: &mut World) -> Verdict {
         world.machine(peer).hardware.lock().content = copy;
     }
     world.ledger.lock().rewind(kept);
+    // Operations that began at the other peers before that would be compared with the lost writes.
+    world.advance(3 * REQUEST_TIMEOUT)?;
     repair(world);
     converge(world)?;
     rejects_old_history(world, None, [lost])
