@@ -119,16 +119,24 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, links: &watch::R
     tokio::join!(reading, writing);
 }
 
-/// Whether the connection between these ports is one that `process` has opened.
-fn owns(process: u32, (from, to): (u16, u16)) -> bool {
+/// The sockets that are connected from one port to another.
+fn sockets((from, to): (u16, u16)) -> Vec<PathBuf> {
+    let (from, to) = (format!(":{from:04X}"), format!(":{to:04X}"));
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
-    let sockets: Vec<PathBuf> = table
+    table
         .lines()
+        .filter(|line| line.contains(&from))
         .map(|line| line.split_whitespace().collect::<Vec<_>>())
-        .filter(|row| row[1].ends_with(&format!(":{from:04X}")))
-        .filter(|row| row[2].ends_with(&format!(":{to:04X}")))
+        .filter(|row| row[1].ends_with(&from) && row[2].ends_with(&to))
         .map(|row| format!("socket:[{}]", row[9]).into())
-        .collect();
+        .collect()
+}
+
+/// Whether the connection between these ports is one that `process` has opened.
+fn owns(process: u32, ports: (u16, u16)) -> bool {
+    // The table is not read atomically: a row may be skipped while other connections close.
+    let sockets =
+        (0..5).map(|_| sockets(ports)).find(|found| !found.is_empty()).unwrap_or_default();
     let files = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
     files.filter_map(|file| std::fs::read_link(file.path()).ok()).any(|it| sockets.contains(&it))
 }
