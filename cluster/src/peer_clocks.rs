@@ -64,6 +64,18 @@ fn judge(mut ahead: Vec<i64>, own_counts: bool, majority: usize) -> ClockVerdict
     }
 }
 
+/// How far a clock is ahead of the time that is safe to stamp. Where no majority agrees, most clocks may be wrong, each in its
+/// own way, so only the earliest is certain not to be ahead.
+fn stamp_skew_ms(ahead: Vec<i64>, own_counts: bool, majority: usize) -> i64 {
+    let agreeing = ahead.iter().filter(|ms| ms.saturating_abs() <= TOLERANCE_MS).count();
+    let of_earliest = ahead.iter().copied().fold(0, i64::max);
+    match judge(ahead, own_counts, majority) {
+        ClockVerdict::Skewed(ms) => ms,
+        _ if agreeing + usize::from(own_counts) >= majority => 0,
+        ClockVerdict::Trusted | ClockVerdict::Disputed(_) => of_earliest,
+    }
+}
+
 #[derive(Clone, Copy)]
 struct Reading {
     wall_ms: u64,
@@ -157,23 +169,30 @@ impl PeerClocks {
         *agreed
     }
 
-    fn verdict_at(&self, own_ms: u64) -> ClockVerdict {
+    /// Applies `decide` to how far `own_ms` is ahead of each other voter's clock, whether this peer votes, and the majority.
+    fn compare<T: Default>(&self, own_ms: u64, decide: fn(Vec<i64>, bool, usize) -> T) -> T {
         if known_fault::has(KnownFault::TrustedClock) {
-            return ClockVerdict::Trusted;
+            return T::default();
         }
         let Known { readings, voters, .. } = &*self.known.lock();
         let ahead = voters.iter().filter_map(|voter| Some(ahead_ms(own_ms, *readings.get(voter)?)));
-        judge(ahead.collect(), voters.contains(&self.own), voters.len() / 2 + 1)
+        decide(ahead.collect(), voters.contains(&self.own), voters.len() / 2 + 1)
+    }
+
+    /// The time for a stamp, which can never be taken back, in milliseconds since 1970.
+    pub(crate) fn stamp_ms(&self) -> u64 {
+        let own_ms = self.host.wall_clock_ms();
+        own_ms.saturating_add_signed(self.compare(own_ms, stamp_skew_ms).saturating_neg())
     }
 
     pub(crate) fn verdict(&self) -> ClockVerdict {
-        self.verdict_at(self.host.wall_clock_ms())
+        self.compare(self.host.wall_clock_ms(), judge)
     }
 
     /// The time that the cluster goes by, in milliseconds since 1970.
     pub(crate) fn now_ms(&self) -> u64 {
         let own_ms = self.host.wall_clock_ms();
-        own_ms.saturating_add_signed(self.verdict_at(own_ms).skew_ms().saturating_neg())
+        own_ms.saturating_add_signed(self.compare(own_ms, judge).skew_ms().saturating_neg())
     }
 }
 
@@ -183,6 +202,22 @@ mod tests {
     use super::*;
 
     const DAY: i64 = 86_400_000;
+
+    #[test]
+    fn without_a_majority_that_agrees_the_earliest_clock_stamps() {
+        for (ahead, skew) in [
+            (vec![], 0),
+            (vec![DAY, 5], 0),
+            (vec![-DAY, -DAY], -DAY),
+            (vec![DAY], DAY),
+            (vec![-DAY], 0),
+            // This clock is ahead, and another one even more so.
+            (vec![DAY, -DAY], DAY),
+            (vec![DAY, 2 * DAY], 2 * DAY),
+        ] {
+            assert_eq!(stamp_skew_ms(ahead.clone(), true, 2), skew, "{ahead:?}");
+        }
+    }
 
     #[test]
     fn the_majority_decides_and_without_one_the_earlier_clock() {

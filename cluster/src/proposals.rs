@@ -271,7 +271,7 @@ impl Proposals {
             return Attempt::NoQuorum;
         }
         let (wall_ms, applied_ms) = (self.clocks.now_ms(), self.shared.read().state.stamp_ms);
-        let stamp = self.stamps.lock().next(wall_ms, Instant::now(), applied_ms);
+        let stamp = self.stamps.lock().next(self.clocks.stamp_ms(), Instant::now(), applied_ms);
         message.stamp_ms = stamp.ms;
         message.passed_ms = Some(stamp.passed_ms);
         message.wall_ms = Some(wall_ms);
