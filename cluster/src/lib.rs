@@ -383,11 +383,6 @@ impl Cluster {
         self.0.core.health.findings().borrow().clock
     }
 
-    /// The time that the cluster goes by, in milliseconds since 1970: the wall clock, unless that is off.
-    pub fn now_ms(&self) -> u64 {
-        self.0.core.base.clocks.now_ms()
-    }
-
     /// Bounds on the time that hold while a minority of the voters has a wrong clock. None until enough of them have answered.
     pub fn time_bounds(&self) -> Option<TimeBounds> {
         self.0.core.base.clocks.bounds()

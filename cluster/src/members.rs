@@ -26,7 +26,7 @@ const LAG_MAX: u64 = 1000;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many leaders have the whole time of a request for one wish.
 const LEADERS_ASKED: usize = 3;
-/// How long it is judged anew whether too few others are there.
+/// How long it is checked again whether too few others are there.
 const SETTLES_WITHIN: Duration = Duration::from_secs(4);
 
 /// A change of who is in the cluster; peers go by their names.
@@ -78,13 +78,13 @@ pub(crate) enum Verdict {
     Make(Step),
     /// Another peer is to lead: this one, or any.
     Transfer(Option<u64>),
-    /// Another peer must lead first, and judge anew.
+    /// Another peer must lead first, and check again.
     Yield,
     /// The newcomer is not far enough yet.
     Wait,
     Refuse(String),
     /// Refused while others are silent or behind. After an election or another change they may only not have been heard again
-    /// yet, so it is judged anew for a while.
+    /// yet, so it is checked again for a while.
     Short(String),
     /// Who asks is no member, and does not ask to be one.
     Stranger,

@@ -1,7 +1,7 @@
 //! Who this peer is, and whom it knows.
 //!
-//! The identity lives in the data directory. A peer whose data directory is made anew has forgotten what it voted and
-//! acknowledged, so it must not speak as the one that it was: it gets a new id, and is added anew.
+//! The identity lives in the data directory. A peer whose data directory is recreated has forgotten what it voted and
+//! acknowledged, so it must not speak as the one that it was: it gets a new id, and is added again.
 //!
 //! Ids of release 0.1 were made of the name alone. Therefore every message also carries the incarnation of the data
 //! directory, and each peer remembers, on disk, the first incarnation that it has met of every member.

@@ -64,16 +64,26 @@ fn judge(mut ahead: Vec<i64>, own_counts: bool, majority: usize) -> ClockVerdict
     }
 }
 
-/// How far a clock is ahead of the time that is safe to stamp. Where no majority agrees, most clocks may be wrong, each in its
-/// own way, so only the earliest is certain not to be ahead.
-fn stamp_skew_ms(ahead: Vec<i64>, own_counts: bool, majority: usize) -> i64 {
+/// How far a clock is ahead of the cluster's time, and of the time that is safe to stamp. Where no majority agrees, most clocks
+/// may be wrong, each in its own way, so only the earliest is certain not to be ahead.
+fn skews_ms(ahead: Vec<i64>, own_counts: bool, majority: usize) -> (i64, i64) {
     let agreeing = ahead.iter().filter(|ms| ms.saturating_abs() <= TOLERANCE_MS).count();
     let of_earliest = ahead.iter().copied().fold(0, i64::max);
-    match judge(ahead, own_counts, majority) {
+    let verdict = judge(ahead, own_counts, majority);
+    let of_stamp = match verdict {
         ClockVerdict::Skewed(ms) => ms,
         _ if agreeing + usize::from(own_counts) >= majority => 0,
         ClockVerdict::Trusted | ClockVerdict::Disputed(_) => of_earliest,
-    }
+    };
+    (verdict.skew_ms(), of_stamp)
+}
+
+/// In milliseconds since 1970.
+pub(crate) struct Times {
+    /// The time that the cluster goes by.
+    pub(crate) wall_ms: u64,
+    /// The time for a stamp, which can never be taken back.
+    pub(crate) stamp_ms: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -179,20 +189,16 @@ impl PeerClocks {
         decide(ahead.collect(), voters.contains(&self.own), voters.len() / 2 + 1)
     }
 
-    /// The time for a stamp, which can never be taken back, in milliseconds since 1970.
-    pub(crate) fn stamp_ms(&self) -> u64 {
-        let own_ms = self.host.wall_clock_ms();
-        own_ms.saturating_add_signed(self.compare(own_ms, stamp_skew_ms).saturating_neg())
-    }
-
     pub(crate) fn verdict(&self) -> ClockVerdict {
         self.compare(self.host.wall_clock_ms(), judge)
     }
 
-    /// The time that the cluster goes by, in milliseconds since 1970.
-    pub(crate) fn now_ms(&self) -> u64 {
+    /// The times for a log entry, from one reading of the clock.
+    pub(crate) fn times(&self) -> Times {
         let own_ms = self.host.wall_clock_ms();
-        own_ms.saturating_add_signed(self.compare(own_ms, judge).skew_ms().saturating_neg())
+        let (skew_ms, stamp_skew_ms) = self.compare(own_ms, skews_ms);
+        let corrected = |skew_ms: i64| own_ms.saturating_add_signed(skew_ms.saturating_neg());
+        Times { wall_ms: corrected(skew_ms), stamp_ms: corrected(stamp_skew_ms) }
     }
 }
 
@@ -215,7 +221,7 @@ mod tests {
             (vec![DAY, -DAY], DAY),
             (vec![DAY, 2 * DAY], 2 * DAY),
         ] {
-            assert_eq!(stamp_skew_ms(ahead.clone(), true, 2), skew, "{ahead:?}");
+            assert_eq!(skews_ms(ahead.clone(), true, 2).1, skew, "{ahead:?}");
         }
     }
 

@@ -270,11 +270,11 @@ impl Proposals {
         if !self.clocks.is_compared() {
             return Attempt::NoQuorum;
         }
-        let (wall_ms, applied_ms) = (self.clocks.now_ms(), self.shared.read().state.stamp_ms);
-        let stamp = self.stamps.lock().next(self.clocks.stamp_ms(), Instant::now(), applied_ms);
+        let (times, applied_ms) = (self.clocks.times(), self.shared.read().state.stamp_ms);
+        let stamp = self.stamps.lock().next(times.stamp_ms, Instant::now(), applied_ms);
         message.stamp_ms = stamp.ms;
         message.passed_ms = Some(stamp.passed_ms);
-        message.wall_ms = Some(wall_ms);
+        message.wall_ms = Some(times.wall_ms);
         message.nonce = self.host.random();
         message.skip_id = self.skip_id();
         let proposal = Encoded(Bytes::from(message.encode_to_vec()));

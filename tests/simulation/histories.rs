@@ -117,7 +117,9 @@ fn rejects_old_history(
         let cluster = running(world, peer)?;
         require!(cluster.status().id.as_deref() != old_id, "identity", "p{peer} has the old id");
         for &old in &revisions {
-            let is_rejected = cluster.replica().changes_since(PEOPLE, old).is_err();
+            // As in the API. A lost history that had skipped revisions itself may be ahead of the new one.
+            let is_rejected =
+                old > world.revision(peer) || cluster.replica().changes_since(PEOPLE, old).is_err();
             require!(is_rejected, "identity", "p{peer} lets a watch start at the lost {old}");
         }
     }

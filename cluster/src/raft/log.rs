@@ -217,7 +217,7 @@ impl LogStore {
         found.is_ok_and(|found| found.iter().any(|entry| entry.log_id == id))
     }
 
-    /// Whether `vote` is the stored vote, and the log up to `last` is on disk.
+    /// Whether `vote` is the current vote, and the log up to `last` is on disk.
     pub(crate) async fn is_durable(&self, vote: Vote, last: Option<LogId>) -> bool {
         let durable = *self.writer.durable().borrow();
         let has_last = match last {
@@ -359,8 +359,14 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let step = meta("vote", &codec::vote_to(vote));
-        self.writer.write(vec![step]).await?;
+        let steps = vec![meta("vote", &codec::vote_to(vote))];
+        // A peer that forgets that its candidate has won is still bound by its vote, and any entry of that leader is written
+        // after this step. Not waiting saves a new leader and its voters one sync each.
+        if self.vote().is_some_and(|stored| stored.leader_id == vote.leader_id) {
+            self.submit(steps).await?;
+        } else {
+            self.writer.write(steps).await?;
+        }
         self.cache.lock().vote = Some(*vote);
         Ok(())
     }

@@ -24,7 +24,7 @@ use super::{Backend, Error, LOG_FOLDER, Record, Step, file_error, replace_file};
 use crate::secret::Keyring;
 
 const CHUNK_BYTES: usize = 500 << 10;
-/// Records that are sealed anew in one go.
+/// Records that are resealed in one go.
 const RESEAL_BYTES: usize = 8 << 20;
 const STATE_MAGIC: &[u8; 16] = b"pontoon state 1\n";
 
@@ -43,7 +43,7 @@ pub(crate) struct Disk {
     keyring: Arc<Keyring>,
     open: RwLock<Option<Open>>,
     closed: AtomicBool,
-    /// It took nothing the last time, or only a copy is open: the database is opened anew before it is written again.
+    /// It took nothing the last time, or only a copy is open: the database is reopened before it is written again.
     stale: AtomicBool,
     /// Written before all else.
     owed: Mutex<Option<Owed>>,
@@ -91,7 +91,7 @@ impl Disk {
         self.stale.load(Ordering::Acquire)
     }
 
-    /// Opens the database anew, once there is room for `bytes`. Until then what is open goes on being read.
+    /// Reopens the database, once there is room for `bytes`. Until then what is open goes on being read.
     fn reopen(&self, bytes: usize) -> Result<(), Error> {
         let (directory, path) = (&self.directory, self.directory.join(LOG_FOLDER));
         // A new one would be made in its place.
@@ -145,7 +145,7 @@ impl Disk {
         }
     }
 
-    /// What is open; waits while it is opened anew.
+    /// What is open; waits while it is reopened.
     fn opened(&self) -> Result<RwLockReadGuard<'_, Option<Open>>, Error> {
         loop {
             let guard = self.open.read();
@@ -195,7 +195,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Seals anew what was sealed with another secret than the first, so that the others can be given up once all peers
+    /// Reseals what was sealed with another secret than the first, so that the others can be given up once all peers
     /// have been started with this one in front.
     pub(crate) fn reseal(&self) -> Result<(), Error> {
         let old_state = match fs::read(self.state_path()) {

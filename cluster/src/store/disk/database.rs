@@ -75,7 +75,7 @@ impl Open {
         let file = File::open(&file).map_err(file_error("open", &file))?;
         let sync = || {
             file.sync_all()?;
-            // Where it is missing or cut short sled writes it anew, and leaves it to the kernel.
+            // Where it is missing or cut short sled rewrites it, and leaves it to the kernel.
             File::open(path.join("conf"))?.sync_all()?;
             File::open(&path)?.sync_all()?;
             File::open(directory)?.sync_all()
