@@ -13,6 +13,8 @@ use super::address::Address;
 const BACKLOG: i32 = 4096;
 /// Traefik's.
 const KEEPALIVE: Duration = Duration::from_mins(3);
+/// Between the probes that find a dead client (Go's value).
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Listens `cores` times. Unless `shared`, the port must be free of other processes.
 pub(super) fn listen(
@@ -93,7 +95,9 @@ fn bound(address: SocketAddr, kind: Type, share_port: bool) -> io::Result<Socket
 
 fn configure(listener: &Socket) -> io::Result<()> {
     listener.set_tcp_nodelay(true)?;
-    listener.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))
+    listener.set_tcp_keepalive(
+        &TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE_INTERVAL),
+    )
 }
 
 #[cfg(test)]

@@ -116,10 +116,10 @@ impl Pipeline {
 
 fn target(path: &str, query: Option<&str>) -> Result<PathAndQuery, ProxyError> {
     let target = match query {
-        Some(query) => PathAndQuery::try_from(format!("{path}?{query}")),
-        None => PathAndQuery::try_from(path),
+        Some(query) => format!("{path}?{query}"),
+        None => path.to_owned(),
     };
-    target.map_err(|_invalid| ProxyError::BadRequest("request target"))
+    path::target(target.into()).map_err(|_invalid| ProxyError::BadRequest("request target"))
 }
 
 /// Room for what is added. At once, while there is little to move, and in a new map where that is cheaper than to let the

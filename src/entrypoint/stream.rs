@@ -75,6 +75,10 @@ impl Socket for Stream {
     fn plain_tcp(&self) -> Option<&TcpStream> {
         self.first.is_empty().then_some(&self.rest)
     }
+
+    fn tcp(&self) -> Option<&TcpStream> {
+        Some(&self.rest)
+    }
 }
 
 impl AsyncRead for Stream {

@@ -10,12 +10,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::linger;
+
 /// How long a client that has only just come may take for its first request: it is on its way, and would be lost. Go's
 /// `http.Server` waits as long.
 const FIRST_REQUEST_MAX: Duration = Duration::from_secs(5);
 /// How long a client may take at least for the request with whose response it hears of the end. One that asks less often
 /// has hardly sent its next request in the moment in which its connection ends.
 const NEXT_REQUEST_MAX: Duration = Duration::from_secs(1);
+/// How long a client may accept nothing of its last responses while others wait for its place.
+const HURRIED_DELIVERY_MAX: Duration = Duration::from_secs(1);
 
 /// When an entry point takes no more connections. Known once it is told to end; clones share it.
 #[derive(Clone, Default)]
@@ -86,6 +90,12 @@ impl Drain {
         let open =
             closing.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()));
         open.max(NEXT_REQUEST_MAX)
+    }
+
+    /// How long a connection that is being closed waits for a client that accepts nothing of its last responses.
+    pub(super) fn patience_for_delivery(&self, write_timeout: Option<Duration>) -> Duration {
+        let most = if self.is_hurried() { HURRIED_DELIVERY_MAX } else { linger::STALL_MAX };
+        write_timeout.map_or(most, |limit| limit.min(most))
     }
 
     fn is_hurried(&self) -> bool {

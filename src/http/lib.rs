@@ -5,6 +5,7 @@ pub mod alias;
 pub mod batch;
 pub(crate) mod body;
 mod boxed_in_place;
+mod cancel_limit;
 mod client_resources;
 mod connection;
 mod date;
@@ -21,6 +22,7 @@ pub mod h3;
 mod huffman;
 mod informational;
 mod interim;
+pub mod linger;
 pub mod path;
 pub mod pattern;
 mod request;
@@ -40,6 +42,8 @@ use ::http::uri::PathAndQuery;
 use async_trait::async_trait;
 
 pub use body::{Body, BodyError, Late, Piece, Source};
+
+pub use cancel_limit::CancelLimit;
 
 pub use connection::{Connection, Noted, TlsSession};
 

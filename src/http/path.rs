@@ -69,14 +69,14 @@ pub fn replace(request: &mut Request, path: &str) -> Result<(), ProxyError> {
     let is_empty = path.is_empty();
     let path = escape(path);
     let slash = if path.starts_with('/') { "" } else { "/" };
-    let target = match uri.query() {
+    let text = match uri.query() {
         Some(query) => format!("{slash}{path}?{query}"),
         None => format!("{slash}{path}"),
     };
-    let invalid = |error: &dyn std::fmt::Display| {
-        ProxyError::Internal(format!("rewriting the path to `{target}`: {error}"))
-    };
-    let target = PathAndQuery::try_from(target.as_str()).map_err(|error| invalid(&error))?;
+    let target = target(text.into()).map_err(|error| match error {
+        TargetError::PathTooLong => ProxyError::BadRequest("the rewritten path is too long"),
+        _ => ProxyError::Internal(format!("rewriting the path to `{slash}{path}`: {error}")),
+    })?;
     let rewritten = if uri.authority().is_none() {
         Uri::from(target)
     } else {
@@ -279,11 +279,55 @@ pub fn without_dots(path: &str) -> String {
     result
 }
 
+/// Why a text is not a request target.
+#[derive(Debug, thiserror::Error)]
+pub enum TargetError {
+    #[error("the path is longer than {PATH_BYTES_MAX} bytes")]
+    PathTooLong,
+    #[error("it has a fragment")]
+    Fragment,
+    #[error(transparent)]
+    Invalid(#[from] ::http::uri::InvalidUri),
+}
+
+/// The longest path. The query behind it is limited only by `maxHeaderBytes`.
+pub const PATH_BYTES_MAX: usize = 65_000;
+
+/// Parses a path and query that may be long. `PathAndQuery` keeps the positions of `?` and `#` in 16 bits without checking them,
+/// and would split a longer text at the wrong place.
+#[inline]
+pub fn target(text: bytes::Bytes) -> Result<PathAndQuery, TargetError> {
+    if text.len() > PATH_BYTES_MAX {
+        if is_too_long(&text) {
+            return Err(TargetError::PathTooLong);
+        }
+        if text.contains(&b'#') {
+            return Err(TargetError::Fragment);
+        }
+    }
+    Ok(PathAndQuery::from_maybe_shared(text)?)
+}
+
+/// Whether the path of a target exceeds [`PATH_BYTES_MAX`].
+pub(crate) fn is_too_long(target: &[u8]) -> bool {
+    target.get(..=PATH_BYTES_MAX).is_some_and(|start| !start.contains(&b'?'))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_query_may_be_longer_than_a_path() {
+        let long = "a".repeat(200_000);
+        let parsed = target(format!("/x?{long}").into()).unwrap();
+        assert_eq!((parsed.path(), parsed.query()), ("/x", Some(&*long)));
+        for text in [format!("/{long}"), format!("/{long}?x"), format!("/x?{long}#y")] {
+            assert!(target(text.into()).is_err());
+        }
+    }
 
     #[test]
     fn cleaning_is_go_s() {

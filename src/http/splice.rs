@@ -36,15 +36,24 @@ pub fn limit(pipes: usize) {
     LIMIT.store(pipes, Relaxed);
 }
 
-/// A connection that HTTP/1 is spoken over.
+/// A connection to a client or an upstream.
 pub trait Socket: AsyncRead + AsyncWrite + Unpin {
     /// Its socket, where nothing stands in between: no TLS, no buffer, no time limit.
     fn plain_tcp(&self) -> Option<&TcpStream> {
         None
     }
+
+    /// Its socket, whatever stands in between: for options and queue lengths, not for data.
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.plain_tcp()
+    }
 }
 
-impl<IO: Socket> Socket for tokio_rustls::server::TlsStream<IO> {}
+impl<IO: Socket> Socket for tokio_rustls::server::TlsStream<IO> {
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.get_ref().0.tcp()
+    }
+}
 
 impl Socket for tokio::net::UnixStream {}
 

@@ -11,14 +11,16 @@ use bytes::{Buf, Bytes};
 use http_body::Body as _;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
 use super::Response;
+use super::splice::Socket;
 
 /// A stream of bytes both ways.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Stream: Socket + Send {}
 
-impl<IO: AsyncRead + AsyncWrite + Send + Unpin> Stream for IO {}
+impl<IO: Socket + Send> Stream for IO {}
 
 /// A connection that has left HTTP, with what had been read of it already.
 pub struct Upgraded {
@@ -37,6 +39,12 @@ impl Upgraded {
 impl fmt::Debug for Upgraded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Upgraded").field("read", &self.read.len()).finish_non_exhaustive()
+    }
+}
+
+impl Socket for Upgraded {
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.io.tcp()
     }
 }
 

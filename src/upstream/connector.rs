@@ -259,6 +259,15 @@ impl Socket for Stream {
             Self::Tls(_) | Self::Unix(_) | Self::Limited(_) => None,
         }
     }
+
+    fn tcp(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Plain(socket) => Some(socket),
+            Self::Tls(stream) => Some(stream.get_ref().0.tcp()),
+            Self::Unix(_) => None,
+            Self::Limited(limited) => limited.stream.tcp(),
+        }
+    }
 }
 
 impl AsyncRead for Stream {

@@ -27,7 +27,7 @@ use super::hedged_connect::Dial;
 use super::outgoing::{Made, Outgoing, Over};
 use super::pinned::{self, Home};
 use super::pool::{Lease, Pool, Want};
-use super::{BuildError, Transport, gzip, h1, h2, headers, tunnel};
+use super::{BuildError, Transport, empty_body, gzip, h1, h2, headers, tunnel};
 
 /// Connections that a request tries before it gives up, where the ones before had not taken it.
 const ATTEMPTS: usize = 3;
@@ -258,6 +258,10 @@ impl Server {
         let silent = parts.extensions.get::<SilentInterim>().is_some();
         let informational = exchange.informational.as_ref().filter(|_| !silent);
         let way = Way { leaves_http, informational, started, client, defers_forwarded, dials };
+        if empty_body::is_possible(&parts.method, body) {
+            let probed = Box::pin(empty_body::probe(body)).await;
+            probed.map_err(|error| ProxyError::client_body(&error))?;
+        }
         let span = self.span(parts);
         if is_first {
             *unpacks = gzip::ask(&parts.method, &mut parts.headers);
@@ -331,7 +335,7 @@ impl Server {
         let Some(base) = &self.base_path else { return Ok(()) };
         let target = parts.uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let joined = join(base, target);
-        let joined = PathAndQuery::try_from(joined)
+        let joined = pontoon_http::path::target(joined.into())
             .map_err(|_error| ProxyError::BadRequest("the path cannot be joined"))?;
         parts.uri = Uri::from(joined);
         Ok(())
@@ -448,6 +452,7 @@ impl Server {
                 parts.headers.insert(HOST, host);
                 Ok(Err(why))
             }
+            Err(h2::Failure::RequestBody(error)) => Err(ProxyError::client_body(&error)),
             Err(h2::Failure::Timeout) => Err(self.late()),
             Err(h2::Failure::Broken(why)) => Err(self.broken(why)),
             Err(h2::Failure::Foreign(reason)) => Err(self.not_http(reason)),

@@ -263,7 +263,7 @@ fn resolve(path: &str, location: &str) -> Option<(Option<String>, PathAndQuery)>
         }
         None => path.to_owned(),
     };
-    Some((None, PathAndQuery::try_from(target).ok()?))
+    Some((None, pontoon_http::path::target(target.into()).ok()?))
 }
 
 #[cfg(test)]

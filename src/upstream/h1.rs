@@ -25,6 +25,7 @@ use pontoon_http::splice::Socket;
 use pontoon_http::{
     Body, BodyError, Connection as Client, Informational, Piece, Response, Source, Upgraded,
 };
+use tokio::time::Instant;
 
 use self::send::Sending;
 
@@ -32,8 +33,8 @@ use self::send::Sending;
 ///
 /// Differs: a response whose head has more than 1 MiB, or more than 2000 fields, is refused and answered 500.
 const LIMITS: Limits = Limits { head_bytes_max: 1024 * 1024, headers_max: 2000 };
-/// Interim responses before the final one.
-const INTERIM_MAX: usize = 32;
+/// Interim responses after which other requests get their turn. Their number is not limited (RFC 9110, 15.2).
+const INTERIM_PER_TURN: u64 = 16;
 /// How long the body is held back for a server's 100; then it is sent all the same, as Go does.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// What is left of a request when it is answered is sent for at most so long.
@@ -192,7 +193,8 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
     ) -> Result<ResponseHead, Error> {
         let mut timer = Timer::default();
         let mut stage = Stage::Sending;
-        for _ in 0..=INTERIM_MAX {
+        let mut interim = 0;
+        loop {
             let head = poll_fn(|cx| {
                 self.poll_timers(cx, &mut timer, &mut stage, head_timeout)?;
                 match self.poll_head(cx, &parts.method) {
@@ -211,8 +213,16 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
                 }
                 _ => return Ok(head),
             }
+            interim += 1;
+            if interim % INTERIM_PER_TURN == 0 {
+                // An upstream that never pauses would also keep the timer from being polled.
+                let is_late = timer.deadline().is_some_and(|due| due <= Instant::now());
+                if is_late && stage == Stage::Waiting {
+                    return Err(Error::HeadTimeout);
+                }
+                Box::pin(tokio::task::yield_now()).await;
+            }
         }
-        Err(Error::Head("too many interim responses"))
     }
 
     /// Sends what can be sent and sets the timer that the state of the request asks for.
@@ -316,7 +326,12 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
             let (io, read) = self.wire.into_parts();
             return Ok(Answer::Switched(response, Upgraded::new(io, read)));
         }
-        self.sending.stop_if_held();
+        // An upstream may accept a request without a 100, and then read its body (RFC 9110, 10.1.1).
+        if status.is_client_error() || status.is_server_error() {
+            self.sending.stop_if_held();
+        } else {
+            self.sending.go_on();
+        }
         let mut receiving = Receiving {
             decoder: Decoder::new(framing),
             ahead: VecDeque::new(),

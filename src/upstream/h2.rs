@@ -4,21 +4,25 @@
 //!
 //! Differs: interim responses (103) of HTTP/2 servers do not reach clients: they do not come through hyper.
 
+mod bodies;
+mod usage;
+
 use std::future::Future;
+use std::ops::RangeInclusive;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ::http::{Request, Response};
-use http_body::Body as _;
-use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use pontoon_http::Body;
+use pontoon_http::{Body, BodyError};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
+use self::bodies::Upload;
+use self::usage::{Awaited, Slot, Usage};
 use super::connector::{ConnectError, Stream};
 use super::spawn;
 use super::write_coalescing::Gathering;
@@ -29,6 +33,13 @@ const STREAMS_AT_FIRST: usize = 100;
 const STREAMS_MAX: usize = 1000;
 /// Bytes of a request's body that wait in front of the server's window.
 const SEND_BUFFER: usize = 64 * 1024;
+/// What a paused client keeps waiting here, at least and at most. A distant upstream needs the larger window to be fast.
+const STREAM_WINDOW: RangeInclusive<u32> = 256 * 1024..=2 * 1024 * 1024;
+/// The window grows by this for each millisecond that connecting took, which is one to three round trips.
+const STREAM_WINDOW_PER_MS: u32 = 64 * 1024;
+/// The largest that HTTP/2 allows. It holds the windows of [`STREAMS_MAX`] streams, so that paused ones cannot stop the others
+/// (RFC 9113, 5.2.2). h2 derives its limit on unread small frames from it: about four million.
+const CONNECTION_WINDOW: u32 = u32::MAX >> 1;
 /// Bytes of a response's head.
 const HEAD_BYTES_MAX: u32 = 1024 * 1024;
 
@@ -46,18 +57,17 @@ pub(super) struct Settings {
 
 /// A connection that many requests share.
 pub(super) struct Multiplexed {
-    sender: SendRequest<Body>,
+    sender: SendRequest<Upload>,
     /// What the server takes at once, as it said last.
     streams_max: Arc<AtomicUsize>,
-    /// Each lease and each body that is on its way holds a clone.
-    in_use: Arc<()>,
+    usage: Arc<Usage>,
     last_used: Instant,
 }
 
 /// The right to one request on a connection.
 pub(super) struct Lease {
-    sender: SendRequest<Body>,
-    in_use: Arc<()>,
+    sender: SendRequest<Upload>,
+    slot: Arc<Slot>,
 }
 
 /// Why a request got no response.
@@ -68,17 +78,27 @@ pub(super) enum Failure {
     Broken(String),
     /// What came is no HTTP/2, or the server thinks so of ours.
     Foreign(String),
+    /// The request's body ended early.
+    RequestBody(BodyError),
     /// No head in time.
     Timeout,
 }
 
 impl Multiplexed {
-    /// Starts HTTP/2 over `stream`. The connection is driven by a task that ends with it.
-    pub(super) async fn open(stream: Stream, settings: Settings) -> Result<Self, ConnectError> {
+    /// Starts HTTP/2 over `stream`, which took `connecting` to make. The connection is driven by a task that ends with it.
+    pub(super) async fn open(
+        stream: Stream,
+        connecting: Duration,
+        settings: Settings,
+    ) -> Result<Self, ConnectError> {
         let mut builder = Builder::new(Executor);
         builder
             .timer(TokioTimer::new())
             .initial_max_send_streams(STREAMS_AT_FIRST)
+            .initial_stream_window_size(stream_window(connecting))
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            // Frames that were in flight when a client canceled count as errors.
+            .max_local_error_reset_streams(None)
             .max_send_buf_size(SEND_BUFFER)
             .max_header_list_size(HEAD_BYTES_MAX)
             .keep_alive_interval(settings.read_idle_timeout)
@@ -100,27 +120,30 @@ impl Multiplexed {
                 tracing::debug!(error = %describe(&error), "HTTP/2 connection to a server ended");
             }
         });
-        Ok(Self { sender, streams_max, in_use: Arc::new(()), last_used: Instant::now() })
+        Ok(Self { sender, streams_max, usage: Usage::new(), last_used: Instant::now() })
     }
 
-    /// A lease, unless the connection is closed, going away or full.
+    /// A lease, unless the connection is closed, going away, full or congested.
     pub(super) fn lease(&mut self, now: Instant) -> Option<Lease> {
         let max = self.streams_max.load(Ordering::Relaxed).min(STREAMS_MAX);
-        if !self.open_for_requests() || Arc::strong_count(&self.in_use) > max {
+        if !self.open_for_requests()
+            || Arc::strong_count(&self.usage) > max
+            || self.usage.is_congested()
+        {
             return None;
         }
         self.last_used = now;
-        Some(Lease { sender: self.sender.clone(), in_use: self.in_use.clone() })
+        Some(Lease { sender: self.sender.clone(), slot: Slot::new(&self.usage) })
     }
 
-    /// False once the server has closed it or said that it goes away.
+    /// False once the server has closed it or said that it goes away, or it is retired.
     pub(super) fn open_for_requests(&self) -> bool {
-        self.sender.is_ready()
+        self.sender.is_ready() && !self.usage.is_retired()
     }
 
     /// When it was used last; `None` while it is in use.
     pub(super) fn unused_since(&self) -> Option<Instant> {
-        (Arc::strong_count(&self.in_use) == 1).then_some(self.last_used)
+        (Arc::strong_count(&self.usage) == 1).then_some(self.last_used)
     }
 }
 
@@ -135,28 +158,29 @@ impl Lease {
         head_timeout: Option<Duration>,
     ) -> Result<Response<Body>, Failure> {
         let again = copy(&request);
-        let result = match head_timeout {
-            Some(limit) => {
-                let (request, whole) = watched(request);
-                let sent = self.sender.try_send_request(request);
-                within(limit, whole, sent).await.ok_or(Failure::Timeout)?
-            }
-            None => self.sender.try_send_request(request).await,
+        let (head, body) = request.into_parts();
+        let (upload, ended) = Upload::new(body, &self.slot);
+        let mut awaited = Awaited::new(self.slot);
+        let sent = self.sender.try_send_request(Request::from_parts(head, upload));
+        let mut failed = match within(head_timeout, ended, sent).await? {
+            Ok(response) => return Ok(response.map(|body| bodies::download(body, awaited))),
+            Err(failed) => failed,
         };
-        match result {
-            Ok(response) => Ok(response.map(|body| counted(body, self.in_use))),
-            Err(mut failed) => {
-                let message = failed.take_message();
-                let error = failed.into_error();
-                let reason = describe(&error);
-                Err(match message.or_else(|| again.filter(|_| is_unseen(&error))) {
-                    Some(request) => Failure::NotSent(Box::new(request), reason),
-                    None if is_foreign(&error) => Failure::Foreign(reason),
-                    None => Failure::Broken(reason),
-                })
-            }
-        }
+        awaited.end();
+        let unsent = failed.take_message().map(|request| request.map(Upload::into_body));
+        let error = failed.into_error();
+        let reason = describe(&error);
+        Err(match unsent.or_else(|| again.filter(|_| is_unseen(&error))) {
+            Some(request) => Failure::NotSent(Box::new(request), reason),
+            None if is_foreign(&error) => Failure::Foreign(reason),
+            None => Failure::Broken(reason),
+        })
     }
+}
+
+fn stream_window(connecting: Duration) -> u32 {
+    let ms = u32::try_from(connecting.as_millis()).unwrap_or(u32::MAX);
+    ms.saturating_mul(STREAM_WINDOW_PER_MS).clamp(*STREAM_WINDOW.start(), *STREAM_WINDOW.end())
 }
 
 /// A second copy of a request, if its body is in memory.
@@ -191,33 +215,27 @@ fn cause(error: &hyper::Error) -> Option<&::h2::Error> {
     std::error::Error::source(error)?.downcast_ref()
 }
 
-/// Waits for an answer, at most `limit` from the moment that the request is `whole`.
+/// Waits for an answer, at most `limit` from the moment that the request's body has `ended`.
 async fn within<T>(
-    limit: Duration,
-    whole: oneshot::Receiver<()>,
+    limit: Option<Duration>,
+    ended: Option<oneshot::Receiver<BodyError>>,
     answer: impl Future<Output = T>,
-) -> Option<T> {
+) -> Result<T, Failure> {
     let mut answer = pin!(answer);
-    tokio::select! {
-        biased;
-        answer = &mut answer => return Some(answer),
-        // Whether it was said or the body was dropped: no more will be sent.
-        _ = whole => {}
-    }
-    timeout(limit, answer).await.ok()
-}
-
-/// Makes the end of a request's body seen.
-fn watched(request: Request<Body>) -> (Request<Body>, oneshot::Receiver<()>) {
-    let (ended, whole) = oneshot::channel();
-    let request = request.map(|body| {
-        if body.is_end_stream() {
-            return body;
+    if let Some(ended) = ended {
+        tokio::select! {
+            // The body's error first: the answer is then only the reset that it has caused.
+            biased;
+            ended = ended => if let Ok(error) = ended {
+                return Err(Failure::RequestBody(error));
+            },
+            answer = &mut answer => return Ok(answer),
         }
-        // Whoever sends it drops it at its end.
-        body.guarded(ended)
-    });
-    (request, whole)
+    }
+    match limit {
+        Some(limit) => timeout(limit, answer).await.map_err(|_elapsed| Failure::Timeout),
+        None => Ok(answer.await),
+    }
 }
 
 /// An error with its cause, which hyper leaves out of its text.
@@ -226,16 +244,6 @@ fn describe(error: &hyper::Error) -> String {
         Some(cause) => format!("{error}: {cause}"),
         None => error.to_string(),
     }
-}
-
-/// A response's body: its stream counts until it ends.
-fn counted(body: Incoming, in_use: Arc<()>) -> Body {
-    if body.is_end_stream() {
-        return Body::Empty;
-    }
-    Body::watched(body, move |_| {
-        debug_assert!(Arc::strong_count(&in_use) > 0, "it counts while the body lives");
-    })
 }
 
 /// Runs hyper's helpers where the connection was made.
@@ -248,5 +256,18 @@ where
 {
     fn execute(&self, future: F) {
         spawn(future);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_connection_window_holds_the_largest_window_of_every_stream() {
+        assert_eq!(stream_window(Duration::from_micros(200)), 256 * 1024);
+        assert_eq!(stream_window(Duration::from_millis(16)), 1024 * 1024);
+        let largest = stream_window(Duration::MAX);
+        assert!(u64::from(largest) * STREAMS_MAX as u64 <= u64::from(CONNECTION_WINDOW));
     }
 }

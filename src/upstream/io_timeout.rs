@@ -20,7 +20,7 @@ pub(super) struct Limits {
 
 /// A connection that fails when its server is silent for too long.
 pub struct Limited {
-    stream: Stream,
+    pub(super) stream: Stream,
     limits: Limits,
     /// Since nothing was read, or written.
     reading: Timer,

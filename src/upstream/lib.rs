@@ -2,6 +2,7 @@
 
 pub mod aws;
 mod connector;
+mod empty_body;
 mod exchange;
 mod fetch;
 mod gzip;

@@ -26,6 +26,8 @@ const SHARED_DIALS_MAX: usize = 4;
 const SPARE: Duration = Duration::from_secs(1);
 /// Idle connections for however short a time, as a multiple of the limit.
 const SPARE_TIMES_MAX: usize = 16;
+/// How often idle connections are checked for whether the upstream has closed them. This takes no system call for open ones.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
 
 /// What a transport says about its pools.
 #[derive(Debug, Clone)]
@@ -151,6 +153,7 @@ impl Pool {
     async fn connect(&self, want: Want, home: &Arc<Cell>) -> Result<Lease, ConnectError> {
         let settings = &self.settings;
         let http1_only = want == Want::Http1;
+        let started = Instant::now();
         let (stream, protocol) =
             self.target.connect(settings.dial_timeout, &settings.tls, http1_only).await?;
         let stream = settings.silence.put_on(stream);
@@ -160,7 +163,8 @@ impl Pool {
         match protocol {
             Protocol::Http1 => Ok(Lease::Http1(Connection::new(stream), home.clone())),
             Protocol::Http2 => {
-                let mut shared = Multiplexed::open(stream, settings.http2).await?;
+                let mut shared =
+                    Multiplexed::open(stream, started.elapsed(), settings.http2).await?;
                 let lease = shared.lease(Instant::now()).ok_or_else(|| {
                     ConnectError::Refused("the connection closed immediately".into())
                 })?;
@@ -269,16 +273,19 @@ impl State {
         None
     }
 
-    /// Closes what has been unused for `timeout`; gives when to look again.
-    fn expire(&mut self, now: Instant, timeout: Duration) -> Option<Instant> {
-        self.http1.expire(now, timeout);
-        self.http2.retain(|shared| {
-            let unused = shared.unused_since().is_some_and(|since| since + timeout <= now);
-            shared.open_for_requests() && !unused
-        });
-        let shared =
-            self.http2.iter().map(|shared| shared.unused_since().unwrap_or(now) + timeout).min();
-        self.http1.oldest().map(|since| since + timeout).into_iter().chain(shared).min()
+    /// Closes what the upstream has closed, and what has been unused for `timeout`; gives when to look again.
+    fn expire(&mut self, now: Instant, timeout: Option<Duration>) -> Option<Instant> {
+        self.http1.entries.retain_mut(|(connection, _)| connection.is_alive());
+        self.http2.retain(Multiplexed::open_for_requests);
+        let mut next = now + SWEEP_INTERVAL;
+        if let Some(timeout) = timeout {
+            self.http1.expire(now, timeout);
+            self.http2.retain(|it| it.unused_since().is_none_or(|since| now < since + timeout));
+            let shared = self.http2.iter().map(|shared| shared.unused_since().unwrap_or(now));
+            let oldest = shared.chain(self.http1.oldest()).min();
+            next = oldest.map_or(next, |since| next.min(since + timeout));
+        }
+        (self.http1.oldest().is_some() || !self.http2.is_empty()).then_some(next)
     }
 }
 
@@ -330,7 +337,7 @@ impl Cell {
 
     /// Has a task close what expires, as long as there is something to close.
     fn watch_expiry(self: &Arc<Self>) {
-        let Some(timeout) = self.idle_timeout else { return };
+        let timeout = self.idle_timeout;
         {
             let mut state = self.lock();
             if state.watched || Handle::try_current().is_err() {
@@ -340,7 +347,8 @@ impl Cell {
         }
         let cell = Arc::downgrade(self);
         super::spawn(async move {
-            let mut next = Some(Instant::now() + timeout);
+            let mut next =
+                Some(Instant::now() + timeout.map_or(SWEEP_INTERVAL, |it| it.min(SWEEP_INTERVAL)));
             while let Some(at) = next {
                 sleep_until(at).await;
                 let Some(cell) = cell.upgrade() else { return };

@@ -2,7 +2,9 @@
 //!
 //! What is read goes through one buffer that all connections of a core share; a connection has memory of its own only
 //! for what the other side does not take at once. An end of one side is passed on, and the other may go on for a
-//! while, as Traefik does with `terminationDelay`.
+//! while, as Traefik does with `terminationDelay`. A reset is passed on as a reset, after all that came before it.
+//!
+//! Differs: Traefik passes on a reset as a normal end.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -11,6 +13,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use pontoon_http::linger;
 use pontoon_http::upgrade::Stream;
 use tokio::io::ReadBuf;
 use tokio::time::{Instant, Sleep, sleep};
@@ -30,44 +33,50 @@ pub async fn both_ways(
     cut: Option<Duration>,
 ) {
     let (mut up, mut down) = (Direction::default(), Direction::default());
+    // A client's FIN without `close_notify` is a half-close, as in Go. The stream to an upstream tells that by itself.
+    up.ends_without_notify = true;
     let mut timer: Option<Pin<Box<Sleep>>> = None;
     poll_fn(|cx| {
-        let up_ended = up.poll(cx, client, server).is_ready();
-        let down_ended = down.poll(cx, server, client).is_ready();
-        if up_ended && down_ended {
-            return Poll::Ready(());
-        }
-        if (up_ended || down_ended)
-            && timer.is_none()
-            && let Some(cut) = cut
-        {
+        loop {
+            up.source_was_reset = down.was_reset;
+            up.poll(cx, client, server);
+            down.source_was_reset = up.was_reset;
+            down.poll(cx, server, client);
+            if up.state == State::Broken || down.state == State::Broken {
+                return Poll::Ready(());
+            }
+            if up.is_over() && down.is_over() {
+                return Poll::Ready(());
+            }
+            let has_ended = up.state == State::Ended || down.state == State::Ended;
+            let Some(cut) = cut.filter(|_| has_ended && !up.stopped) else { return Poll::Pending };
+            let timer = timer.get_or_insert_with(|| Box::pin(sleep(cut)));
             // A time that has passed needs no timer.
-            timer = Some(Box::pin(sleep(cut)));
+            if timer.deadline() > Instant::now() {
+                ready!(timer.as_mut().poll(cx));
+            }
+            // What has been read is still delivered.
+            (up.stopped, down.stopped) = (true, true);
         }
-        let Some(timer) = &mut timer else { return Poll::Pending };
-        if timer.deadline() > Instant::now() {
-            ready!(timer.as_mut().poll(cx));
-        }
-        // What has been read is still delivered.
-        let up_ended = up.stop_reading().poll(cx, client, server).is_ready();
-        let down_ended = down.stop_reading().poll(cx, server, client).is_ready();
-        if up_ended && down_ended { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
+    let is_broken = up.state == State::Broken || down.state == State::Broken;
+    if is_broken || !up.is_drained || !down.is_drained {
+        let client = close(client, up.is_drained, is_broken);
+        let server = close(server, down.is_drained, is_broken);
+        Box::pin(async { tokio::join!(client, server) }).await;
+    }
 }
 
-/// Copies until both directions have ended, or a side is broken.
-pub(super) async fn until_broken(
-    client: &mut (dyn Stream + '_),
-    server: &mut (dyn Stream + '_),
-) -> io::Result<()> {
-    let (mut up, mut down) = (Direction::default(), Direction::default());
-    poll_fn(|cx| {
-        let up_ended = up.poll_unbroken(cx, client, server)?.is_ready();
-        let down_ended = down.poll_unbroken(cx, server, client)?.is_ready();
-        if up_ended && down_ended { Poll::Ready(Ok(())) } else { Poll::Pending }
-    })
-    .await
+/// Keeps a side open until it has all that was sent to it, if closing may send a reset.
+async fn close(side: &mut (dyn Stream + '_), is_drained: bool, is_broken: bool) {
+    if is_broken {
+        linger::reset_on_close(side);
+    }
+    if is_broken || !is_drained {
+        // A FIN counts as one byte.
+        linger::until_delivered(side, usize::from(!is_broken), || linger::STALL_MAX).await;
+    }
 }
 
 /// From one side to the other.
@@ -79,6 +88,13 @@ struct Direction {
     /// Something was written that may still stand in a buffer of the stream.
     unflushed: bool,
     stopped: bool,
+    ends_without_notify: bool,
+    /// The source was read to its end.
+    is_drained: bool,
+    /// A write has found the destination reset. That consumes the error, so reading from there then looks like an end.
+    was_reset: bool,
+    /// The other direction's `was_reset`.
+    source_was_reset: bool,
     state: State,
 }
 
@@ -89,51 +105,57 @@ enum State {
     /// The end has come, and is to be passed on.
     Ending,
     Ended,
+    /// The source has failed. What came before is to be flushed.
+    Breaking,
+    Broken,
+    /// The destination is closed. What it sent before may still be on its way, so the source is read and discarded meanwhile.
+    Refused,
 }
 
 impl Direction {
-    /// The end of what will be read has come.
-    fn stop_reading(&mut self) -> &mut Self {
-        self.stopped = true;
-        self
+    fn is_over(&self) -> bool {
+        matches!(self.state, State::Ended | State::Refused)
     }
 
-    /// Ready once the end has been passed on, or a side is broken.
+    /// Goes on as far as it can.
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
         from: &mut (dyn Stream + '_),
         to: &mut (dyn Stream + '_),
-    ) -> Poll<()> {
-        while ready!(self.poll_unbroken(cx, from, to)).is_err() {
-            // What cannot be read or written any more is at its end; the other direction notices by itself.
-            self.state = match self.state {
-                State::Open => State::Ending,
-                State::Ending | State::Ended => State::Ended,
-            };
-        }
-        Poll::Ready(())
-    }
-
-    /// Ready once the end has been passed on, and with the first error.
-    fn poll_unbroken(
-        &mut self,
-        cx: &mut Context<'_>,
-        from: &mut (dyn Stream + '_),
-        to: &mut (dyn Stream + '_),
-    ) -> Poll<io::Result<()>> {
+    ) {
         loop {
-            self.state = match self.state {
-                State::Open => ready!(self.poll_copy(cx, from, to))?,
-                State::Ending => {
-                    ready!(Pin::new(&mut *to).poll_shutdown(cx))?;
-                    State::Ended
-                }
-                State::Ended => return Poll::Ready(Ok(())),
+            let polled = match self.state {
+                State::Open => self.poll_copy(cx, from, to),
+                State::Ending => Pin::new(&mut *to).poll_shutdown(cx).map_ok(|()| State::Ended),
+                State::Breaking => Pin::new(&mut *to).poll_flush(cx).map_ok(|()| State::Broken),
+                State::Refused => return self.discard(cx, from),
+                State::Ended | State::Broken => return,
             };
+            let Poll::Ready(step) = polled else { return };
+            self.state = step.unwrap_or_else(|error| self.after_write_error(&error));
         }
     }
 
+    fn after_write_error(&mut self, error: &io::Error) -> State {
+        self.was_reset = error.kind() == io::ErrorKind::ConnectionReset;
+        let is_closed = self.was_reset
+            || matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::NotConnected);
+        if is_closed && self.state != State::Breaking { State::Refused } else { State::Broken }
+    }
+
+    fn discard(&mut self, cx: &mut Context<'_>, from: &mut (dyn Stream + '_)) {
+        let mut buffer = BUFFER.take();
+        buffer.resize(BUFFER_BYTES, 0);
+        while !self.is_drained {
+            let mut space = ReadBuf::new(&mut buffer);
+            let Poll::Ready(read) = Pin::new(&mut *from).poll_read(cx, &mut space) else { break };
+            self.is_drained = read.is_err() || space.filled().is_empty();
+        }
+        BUFFER.set(buffer);
+    }
+
+    /// Ready with the next state; an error is the destination's.
     fn poll_copy(
         &mut self,
         cx: &mut Context<'_>,
@@ -156,9 +178,8 @@ impl Direction {
             let step = self.poll_read(cx, from, to, &mut buffer);
             BUFFER.set(buffer);
             match step {
-                Poll::Ready(Ok(true)) => {}
-                Poll::Ready(Ok(false)) => return Poll::Ready(Ok(State::Ending)),
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Ready(Ok(State::Open)) => {}
+                Poll::Ready(next) => return Poll::Ready(next),
                 Poll::Pending => {
                     if self.unflushed {
                         ready!(Pin::new(&mut *to).poll_flush(cx))?;
@@ -170,19 +191,29 @@ impl Direction {
         }
     }
 
-    /// Reads once and writes what is taken at once. False at the end.
+    /// Reads once and writes what is taken at once.
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
         from: &mut (dyn Stream + '_),
         to: &mut (dyn Stream + '_),
         buffer: &mut [u8],
-    ) -> Poll<io::Result<bool>> {
+    ) -> Poll<io::Result<State>> {
         let mut space = ReadBuf::new(buffer);
-        ready!(Pin::new(from).poll_read(cx, &mut space))?;
+        if let Err(error) = ready!(Pin::new(from).poll_read(cx, &mut space))
+            && !(self.ends_without_notify && error.kind() == io::ErrorKind::UnexpectedEof)
+        {
+            tracing::debug!(%error, "tunnel aborted");
+            return Poll::Ready(Ok(State::Breaking));
+        }
         let read = space.filled();
         if read.is_empty() {
-            return Poll::Ready(Ok(false));
+            self.is_drained = true;
+            return Poll::Ready(Ok(if self.source_was_reset {
+                State::Breaking
+            } else {
+                State::Ending
+            }));
         }
         self.unflushed = true;
         let taken = match Pin::new(to).poll_write(cx, read) {
@@ -190,7 +221,7 @@ impl Direction {
             Poll::Pending => 0,
         };
         self.waiting = read.get(taken..).unwrap_or_default().to_vec();
-        Poll::Ready(Ok(true))
+        Poll::Ready(Ok(State::Open))
     }
 }
 

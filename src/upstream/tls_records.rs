@@ -26,6 +26,10 @@ impl Records {
         Self { tcp, place: Place::default() }
     }
 
+    pub(super) fn tcp(&self) -> &TcpStream {
+        &self.tcp
+    }
+
     /// True where all that has come are whole records.
     pub(super) fn are_whole(&self) -> bool {
         self.place.header == 0

@@ -16,7 +16,5 @@ pub(super) async fn run(client: OnUpgrade, mut server: Upgraded) {
             return;
         }
     };
-    if let Err(error) = relay::until_broken(&mut client, &mut server).await {
-        tracing::debug!(%error, "tunnel aborted");
-    }
+    relay::both_ways(&mut client, &mut server, None).await;
 }

@@ -123,21 +123,22 @@ pub(crate) fn clean_trailers(trailers: &mut HeaderMap) {
 /// False for fields that decide framing, routing or authentication, and for those of which only trusted clients are
 /// believed: RFC 9110, section 6.5.1.
 pub(crate) fn may_be_trailer(name: &HeaderName) -> bool {
-    const NEVER: [HeaderName; 12] = [
-        header::TRANSFER_ENCODING,
+    const NEVER: [HeaderName; 11] = [
         header::CONTENT_LENGTH,
         header::TRAILER,
         header::HOST,
-        header::CONNECTION,
-        header::UPGRADE,
         header::TE,
+        header::PROXY_AUTHENTICATE,
+        header::PROXY_AUTHORIZATION,
         header::EXPECT,
         header::CONTENT_ENCODING,
         header::CONTENT_TYPE,
         header::AUTHORIZATION,
         header::COOKIE,
     ];
-    !NEVER.contains(name) && !is_managed(name.as_str())
+    !NEVER.contains(name)
+        && !fields::is_connection_specific(name.as_str())
+        && !is_managed(name.as_str())
 }
 
 /// A line without its CRLF; `None` where its end is not here yet.

@@ -21,6 +21,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use super::common;
 use super::framing::Framing;
 use crate::fields::ADDED_FIELDS;
+use crate::path;
 
 /// How large a head may be.
 #[derive(Debug, Clone, Copy)]
@@ -35,8 +36,6 @@ const HEADERS_MAX: usize = 16 * 1024;
 const HEADERS_ON_STACK: usize = 100;
 /// Fields that a response may get on its way back: `Date`, a cookie.
 const ADDED_TO_RESPONSES: usize = 2;
-/// Longest request target that can be represented.
-const TARGET_BYTES_MAX: usize = 65_000;
 /// What clients send as it is and `Uri` refuses.
 const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 
@@ -295,7 +294,7 @@ impl Facts {
         } else if *name == header::EXPECT {
             let known = value.as_bytes().eq_ignore_ascii_case(b"100-continue");
             self.expect_continue |= known;
-            self.expect_other |= !known;
+            self.expect_other |= !known && !value.is_empty();
         }
     }
 
@@ -437,8 +436,8 @@ fn is_host(text: &[u8]) -> bool {
 
 /// RFC 9112, section 3.2: the forms, each where it belongs.
 fn parse_target(target: &Bytes, method: &Method, headers: &mut HeaderMap) -> Result<Uri, Refusal> {
-    if target.len() > TARGET_BYTES_MAX {
-        return Err(refused(StatusCode::URI_TOO_LONG, "the request target is too long"));
+    if path::is_too_long(target) {
+        return Err(refused(StatusCode::URI_TOO_LONG, "the request path is too long"));
     }
     // A fragment is never sent; `Uri` would cut it in silence, and others would not.
     if target.contains(&b'#') {
@@ -463,8 +462,8 @@ pub fn origin_form(target: &Bytes) -> Option<PathAndQuery> {
     if !target.starts_with(b"/") || target.iter().any(is_odd) {
         return None;
     }
-    PathAndQuery::from_maybe_shared(target.clone())
-        .or_else(|_error| PathAndQuery::try_from(percent_encode(target, NOT_IN_URI).to_string()))
+    path::target(target.clone())
+        .or_else(|_error| path::target(percent_encode(target, NOT_IN_URI).to_string().into()))
         .ok()
 }
 
@@ -533,6 +532,7 @@ fn status_line(
     // As Go's client: what nginx makes of a long policy in several lines is read, what is no field is left out.
     let mut config = httparse::ParserConfig::default();
     config.allow_obsolete_multiline_headers_in_responses(true);
+    config.allow_multiple_spaces_in_response_status_delimiters(true);
     config.ignore_invalid_headers_in_responses(true);
     let mut space = [const { MaybeUninit::uninit() }; HEADERS_ON_STACK];
     let mut parsed = httparse::Response::new(&mut []);

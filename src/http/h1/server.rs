@@ -25,7 +25,7 @@ use super::incoming::Owned;
 use super::wire::Wire;
 use crate::splice::Socket;
 use crate::upgrade::{self, Upgraded};
-use crate::{Body, Drain, Informational, Response, pinned, reason};
+use crate::{Body, Drain, Informational, Response, linger, pinned, reason};
 
 /// Body of a request that nobody reads is thrown away up to this size, to keep the connection.
 const DISCARD_BYTES_MAX: u64 = 256 * 1024;
@@ -44,6 +44,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const LINGER_MAX: Duration = Duration::from_secs(30);
 /// And so long in all once connections are to end.
 const LINGER_MAX_DRAINING: Duration = Duration::from_secs(5);
+/// After a response of this size, the send queue may hold more than one round trip delivers.
+const QUEUED_MIN: u64 = 16 * 1024;
 
 /// Limits of a connection. `None` means none.
 #[derive(Debug, Clone)]
@@ -346,6 +348,8 @@ impl<IO: Socket> Connection<IO> {
 
     /// Writes what is left and ends the connection. `unread`: the client may still be sending.
     async fn close(&mut self, unread: bool, drain: &Drain) {
+        let may_be_queued = self.wire.written >= QUEUED_MIN || !self.wire.read.is_empty();
+        let is_queued = may_be_queued && linger::unacknowledged(self.wire.socket()) > 0;
         let begun = Instant::now();
         let mut shut = false;
         self.timer.set_after(Some(SILENCE_MAX));
@@ -369,6 +373,12 @@ impl<IO: Socket> Connection<IO> {
             self.timer.poll(cx)
         })
         .await;
+        if is_queued {
+            let limit = self.settings.write_timeout;
+            let stall_max = || drain.patience_for_delivery(limit);
+            // The FIN counts as one byte.
+            Box::pin(linger::until_delivered(self.wire.socket(), 1, stall_max)).await;
+        }
     }
 
     fn poll_shut(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {

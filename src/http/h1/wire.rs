@@ -194,6 +194,10 @@ impl<IO: AsyncRead + Unpin> Wire<IO> {
 }
 
 impl<IO: Socket> Wire<IO> {
+    pub(super) fn socket(&mut self) -> &mut IO {
+        self.io.get_mut()
+    }
+
     pub(super) fn is_plain_tcp(&self) -> bool {
         self.io.get().plain_tcp().is_some()
     }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::io;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,36 +14,26 @@ use std::time::Duration;
 use ::http::request::Parts;
 use bytes::BytesMut;
 use pontoon_base::timer::Timer;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tracing::error;
 
 use super::Settings;
 use super::flow::Allowance;
 use super::frame::{self, Code};
-use super::guard::Guard;
 use super::hpack::{self, Decoder};
-use super::line::{self, FIRST_WINDOW, Line};
-use super::stream::Progress;
+use super::line::{FIRST_WINDOW, Line};
+use super::output::Output;
+use super::stream::{Need, Progress, Stream};
 use super::streams::Streams;
 use super::upload;
 use crate::interim::Interims;
 use crate::{Body, Informational, Response};
 
-/// A ping after this time without a request, so that a dead client does not hold its streams.
-pub(super) const PING_INTERVAL: Duration = Duration::from_mins(1);
-const PING_TIMEOUT: Duration = Duration::from_secs(20);
-const PING: [u8; 8] = *b"are you?";
 /// Its answer shows that the client knows of the end, and that all requests have come that it sent before.
 pub(super) const SHUTDOWN_PING: [u8; 8] = *b"goodbye!";
-/// For a client that was told that the connection ends, and has no request under way: to take the rest and to close.
-const LINGER: Duration = Duration::from_mins(1);
-/// Time for a client that has never asked for anything: there is no rest that it could take.
-const LINGER_SILENT: Duration = Duration::from_secs(2);
-/// What comes from a client after our last word is thrown away for so long: with a reset it would lose that word.
-const FAREWELL: Duration = Duration::from_secs(1);
-/// And no more than this: bodies that were under way.
-const FAREWELL_BYTES: u64 = 4 * 1024 * 1024;
+/// How long that answer is awaited while no request is under way. An idle connection in a client's pool is not read, so it never comes.
+const SHUTDOWN_PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Times that requests and client are looked at before other connections get their turn.
 const TURNS_MAX: usize = 32;
 /// Times that requests are polled which others have woken, before all of it is written.
@@ -57,10 +48,6 @@ pub(super) enum Error {
     Io(#[from] io::Error),
     #[error("the client closed the connection")]
     Closed,
-    #[error("ping timed out")]
-    Dead,
-    #[error("timed out waiting for the client to close")]
-    Lingers,
 }
 
 /// A connection with its requests.
@@ -84,6 +71,8 @@ pub(super) struct Connection<IO, S, F> {
     pub(super) interims: Arc<Interims>,
     /// The highest stream of the client's.
     pub(super) last: u32,
+    /// The stream ids that the client has left out last.
+    pub(super) skipped: Range<u32>,
     /// The highest one when the client was told that no more are taken.
     pub(super) last_taken: Option<u32>,
     /// Streams that we have reset, the last ones.
@@ -95,28 +84,30 @@ pub(super) struct Connection<IO, S, F> {
     idle_since: Instant,
     /// When the client was told that the connection ends.
     pub(super) ending: Option<Instant>,
-    pub(super) pulse: Pulse,
     timer: Timer,
     /// Requests that are being polled.
     places: Vec<usize>,
 }
 
+/// A request that was removed.
+pub(super) struct Ended {
+    pub(super) begun: Instant,
+    /// It had no response yet.
+    pub(super) was_awaited: bool,
+}
+
 /// A head whose end has not come.
 pub(super) struct Unfinished {
-    pub(super) stream: u32,
-    pub(super) ends: bool,
+    pub(super) opening: Opening,
     pub(super) block: Vec<u8>,
 }
 
-/// Whether the client is alive.
-pub(super) struct Pulse {
-    /// The time to ping, or to give up where a ping is under way.
-    pub(super) due: Instant,
-    pub(super) is_pinged: bool,
-    /// Something has come since the ping.
-    pub(super) has_heard: bool,
-    /// Requests that had begun when it was looked at last.
-    pub(super) begun: u64,
+/// What a HEADERS frame says beside its fields.
+#[derive(Clone, Copy)]
+pub(super) struct Opening {
+    pub(super) stream: u32,
+    pub(super) ends: bool,
+    pub(super) depends_on_itself: bool,
 }
 
 impl<IO, S, F> Connection<IO, S, F>
@@ -128,7 +119,7 @@ where
     /// `input`: what has come behind the preface.
     pub(super) fn new(io: IO, input: BytesMut, service: S, settings: Arc<Settings>) -> Self {
         let now = Instant::now();
-        let mut line = Line::new(Guard::new(now));
+        let mut line = Line::new(settings.streams_max, now);
         let table_bytes = settings.decoder_table_bytes;
         line.output.put_settings(&[
             (frame::HEADER_TABLE_SIZE, table_bytes),
@@ -136,7 +127,7 @@ where
             (frame::INITIAL_WINDOW_SIZE, upload::WINDOW_BYTES),
             (frame::MAX_HEADER_LIST_SIZE, settings.head_bytes_max),
         ]);
-        line.output.put_window(0, line::WINDOW_BYTES - FIRST_WINDOW);
+        line.output.put_window(0, line.intake.window() - FIRST_WINDOW);
         Self {
             io,
             input,
@@ -153,12 +144,12 @@ where
             settings,
             interims: Arc::default(),
             last: 0,
+            skipped: 0..0,
             last_taken: None,
             resets: VecDeque::new(),
             begun: 0,
             idle_since: now,
             ending: None,
-            pulse: Pulse { due: now + PING_INTERVAL, is_pinged: false, has_heard: false, begun: 0 },
             timer: Timer::default(),
             places: Vec::new(),
         }
@@ -170,15 +161,18 @@ where
         for _ in 0..TURNS_MAX {
             let has_more = self.receive(cx)?;
             self.poll_streams();
-            while self.poll_timer(cx).is_ready() {
-                self.look_at_the_clock()?;
+            if self.has_bodies {
+                self.resize_upload_windows();
             }
-            let is_written = self.line.output.poll_flush(&mut self.io, cx)?.is_ready();
-            if is_written && self.last_taken.is_some() && self.streams.is_empty() {
+            while self.poll_timer(cx).is_ready() {
+                self.look_at_the_clock();
+            }
+            if self.last_taken.is_some() && self.streams.is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            if self.line.output.has_room() && self.line.allowance.room() > 0 {
-                self.streams.go_on();
+            let _is_written = self.line.output.poll_flush(&mut self.io, cx)?.is_ready();
+            if self.streams.has_queued(&self.line) {
+                continue;
             }
             let reads_on = has_more && self.line.output.is_heard();
             if !reads_on && self.streams.sleep(cx) {
@@ -205,7 +199,7 @@ where
 
     /// Polls the requests that can go on.
     fn poll_streams(&mut self) {
-        // Each stops by itself, at the latest when its window is full. With a budget for all of them the last ones would
+        // Each stops by itself, at the latest when the output is full. With a budget for all of them the last ones would
         // be polled in vain again and again.
         let polls = pin!(tokio::task::unconstrained(poll_fn(|_| {
             for _ in 0..PASSES_MAX {
@@ -213,12 +207,15 @@ where
                 self.streams.take_ready(&mut places);
                 let are_none = places.is_empty();
                 for place in places.drain(..) {
-                    self.poll_stream(place);
+                    self.poll_stream(place, false);
                 }
                 self.places = places;
                 if are_none {
                     break;
                 }
+            }
+            while let Some((place, need)) = self.streams.next_queued(&self.line) {
+                self.poll_stream(place, need == Need::Turn);
             }
             Poll::Ready(())
         })));
@@ -226,7 +223,12 @@ where
         debug_assert!(polled.is_ready(), "it does not wait");
     }
 
-    fn poll_stream(&mut self, place: usize) {
+    fn poll_stream(&mut self, place: usize, has_turn: bool) {
+        self.line.quota = match (self.streams.is_contended(), has_turn) {
+            (false, _) => usize::MAX,
+            (true, true) => frame::PAYLOAD_MAX,
+            (true, false) => 0,
+        };
         let Some((stream, waker)) = self.streams.at(place) else { return };
         let (id, line) = (stream.id, &mut self.line);
         let mut cx = Context::from_waker(waker);
@@ -234,7 +236,7 @@ where
         let polled = catch_unwind(AssertUnwindSafe(|| stream.poll(&mut cx, line)));
         match polled {
             Ok(Progress::Waits) => return,
-            Ok(Progress::Stalled) => return self.streams.stall(place),
+            Ok(Progress::Queued(need)) => return self.streams.enqueue(place, need),
             Ok(Progress::Answered) => {
                 self.remove(id);
             }
@@ -247,17 +249,27 @@ where
         self.line.guard.answered();
     }
 
-    /// Ends a request. True where it had no response yet; `None` where there is no such request.
-    pub(super) fn remove(&mut self, id: u32) -> Option<bool> {
+    /// Ends a request; `None` if there is no such request.
+    pub(super) fn remove(&mut self, id: u32) -> Option<Ended> {
         let mut stream = self.streams.remove(id)?;
         stream.upload.close(&mut self.line);
-        let is_awaited = stream.is_awaited();
+        let ended = Ended { begun: stream.begun, was_awaited: stream.is_awaited() };
         drop(stream);
         if self.streams.is_empty() {
             self.interims.clear();
             self.idle_since = Instant::now();
         }
-        Some(is_awaited)
+        Some(ended)
+    }
+
+    /// Shrinks the windows of all uploads while much of them is unread, so that stalled ones cannot use up the connection's.
+    fn resize_upload_windows(&mut self) {
+        if let Some(window) = self.line.new_upload_window() {
+            self.line.output.put_settings(&[(frame::INITIAL_WINDOW_SIZE, window)]);
+            for Stream { id, upload, .. } in self.streams.iter_mut() {
+                upload.announce_room(*id, 0, &mut self.line);
+            }
+        }
     }
 
     /// Ends, but where the client has not asked anything yet: it has come for something, and `patience` is left to it.
@@ -286,78 +298,36 @@ where
         }
     }
 
-    fn linger(&self) -> Duration {
-        if self.begun == 0 { LINGER_SILENT } else { LINGER }
+    /// When the next step towards the end is due.
+    fn deadline(&self) -> Option<Instant> {
+        let idle_since = self.streams.is_empty().then_some(self.idle_since);
+        match self.ending {
+            Some(_) if self.last_taken.is_some() => None,
+            Some(since) => idle_since.map(|idle| since.max(idle) + SHUTDOWN_PING_TIMEOUT),
+            None => {
+                let idle = idle_since.zip(self.settings.idle_timeout);
+                let idle = idle.and_then(|(since, limit)| since.checked_add(limit));
+                idle.into_iter().chain(self.until).min()
+            }
+        }
     }
 
-    /// Ready when it is time to look at the clock.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let is_idle = self.streams.is_empty();
-        let settings = &self.settings;
-        let times = match self.ending {
-            Some(since) => [is_idle.then(|| since.max(self.idle_since) + self.linger()), None],
-            None => [
-                settings.idle_timeout.filter(|_| is_idle).map(|limit| self.idle_since + limit),
-                self.until,
-            ],
-        };
-        self.timer.set(times.into_iter().flatten().chain([self.pulse.due]).min());
+        self.timer.set(self.deadline());
         self.timer.poll(cx)
     }
 
-    /// Does what its time has come for.
-    fn look_at_the_clock(&mut self) -> Result<(), Error> {
-        let now = Instant::now();
-        let is_idle = self.streams.is_empty();
-        if let Some(since) = self.ending {
-            if is_idle && now >= since.max(self.idle_since) + self.linger() {
-                return Err(Error::Lingers);
-            }
+    /// Takes the step whose [`Self::deadline`] has passed.
+    fn look_at_the_clock(&mut self) {
+        if self.ending.is_some() {
+            self.close_door();
         } else {
-            let idle_timeout = self.settings.idle_timeout.filter(|_| is_idle);
-            if idle_timeout.is_some_and(|limit| now >= self.idle_since + limit)
-                || self.until.is_some_and(|until| now >= until)
-            {
-                self.end();
-            }
+            self.end();
         }
-        if self.pulse.beat(now, self.begun)? {
-            self.line.output.put_ping(PING);
-        }
-        Ok(())
     }
 
-    /// Ends the connection, with `code` where the client is to blame. It gets the time to read what it was told.
-    pub(super) async fn part(mut self, code: Option<Code>) {
-        if let Some(code) = code {
-            self.line.output.put_goaway(self.last, code);
-        }
-        let Self { mut io, mut line, streams, .. } = self;
-        drop(streams);
-        let farewell = async {
-            poll_fn(|cx| line.output.poll_flush(&mut io, cx)).await?;
-            io.shutdown().await?;
-            tokio::io::copy(&mut io.take(FAREWELL_BYTES), &mut tokio::io::sink()).await
-        };
-        // Whether it has heard us no longer matters.
-        drop(tokio::time::timeout(FAREWELL, farewell).await);
-    }
-}
-
-impl Pulse {
-    /// True where the client is to be pinged.
-    pub(super) fn beat(&mut self, now: Instant, begun: u64) -> Result<bool, Error> {
-        if now < self.due {
-            return Ok(false);
-        }
-        let has_heard = std::mem::take(&mut self.has_heard);
-        if self.is_pinged && !has_heard {
-            return Err(Error::Dead);
-        }
-        let is_quiet = !self.is_pinged && begun == self.begun;
-        self.begun = begun;
-        self.is_pinged = is_quiet;
-        self.due = now + if is_quiet { PING_TIMEOUT } else { PING_INTERVAL };
-        Ok(is_quiet)
+    /// Drops the requests, and gives the socket with what is still to be written to it.
+    pub(super) fn into_output(self) -> (IO, Output) {
+        (self.io, self.line.output)
     }
 }

@@ -40,6 +40,15 @@ impl Intake {
         Self { window, left: window, owed: 0 }
     }
 
+    pub(super) fn window(&self) -> u32 {
+        self.window
+    }
+
+    /// Bytes that have come and are not used up.
+    pub(super) fn unread(&self) -> u32 {
+        self.window.saturating_sub(self.left).saturating_sub(self.owed)
+    }
+
     /// Notes what has come.
     pub(super) fn take(&mut self, bytes: usize) -> Result<(), Overflow> {
         let left = u32::try_from(bytes).ok().and_then(|bytes| self.left.checked_sub(bytes));
@@ -47,10 +56,10 @@ impl Intake {
         Ok(())
     }
 
-    /// Notes what was used up. Gives what the client is to be told, where it is time for that.
-    pub(super) fn give_back(&mut self, bytes: usize) -> Option<u32> {
+    /// Notes what was used up. Gives what the client is to be told, once that is at least `step`.
+    pub(super) fn give_back(&mut self, bytes: usize, step: u32) -> Option<u32> {
         self.owed = self.owed.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
-        if self.owed < self.window / 4 {
+        if self.owed < step {
             return None;
         }
         self.left = self.left.saturating_add(self.owed);
@@ -67,9 +76,9 @@ mod tests {
         let mut intake = Intake::new(100);
         assert_eq!(intake.take(100), Ok(()));
         assert_eq!(intake.take(1), Err(Overflow));
-        assert_eq!(intake.give_back(24), None);
+        assert_eq!(intake.give_back(24, 25), None);
         assert_eq!(intake.take(1), Err(Overflow), "it does not know yet");
-        assert_eq!(intake.give_back(6), Some(30));
+        assert_eq!(intake.give_back(6, 25), Some(30));
         assert_eq!(intake.take(30), Ok(()));
         assert_eq!(intake.take(1), Err(Overflow));
     }

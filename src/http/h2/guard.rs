@@ -1,19 +1,23 @@
-//! What a client may ask of us that brings nobody further: frames and requests that only cost.
+//! Limits on frames and requests that cost work and bring no progress.
 //!
-//! Ordinary clients send frames that are empty, ping and change their minds, some all day long; none does it thousands
-//! of times a second.
+//! Ordinary clients send empty frames, ping and cancel, some all day long. None does it thousands of times a second.
 
 use std::time::Duration;
 
+use pontoon_base::timer::coarse_now;
 use tokio::time::Instant;
 
-/// Idle frames within [`PERIOD`], less those that were of use: more are a flood (CVE-2019-9512 to -9518,
-/// CVE-2024-27316).
+use crate::CancelLimit;
+
+/// More idle frames within [`PERIOD`], less the useful ones, are a flood (CVE-2019-9512 to -9518, CVE-2024-27316).
 const IDLE_FRAMES_MAX: u32 = 10_000;
 const PERIOD: Duration = Duration::from_secs(10);
-/// Requests that were taken back before their response, less those that were answered: more are an attack
-/// (CVE-2023-44487).
-const CANCELS_MAX: u32 = 200;
+/// A window that grows by less is hardly worth the frame.
+const STEP_MIN: u32 = 512;
+/// Small `WINDOW_UPDATE` frames that a client may owe for responses that it has not read yet.
+const UPDATES_DUE_MAX: u32 = 1 << 20;
+/// A client that reads in small pieces may update both windows after so many bytes.
+const BYTES_PER_UPDATE: usize = 64;
 
 /// The client asks for too much.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,15 +27,17 @@ pub(super) struct Flood;
 pub(super) struct Guard {
     idle_frames: u32,
     since: Instant,
-    cancels: u32,
+    updates_due: u32,
+    cancels: CancelLimit,
 }
 
 impl Guard {
-    pub(super) fn new(now: Instant) -> Self {
-        Self { idle_frames: 0, since: now, cancels: 0 }
+    pub(super) fn new(streams_max: u32, now: Instant) -> Self {
+        let cancels = CancelLimit::for_client(streams_max, now);
+        Self { idle_frames: 0, since: now, updates_due: 0, cancels }
     }
 
-    /// A frame that brings nothing further.
+    /// A frame that brings no progress.
     pub(super) fn idle_frame(&mut self) -> Result<(), Flood> {
         self.idle_frame_at(Instant::now)
     }
@@ -55,14 +61,30 @@ impl Guard {
         self.idle_frames = self.idle_frames.saturating_sub(idle);
     }
 
-    /// A request that was taken back before its response, or had to be.
-    pub(super) fn cancelled(&mut self) -> Result<(), Flood> {
-        self.cancels += 1;
-        if self.cancels > CANCELS_MAX { Err(Flood) } else { Ok(()) }
+    /// A DATA frame was sent, after which the client may update two windows and ping. `is_whole`: no window has cut it short.
+    pub(super) fn sent_data(&mut self, bytes: usize, is_whole: bool) {
+        let pieces = u32::try_from(bytes / BYTES_PER_UPDATE).unwrap_or(0) + u32::from(is_whole);
+        self.updates_due = (self.updates_due + 2 * pieces).min(UPDATES_DUE_MAX);
+        self.useful_frame(pieces.min(2));
+    }
+
+    /// A `WINDOW_UPDATE` has arrived.
+    pub(super) fn window_update(&mut self, increment: u32) -> Result<(), Flood> {
+        if increment >= STEP_MIN {
+            return Ok(());
+        }
+        let Some(left) = self.updates_due.checked_sub(1) else { return self.idle_frame() };
+        self.updates_due = left;
+        Ok(())
+    }
+
+    /// A request was canceled before its response, by the client or because of its error.
+    pub(super) fn canceled(&mut self, begun: Instant) -> Result<(), Flood> {
+        if self.cancels.allows_request(begun, coarse_now()) { Ok(()) } else { Err(Flood) }
     }
 
     pub(super) fn answered(&mut self) {
-        self.cancels = self.cancels.saturating_sub(1);
+        self.cancels.refund();
     }
 }
 
@@ -73,7 +95,7 @@ mod tests {
     #[test]
     fn floods_are_told_from_long_lives() {
         let start = Instant::now();
-        let mut guard = Guard::new(start);
+        let mut guard = Guard::new(250, start);
         // A hundred a second, for an hour.
         for second in 0..3600 {
             let now = start + Duration::from_secs(second);
@@ -89,12 +111,16 @@ mod tests {
     }
 
     #[test]
-    fn answers_make_up_for_cancels() {
-        let mut guard = Guard::new(Instant::now());
-        for _ in 0..10_000 {
-            assert!(guard.cancelled().is_ok());
-            guard.answered();
+    fn a_late_reader_may_acknowledge_each_small_frame_but_not_dribble() {
+        let mut guard = Guard::new(250, Instant::now());
+        for _ in 0..100_000 {
+            guard.sent_data(25, true);
         }
-        assert_eq!((0..1000).take_while(|_| guard.cancelled().is_ok()).count(), 200);
+        assert!((0..200_000).all(|_| guard.window_update(25).is_ok()));
+        let dribbled = (0..100_000).take_while(|_| {
+            guard.sent_data(1, false);
+            guard.window_update(1).is_ok()
+        });
+        assert!(dribbled.count() <= 20_000);
     }
 }

@@ -4,7 +4,8 @@
 //! all that they leave is written at once. A request whose client has gone is dropped on the spot.
 //!
 //! What a client costs is bounded here: windows for bodies, a table for heads, a count of frames that bring nobody
-//! further (`guard.rs`). A request that is none is answered 400 on its stream, and the others go on.
+//! further (`guard.rs`). A malformed request gets a 400 and a reset, and the others go on. Responses take turns
+//! (`streams.rs`).
 //!
 //! Extended CONNECT (RFC 8441) is not offered, as in Traefik; CONNECT is answered 501 in front of all routers. Responses
 //! are written without HPACK's dynamic table and without its Huffman code.
@@ -12,6 +13,7 @@
 //! The `h2` crate is not used here: it takes about 18,000 instructions per request, of which
 //! patches would save an estimated 2,000. It is the client for upstreams and in tests.
 
+mod close;
 mod connection;
 mod flow;
 mod frame;
@@ -40,7 +42,8 @@ use std::time::Duration;
 
 use ::http::request::Parts;
 use bytes::{Buf, BytesMut};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tracing::debug;
 
 use self::connection::{Connection, Error};
@@ -49,10 +52,13 @@ pub(super) use self::head::{complete, remove_foreign};
 
 use pontoon_base::timer::Timer;
 
+use super::splice::Socket;
 use super::{Body, Drain, Informational, Response};
 
 /// What a client sends first.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// Unsent bytes in the kernel. Its send buffer grows to megabytes, and a new response would wait behind all of them.
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// Limits of a client's HTTP/2 connection. `None`: no limit.
 #[derive(Debug, Clone)]
@@ -74,7 +80,7 @@ pub struct Settings {
 /// Serves a client's connection to its end. On `drain`, requests under way still get their responses.
 pub async fn serve<IO, S, F>(mut io: IO, settings: Arc<Settings>, service: S, drain: Drain)
 where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    IO: Socket + Send + 'static,
     S: Fn(Box<Parts>, Body, Option<Informational>) -> F + Send + 'static,
     F: Future<Output = Response> + Send + 'static,
 {
@@ -91,6 +97,12 @@ where
         Ok(input) => input,
         Err(error) => return debug!(%error, "HTTP/2 handshake failed"),
     };
+    if let Some(tcp) = io.tcp()
+        && let Err(error) = SockRef::from(tcp).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
+    {
+        debug!(%error, "cannot limit the unsent bytes of a socket");
+    }
+    let write_timeout = settings.write_timeout;
     let mut connection = Connection::new(io, input, service, settings);
     let mut is_told = false;
     let ended = poll_fn(|cx| {
@@ -101,12 +113,17 @@ where
         connection.poll(cx)
     });
     match ended.await {
-        Ok(()) => connection.part(None).await,
+        Ok(()) => {
+            let (io, output) = connection.into_output();
+            Box::pin(close::gracefully(io, output, &drain, write_timeout)).await;
+        }
         Err(Error::Closed) => {}
         Err(error) => {
             debug!(%error, "HTTP/2 connection failed");
             if let Error::Client(code, _) = error {
-                connection.part(Some(code)).await;
+                connection.line.output.put_goaway(connection.last, code);
+                let (io, output) = connection.into_output();
+                Box::pin(close::after_error(io, output)).await;
             }
         }
     }

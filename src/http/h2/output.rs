@@ -12,10 +12,10 @@ use super::frame::{self, Code, HEAD_BYTES, Head};
 
 /// Bodies up to this size are copied behind the head of their frame: cheaper than a slice of their own.
 const COPIED_MAX: usize = 1024;
-/// No more is taken from bodies while so much waits.
+/// No more is taken from responses while so much waits.
 const FULL: usize = 64 * 1024;
-/// So many bytes of answers may wait that it asks for by frames of a few bytes: it is not read any longer then.
-const ANSWERS_MAX: usize = 16 * 1024;
+/// The client is not read while so much waits, because its frames ask for more: acknowledgements, resets, window updates.
+const READ_MAX: usize = 2 * FULL;
 /// A buffer that has grown over this is given back once it is empty.
 const KEPT_MAX: usize = 16 * 1024;
 /// And one that has grown over this, while nothing is under way.
@@ -38,20 +38,18 @@ pub(super) struct Output {
     pieces: VecDeque<Piece>,
     /// Bytes of all of that which are not written yet.
     waiting: usize,
-    /// Bytes of answers to control frames among them.
-    answers: usize,
     unflushed: bool,
 }
 
 impl Output {
-    /// True where a body may go on.
+    /// True where a response may go on.
     pub(super) fn has_room(&self) -> bool {
         self.waiting < FULL
     }
 
     /// True where the client takes the answers that it asks for.
     pub(super) fn is_heard(&self) -> bool {
-        self.answers < ANSWERS_MAX
+        self.waiting < READ_MAX
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -139,13 +137,11 @@ impl Output {
 
     pub(super) fn put_reset(&mut self, stream: u32, code: Code) {
         self.put_frame(frame::RST_STREAM, 0, stream, &code.0.to_be_bytes());
-        self.answers += HEAD_BYTES + 4;
     }
 
     /// Tells the client that its settings or its ping have come.
     pub(super) fn put_ack(&mut self, kind: u8, payload: &[u8]) {
         self.put_frame(kind, frame::ACK, 0, payload);
-        self.answers += HEAD_BYTES + payload.len();
     }
 
     fn advance(&mut self, mut count: usize) {
@@ -165,10 +161,16 @@ impl Output {
         }
         if self.waiting == 0 {
             self.flat_written = 0;
-            self.answers = 0;
             self.flat.clear();
             if self.flat.capacity() > KEPT_MAX {
                 self.flat = Vec::new();
+            }
+        } else if self.flat_written >= FULL {
+            // For a slow client, something is always waiting.
+            let written = std::mem::take(&mut self.flat_written);
+            self.flat.drain(..written);
+            for piece in &mut self.pieces {
+                piece.behind -= written;
             }
         }
     }
@@ -289,6 +291,27 @@ mod tests {
             prop_assert!(output.is_empty());
             prop_assert_eq!(slow.0, wanted);
         }
+    }
+
+    #[test]
+    fn what_is_written_is_freed_while_more_waits() {
+        let (mut output, mut slow) = (Output::default(), Slow(Vec::new(), 3000));
+        let mut cx = Context::from_waker(std::task::Waker::noop());
+        let mut wanted = Vec::new();
+        for size in [100, 100, 1000, 2000].into_iter().cycle().take(4000) {
+            wanted.extend(Head { length: size, kind: frame::DATA, flags: 0, stream: 1 }.written());
+            wanted.extend(vec![7; size]);
+            output.put_data(1, vec![7; size].into(), false);
+            if !output.has_room() {
+                let Poll::Ready(Ok(count)) = output.poll_write(&mut slow, &mut cx) else {
+                    panic!()
+                };
+                output.advance(count);
+            }
+            assert!(output.flat.len() < 3 * FULL);
+        }
+        assert!(output.poll_flush(&mut slow, &mut cx).is_ready());
+        assert!(slow.0 == wanted);
     }
 
     #[test]

@@ -5,14 +5,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::{Context, Poll};
 
 use ::http::request::Parts;
-use ::http::{HeaderMap, Method, StatusCode};
+use ::http::{HeaderMap, StatusCode};
 use bytes::{Buf, Bytes, BytesMut};
 use pontoon_base::timer::Timer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::io::poll_read_buf;
 use tracing::{debug, error};
 
-use super::connection::{Connection, Error, SHUTDOWN_PING, Unfinished};
+use super::connection::{Connection, Ended, Error, Opening, SHUTDOWN_PING, Unfinished};
 use super::flow::Allowance;
 use super::frame::{self, Code, Fault, HEAD_BYTES, Head, WINDOW_MAX};
 use super::guard::Flood;
@@ -21,7 +21,7 @@ use super::request::{Fields, Refusal, Request};
 use super::stream::Stream;
 use super::upload::Upload;
 use crate::validation::Name;
-use crate::{Body, Informational, Response, h1, pinned, plain_text, reason};
+use crate::{Body, Informational, Response, h1, pinned};
 
 /// Read at once while bodies come.
 const BODY_READ: usize = 32 * 1024;
@@ -31,8 +31,6 @@ const HEAD_READ: usize = 4096;
 const TURN_BYTES: usize = 256 * 1024;
 /// A part of a head that is smaller than this brings it no further than an empty one.
 const PART_MIN: usize = 512;
-/// A window that grows by less is hardly worth the frame.
-const STEP_MIN: u32 = 512;
 /// Streams that were reset a moment ago: the client may not know it yet.
 const RESETS_KEPT: usize = 256;
 
@@ -84,13 +82,7 @@ where
                 space.filled().len()
             })
         };
-        match polled {
-            Poll::Pending => Ok(Poll::Pending),
-            Poll::Ready(read) => {
-                self.pulse.has_heard = true;
-                Ok(Poll::Ready(read?))
-            }
-        }
+        Ok(polled?)
     }
 
     fn read_frames(&mut self) -> Result<(), Error> {
@@ -130,10 +122,11 @@ where
     /// The client has done something wrong with one stream: it alone ends.
     fn give_up(&mut self, id: u32, code: Code, reason: &'static str) -> Result<(), Error> {
         debug!(stream = id, ?code, reason, "request reset");
-        let is_awaited = self.streams.get(id).is_some_and(|stream| stream.is_awaited());
+        let cost = match self.remove(id) {
+            Some(Ended { begun, was_awaited: true }) => self.line.guard.canceled(begun),
+            _ => self.line.guard.idle_frame(),
+        };
         self.reset(id, code);
-        let cost =
-            if is_awaited { self.line.guard.cancelled() } else { self.line.guard.idle_frame() };
         cost.map_err(|flood| match Fault::from(flood) {
             Fault::Connection(code, reason) | Fault::Stream(code, reason) => {
                 Error::Client(code, reason)
@@ -158,7 +151,7 @@ where
         {
             return Err(protocol("the first frame is not SETTINGS"));
         }
-        let awaits = self.unfinished.as_ref().map(|unfinished| unfinished.stream);
+        let awaits = self.unfinished.as_ref().map(|unfinished| unfinished.opening.stream);
         match (awaits, head.kind) {
             (Some(stream), frame::CONTINUATION) if stream == head.stream => Ok(()),
             (None, kind) if kind != frame::CONTINUATION => Ok(()),
@@ -185,7 +178,7 @@ where
         if size.is_some_and(|size| payload.len() != size) {
             return Err(WRONG_SIZE);
         }
-        if head.stream > self.last {
+        if head.stream != 0 && self.is_idle(head.stream) {
             return Err(IDLE);
         }
         match head.kind {
@@ -202,11 +195,16 @@ where
         }
     }
 
+    /// Whether a stream was never opened. Even ones would be ours to open.
+    fn is_idle(&self, id: u32) -> bool {
+        id > self.last || id.is_multiple_of(2)
+    }
+
     fn data(&mut self, head: Head, mut payload: Bytes) -> Result<(), Fault> {
         if head.stream == 0 {
             return Err(protocol("DATA on stream 0"));
         }
-        if head.stream > self.last {
+        if self.is_idle(head.stream) {
             return Err(IDLE);
         }
         let content = head.content(&payload)?;
@@ -246,12 +244,19 @@ where
         if head.stream.is_multiple_of(2) {
             return Err(protocol("HEADERS on a server-initiated stream"));
         }
-        let block = payload.get(head.content(payload)?).unwrap_or_default();
-        let ends = head.has(frame::END_STREAM);
+        let content = head.content(payload)?;
+        let opening = Opening {
+            stream: head.stream,
+            ends: head.has(frame::END_STREAM),
+            // The priority is the five bytes in front of the content.
+            depends_on_itself: head.has(frame::PRIORITIZED)
+                && frame::number(payload, content.start - 5) & 0x7fff_ffff == head.stream,
+        };
+        let block = payload.get(content).unwrap_or_default();
         if head.has(frame::END_HEADERS) {
-            return self.head(head.stream, ends, block);
+            return self.head(opening, block);
         }
-        self.unfinished = Some(Unfinished { stream: head.stream, ends, block: block.to_vec() });
+        self.unfinished = Some(Unfinished { opening, block: block.to_vec() });
         Ok(())
     }
 
@@ -267,16 +272,20 @@ where
         }
         unfinished.block.extend_from_slice(payload);
         if head.has(frame::END_HEADERS) {
-            return self.head(unfinished.stream, unfinished.ends, &unfinished.block);
+            return self.head(unfinished.opening, &unfinished.block);
         }
         self.unfinished = Some(unfinished);
         Ok(())
     }
 
     /// A head that is whole: of a new request, or behind a body.
-    fn head(&mut self, id: u32, ends: bool, block: &[u8]) -> Result<(), Fault> {
+    fn head(&mut self, opening: Opening, block: &[u8]) -> Result<(), Fault> {
+        let Opening { stream: id, ends, depends_on_itself } = opening;
         if id <= self.last {
             return self.trailers(id, ends, block);
+        }
+        if id > self.last + 2 {
+            self.skipped = self.last + 1..id;
         }
         self.last = id;
         let mut fields = Fields::new();
@@ -286,13 +295,16 @@ where
             self.reset(id, Code::REFUSED_STREAM);
             return Ok(());
         }
-        let request = if is_whole {
+        let is_head = fields.is_head();
+        let request = if depends_on_itself {
+            Err(Refusal::bad("the stream depends on itself"))
+        } else if is_whole {
             fields.build(!ends, self.settings.header_values_max)
         } else {
             Err(Refusal::TOO_LARGE)
         };
         self.line.guard.useful_frame(4);
-        self.begin(id, request, !ends);
+        self.begin(id, request, !ends, is_head);
         Ok(())
     }
 
@@ -303,13 +315,14 @@ where
             (Name::Header(name), Some(value)) => {
                 is_valid &= trailers.try_append(name, value).is_ok();
             }
-            (Name::Invalid, _) | (_, None) => is_valid = false,
-            // Pseudo-header fields mean nothing here, and go nowhere.
-            _ => {}
+            _ => is_valid = false,
         })?;
         let Some(stream) = self.streams.get(id) else {
             if self.resets.contains(&id) {
                 return Ok(());
+            }
+            if self.skipped.contains(&id) {
+                return Err(protocol("a stream id below that of an earlier stream"));
             }
             return Err(Fault::Connection(Code::STREAM_CLOSED, "HEADERS on a closed stream"));
         };
@@ -341,9 +354,10 @@ where
         })
     }
 
-    fn begin(&mut self, id: u32, request: Result<Request, Refusal>, has_body: bool) {
+    fn begin(&mut self, id: u32, request: Result<Request, Refusal>, has_body: bool, is_head: bool) {
         self.begun += 1;
         let settings = &self.settings;
+        let limit = settings.write_timeout;
         let (place, waker) = self.streams.reserve();
         let mut stream = match request {
             Ok(Request { parts, length, expects }) => {
@@ -357,7 +371,6 @@ where
                 } else {
                     (Upload::none(), Body::Empty)
                 };
-                let is_head = parts.method == Method::HEAD;
                 let informational = Some(Informational::Http2(interim.clone()));
                 let service = &self.service;
                 let begun = catch_unwind(AssertUnwindSafe(|| {
@@ -366,19 +379,17 @@ where
                 let stream = begun.map_or_else(
                     |_panic| {
                         error!("a request handler panicked");
-                        Stream::refused(id, refusal(StatusCode::INTERNAL_SERVER_ERROR))
+                        let status = StatusCode::INTERNAL_SERVER_ERROR;
+                        Stream::refused(id, Refusal { status, reason: "panic" }, is_head, limit)
                     },
-                    |response| {
-                        let limit = settings.write_timeout;
-                        Stream::new(id, response, interim, is_head, limit)
-                    },
+                    |response| Stream::new(id, response, interim, is_head, limit),
                 );
                 stream.with(upload)
             }
-            Err(Refusal { status, reason }) => {
-                debug!(stream = id, %status, reason, "request rejected");
+            Err(refusal) => {
+                debug!(stream = id, status = %refusal.status, reason = refusal.reason, "request rejected");
                 let upload = if has_body { Upload::unread() } else { Upload::none() };
-                Stream::refused(id, refusal(status)).with(upload)
+                Stream::refused(id, refusal, is_head, limit).with(upload)
             }
         };
         stream.allowance = self.first_allowance;
@@ -391,8 +402,8 @@ where
     /// The client does not want a response any more.
     fn taken_back(&mut self, id: u32) -> Result<(), Fault> {
         match self.remove(id) {
-            Some(true) => self.line.guard.cancelled()?,
-            Some(false) => self.line.guard.answered(),
+            Some(Ended { begun, was_awaited: true }) => self.line.guard.canceled(begun)?,
+            Some(_) => self.line.guard.answered(),
             None => self.line.guard.idle_frame()?,
         }
         Ok(())
@@ -458,9 +469,7 @@ where
     }
 
     fn window(&mut self, id: u32, by: u32) -> Result<(), Fault> {
-        if by < STEP_MIN {
-            self.line.guard.idle_frame()?;
-        }
+        self.line.guard.window_update(by)?;
         if id == 0 {
             if by == 0 {
                 return Err(protocol("WINDOW_UPDATE with an increment of 0"));
@@ -485,8 +494,3 @@ where
 }
 
 const OVERFLOW: Fault = Fault::Connection(Code::FLOW_CONTROL_ERROR, "flow control window overflow");
-
-/// What a client gets whose request no handler sees.
-fn refusal(status: StatusCode) -> Response {
-    plain_text(status, format!("{}\n", reason(status).unwrap_or_default()))
-}

@@ -8,8 +8,8 @@ use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Versio
 use bytes::Bytes;
 
 use crate::fields::ADDED_FIELDS;
-use crate::h1;
 use crate::validation::{self, HeaderKind, Malformed, Name};
+use crate::{h1, path};
 
 /// What most requests have.
 const USUAL_FIELDS: usize = 16;
@@ -22,8 +22,13 @@ pub(super) struct Refusal {
 }
 
 impl Refusal {
-    const fn bad(reason: &'static str) -> Self {
+    pub(super) const fn bad(reason: &'static str) -> Self {
         Self { status: StatusCode::BAD_REQUEST, reason }
+    }
+
+    /// Whether the request breaks a rule of the protocol, rather than a limit.
+    pub(super) fn is_malformed(self) -> bool {
+        self.status == StatusCode::BAD_REQUEST
     }
 
     pub(super) const TOO_LARGE: Self = Self {
@@ -66,6 +71,10 @@ impl Fields {
         let headers = HeaderMap::with_capacity(USUAL_FIELDS + ADDED_FIELDS);
         let (authority, method, path, scheme, length, problem) = Default::default();
         Self { authority, method, path, scheme, headers, length, expects: false, problem }
+    }
+
+    pub(super) fn is_head(&self) -> bool {
+        self.method == Some(Method::HEAD)
     }
 
     /// Takes a field; one without a value has bytes that none may have.
@@ -135,6 +144,10 @@ impl Fields {
             return Err(Refusal::bad("`content-length` without a body"));
         }
         let path = self.path.ok_or(Malformed::NoPath)?;
+        if path::is_too_long(path.as_bytes()) {
+            let status = StatusCode::URI_TOO_LONG;
+            return Err(Refusal { status, reason: "the request path is too long" });
+        }
         let target = target(path.as_bytes(), &method)?;
         let mut headers = self.headers;
         // It wins over `Host`, as in Go.

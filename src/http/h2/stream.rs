@@ -16,9 +16,10 @@ use tracing::debug;
 use super::flow::Allowance;
 use super::frame::Code;
 use super::line::Line;
+use super::request::Refusal;
 use super::upload::Upload;
 use crate::interim::Interim;
-use crate::{Body, BodyError, Late, Response};
+use crate::{Body, BodyError, Late, Response, plain_text, reason};
 
 /// How long a client that has its response may pause in sending a body that nobody reads, and how long it may take for
 /// all of it. Some lose a response when a reset comes with it.
@@ -30,31 +31,43 @@ const REST_MAX: Duration = Duration::from_mins(1);
 pub(super) enum Progress {
     /// It is woken when it can go on.
     Waits,
-    /// It can go on once the connection takes more.
-    Stalled,
+    /// It can go on once the connection has this for it.
+    Queued(Need),
     /// With a response that is whole.
     Answered,
     /// The client is to be told this.
     Broken(Code),
 }
 
+/// What a response waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    /// Room in the output, for headers or whatever comes next.
+    Room,
+    /// Its turn to send DATA, with room in the output and in the connection's window.
+    Turn,
+}
+
 /// A request under way.
 pub(super) struct Stream<F> {
     pub(super) id: u32,
     answer: Answer<F>,
+    pub(super) begun: Instant,
     is_head: bool,
+    /// The stream is reset after its response (RFC 9113, 8.1.1).
+    is_malformed: bool,
     timer: Timer,
     /// What the client takes of the response.
     pub(super) allowance: Allowance,
     pub(super) upload: Upload,
-    /// It is among those that wait for the connection.
-    pub(super) is_stalled: bool,
+    /// The queue of the connection in which it waits.
+    pub(super) queued: Option<Need>,
 }
 
 enum Answer<F> {
     /// Boxed, so that its memory goes with it.
     Awaited(Pin<Box<F>>, Interim),
-    /// Here already: the request was refused.
+    /// Waits for room in the output.
     Here(Box<Response>),
     Sending(Sending),
     /// On its way, to its end. The client still sends, at most until then.
@@ -79,18 +92,28 @@ impl<F: Future<Output = Response>> Stream<F> {
         is_head: bool,
         limit: Option<Duration>,
     ) -> Self {
-        let mut timer = Timer::default();
-        timer.set_after(limit);
-        let answer = Answer::Awaited(response, interim);
-        let (upload, allowance) = (Upload::none(), Allowance(0));
-        Self { id, answer, is_head, timer, allowance, upload, is_stalled: false }
+        Self::of(id, Answer::Awaited(response, interim), is_head, limit)
     }
 
     /// For a request that no handler sees.
-    pub(super) fn refused(id: u32, response: Response) -> Self {
-        let (answer, timer) = (Answer::Here(Box::new(response)), Timer::default());
+    pub(super) fn refused(
+        id: u32,
+        refusal: Refusal,
+        is_head: bool,
+        limit: Option<Duration>,
+    ) -> Self {
+        let Refusal { status, .. } = refusal;
+        let response = plain_text(status, format!("{}\n", reason(status).unwrap_or_default()));
+        let stream = Self::of(id, Answer::Here(Box::new(response)), is_head, limit);
+        Self { is_malformed: refusal.is_malformed(), ..stream }
+    }
+
+    fn of(id: u32, answer: Answer<F>, is_head: bool, limit: Option<Duration>) -> Self {
+        let (begun, mut timer) = (coarse_now(), Timer::default());
+        timer.set(limit.and_then(|limit| begun.checked_add(limit)));
         let (upload, allowance) = (Upload::none(), Allowance(0));
-        Self { id, answer, is_head: false, timer, allowance, upload, is_stalled: false }
+        let (is_malformed, queued) = (false, None);
+        Self { id, answer, begun, is_head, is_malformed, timer, allowance, upload, queued }
     }
 
     /// This request with a body.
@@ -117,20 +140,25 @@ impl<F: Future<Output = Response>> Stream<F> {
                     line.put_interim(self.id, StatusCode::CONTINUE, &HeaderMap::new());
                 }
                 for early in interim.take() {
-                    line.put_interim(self.id, early.status(), early.headers());
+                    // They are advisory: a client that does not read gets none.
+                    if line.output.is_heard() {
+                        line.put_interim(self.id, early.status(), early.headers());
+                    }
                 }
                 if let Some(deadline) = interim.take_write_deadline() {
                     self.timer.set(deadline.into());
                 }
-                if let Poll::Ready(response) = polled {
-                    self.respond(response, line);
+                match polled {
+                    Poll::Ready(response) if line.output.has_room() => self.respond(response, line),
+                    Poll::Ready(response) => self.answer = Answer::Here(Box::new(response)),
+                    Poll::Pending => {}
                 }
             }
-            Answer::Here(response) => {
+            Answer::Here(response) if line.output.has_room() => {
                 let response = std::mem::take(&mut **response);
                 self.respond(response, line);
             }
-            Answer::Sending(_) => {
+            Answer::Here(_) | Answer::Sending(_) => {
                 self.upload.settle(self.id, line);
             }
             Answer::Sent(_) => {
@@ -151,8 +179,12 @@ impl<F: Future<Output = Response>> Stream<F> {
                 other => return other,
             }
         }
-        if !self.is_sent() {
+        if matches!(self.answer, Answer::Here(_)) {
+            Progress::Queued(Need::Room)
+        } else if !self.is_sent() {
             Progress::Waits
+        } else if self.is_malformed {
+            Progress::Broken(Code::PROTOCOL_ERROR)
         } else if !self.upload.is_open {
             Progress::Answered
         } else if self.upload.is_endless() || self.timer.poll(cx).is_ready() {
@@ -214,7 +246,7 @@ impl Sending {
                 }
                 let room = line.room(*allowance).min(self.chunk.len());
                 if room == 0 || !line.output.has_room() {
-                    return Progress::Stalled;
+                    return Progress::Queued(Need::Turn);
                 }
                 let piece = self.chunk.split_to(room);
                 let is_last = self.is_last && self.chunk.is_empty();
@@ -225,7 +257,7 @@ impl Sending {
                 }
             }
             if !line.output.has_room() {
-                return Progress::Stalled;
+                return Progress::Queued(Need::Room);
             }
             let frame = match Pin::new(&mut self.body).poll_frame(cx) {
                 Poll::Pending => return Progress::Waits,
@@ -250,7 +282,7 @@ impl Sending {
                 }
                 Err(frame) => {
                     if let Ok(trailers) = frame.into_trailers() {
-                        line.put_trailers(id, &trailers);
+                        line.put_trailers(id, trailers);
                         return Progress::Answered;
                     }
                 }
@@ -259,12 +291,16 @@ impl Sending {
     }
 }
 
-/// A reset by an HTTP/2 server goes on to the client as it is.
+/// An upstream's reset keeps its code, unless the client would take it for a complete response or for leave to retry.
 fn code(error: &BodyError) -> Code {
     let mut cause: Option<&(dyn StdError + 'static)> = Some(&**error);
     while let Some(error) = cause {
-        if let Some(reason) = error.downcast_ref::<::h2::Error>().and_then(::h2::Error::reason) {
-            return Code(reason.into());
+        let reset = error.downcast_ref::<::h2::Error>().filter(|error| error.is_reset());
+        if let Some(code) = reset.and_then(::h2::Error::reason).map(|reason| Code(reason.into()))
+            && code != Code::NO_ERROR
+            && code != Code::REFUSED_STREAM
+        {
+            return code;
         }
         cause = error.source();
     }

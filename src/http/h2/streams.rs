@@ -1,11 +1,14 @@
-//! The requests of a connection, each in a place of its own that a later one has again.
+//! The requests of a connection, each in a place of its own that a later one has again, and the order in which they send.
+//!
+//! While responses compete for the connection they take turns, one DATA frame each. Headers and trailers need no window, and go first.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
+use super::line::Line;
 use super::ready::{Bell, Ready};
-use super::stream::Stream;
+use super::stream::{Need, Stream};
 
 struct Place<F> {
     bell: Arc<Bell>,
@@ -19,15 +22,17 @@ pub(super) struct Streams<F> {
     free: Vec<usize>,
     /// Numbers of streams with their places. Numbers only grow, so they stand in order.
     numbers: VecDeque<(u32, usize)>,
-    /// Places that wait until the connection takes more.
-    stalled: VecDeque<usize>,
+    /// Places that wait for room in the output.
+    for_room: VecDeque<usize>,
+    /// Places that wait for their turn to send DATA.
+    for_turn: VecDeque<usize>,
     ready: Arc<Ready>,
 }
 
 impl<F> Streams<F> {
     pub(super) fn new() -> Self {
-        let (places, free, numbers, stalled, ready) = Default::default();
-        Self { places, free, numbers, stalled, ready }
+        let (places, free, numbers, for_room, for_turn, ready) = Default::default();
+        Self { places, free, numbers, for_room, for_turn, ready }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -95,7 +100,11 @@ impl<F> Streams<F> {
         let (at, place) = self.find(id)?;
         self.numbers.remove(at);
         self.free.push(place);
-        self.places.get_mut(place)?.stream.take()
+        let stream = self.places.get_mut(place)?.stream.take()?;
+        if let Some(need) = stream.queued {
+            self.queue(need).retain(|queued| *queued != place);
+        }
+        Some(stream)
     }
 
     /// Has a request polled.
@@ -105,25 +114,43 @@ impl<F> Streams<F> {
         }
     }
 
-    /// The request at `place` waits for the connection, behind those that do already.
-    pub(super) fn stall(&mut self, place: usize) {
-        if let Some(stream) = self.places.get_mut(place).and_then(|place| place.stream.as_mut())
-            && !std::mem::replace(&mut stream.is_stalled, true)
-        {
-            self.stalled.push_back(place);
+    fn queue(&mut self, need: Need) -> &mut VecDeque<usize> {
+        match need {
+            Need::Room => &mut self.for_room,
+            Need::Turn => &mut self.for_turn,
         }
     }
 
-    /// The connection takes more.
-    pub(super) fn go_on(&mut self) {
-        for place in self.stalled.drain(..) {
-            if let Some(place) = self.places.get_mut(place)
-                && let Some(stream) = &mut place.stream
-            {
-                stream.is_stalled = false;
-                place.bell.ring();
-            }
+    /// Puts the request at `place` at the end of a queue, unless it is in that queue already.
+    pub(super) fn enqueue(&mut self, place: usize, need: Need) {
+        let stream = self.places.get_mut(place).and_then(|place| place.stream.as_mut());
+        match stream.map(|stream| stream.queued.replace(need)) {
+            None => return,
+            Some(Some(before)) if before == need => return,
+            Some(Some(before)) => self.queue(before).retain(|queued| *queued != place),
+            Some(None) => {}
         }
+        self.queue(need).push_back(place);
+    }
+
+    /// Whether a response waits for its turn.
+    pub(super) fn is_contended(&self) -> bool {
+        !self.for_turn.is_empty()
+    }
+
+    /// Whether [`Self::next_queued`] would give a place.
+    pub(super) fn has_queued(&self, line: &Line) -> bool {
+        line.output.has_room()
+            && (!self.for_room.is_empty() || self.is_contended() && line.allowance.room() > 0)
+    }
+
+    /// Takes the next request from the queues, if the connection lets it go on.
+    pub(super) fn next_queued(&mut self, line: &Line) -> Option<(usize, Need)> {
+        if !self.has_queued(line) {
+            return None;
+        }
+        let place = self.for_room.pop_front().or_else(|| self.for_turn.pop_front())?;
+        Some((place, self.places.get_mut(place)?.stream.as_mut()?.queued.take()?))
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Stream<F>> {
@@ -143,7 +170,8 @@ impl<F> Streams<F> {
             self.places.truncate(PLACES_KEPT);
             self.free = (0..PLACES_KEPT).collect();
             self.numbers = VecDeque::new();
-            self.stalled = VecDeque::new();
+            self.for_room = VecDeque::new();
+            self.for_turn = VecDeque::new();
         }
     }
 }

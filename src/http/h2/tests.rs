@@ -2,6 +2,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "tasks end with the runtime of their test")]
 
+mod fairness;
+
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
@@ -14,12 +16,11 @@ use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
-use tokio::io::{DuplexStream, ReadBuf};
+use tokio::io::{AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::connection::{PING_INTERVAL, Pulse};
 use super::*;
 use crate::{BodyError, Late};
 
@@ -87,6 +88,10 @@ async fn answer(
             Response::new(Body::from("open"))
         }
         "/large" => Response::new(Body::from(vec![b'x'; 200_000].escape_ascii().to_string())),
+        "/endless" => {
+            let chunk = || Ok::<_, BodyError>(Frame::data(Bytes::from_static(&[b'e'; 16_384])));
+            Response::new(Body::stream(StreamBody::new(futures_util::stream::repeat_with(chunk))))
+        }
         "/echo" => Response::new(body),
         "/trailers" => {
             let mut trailers = HeaderMap::new();
@@ -342,6 +347,8 @@ async fn a_body_that_nobody_reads_does_not_stop_others() {
 /// Counts what it is written.
 struct Counting(DuplexStream, Arc<AtomicUsize>);
 
+impl Socket for Counting {}
+
 impl AsyncRead for Counting {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -504,18 +511,4 @@ async fn a_body_that_does_not_come_in_time_fails() {
     send.send_data(Bytes::from_static(b"half"), false).unwrap();
     let mut body = response.await.unwrap().into_body();
     assert_eq!(body.data().await.unwrap().unwrap(), Late.to_string());
-}
-
-#[test]
-fn a_silent_client_is_pinged_once_and_then_given_up() {
-    let start = Instant::now();
-    let mut pulse = Pulse { due: start, is_pinged: false, has_heard: false, begun: 0 };
-    assert!(!pulse.beat(start, 1).unwrap());
-    assert_eq!(pulse.due, start + PING_INTERVAL, "it has asked something");
-    assert!(!pulse.beat(start, 1).unwrap(), "not yet");
-    assert!(pulse.beat(start + PING_INTERVAL, 1).unwrap());
-    pulse.has_heard = true;
-    assert!(!pulse.beat(start + 2 * PING_INTERVAL, 1).unwrap(), "it lives");
-    assert!(pulse.beat(start + 3 * PING_INTERVAL, 1).unwrap());
-    assert!(matches!(pulse.beat(start + 4 * PING_INTERVAL, 1), Err(Error::Dead)));
 }

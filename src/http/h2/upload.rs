@@ -224,9 +224,14 @@ impl Upload {
         }
         self.held = self.held.saturating_sub(bytes);
         line.give_back(bytes);
+        self.announce_room(id, bytes, line);
+    }
+
+    /// Adds `bytes` to the stream's window, and tells the client once there is enough to tell.
+    pub(super) fn announce_room(&mut self, id: u32, bytes: usize, line: &mut Line) {
         if self.is_open
             && self.discarded < DISCARDED_MAX
-            && let Some(room) = self.intake.give_back(bytes)
+            && let Some(room) = self.intake.give_back(bytes, line.upload_step())
         {
             line.output.put_window(id, room);
         }
@@ -262,9 +267,7 @@ impl Upload {
         let held = self.held;
         self.close(line);
         self.discarded += held;
-        if let Some(room) = self.intake.give_back(held) {
-            line.output.put_window(id, room);
-        }
+        self.announce_room(id, held, line);
     }
 
     /// True while somebody may still read it.

@@ -19,6 +19,7 @@ mod head;
 mod pause;
 mod qpack;
 mod stream;
+mod turns;
 mod varint;
 
 #[cfg(test)]
@@ -33,7 +34,7 @@ use std::time::Duration;
 use ::http::request::Parts;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use pontoon_base::timer::Timer;
+use pontoon_base::timer::{Timer, coarse_now};
 use quinn::{RecvStream, SendStream, TransportConfig, VarInt};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
@@ -43,8 +44,9 @@ use self::control::Opened;
 use self::frames::Error;
 use self::pause::Pause;
 use self::stream::End;
+use self::turns::Turns;
 use super::interim::Interims;
-use super::{Body, Drain, Informational, Response};
+use super::{Body, CancelLimit, Drain, Informational, Response};
 
 /// The protocol's name in TLS.
 pub const PROTOCOL: &[u8] = b"h3";
@@ -55,11 +57,10 @@ const STREAMS_MAX: u32 = 100;
 const OTHER_STREAMS_MAX: u32 = 16;
 /// Of unknown kind, over a connection's life.
 const UNKNOWN_STREAMS_MAX: u32 = 100;
-/// Requests that a client has taken back before their response, less those that were answered: more are an attack
-/// (the rapid reset of HTTP/2).
-const CANCELS_MAX: u32 = 200;
-/// Bytes of requests' bodies that a client may send ahead: for one stream, and for all.
-const RECEIVE_WINDOW_BYTES: u32 = 1024 * 1024;
+/// Bytes of a request's body that a client may send ahead.
+const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
+/// The same for all requests. When stalled uploads use it up, not even the headers of other requests arrive.
+const RECEIVE_WINDOW_BYTES: u32 = 24 * STREAM_WINDOW_BYTES;
 /// Bytes of responses that the client has not acknowledged, for all streams.
 const SEND_WINDOW_BYTES: u64 = 2 * 1024 * 1024;
 /// Of heads that have come in part, at least: for all requests of a connection. At most it is one of the longest.
@@ -97,7 +98,7 @@ pub fn transport() -> TransportConfig {
     transport
         .max_concurrent_bidi_streams(STREAMS_MAX.into())
         .max_concurrent_uni_streams(OTHER_STREAMS_MAX.into())
-        .stream_receive_window(RECEIVE_WINDOW_BYTES.into())
+        .stream_receive_window(STREAM_WINDOW_BYTES.into())
         .receive_window(RECEIVE_WINDOW_BYTES.into())
         .send_window(SEND_WINDOW_BYTES)
         .datagram_receive_buffer_size(None)
@@ -115,6 +116,7 @@ struct Shared {
     interims: Arc<Interims>,
     opened: Opened,
     pause: Pause,
+    turns: Turns,
 }
 
 impl Shared {
@@ -143,7 +145,7 @@ pub async fn serve<S, F>(
             () = drained.as_mut(), if server.until.is_none() => {
                 server.until = Some(Instant::now() + drain.patience_for_next());
             }
-            Some(end) = server.requests.next() => server.ended(end),
+            Some((end, begun)) = server.requests.next() => server.ended(end, begun),
             Some(end) = server.others.next() => server.other_ended(&end),
             accepted = connection.accept_bi() => match accepted {
                 Ok((send, receive)) => server.begin(send, receive),
@@ -165,7 +167,8 @@ type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 struct Server<S> {
     shared: Arc<Shared>,
     service: Arc<S>,
-    requests: FuturesUnordered<Task<End>>,
+    /// Each gives how it ended, and when it began.
+    requests: FuturesUnordered<Task<(End, Instant)>>,
     /// The streams that no request has. True for one that means nothing.
     others: FuturesUnordered<Task<Result<bool, Error>>>,
     goaways: mpsc::Sender<u64>,
@@ -173,7 +176,7 @@ struct Server<S> {
     next: u64,
     /// Of the last request that ended when no other was under way.
     idle_since: Instant,
-    cancels: u32,
+    cancels: CancelLimit,
     unknown: u32,
     /// In a drain: when it is told to end, however busy it is.
     until: Option<Instant>,
@@ -202,8 +205,9 @@ where
         let heads = usize::try_from(settings.head_bytes_max).unwrap_or(usize::MAX);
         let heads = heads.clamp(HEADS_BYTES_MIN, Semaphore::MAX_PERMITS);
         let heads = Arc::new(Semaphore::new(heads));
-        let (interims, opened, pause) = Default::default();
-        let shared = Arc::new(Shared { connection, settings, heads, interims, opened, pause });
+        let (interims, opened, pause, turns) = Default::default();
+        let shared =
+            Arc::new(Shared { connection, settings, heads, interims, opened, pause, turns });
         let (goaways, told) = mpsc::channel(2);
         let ours = shared.clone();
         let ours: Task<_> = Box::pin(async { control::send(ours, told).await.map(|()| false) });
@@ -215,7 +219,7 @@ where
             goaways,
             next: 0,
             idle_since: now,
-            cancels: 0,
+            cancels: CancelLimit::for_client(STREAMS_MAX, now),
             unknown: 0,
             until: None,
             ending: None,
@@ -236,11 +240,13 @@ where
         self.next = self.next.max(id + 4);
         let (shared, service) = (self.shared.clone(), self.service.clone());
         let request = AssertUnwindSafe(stream::answer(shared, service, send, receive));
-        self.requests.push(Box::pin(request.catch_unwind().map(|end| {
-            end.unwrap_or_else(|_panic| {
+        let begun = coarse_now();
+        self.requests.push(Box::pin(request.catch_unwind().map(move |end| {
+            let end = end.unwrap_or_else(|_panic| {
                 error!("a request handler panicked");
                 End::Answered
-            })
+            });
+            (end, begun)
         })));
     }
 
@@ -248,12 +254,10 @@ where
         self.others.push(Box::pin(control::receive(self.shared.clone(), receive)));
     }
 
-    fn ended(&mut self, end: End) {
-        self.cancels = match end {
-            End::Cancelled => self.cancels + 1,
-            End::Answered => self.cancels.saturating_sub(1),
-        };
-        if self.cancels > CANCELS_MAX {
+    fn ended(&mut self, end: End, begun: Instant) {
+        if end == End::Answered {
+            self.cancels.refund();
+        } else if !self.cancels.allows_request(begun, coarse_now()) {
             self.shared.close(code::EXCESSIVE_LOAD, "too many requests were canceled");
         }
         if self.requests.is_empty() {

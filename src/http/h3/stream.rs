@@ -14,6 +14,7 @@ use quinn::{RecvStream, SendStream, VarInt};
 use tracing::debug;
 
 use super::frames::{self, Error, Incoming, Section};
+use super::turns::Turns;
 use super::{Shared, body, code, head, varint};
 use crate::h2;
 use crate::interim::Interim;
@@ -41,7 +42,7 @@ where
 {
     let incoming = Incoming::new(receive);
     let id = send.id().into();
-    let mut reply = Reply { stream: send, reset: Some(code::INTERNAL_ERROR) };
+    let mut reply = Reply { stream: send, turns: &shared.turns, reset: Some(code::INTERNAL_ERROR) };
     // Ready when the client wants no response any more; after its end, when all of it has arrived.
     let mut stopped = pin!(reply.stream.stopped());
     let mut timer = Timer::default();
@@ -77,7 +78,8 @@ where
             };
             (response, is_head)
         }
-        Err(Error::TooLong) => (plain_text(TOO_LONG, "Request Header Fields Too Large\n"), false),
+        // Without a body, because the unread method may be HEAD.
+        Err(Error::TooLong) => (plain_text(TOO_LONG, ""), false),
         Err(error) => return reply.refuse(&shared, &error),
     };
     tokio::select! {
@@ -154,13 +156,14 @@ async fn read_head(shared: &Arc<Shared>, incoming: &Incoming) -> Result<head::Re
 
 /// Our side of a request's stream. Unless the response was sent to its end, a drop tells the client that it is not
 /// whole.
-struct Reply {
+struct Reply<'a> {
     stream: SendStream,
+    turns: &'a Turns,
     /// `None` once all is sent.
     reset: Option<VarInt>,
 }
 
-impl Drop for Reply {
+impl Drop for Reply<'_> {
     fn drop(&mut self) {
         if let Some(code) = self.reset {
             // An error means that the client has stopped it already.
@@ -178,7 +181,7 @@ enum Failure {
     Body(crate::BodyError),
 }
 
-impl Reply {
+impl Reply<'_> {
     /// Tells the client what is wrong with its request.
     fn refuse(mut self, shared: &Shared, error: &Error) -> End {
         debug!(%error, "request rejected");
@@ -213,7 +216,7 @@ impl Reply {
             let polled = polled.await;
             for one in early {
                 let head = head::response(one.status(), one.headers());
-                self.stream.write_chunk(head.into()).await?;
+                self.turns.write(&mut self.stream, &mut [head.into()]).await?;
             }
             if let Poll::Ready(response) = polled {
                 return Ok(response);
@@ -229,15 +232,16 @@ impl Reply {
         h2::complete(&mut parts.headers, length);
         let head = head::response(parts.status, &parts.headers);
         drop(parts);
-        self.stream.write_chunk(head.into()).await?;
+        self.turns.write(&mut self.stream, &mut [head.into()]).await?;
         if !is_empty && !is_head {
             while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
                 match frame.map_err(Failure::Body)?.into_data() {
                     Ok(data) => self.send_data(data).await?,
                     Err(frame) => {
-                        if let Ok(trailers) = frame.into_trailers() {
+                        if let Ok(mut trailers) = frame.into_trailers() {
+                            h2::remove_foreign(&mut trailers);
                             let frame = head::trailer_frame(&trailers);
-                            self.stream.write_chunk(frame.into()).await?;
+                            self.turns.write(&mut self.stream, &mut [frame.into()]).await?;
                             break;
                         }
                     }
@@ -258,6 +262,6 @@ impl Reply {
         let mut head = Vec::with_capacity(1 + varint::BYTES_MAX);
         varint::put(&mut head, frames::DATA);
         varint::put(&mut head, data.len() as u64);
-        self.stream.write_all_chunks(&mut [head.into(), data]).await
+        self.turns.write(&mut self.stream, &mut [head.into(), data]).await
     }
 }

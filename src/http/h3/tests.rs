@@ -334,6 +334,29 @@ async fn a_request_that_is_taken_back_is_dropped() {
 }
 
 #[tokio::test]
+async fn downloads_that_fill_the_send_window_take_turns() {
+    let mut transport = TransportConfig::default();
+    transport.stream_receive_window((1_u32 << 30).into());
+    let mut fixture = fixture_with(settings(), transport).await;
+    let received = Arc::new(Mutex::new([0; 5]));
+    let mut downloads = tokio::task::JoinSet::new();
+    for number in 0..5 {
+        let mut stream = fixture.client.send_request(request(Method::GET, "/large")).await.unwrap();
+        stream.finish().await.unwrap();
+        let received = received.clone();
+        downloads.spawn(async move {
+            stream.recv_response().await.unwrap();
+            while let Some(data) = stream.recv_data().await.unwrap() {
+                received.lock()[number] += data.remaining();
+            }
+        });
+    }
+    downloads.join_next().await.unwrap().unwrap();
+    let received = *received.lock();
+    assert!(received.iter().all(|bytes| *bytes > 1_500_000), "{received:?}");
+}
+
+#[tokio::test]
 async fn who_takes_back_request_after_request_is_cut_off() {
     let (server, connection) = raw(settings()).await;
     let taken_back = async {
@@ -675,7 +698,7 @@ async fn heads_are_bounded_each_and_together() {
         let (mut send, mut receive) = connection.open_bi().await.unwrap();
         send.write_all(&bytes).await.unwrap();
         let answer = receive.read_to_end(1000).await.unwrap();
-        assert!(answer.ends_with(b"Request Header Fields Too Large\n"), "{answer:?}");
+        assert!(answer.windows(3).any(|status| status == b"431"), "{answer:?}");
     }
     // Many that come in part share one budget.
     let mut streams = Vec::new();

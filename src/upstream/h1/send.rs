@@ -130,7 +130,7 @@ impl Sending {
         self.held = false;
     }
 
-    /// The final response has come in place of the 100: the body is not sent at all.
+    /// An error has come in place of the 100: the body is not sent at all.
     pub(super) fn stop_if_held(&mut self) {
         if self.held {
             self.stopped = true;

@@ -18,10 +18,12 @@ enum Wanted {
     Stream(u32, &'static [u32]),
     /// The request on this stream is answered with 200.
     Served(u32),
-    /// The request on this stream is not served: reset, or an answer with an error.
+    /// The request on this stream is malformed: it is not served, and its stream is reset (RFC 9113, 8.1.1).
+    Malformed(u32),
+    /// The request on this stream gets an error response.
     Refused(u32),
 }
-use Wanted::{Connection, Refused, Served, Stream};
+use Wanted::{Connection, Malformed, Refused, Served, Stream};
 
 impl Wanted {
     fn is_seen(&self, seen: &Ending) -> bool {
@@ -30,6 +32,7 @@ impl Wanted {
         match self {
             Connection(_) => false,
             Stream(stream, _) => seen.resets.contains_key(stream) || !seen.goaways.is_empty(),
+            Malformed(stream) => seen.resets.contains_key(stream),
             Served(stream) | Refused(stream) => ended(stream),
         }
     }
@@ -45,6 +48,9 @@ impl Wanted {
                 }
             },
             Served(stream) => seen.status(*stream, 200),
+            Malformed(stream) => {
+                seen.resets.get(stream) == Some(&PROTOCOL_ERROR) && !seen.status(*stream, 200)
+            }
             Refused(stream) => !seen.status(*stream, 200),
         }
     }
@@ -174,7 +180,21 @@ async fn rfc9113_section_5_streams() {
         ("5.1: HEADERS after END_STREAM", ended(get(1, "/")), Stream(1, CLOSED)),
         ("5.1: HEADERS on a stream that was reset", closed(get(1, "/")), Stream(1, CLOSED)),
         ("5.1.1: an even stream", get(2, "/"), Connection(PROTOCOL)),
-        ("5.1.1: a number below the last", [get(5, "/"), get(3, "/")].concat(), Connection(CLOSED)),
+        (
+            "5.1.1: a number below the last",
+            [get(5, "/"), get(3, "/")].concat(),
+            Connection(PROTOCOL),
+        ),
+        (
+            "5.1: DATA on an even stream",
+            [get(5, "/"), frame(DATA, 0, 2, b"a")].concat(),
+            Connection(PROTOCOL),
+        ),
+        (
+            "5.3.1: HEADERS that depend on their own stream",
+            frame(HEADERS, 0x25, 1, &[vec![0, 0, 0, 1, 7], block(&request("GET", "/"))].concat()),
+            Stream(1, PROTOCOL),
+        ),
         (
             "5.3.1: a stream that depends on itself",
             [frame(PRIORITY, 0, 1, &[0, 0, 0, 1, 7]), get(1, "/")].concat(),
@@ -391,30 +411,33 @@ async fn rfc9113_section_8_requests() {
     check(vec![
         ("8.1: a request that is whole", get(1, "/"), Served(1)),
         ("8.1: trailers", trailers(&[("x-sum", "7")], all), Served(1)),
-        ("8.1: a second head without an end", trailers(&[("x-sum", "7")], END_HEADERS), Refused(1)),
-        // They are left out where they might be refused: nobody sees them.
-        ("8.1: pseudo fields in trailers go nowhere", trailers(&[(":path", "/x")], all), Served(1)),
-        ("8.1.1: less than the length says", body("5", b"a"), Refused(1)),
-        ("8.1.1: more than the length says", body("1", b"aaaaa"), Refused(1)),
+        (
+            "8.1: a second head without an end",
+            trailers(&[("x-sum", "7")], END_HEADERS),
+            Malformed(1),
+        ),
+        ("8.1: a pseudo field in trailers", trailers(&[(":path", "/x")], all), Stream(1, PROTOCOL)),
+        ("8.1.1: less than the length says", body("5", b"a"), Malformed(1)),
+        ("8.1.1: more than the length says", body("1", b"aaaaa"), Malformed(1)),
         ("8.1.1: the length that it is", body("5", b"aaaaa"), Served(1)),
-        ("8.2.1: an upper-case name", with("X-Upper", "a"), Refused(1)),
-        ("8.2.1: an empty name", with("", "a"), Refused(1)),
-        ("8.2.1: a colon in a name", with("x:y", "a"), Refused(1)),
-        ("8.2.1: a line feed in a value", with("x", "a\nb"), Refused(1)),
-        ("8.2.2: connection", with("connection", "keep-alive"), Refused(1)),
-        ("8.2.2: keep-alive", with("keep-alive", "1"), Refused(1)),
-        ("8.2.2: proxy-connection", with("proxy-connection", "keep-alive"), Refused(1)),
-        ("8.2.2: transfer-encoding", with("transfer-encoding", "chunked"), Refused(1)),
-        ("8.2.2: upgrade", with("upgrade", "websocket"), Refused(1)),
-        ("8.2.2: te that is not trailers", with("te", "gzip"), Refused(1)),
+        ("8.2.1: an upper-case name", with("X-Upper", "a"), Malformed(1)),
+        ("8.2.1: an empty name", with("", "a"), Malformed(1)),
+        ("8.2.1: a colon in a name", with("x:y", "a"), Malformed(1)),
+        ("8.2.1: a line feed in a value", with("x", "a\nb"), Malformed(1)),
+        ("8.2.2: connection", with("connection", "keep-alive"), Malformed(1)),
+        ("8.2.2: keep-alive", with("keep-alive", "1"), Malformed(1)),
+        ("8.2.2: proxy-connection", with("proxy-connection", "keep-alive"), Malformed(1)),
+        ("8.2.2: transfer-encoding", with("transfer-encoding", "chunked"), Malformed(1)),
+        ("8.2.2: upgrade", with("upgrade", "websocket"), Malformed(1)),
+        ("8.2.2: te that is not trailers", with("te", "gzip"), Malformed(1)),
         ("8.2.2: te", with("te", "trailers"), Served(1)),
-        ("8.3: an unknown pseudo field", first(":unknown", "a"), Refused(1)),
-        ("8.3: a pseudo field of responses", first(":status", "200"), Refused(1)),
-        ("8.3: a pseudo field behind others", with(":authority", "a"), Refused(1)),
-        ("8.3: a pseudo field twice", first(":path", "/x"), Refused(1)),
-        ("8.3.1: no method", without(":method"), Refused(1)),
-        ("8.3.1: no scheme", without(":scheme"), Refused(1)),
-        ("8.3.1: no path", without(":path"), Refused(1)),
+        ("8.3: an unknown pseudo field", first(":unknown", "a"), Malformed(1)),
+        ("8.3: a pseudo field of responses", first(":status", "200"), Malformed(1)),
+        ("8.3: a pseudo field behind others", with(":authority", "a"), Malformed(1)),
+        ("8.3: a pseudo field twice", first(":path", "/x"), Malformed(1)),
+        ("8.3.1: no method", without(":method"), Malformed(1)),
+        ("8.3.1: no scheme", without(":scheme"), Malformed(1)),
+        ("8.3.1: no path", without(":path"), Malformed(1)),
         (
             "8.3.1: an empty path",
             headers(
@@ -427,7 +450,7 @@ async fn rfc9113_section_8_requests() {
                     (":path", ""),
                 ],
             ),
-            Refused(1),
+            Malformed(1),
         ),
         ("8.5: CONNECT with a path", headers(all, 1, &request("CONNECT", "/")), Refused(1)),
     ])

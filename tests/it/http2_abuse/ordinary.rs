@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::Scene;
 use crate::support::h2::{
-    DATA, END_HEADERS, END_STREAM, Ending, HEADERS, block, frame, get, post, put_length, request,
+    DATA, END_HEADERS, END_STREAM, Ending, HEADERS, PROTOCOL_ERROR, block, frame, get, post,
+    put_length, request,
 };
 
 /// A GET whose `:path` is these bytes.
@@ -58,6 +59,8 @@ async fn a_malformed_request_is_answered_400_and_ends_alone() {
         peer.send(&frame(HEADERS, END_STREAM | END_HEADERS, stream, &block(&fields))).await;
         let answered = |seen: &Ending| seen.heads.contains_key(&stream);
         assert!(peer.until(field.0, answered).await.status(stream, 400), "{field:?}");
+        let seen = peer.until(field.0, |seen| seen.resets.contains_key(&stream)).await;
+        assert_eq!(seen.resets[&stream], PROTOCOL_ERROR, "{field:?}");
     }
     let first = peer.until("the request before them", |seen| seen.heads.contains_key(&1)).await;
     assert!(first.status(1, 200) && first.goaways.is_empty());
@@ -87,17 +90,28 @@ async fn a_refused_upload_goes_on_and_the_answer_stays() {
     let mut peer = scene.attacker().await;
     let mut fields = request("POST", "/");
     // No server sees it, and nobody reads its body.
-    fields.push(("Capital", "1"));
+    fields.extend([("x", "1"); 600]);
     peer.send(&frame(HEADERS, END_HEADERS, 1, &block(&fields))).await;
     // As much as the first window of a stream.
     let part = frame(DATA, 0, 1, &[b'u'; 16_000]);
     peer.send(&part.repeat(60)).await;
     let answered = |seen: &Ending| seen.heads.contains_key(&1);
-    assert!(peer.until("the answer", answered).await.status(1, 400));
+    assert!(!peer.until("the answer", answered).await.status(1, 200));
     peer.send(&[part.repeat(60), frame(DATA, END_STREAM, 1, &[])].concat()).await;
     peer.send(&get(3, "/")).await;
     let answered = |seen: &Ending| seen.heads.contains_key(&3);
     assert!(peer.until("the next answer", answered).await.status(3, 200));
     assert!(!peer.within(Duration::from_millis(100), |seen| !seen.resets.is_empty()).await);
     assert!(peer.seen.goaways.is_empty());
+}
+
+#[tokio::test]
+async fn a_rejected_head_request_gets_no_body() {
+    let scene = Scene::start().await;
+    let mut peer = scene.attacker().await;
+    let too_many = [request("HEAD", "/"), vec![("x", "1"); 600]].concat();
+    peer.send(&frame(HEADERS, END_STREAM | END_HEADERS, 1, &block(&too_many))).await;
+    peer.send(&get(3, "/")).await;
+    let seen = peer.until("both responses", |seen| seen.data.contains_key(&3)).await;
+    assert!(seen.heads.contains_key(&1) && !seen.status(1, 200) && !seen.data.contains_key(&1));
 }

@@ -30,6 +30,10 @@ fn quoted(text: &str) -> String {
 impl Page {
     /// Starts a browser that looks up no names, and opens `url` there.
     pub(crate) async fn open(url: &str) -> Self {
+        Self::open_with(url, &[]).await
+    }
+
+    pub(crate) async fn open_with(url: &str, flags: &[&str]) -> Self {
         let profile = tempfile::tempdir().unwrap();
         let process = Command::new("chromium")
             .args(["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"])
@@ -37,6 +41,7 @@ impl Page {
             .args(["--disable-background-networking", "--disable-default-apps"])
             .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
             .arg(format!("--user-data-dir={}", profile.path().display()))
+            .args(flags)
             .args(["--remote-debugging-port=0", "about:blank"])
             .env("HOME", profile.path())
             .stdin(Stdio::null())

@@ -118,6 +118,8 @@ pub(crate) struct Ending {
     pub(crate) resets: BTreeMap<u32, u32>,
     /// First byte of the first head of each stream: the status, where the static table has it.
     pub(crate) heads: BTreeMap<u32, u8>,
+    /// The same of the last head, which follows interim ones.
+    pub(crate) last_heads: BTreeMap<u32, u8>,
     /// Bytes of DATA by stream.
     pub(crate) data: BTreeMap<u32, usize>,
     /// Acknowledged pings and settings.
@@ -145,7 +147,9 @@ impl Ending {
             DATA => *self.data.entry(frame.stream).or_default() += frame.payload.len(),
             HEADERS => {
                 let first = frame.payload.iter().find(|byte| **byte & 0xe0 != 0x20);
-                self.heads.entry(frame.stream).or_insert(first.copied().unwrap_or_default());
+                let first = first.copied().unwrap_or_default();
+                self.heads.entry(frame.stream).or_insert(first);
+                self.last_heads.insert(frame.stream, first);
             }
             RST_STREAM => drop(self.resets.insert(frame.stream, frame.number(0))),
             GOAWAY => self.goaways.push(frame.number(4)),

@@ -89,6 +89,11 @@ impl Client {
         Ok(Self { endpoint, connection, early, send, driver })
     }
 
+    /// For requests beside each other.
+    pub(crate) fn sender(&self) -> SendRequest<h3_quinn::OpenStreams, Bytes> {
+        self.send.clone()
+    }
+
     /// Sends a request with its body and its trailers; the response and its trailers.
     pub(crate) async fn send(
         &mut self,

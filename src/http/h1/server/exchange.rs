@@ -18,12 +18,13 @@ use crate::h1::framing::{Decoder, Framing};
 use crate::h1::head::{RequestHead, parse_length};
 use crate::h1::incoming::{Fault, Incoming, Interim};
 use crate::splice::{self, Socket};
-use crate::{Body, Drain, Informational, Piece, Response, date, upgrade};
+use crate::{Body, Drain, Informational, Piece, Response, date, linger, upgrade};
 
 /// Room that is made to read a part of a body.
 const BODY_READ: usize = 16 * 1024;
 /// Room where much is to come.
 const BODY_READ_LARGE: usize = 64 * 1024;
+const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// What is remembered of a request when its head has gone to the handler.
 struct Meta {
@@ -62,6 +63,7 @@ impl<IO: Socket> Connection<IO> {
         };
         let (mut encoder, keep_alive) = self.put_head(&parts, &body, &meta, drain);
         drop(parts);
+        let is_unframed = encoder == BodyEncoder::UntilClose;
         // Nothing else is to be done before the next head is waited for.
         let mut defers = keep_alive
             && !self.is_unread()
@@ -76,6 +78,10 @@ impl<IO: Socket> Connection<IO> {
         // Without its last chunk the client sees that the response is not whole, and may have a use for what there is.
         if written == Err(Ended::Aborted) && encoder == BodyEncoder::Chunked {
             self.close(self.is_unread(), drain).await;
+        }
+        // A body without framing ends with the connection, so only a reset shows that it is incomplete.
+        if written.is_err() && is_unframed {
+            linger::reset_on_close(self.wire.socket());
         }
         written?;
         self.finish(keep_alive).await
@@ -165,9 +171,12 @@ impl<IO: Socket> Connection<IO> {
         if !self.head_put {
             if self.expects_continue && wanted {
                 self.expects_continue = false;
-                self.wire.flat().extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
+                self.wire.flat().extend_from_slice(CONTINUE);
             }
-            self.wire.flat().extend_from_slice(&interim);
+            // Interim responses are advisory: they are dropped for a client that does not read them.
+            if self.wire.takes_more() {
+                self.wire.flat().extend_from_slice(&interim);
+            }
             if matches!(self.wire.poll_flush(cx), Poll::Ready(Err(_))) {
                 return Err(Ended::ClientGone);
             }
@@ -270,6 +279,11 @@ impl<IO: Socket> Connection<IO> {
     ) -> (BodyEncoder, bool) {
         self.head_put = true;
         let interim = self.cell.lock().close_interim();
+        // The upstream has accepted the request without a 100, and still wants the body.
+        if self.expects_continue && parts.status.is_success() && self.cell.lock().is_read {
+            self.expects_continue = false;
+            self.wire.flat().extend_from_slice(CONTINUE);
+        }
         let (encoder, length) = body_encoder(parts, body, meta);
         let mut keep_alive = meta.keep_alive
             && encoder != BodyEncoder::UntilClose

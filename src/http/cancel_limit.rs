@@ -1,0 +1,89 @@
+//! Limits the rate at which the requests of one HTTP/2 or HTTP/3 connection are canceled (CVE-2023-44487).
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A request that is canceled later has occupied a stream for this long, so the limit on streams already bounds its rate.
+const RAPID: Duration = Duration::from_millis(50);
+/// Rapid cancels that a client may send at once, at least. A browser cancels all its streams when the user leaves a page.
+const CLIENT_BURST_MIN: u32 = 1000;
+/// Time after which a client may send one more.
+const CLIENT_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A token bucket.
+#[derive(Debug)]
+pub struct CancelLimit {
+    burst: u32,
+    interval: Duration,
+    used: u32,
+    /// Up to when `used` has been refunded.
+    refunded: Instant,
+}
+
+impl CancelLimit {
+    /// Allows `burst` cancels at once, and one more per `interval`.
+    pub fn new(burst: u32, interval: Duration, now: Instant) -> Self {
+        Self { burst, interval, used: 0, refunded: now }
+    }
+
+    /// For a client that is offered `streams_max` concurrent streams.
+    pub(crate) fn for_client(streams_max: u32, now: Instant) -> Self {
+        Self::new(streams_max.saturating_mul(4).max(CLIENT_BURST_MIN), CLIENT_INTERVAL, now)
+    }
+
+    /// Counts a cancel; false if it exceeds the limit.
+    pub fn allows(&mut self, now: Instant) -> bool {
+        let passed = now.saturating_duration_since(self.refunded);
+        let due = passed.as_nanos() / self.interval.as_nanos().max(1);
+        match u32::try_from(due) {
+            Ok(due) if due < self.used => {
+                self.used -= due;
+                self.refunded += self.interval * due;
+            }
+            _ => (self.used, self.refunded) = (0, now),
+        }
+        self.used = self.used.saturating_add(1);
+        self.used <= self.burst
+    }
+
+    /// Counts the cancel of a client's request that began at `begun`, if it is a rapid one.
+    pub(crate) fn allows_request(&mut self, begun: Instant, now: Instant) -> bool {
+        now.saturating_duration_since(begun) >= RAPID || self.allows(now)
+    }
+
+    /// A request that got its response makes up for one cancel.
+    pub(crate) fn refund(&mut self) {
+        self.used = self.used.saturating_sub(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn allowed_at(limit: &mut CancelLimit, now: Instant) -> usize {
+        (0..100_000).take_while(|_| limit.allows_request(now, now)).count()
+    }
+
+    #[test]
+    fn a_burst_is_above_the_streams_offered_and_is_restored_with_time() {
+        let start = Instant::now();
+        assert_eq!(allowed_at(&mut CancelLimit::for_client(10, start), start), 1000);
+        let mut limit = CancelLimit::for_client(1000, start);
+        assert_eq!(allowed_at(&mut limit, start), 4000);
+        assert_eq!(allowed_at(&mut limit, start + Duration::from_secs(1)), 99);
+        assert_eq!(allowed_at(&mut limit, start + Duration::from_hours(1)), 4000);
+    }
+
+    #[test]
+    fn deadlines_and_cancels_among_responses_are_never_limited() {
+        let start = Instant::now();
+        let mut limit = CancelLimit::for_client(250, start);
+        for _ in 0..100_000 {
+            assert!(limit.allows_request(start, start + RAPID));
+            assert!(limit.allows_request(start, start));
+            limit.refund();
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! The last steps of a connection, after its last request.
+
+use std::future::poll_fn;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+use super::output::Output;
+use crate::splice::Socket;
+use crate::{Drain, linger};
+
+/// What arrives after our last frame is discarded for so long, because a reset could take that frame away from the client.
+const FAREWELL: Duration = Duration::from_secs(1);
+/// And no more than this: bodies that were under way.
+const FAREWELL_BYTES: u64 = 4 * 1024 * 1024;
+/// Two GOAWAY frames, a PING and the end of TLS. A client that has vanished never acknowledges them, and misses no response.
+const CLOSING_BYTES: usize = 256;
+
+/// Closes when the client has the end of its responses, or has accepted nothing for too long.
+pub(super) async fn gracefully<IO: Socket>(
+    mut io: IO,
+    mut output: Output,
+    drain: &Drain,
+    write_timeout: Option<Duration>,
+) {
+    let stall_max = || drain.patience_for_delivery(write_timeout);
+    if let Ok(Ok(())) = timeout(stall_max(), shut_down(&mut io, &mut output)).await {
+        linger::until_delivered(&mut io, CLOSING_BYTES, stall_max).await;
+        drop(timeout(FAREWELL, discard(io)).await);
+    }
+}
+
+/// Closes after an error of the client's, which gets a moment to read the GOAWAY.
+pub(super) async fn after_error<IO: Socket>(mut io: IO, mut output: Output) {
+    let farewell = async {
+        shut_down(&mut io, &mut output).await?;
+        discard(io).await
+    };
+    drop(timeout(FAREWELL, farewell).await);
+}
+
+async fn shut_down<IO: Socket>(io: &mut IO, output: &mut Output) -> std::io::Result<()> {
+    poll_fn(|cx| output.poll_flush(io, cx)).await?;
+    io.shutdown().await
+}
+
+async fn discard<IO: Socket>(io: IO) -> std::io::Result<u64> {
+    tokio::io::copy(&mut io.take(FAREWELL_BYTES), &mut tokio::io::sink()).await
+}

@@ -1,0 +1,82 @@
+//! Shares a connection's send window among its responses.
+//!
+//! quinn wakes blocked writers in the reverse order of their attempts, and the first one takes all the room. With three or more,
+//! those in the middle never get any. So all writers give quinn one waker, which wakes them in the order in which they began to wait.
+
+use std::collections::BTreeMap;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quinn::{SendStream, WriteError};
+
+/// The writers of one connection.
+pub(super) struct Turns {
+    queue: Arc<Queue>,
+    waker: Waker,
+}
+
+#[derive(Default)]
+struct Queue(Mutex<Waiting>);
+
+#[derive(Default)]
+struct Waiting {
+    by_ticket: BTreeMap<u64, Waker>,
+    tickets: u64,
+    /// Counts wake-ups, so that one between an attempt and its entry in `by_ticket` is not lost.
+    wakes: u64,
+}
+
+impl Wake for Queue {
+    fn wake(self: Arc<Self>) {
+        let mut waiting = self.0.lock();
+        waiting.wakes += 1;
+        let writers = std::mem::take(&mut waiting.by_ticket);
+        drop(waiting);
+        writers.into_values().for_each(Waker::wake);
+    }
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        let queue = Arc::new(Queue::default());
+        Self { waker: Arc::clone(&queue).into(), queue }
+    }
+}
+
+impl Turns {
+    /// Writes all chunks. After each partial write, the stream goes to the end of the queue.
+    pub(super) async fn write(
+        &self,
+        stream: &mut SendStream,
+        mut chunks: &mut [Bytes],
+    ) -> Result<(), WriteError> {
+        while !chunks.is_empty() {
+            let written = self.in_turn(stream.write_chunks(chunks)).await?;
+            chunks = chunks.get_mut(written.chunks..).unwrap_or_default();
+        }
+        Ok(())
+    }
+
+    async fn in_turn<T>(&self, attempt: impl Future<Output = T>) -> T {
+        let (mut attempt, mut ticket) = (pin!(attempt), None);
+        poll_fn(|cx| {
+            let wakes = self.queue.0.lock().wakes;
+            let polled = attempt.as_mut().poll(&mut Context::from_waker(&self.waker));
+            if polled.is_pending() {
+                let mut waiting = self.queue.0.lock();
+                waiting.tickets += 1;
+                let ticket = *ticket.get_or_insert(waiting.tickets);
+                waiting.by_ticket.insert(ticket, cx.waker().clone());
+                if waiting.wakes != wakes {
+                    cx.waker().wake_by_ref();
+                }
+            }
+            polled
+        })
+        .await
+    }
+}
