@@ -45,6 +45,7 @@ mod middlewares_fields;
 mod middlewares_tap;
 mod mistakes;
 mod moving;
+mod neighbors;
 mod observing;
 mod past_rules;
 #[cfg(feature = "wasm")]

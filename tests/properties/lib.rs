@@ -9,6 +9,8 @@ mod heads;
 mod http1;
 
 #[cfg(test)]
+mod differential;
+#[cfg(test)]
 mod tests;
 
 use std::net::IpAddr;

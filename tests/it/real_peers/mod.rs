@@ -17,6 +17,7 @@ mod gateway_api;
 mod grpc;
 mod haproxy;
 mod kubernetes;
+mod neighbors;
 mod nghttp2;
 mod ngtcp2;
 mod nomad;
