@@ -28,13 +28,13 @@ use pontoon_provider::nomad::NomadProvider;
 use pontoon_provider::swarm::SwarmProvider;
 use pontoon_provider::{Provider, ProviderError};
 use pontoon_startup::Startup;
-use pontoon_startup::unknown as unknown_keys;
+use pontoon_startup::misplaced;
 
 /// The providers that are configured, and why some of them cannot be used.
 pub(crate) fn providers(startup: &Startup) -> (Vec<Arc<dyn Provider>>, Vec<ProviderError>) {
     let mut providers = Built::default();
     let options = &startup.providers;
-    providers.add(options.file.as_ref().map(|file| FileProvider::new(file, unknown_keys)));
+    providers.add(options.file.as_ref().map(|file| FileProvider::new(file, misplaced)));
     providers.add(options.http.as_ref().map(HttpProvider::new));
     add_docker(startup, &mut providers);
     add_catalogs(startup, &mut providers);

@@ -4,7 +4,9 @@
 extern crate self as pontoon_config;
 
 pub mod decode;
+pub mod encoding;
 pub mod entry_key;
+pub mod invisible;
 pub mod node;
 pub mod quote;
 pub mod reason;

@@ -6,6 +6,9 @@ use std::str::FromStr;
 use pontoon_options::options;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::encoding::lines_of;
+pub use super::encoding::{read_text, text_of};
+
 /// A length of time. An integer means seconds; a string is Go's notation (`1h2m3s4ms`), which may be negative.
 /// Written as Go writes it (`1m40s`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
@@ -196,35 +199,6 @@ impl schemars::JsonSchema for Duration {
     }
 }
 
-/// The text of a file, however an editor or a shell has saved it.
-pub fn read_text(path: impl AsRef<std::path::Path>) -> std::io::Result<String> {
-    text_of(&std::fs::read(path)?)
-}
-
-/// The text of `bytes`: UTF-8, or UTF-16 in either order of bytes if its mark stands in front, as `PowerShell` writes it. The
-/// mark is no part of the text.
-pub fn text_of(bytes: &[u8]) -> std::io::Result<String> {
-    let invalid = |what: &str| std::io::Error::new(std::io::ErrorKind::InvalidData, what);
-    let pair: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => {
-            let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-            let text = std::str::from_utf8(text).map_err(|error| {
-                let line = text.iter().take(error.valid_up_to()).filter(|it| **it == b'\n').count();
-                invalid(&format!("line {} is not UTF-8: save the file as UTF-8", line + 1))
-            });
-            return text.map(ToOwned::to_owned);
-        }
-    };
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().skip(1).map(|two| pair(*two)).collect();
-    let text = if rest.is_empty() { String::from_utf16(&units).ok() } else { None };
-    text.ok_or_else(|| {
-        invalid("starts with a UTF-16 mark, but is not UTF-16: save the file as UTF-8")
-    })
-}
-
 /// A text that may be given as the name of a file. Providers replace names by contents before they publish, so
 /// behind the providers it is always the content.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
@@ -250,16 +224,7 @@ impl FileOrContent {
         if !self.is_path() {
             return Ok(self.clone());
         }
-        let bytes = std::fs::read(&self.0)?;
-        let text = text_of(&bytes).or_else(|_error| {
-            // `openssl pkcs12` writes names in Latin-1 in front of the PEM.
-            let text = String::from_utf8_lossy(&bytes).into_owned();
-            if text.contains("-----BEGIN") {
-                return Ok(text);
-            }
-            Err(std::io::Error::new(std::io::ErrorKind::InvalidData, "neither a string nor PEM"))
-        });
-        text.map(Self)
+        lines_of(&std::fs::read(&self.0)?).map(Self)
     }
 }
 

@@ -115,7 +115,8 @@ impl HostResolver {
             return Ok(None);
         }
         let path = options.resolv_config.clone();
-        let text = std::fs::read_to_string(&path)
+        let text = std::fs::read(&path)
+            .and_then(|bytes| pontoon_config::encoding::lines_of(&bytes))
             .map_err(|source| Error::Read { path: path.clone(), source })?;
         let servers = name_servers(&text);
         if servers.is_empty() {

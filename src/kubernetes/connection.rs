@@ -130,7 +130,8 @@ fn certificates_in(directories: &OsStr, file: Option<PathBuf>) -> Vec<FileOrCont
     let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).chain(file).collect();
     // A stable order, so that a reload finds no change.
     paths.sort();
-    let texts = paths.iter().filter(|path| path.is_file()).flat_map(std::fs::read_to_string);
+    let texts = paths.iter().filter(|path| path.is_file()).flat_map(std::fs::read);
+    let texts = texts.flat_map(|bytes| pontoon_config::encoding::lines_of(&bytes));
     texts.filter(|text| text.contains("-----BEGIN CERTIFICATE-----")).map(FileOrContent).collect()
 }
 

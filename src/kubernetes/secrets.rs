@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pontoon_config::encoding::lines_of;
 use sha1::{Digest as _, Sha1};
 
 use super::core::{ConfigMap, Secret};
@@ -16,15 +17,29 @@ fn secret<'a>(
     found.ok_or_else(|| format!("secret `{namespace}/{name}` not found"))
 }
 
+/// An entry whose bytes count exactly, such as a password.
 fn text(secret: &Object<Secret>, entry: &str) -> Result<String, String> {
+    decoded(secret, entry, |bytes| String::from_utf8(bytes.to_vec()).ok())
+}
+
+/// An entry that holds a file: PEM, or a list of users.
+fn file(secret: &Object<Secret>, entry: &str) -> Result<String, String> {
+    decoded(secret, entry, |bytes| lines_of(bytes).ok())
+}
+
+fn decoded(
+    secret: &Object<Secret>,
+    entry: &str,
+    decode: fn(&[u8]) -> Option<String>,
+) -> Result<String, String> {
     let about = |problem: &str| {
         format!("secret `{}/{}`: {problem} `{entry}`", secret.meta.namespace, secret.meta.name)
     };
     let bytes = secret.data.get(entry).ok_or_else(|| about("has no entry"))?;
-    match String::from_utf8(bytes.clone()) {
-        Ok(text) if text.is_empty() => Err(about("has an empty entry")),
-        Ok(text) => Ok(text),
-        Err(_bytes) => Err(about("has no text in its entry")),
+    match decode(bytes) {
+        Some(text) if text.is_empty() => Err(about("has an empty entry")),
+        Some(text) => Ok(text),
+        None => Err(about("has no text in its entry")),
     }
 }
 
@@ -41,7 +56,7 @@ pub(crate) fn pair(
     name: &str,
 ) -> Result<(String, String), String> {
     let secret = secret(objects, namespace, name)?;
-    Ok((text(secret, "tls.crt")?, text(secret, "tls.key")?))
+    Ok((file(secret, "tls.crt")?, file(secret, "tls.key")?))
 }
 
 /// Authorities: the entry `tls.ca`, `ca.crt`, or the only one.
@@ -54,7 +69,7 @@ pub(crate) fn authorities(
     let known = ["tls.ca", "ca.crt"].into_iter().find(|key| secret.data.contains_key(*key));
     let only = secret.data.keys().next().filter(|_| secret.data.len() == 1);
     match known.or(only.map(String::as_str)) {
-        Some(entry) => text(secret, entry),
+        Some(entry) => file(secret, entry),
         None => Err(format!("secret `{namespace}/{name}`: has neither `tls.ca` nor `ca.crt`")),
     }
 }
@@ -83,6 +98,19 @@ pub(crate) fn entry(
     text(secret(objects, namespace, name)?, entry)
 }
 
+/// The lines of an entry that holds a file of users, without comments.
+pub(crate) fn users_in(
+    objects: &Objects,
+    namespace: &str,
+    name: &str,
+    entry: &str,
+) -> Result<Vec<String>, String> {
+    let text = file(secret(objects, namespace, name)?, entry)?;
+    let users =
+        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    Ok(users.map(str::to_owned).collect())
+}
+
 /// Name and password.
 pub(crate) fn login(
     objects: &Objects,
@@ -108,9 +136,7 @@ pub(crate) fn users(objects: &Objects, namespace: &str, name: &str) -> Result<Ve
             "secret `{namespace}/{name}`: has {count} entries, and must have one with a line `name:hash` for each user"
         ));
     };
-    let lines = text(found, entry)?;
-    let users: Vec<String> =
-        lines.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect();
+    let users = users_in(objects, namespace, name, entry)?;
     if users.is_empty() {
         return Err(format!("secret `{namespace}/{name}`: has no users"));
     }

@@ -17,6 +17,7 @@ use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pontoon_base::task::run_blocking;
+use pontoon_config::encoding::with_latin_1;
 use pontoon_config::value::FileOrContent;
 use pontoon_http::{Body, ProxyError, Request, Response};
 use pontoon_options::options;
@@ -206,7 +207,7 @@ fn credentials(headers: &HeaderMap) -> Option<(String, Zeroizing<Vec<u8>>)> {
     }
     let decoded = Zeroizing::new(STANDARD.decode(encoded.trim()).ok()?);
     let colon = decoded.iter().position(|byte| *byte == b':')?;
-    let name = String::from_utf8(decoded.get(..colon)?.to_vec()).ok()?;
+    let name = with_latin_1(decoded.get(..colon)?);
     Some((name, Zeroizing::new(decoded.get(colon + 1..)?.to_vec())))
 }
 

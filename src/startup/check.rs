@@ -97,6 +97,30 @@ pub fn unknown(document: &Document) -> Vec<Error> {
     found.chain(second).collect()
 }
 
+/// Those of [`unknown`] that a running proxy reports. Programs such as `JupyterHub` keep their own data in the file, so a key counts
+/// only if it resembles an option, belongs one level lower, or the file has nothing else.
+pub fn misplaced(document: &Document) -> Vec<Error> {
+    const KINDS: [&str; 7] = [
+        "routers",
+        "services",
+        "middlewares",
+        "serversTransports",
+        "certificates",
+        "options",
+        "stores",
+    ];
+    let entries = document.root.entries().unwrap_or_default();
+    let has_options =
+        entries.iter().any(|entry| foreign::<Configuration>(document, entry).is_none());
+    let is_data = |error: &Error| {
+        let mut here = entries.iter().filter(|entry| {
+            (entry.position.line, entry.position.column) == (error.line, error.column)
+        });
+        error.hint.is_none() && here.any(|entry| decode::nearest(&entry.key, &KINDS).is_none())
+    };
+    unknown(document).into_iter().filter(|error| !(has_options && is_data(error))).collect()
+}
+
 /// Errors for dynamic configuration in a startup file, unless the file provider reads that, too.
 pub(super) fn unserved(document: &Document, startup: &Startup, path: &Path) -> Vec<Error> {
     let plain = |path: &'_ Path| std::path::absolute(path).unwrap_or_default();

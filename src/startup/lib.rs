@@ -21,7 +21,7 @@ use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use check::unknown;
+pub use check::{misplaced, unknown};
 
 pub use cluster::Cluster;
 

@@ -46,8 +46,7 @@ impl Pair {
             CertificateDer::pem_slice_iter(chain.as_bytes()).filter_map(Result::ok).collect();
         let leaf =
             chain_der.first().ok_or(CertificateError::NoCertificate { hint: hint(chain) })?.clone();
-        let key_der = PrivateKeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|_error| CertificateError::NoKey { hint: hint(key) })?;
+        let key_der = private_key(key).ok_or(CertificateError::NoKey { hint: hint(key) })?;
         let (names, not_after) = describe(&leaf)?;
         let misfit = |problem: &str| {
             CertificateError::Mismatch(format!("{problem} (certificate for {})", names.join(", ")))
@@ -123,6 +122,17 @@ impl Pair {
     pub fn leaf(&self) -> Option<CertificateDer<'static>> {
         self.key.load().cert.first().cloned()
     }
+}
+
+/// The first private key in a PEM text. As in Go, its format is told from its bytes, whatever its label says.
+fn private_key(text: &str) -> Option<PrivateKeyDer<'static>> {
+    let mut lines = text.lines().map(str::trim);
+    lines.find(|line| line.starts_with("-----BEGIN ") && line.ends_with(" PRIVATE KEY-----"))?;
+    let body: Vec<&str> = lines.take_while(|line| !line.starts_with("-----")).collect();
+    let relabeled =
+        format!("-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----\n", body.join("\n"));
+    let labeled = PrivateKeyDer::from_pem_slice(relabeled.as_bytes()).ok()?;
+    PrivateKeyDer::try_from(labeled.secret_der()).ok().map(|key| key.clone_key())
 }
 
 /// What may help when a text is no PEM: a file name that nobody could read.
@@ -373,5 +383,16 @@ mod tests {
         assert!(error.to_string().ends_with("(certificate for a.test)"), "{error}");
         let error = Pair::from_pem("certs/missing.crt", &other.serialize_pem()).unwrap_err();
         assert!(error.to_string().contains("is it a file name"), "{error}");
+    }
+
+    #[test]
+    fn a_key_is_read_under_any_label() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let params = rcgen::CertificateParams::new(vec!["a.test".to_owned()]).unwrap();
+        let chain = params.self_signed(&key).unwrap().pem();
+        for label in ["RSA PRIVATE KEY", "EC PRIVATE KEY", "ECDSA PRIVATE KEY"] {
+            let both = chain.clone() + &key.serialize_pem().replace("PRIVATE KEY", label);
+            assert!(Pair::from_pem(&both, &both).is_ok(), "{label}");
+        }
     }
 }

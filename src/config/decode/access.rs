@@ -141,7 +141,7 @@ impl<'a> StructEntries<'a> {
         let mut known: Vec<(&'static str, &'a Entry)> = Vec::with_capacity(entries.len());
         for entry in entries {
             let Some(field) = fields.iter().find(|f| f.eq_ignore_ascii_case(&entry.key)) else {
-                if decoder.shared {
+                if decoder.shared || decoder.ignores(entry) {
                     continue;
                 }
                 if decoder.whole.is_pruned {

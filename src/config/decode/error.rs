@@ -41,7 +41,7 @@ impl Error {
     pub fn of_source(source: &Source, at: Position, message: impl Into<String>) -> Self {
         Self {
             path: String::new(),
-            message: message.into(),
+            message: message.into() + &source.invisible(at.line..=at.line),
             hint: None,
             file: source.name.as_str().into(),
             line: at.line,

@@ -3,11 +3,12 @@
 //! Keys of structs are the same in any case, keys of maps keep theirs. An unknown key is an error, a null or an empty
 //! list leaves the default, `true` makes an optional object with its defaults, `false` removes it. Texts, numbers and
 //! booleans stand for each other where the type says which is meant, and a text for a list is split at commas. Of what
-//! somebody wrote, most objects must not be empty.
+//! somebody wrote, most objects must not be empty, and the texts of a list lose the spaces around them.
 
 mod access;
 pub mod empty;
 mod error;
+mod ignored;
 mod scalar;
 
 use std::cell::RefCell;
@@ -16,6 +17,7 @@ use std::collections::HashSet;
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use serde::forward_to_deserialize_any;
 
+use super::invisible;
 use super::node::{Document, Entry, Format, Kind, Node, Position, Scalar, Value};
 use access::{MapEntries, Pieces, StructEntries};
 
@@ -189,6 +191,17 @@ impl<'a> Decoder<'a> {
         self.whole.warn(entry.position, text);
     }
 
+    /// Warns of a key that Traefik accepts and ignores; false for any other.
+    fn ignores(&self, entry: &Entry) -> bool {
+        let place = self.whole.place();
+        let remedy = ignored::remedy(&place, &entry.key).filter(|_| self.whole.is_handmade);
+        if let Some(remedy) = remedy {
+            self.whole
+                .warn(entry.position, format!("{place}: `{}` is ignored: {remedy}", entry.key));
+        }
+        remedy.is_some()
+    }
+
     fn at(&self, failure: Failure) -> Failure {
         failure.at(self.node.position)
     }
@@ -265,7 +278,18 @@ impl<'de> Deserializer<'de> for Decoder<'de> {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
-        visitor.visit_borrowed_str(self.text()?).map_err(|failure: Failure| self.at(failure))
+        let mut text = self.text()?;
+        // Several lines are the content of a file.
+        if self.whole.is_handmade && !text.trim().contains('\n') {
+            if self.is_element {
+                text = text.trim();
+            }
+            // Control characters in ASCII are escapes, and meant.
+            if !text.is_ascii() && invisible::find(text).is_some() {
+                self.warn(self.node, "the value has an invisible character");
+            }
+        }
+        visitor.visit_borrowed_str(text).map_err(|failure: Failure| self.at(failure))
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {

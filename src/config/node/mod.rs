@@ -5,10 +5,12 @@ mod json;
 mod toml;
 mod yaml;
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
 use super::decode::Error;
+use super::invisible;
 
 pub use dotted::{Dotted, environment, flags, segments};
 
@@ -140,7 +142,12 @@ impl Document {
         };
         match parsed {
             Ok((root, second)) => Ok(Self { second, ..Self::new(source, root) }),
-            Err(Problem { position, message }) => Err(Error::of_source(&source, position, message)),
+            Err(Problem { position, message }) => {
+                // A parser may fail only on a later line.
+                let mut error = Error::of_source(&source, position, message.as_str());
+                error.message = message + &source.invisible(1..=position.line);
+                Err(error)
+            }
         }
     }
 }
@@ -148,6 +155,18 @@ impl Document {
 impl Source {
     pub fn new(name: impl Into<String>, text: impl Into<String>) -> Self {
         Self { name: name.into(), text: text.into() }
+    }
+
+    /// What to add to a message if one of these lines, other than a comment, has an invisible character: the last such line.
+    pub(crate) fn invisible(&self, lines: RangeInclusive<usize>) -> String {
+        let numbered =
+            (1..=*lines.end()).zip(self.text.lines()).skip(lines.start().saturating_sub(1));
+        let found = numbered
+            .filter(|(_, line)| !line.trim_start_matches([' ', '\t']).starts_with('#'))
+            .filter_map(|(number, line)| Some((number, invisible::find(line)?)));
+        found.last().map_or_else(String::new, |(line, (column, name))| {
+            format!("; line {line} has {name} in column {column}: remove or retype it")
+        })
     }
 
     /// A line for a message, shortened.

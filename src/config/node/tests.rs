@@ -11,6 +11,23 @@ fn yaml(text: &str) -> Result<Node, String> {
         .map_err(|error| error.to_string())
 }
 
+#[test]
+fn a_syntax_error_names_an_invisible_character_before_it() {
+    for (format, text, expected) in [
+        (
+            Format::Yaml,
+            "a:\n  b:\u{a0}1\n  c:\n    d: 1\n",
+            "line 2 has a no-break space (U+00A0) in column 5",
+        ),
+        (Format::Toml, "# \u{a0}\na =\u{200b}1\n", "line 2 has a zero-width space (U+200B)"),
+        (Format::Json, "{\u{3000}}", "line 1 has a typographic space (U+3000)"),
+    ] {
+        let error = Document::parse("a", text, format).unwrap_err();
+        assert!(error.message.contains(expected), "{error}");
+        assert_eq!(error.message.matches("U+").count(), 1, "{error}");
+    }
+}
+
 /// The tree as JSON, scalars by their text.
 fn shown(node: &Node) -> serde_json::Value {
     match &node.value {

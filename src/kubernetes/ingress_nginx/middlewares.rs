@@ -164,10 +164,7 @@ fn users(place: &Place<'_>) -> Result<Vec<Named>, String> {
         users.collect()
     } else {
         // A file of nginx: with comments, and with other entries beside it.
-        let file = secrets::entry(place.objects, namespace, name, "auth")?;
-        let lines = file.lines().map(str::trim);
-        let users = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-        users.map(str::to_owned).collect()
+        secrets::users_in(place.objects, namespace, name, "auth")?
     };
     let realm = annotations.text("auth-realm").unwrap_or_default();
     let options = object([("users", users.into()), ("realm", realm.into())]);

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use pontoon_config::invisible;
+
 use super::SyntaxError;
 
 /// A word of a rule.
@@ -54,7 +56,7 @@ impl<'a> Lexer<'a> {
 
     /// The next word and its column.
     pub(super) fn next(&mut self) -> Result<(usize, Token<'a>), SyntaxError> {
-        self.rest = self.rest.trim_start_matches([' ', '\t', '\r', '\n']);
+        self.skip_space()?;
         let column = self.column();
         const SIGNS: [(&str, Token<'static>); 6] = [
             ("&&", Token::And),
@@ -81,12 +83,27 @@ impl<'a> Lexer<'a> {
             }
             c if c.is_alphabetic() || c == '_' => self.name(),
             other => {
-                let found = format!("{other:?}");
+                let found = invisible::name(other).unwrap_or_else(|| format!("{other:?}"));
                 let expected = "a matcher, an operator or a parenthesis";
                 return Err(SyntaxError::Unexpected { column, expected, found });
             }
         };
         Ok((column, token))
+    }
+
+    /// Skips white space and Go's comments.
+    fn skip_space(&mut self) -> Result<(), SyntaxError> {
+        loop {
+            self.rest = self.rest.trim_start_matches([' ', '\t', '\r', '\n']);
+            self.rest = if let Some(comment) = self.rest.strip_prefix("//") {
+                comment.split_once('\n').map_or("", |(_, rest)| rest)
+            } else if let Some(comment) = self.rest.strip_prefix("/*") {
+                let (column, reason) = (self.column(), "comment not terminated");
+                comment.split_once("*/").ok_or(SyntaxError::Malformed { column, reason })?.1
+            } else {
+                return Ok(());
+            };
+        }
     }
 
     fn name(&mut self) -> Token<'a> {

@@ -40,6 +40,19 @@ fn white_space_and_trailing_commas_are_as_in_go() {
 }
 
 #[test]
+fn comments_are_as_in_go() {
+    assert!(matches("/* a */ Host(/**/`a`) // || Host(`b`)\n && Path(`/x`) // end", "a", "/x"));
+    assert!(!matches("Host(`a`) // || Host(`b`)", "b", "/"));
+    assert!(matches("Path(`/*x*/`)", "a", "/*x*/"));
+    assert!(error("Host(`a`) /* open").ends_with("1:11: comment not terminated"));
+}
+
+#[test]
+fn an_invisible_character_is_named() {
+    assert!(error("Host(`a`)\u{a0}&& Path(`/`)").ends_with("found a no-break space (U+00A0)"));
+}
+
+#[test]
 fn string_literals_are_those_of_go() {
     for (literal, host) in [
         (r#""a.test""#, "a.test"),

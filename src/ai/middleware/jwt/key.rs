@@ -102,18 +102,17 @@ impl Key {
     /// Public keys and certificates.
     pub(super) fn of_pem(text: &str) -> Vec<Self> {
         let key = |pem: Pem| {
-            let bytes = match pem.label.as_str() {
-                "PUBLIC" | "PUBLIC KEY" => SubjectPublicKeyInfo::from_der(&pem.contents)
-                    .ok()?
-                    .1
-                    .subject_public_key
-                    .data
-                    .to_vec(),
-                "CERTIFICATE" => {
+            // The format of a public key is told from its bytes: labels are often wrong.
+            let bytes = match SubjectPublicKeyInfo::from_der(&pem.contents) {
+                Ok((_, info)) => info.subject_public_key.data.to_vec(),
+                Err(_) if pem.label.contains("CERTIFICATE") => {
                     pem.parse_x509().ok()?.public_key().subject_public_key.data.to_vec()
                 }
-                "RSA PUBLIC KEY" => pem.contents,
-                _ => return None,
+                // PKCS #1: a sequence of two numbers.
+                Err(_) if pem.label.contains("PUBLIC") && pem.contents.starts_with(&[0x30]) => {
+                    pem.contents.clone()
+                }
+                Err(_) => return None,
             };
             Some(Self::new(Material::Public(bytes)))
         };
