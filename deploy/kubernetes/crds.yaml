@@ -437,7 +437,11 @@ spec:
                       properties:
                         ipStrategy:
                           type: object
-                          properties: {depth: {type: integer}, excludedIPs: {type: array, items: {type: string}}, ipv6Subnet: {type: integer}}
+                          properties:
+                            depth: {type: integer}
+                            excludedIPs: {type: array, items: {type: string}}
+                            ipv6Subnet: {type: integer}
+                            address: {type: string, enum: [client, connection]}
                         requestHeaderName: {type: string}
                         requestHost: {type: boolean}
                     scope: {type: string, enum: [peer, cluster]}
@@ -447,7 +451,11 @@ spec:
                     sourceRange: {type: array, items: {type: string}}
                     ipStrategy:
                       type: object
-                      properties: {depth: {type: integer}, excludedIPs: {type: array, items: {type: string}}, ipv6Subnet: {type: integer}}
+                      properties:
+                        depth: {type: integer}
+                        excludedIPs: {type: array, items: {type: string}}
+                        ipv6Subnet: {type: integer}
+                        address: {type: string, enum: [client, connection]}
                     rejectStatusCode: {type: integer}
                 ipWhiteList:
                   type: object
@@ -455,7 +463,11 @@ spec:
                     sourceRange: {type: array, items: {type: string}}
                     ipStrategy:
                       type: object
-                      properties: {depth: {type: integer}, excludedIPs: {type: array, items: {type: string}}, ipv6Subnet: {type: integer}}
+                      properties:
+                        depth: {type: integer}
+                        excludedIPs: {type: array, items: {type: string}}
+                        ipv6Subnet: {type: integer}
+                        address: {type: string, enum: [client, connection]}
                 passTLSClientCert:
                   type: object
                   properties:
@@ -500,7 +512,11 @@ spec:
                       properties:
                         ipStrategy:
                           type: object
-                          properties: {depth: {type: integer}, excludedIPs: {type: array, items: {type: string}}, ipv6Subnet: {type: integer}}
+                          properties:
+                            depth: {type: integer}
+                            excludedIPs: {type: array, items: {type: string}}
+                            ipv6Subnet: {type: integer}
+                            address: {type: string, enum: [client, connection]}
                         requestHeaderName: {type: string}
                         requestHost: {type: boolean}
                     redis:

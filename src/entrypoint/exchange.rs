@@ -66,7 +66,7 @@ pub(super) struct Requests {
 impl Requests {
     /// For a client's connection, with what a handshake has settled.
     pub(super) fn new(entry: Arc<Entry>, ends: Ends, session: Option<tls::Session>) -> Self {
-        let trusted = entry.trusts(ends.remote.ip());
+        let trusted = entry.proxies.trusts(ends.remote.ip());
         let alt_svc = entry.alt_svc.clone().filter(|_| session.is_some());
         let session = session.map(|session| TlsSession {
             version: session.version,
@@ -106,6 +106,9 @@ impl Requests {
     ) -> impl Future<Output = Response> + Send + use<> {
         let mut exchange = Exchange::new(self.connection.clone(), Instant::now());
         exchange.informational = interim;
+        if self.trusted {
+            exchange.resolve_client(&self.entry.proxies, &parts.headers);
+        }
         let exchange = Arc::new(exchange);
         // In front of all that observes, as Go's server and Traefik do.
         let ours = answered_here(&parts);
@@ -236,7 +239,8 @@ impl Requests {
         let (parts, body, exchange) = request.parts_mut();
         let incoming = Incoming {
             entry_point: &self.entry.name,
-            client: self.connection.remote,
+            peer: self.connection.remote,
+            client: exchange.client(),
             traces: route.map_or(self.entry.observed, |route| route.observed).traces,
             internal: route.is_some_and(|route| route.internal),
             body: body.size_hint().exact(),

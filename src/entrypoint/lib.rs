@@ -12,7 +12,6 @@ mod exchange;
 pub mod host_resolver;
 mod inherited;
 mod listen;
-mod networks;
 mod observation;
 mod open_file_limit;
 pub mod options;
@@ -49,6 +48,8 @@ pub use options::Options;
 
 use pontoon_base::cores::{self, Cores};
 use pontoon_base::task::Group;
+use pontoon_http::client_address::Proxies;
+use pontoon_http::networks::NetworkError;
 use pontoon_http::{Closing, h1, h2, h3};
 use pontoon_observe::Observer;
 use pontoon_observe::trace::{Tracer, Traces};
@@ -61,7 +62,6 @@ use self::accept::Core;
 use self::connection_limit::Places;
 use self::datagrams::Datagrams;
 use self::host_resolver::HostResolver;
-use self::networks::Networks;
 use self::pipeline::Pipeline;
 use self::proxy_protocol::Policy;
 
@@ -189,8 +189,8 @@ struct Entry {
     observed: Observed,
     pipeline: Pipeline,
     proxy_protocol: Option<Policy>,
-    trust_all: bool,
-    trusted: Networks,
+    /// Whose `X-Forwarded-*` headers are trusted.
+    proxies: Proxies,
     append_forwarded_for: bool,
     /// For what comes before HTTP: PROXY header, handshake.
     read_timeout: Duration,
@@ -204,10 +204,11 @@ struct Entry {
 
 impl Entry {
     fn new(name: &str, options: &Options, shared: &Shared) -> Result<Self, Error> {
-        let network = |option| move |value| Error::Network { name: name.to_owned(), option, value };
+        let network = |option| {
+            move |NetworkError(value)| Error::Network { name: name.to_owned(), option, value }
+        };
         let policy = options.proxy_protocol.as_ref().map(Policy::new).transpose();
         let forwarded = &options.forwarded_headers;
-        let trusted = Networks::parse(&forwarded.trusted_ips);
         if options.http2.max_encoder_header_table_size != ENCODER_TABLE_BYTES {
             warn!(
                 entry_point = name,
@@ -231,8 +232,7 @@ impl Entry {
             },
             pipeline: Pipeline::new(options),
             proxy_protocol: policy.map_err(network("proxyProtocol.trustedIPs"))?,
-            trust_all: forwarded.insecure,
-            trusted: trusted.map_err(network("forwardedHeaders.trustedIPs"))?,
+            proxies: forwarded.proxies().map_err(network("forwardedHeaders.trustedIPs"))?,
             append_forwarded_for: !forwarded.not_append_x_forwarded_for,
             read_timeout: options
                 .transport
@@ -245,11 +245,6 @@ impl Entry {
             h2: Arc::new(h2_settings(options)),
             alt_svc: None,
         })
-    }
-
-    /// Whether the `X-Forwarded-*` headers of this client are believed.
-    fn trusts(&self, client: IpAddr) -> bool {
-        self.trust_all || self.trusted.contains(client)
     }
 
     /// What handshakes of connections to `local` go by, in the plan in force.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::header::{HOST, HeaderMap, HeaderName, HeaderValue};
+use ::http::header::{HOST, HeaderMap, HeaderValue};
 use ::http::request::Parts;
 use ::http::{Method, Uri, Version};
 use http_body::Body as _;
@@ -23,7 +23,6 @@ const CLIENT_CLOSED: u16 = 499;
 const CLIENT_CLOSED_TEXT: &str = "Client Closed Request";
 /// A request's body up to this size is not watched where its client tells the size.
 const TOLD_BYTES_MAX: u64 = 64 * 1024;
-static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// A request that is observed. Its end is its drop: whatever ends the request, it is told once.
 pub(super) struct Observation {
@@ -39,7 +38,6 @@ struct Inner {
     uri: Option<Uri>,
     version: Version,
     host: Option<HeaderValue>,
-    forwarded_for: Option<HeaderValue>,
     protocol: Protocol,
     grpc_status: Option<u16>,
     response_headers: Option<HeaderMap>,
@@ -72,7 +70,6 @@ impl Observation {
                 uri: None,
                 version: parts.version,
                 host: None,
-                forwarded_for: None,
                 protocol: Protocol::of(&parts.headers),
                 grpc_status: None,
                 response_headers: None,
@@ -110,15 +107,13 @@ impl Observation {
         }
     }
 
-    /// The head that routers see: the path is clean, the host stands in its own header, and the addresses before the
-    /// client's are believed.
+    /// The head that routers see: the path is clean, and the host stands in its own header.
     pub(super) fn prepared(&mut self, parts: &Parts) {
         let Some(inner) = &mut self.inner else { return };
         let headers = &parts.headers;
         if inner.observer.wants_target() {
             inner.uri = Some(parts.uri.clone());
             inner.host = headers.get(HOST).cloned();
-            inner.forwarded_for = headers.get(&FORWARDED_FOR).cloned();
         }
         if inner.observer.wants_headers() {
             inner.exchange.record().note_request(headers);
@@ -257,7 +252,7 @@ impl Drop for Inner {
             uri: self.uri.as_ref(),
             version: self.version,
             host: self.host.as_ref(),
-            forwarded_for: self.forwarded_for.as_ref(),
+            forwarded_client: self.exchange.forwarded_client(),
             protocol: self.protocol,
             grpc_status: self.grpc_status,
             request_headers: record.request_headers.as_deref(),

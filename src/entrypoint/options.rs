@@ -3,6 +3,8 @@
 //! Traefik v3: install configuration, entry points. Same keys, same defaults.
 
 use pontoon_config::value::Duration;
+use pontoon_http::client_address::Proxies;
+use pontoon_http::networks::{NetworkError, Networks};
 use pontoon_observe::trace::Traces;
 use pontoon_options::options;
 use pontoon_router::options::Tls;
@@ -110,14 +112,21 @@ pub struct ProxyProtocol {
     pub trusted_ips: Vec<String>,
 }
 
+impl ProxyProtocol {
+    pub fn proxies(&self) -> Result<Proxies, NetworkError> {
+        Ok(Proxies { insecure: self.insecure, listed: Networks::parse(&self.trusted_ips)? })
+    }
+}
+
 /// `forwardedHeaders`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ForwardedHeaders {
-    /// Trusts the `X-Forwarded-*` headers of any client. Default: false.
+    /// Trusts the `X-Forwarded-*` headers of any client, whose address is then the last one in `X-Forwarded-For`. Default: false.
     pub insecure: bool,
-    /// Addresses or networks whose `X-Forwarded-*` headers are trusted. Default: none.
+    /// Addresses or networks whose `X-Forwarded-*` headers are trusted. Behind them, the client's address is the rightmost one in
+    /// `X-Forwarded-For` that is not in this list. Default: none.
     #[serde(rename = "trustedIPs")]
     pub trusted_ips: Vec<String>,
     /// Headers that routers and middlewares see even if `Connection` lists them. Default: none.
@@ -128,6 +137,12 @@ pub struct ForwardedHeaders {
     /// Sets `X-Forwarded-Scheme` and `X-Scheme` to the value of `X-Forwarded-Proto`. Default: false.
     #[serde(rename = "addXForwardedSchemeHeaders")]
     pub(crate) add_x_forwarded_scheme_headers: bool,
+}
+
+impl ForwardedHeaders {
+    pub fn proxies(&self) -> Result<Proxies, NetworkError> {
+        Ok(Proxies { insecure: self.insecure, listed: Networks::parse(&self.trusted_ips)? })
+    }
 }
 
 /// `http`.

@@ -4,7 +4,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use super::networks::Networks;
+use pontoon_http::client_address::Proxies;
+use pontoon_http::networks::NetworkError;
+
 use super::options;
 
 /// Longest version 1 header, with its line end.
@@ -16,19 +18,15 @@ const V2_FIXED_BYTES: usize = 16;
 
 /// Whose header is believed. That of others is read and ignored.
 #[derive(Debug)]
-pub(super) struct Policy {
-    insecure: bool,
-    trusted: Networks,
-}
+pub(super) struct Policy(Proxies);
 
 impl Policy {
-    /// The error is the entry of `trustedIPs` that is no address and no network.
-    pub(super) fn new(options: &options::ProxyProtocol) -> Result<Self, String> {
-        Ok(Self { insecure: options.insecure, trusted: Networks::parse(&options.trusted_ips)? })
+    pub(super) fn new(options: &options::ProxyProtocol) -> Result<Self, NetworkError> {
+        options.proxies().map(Self)
     }
 
     pub(super) fn believes(&self, sender: IpAddr) -> bool {
-        self.insecure || self.trusted.contains(sender)
+        self.0.trusts(sender)
     }
 }
 

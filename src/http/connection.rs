@@ -11,7 +11,7 @@ use super::client_resources::Own;
 /// A client's connection.
 #[derive(Debug)]
 pub struct Connection {
-    /// The client: the sender of the PROXY header where one was accepted, else the socket's peer.
+    /// The source in an accepted PROXY header, else the socket's peer. It may be an HTTP proxy: see [`crate::Exchange::client`].
     pub remote: SocketAddr,
     /// The entry point's name.
     pub entry_point: Arc<str>,

@@ -1,5 +1,6 @@
 //! One request and its response: what access log, metrics and traces will tell of it.
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -15,6 +16,8 @@ use super::{Connection, Informational};
 #[derive(Debug)]
 pub struct Exchange {
     pub connection: Arc<Connection>,
+    /// The client, if a trusted HTTP proxy has named it: see [`Self::client`].
+    pub(crate) forwarded_client: Option<IpAddr>,
     pub started: Instant,
     record: Mutex<Record>,
     request_bytes: AtomicU64,
@@ -122,6 +125,7 @@ impl Exchange {
     pub fn new(connection: Arc<Connection>, started: Instant) -> Self {
         Self {
             connection,
+            forwarded_client: None,
             started,
             record: Mutex::default(),
             request_bytes: AtomicU64::new(0),

@@ -38,6 +38,9 @@ impl Build for InFlightReq {
 
     fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
         let by_host = SourceCriterion { request_host: true, ..Default::default() };
+        if let Some(criterion) = &self.source_criterion {
+            criterion.check(context);
+        }
         let amount = u32::try_from(self.amount.max(0)).unwrap_or(u32::MAX);
         Ok(Arc::new(Limiter {
             flights: context.flights(self.scope.unwrap_or(Scope::Peer), self, amount),

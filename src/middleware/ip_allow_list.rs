@@ -2,17 +2,17 @@
 //!
 //! Traefik v3: HTTP middlewares, `IPAllowList`; its old name `ipWhiteList` lives here too.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ::http::StatusCode;
 use async_trait::async_trait;
-use ipnet::IpNet;
+use pontoon_http::client_address::Found;
+use pontoon_http::networks::Networks;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
-use super::source::{self, Address, Found, IpStrategy};
+use super::source::{self, Address, IpStrategy};
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, status_response};
 
 /// Allows only clients from the listed IP addresses.
@@ -23,7 +23,7 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, 
 pub struct IpAllowList {
     /// Allowed addresses and networks (CIDR). Required.
     pub source_range: Vec<String>,
-    /// How the client address is determined. Default: the connection's address.
+    /// Which address is checked; behind an HTTP proxy, use `address: client`. Default: the connection's address.
     pub ip_strategy: Option<IpStrategy>,
     /// Status of rejected requests. Default: 0, which means 403.
     pub(crate) reject_status_code: u16,
@@ -37,14 +37,14 @@ pub struct IpAllowList {
 pub struct IpWhiteList {
     /// Allowed addresses and networks (CIDR). Required.
     pub source_range: Vec<String>,
-    /// How the client address is determined. Default: the connection's address.
+    /// Which address is checked; behind an HTTP proxy, use `address: client`. Default: the connection's address.
     pub ip_strategy: Option<IpStrategy>,
 }
 
 impl Build for IpAllowList {
     const SPAN: Option<&'static str> = Some("IPAllowLister");
 
-    fn build(&self, _: &BuildContext<'_>) -> Result<Shared, BuildError> {
+    fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
         let status = match self.reject_status_code {
             0 => StatusCode::FORBIDDEN,
             code => StatusCode::from_u16(code)
@@ -52,15 +52,15 @@ impl Build for IpAllowList {
                 .filter(|status| status.canonical_reason().is_some())
                 .ok_or_else(|| BuildError::Other(format!("invalid HTTP status code {code}")))?,
         };
-        checker(&self.source_range, self.ip_strategy.as_ref(), status)
+        checker(&self.source_range, self.ip_strategy.as_ref(), status, context)
     }
 }
 
 impl Build for IpWhiteList {
     const SPAN: Option<&'static str> = Some("IPWhiteLister");
 
-    fn build(&self, _: &BuildContext<'_>) -> Result<Shared, BuildError> {
-        checker(&self.source_range, self.ip_strategy.as_ref(), StatusCode::FORBIDDEN)
+    fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
+        checker(&self.source_range, self.ip_strategy.as_ref(), StatusCode::FORBIDDEN, context)
     }
 }
 
@@ -68,19 +68,26 @@ fn checker(
     ranges: &[String],
     strategy: Option<&IpStrategy>,
     status: StatusCode,
+    context: &BuildContext<'_>,
 ) -> Result<Shared, BuildError> {
     if ranges.is_empty() {
         return Err(BuildError::Other(
             "sourceRange is empty, IPAllowLister not created".to_owned(),
         ));
     }
-    let allowed: Result<_, _> =
-        ranges.iter().map(|text| source::network("sourceRange", text.trim())).collect();
-    Ok(Arc::new(Checker { allowed: allowed?, address: Address::new(strategy)?, status }))
+    let allowed = source::networks("sourceRange", ranges)?;
+    if let Some(all) = allowed.universal() {
+        context
+            .warn(format!("`sourceRange` has `{all}`, which admits every address of its family"));
+    }
+    if let Some(strategy) = strategy {
+        strategy.check(context);
+    }
+    Ok(Arc::new(Checker { allowed, address: Address::new(strategy)?, status }))
 }
 
 struct Checker {
-    allowed: Vec<IpNet>,
+    allowed: Networks,
     address: Address,
     status: StatusCode,
 }
@@ -88,20 +95,14 @@ struct Checker {
 #[async_trait]
 impl Middleware for Checker {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        let found = match self.address.of(&request) {
-            // Azure's gateway writes the client's port, too.
-            Some(Found::Text(text)) => match text.parse::<SocketAddr>() {
-                Ok(address) => Some(Found::Ip(address.ip().to_canonical())),
-                Err(_) => Some(Found::Text(text)),
-            },
-            found => found,
-        };
-        let reason = match found {
-            Some(Found::Ip(ip)) if source::contains(&self.allowed, ip) => None,
+        let reason = match self.address.of(&request) {
+            Some(Found::Ip(ip)) if self.allowed.contains(ip) => None,
             Some(Found::Ip(ip)) => {
                 Some(format!("Rejecting IP {ip}: \"{ip}\" matched none of the trusted IPs"))
             }
-            Some(Found::Text(text)) => Some(format!("Rejecting IP {text}: it is not an address")),
+            Some(Found::Text(text)) => {
+                Some(format!("Rejecting IP {}: it is not an address", text.escape_ascii()))
+            }
             None => Some("Rejecting IP : empty IP address".to_owned()),
         };
         match reason {

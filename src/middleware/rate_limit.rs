@@ -30,7 +30,7 @@ use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RateLimit {
-    /// Requests per `period`; 0 or less means no limit. Default: 0.
+    /// Requests per `period`; 0 or less means no limit, with a warning. Default: 0.
     pub average: i64,
     /// Period that `average` refers to. Default: 1 s.
     #[default(Duration::from_secs(1))]
@@ -38,7 +38,8 @@ pub struct RateLimit {
     /// Maximum burst of requests. Default: 1.
     #[default(1)]
     pub burst: i64,
-    /// How requests are grouped into sources. Default: by the client's address.
+    /// How requests are grouped into sources. Default: by the connection's address; behind an HTTP proxy, use
+    /// `ipStrategy: {address: client}`.
     pub source_criterion: Option<SourceCriterion>,
     /// Stores the buckets in Redis, shared by all peers; `scope` and `onNoQuorum` are then ignored. Default: none.
     pub redis: Option<Redis>,
@@ -107,6 +108,12 @@ impl Build for RateLimit {
             return Err(BuildError::Other("period must not be negative".to_owned()));
         }
         let source = Source::new(self.source_criterion.as_ref(), &SourceCriterion::default())?;
+        if let Some(criterion) = &self.source_criterion {
+            criterion.check(context);
+        }
+        if self.average <= 0 {
+            context.warn("nothing is limited: set `average` to 1 or more");
+        }
         let shared = match &self.redis {
             Some(redis) => Some(SharedBuckets::new(context.name, redis, self.rate())?),
             None => None,

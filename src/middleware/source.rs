@@ -2,18 +2,21 @@
 //!
 //! Traefik v3: `sourceCriterion` and `ipStrategy`.
 //!
-//! Differs: a host is the same source whatever the case of its letters and the port behind it, as it is for routers.
+//! Differs: a host is the same source whatever the case of its letters and the port behind it, as it is for routers. A port behind
+//! an address in `X-Forwarded-For` does not count either.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
 
 use ::http::{HeaderName, HeaderValue};
-use ipnet::{IpNet, Ipv6Net};
+use ipnet::Ipv6Net;
 use pontoon_http::Request;
+use pontoon_http::client_address::{Found, Strategy};
+use pontoon_http::networks::Networks;
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
-use super::{BuildError, is_default};
+use super::{BuildContext, BuildError, is_default};
 
 /// What counts as one source; at most one of them.
 #[options]
@@ -42,6 +45,67 @@ pub struct IpStrategy {
     /// Prefix length, 1 to 128: IPv6 addresses in one such network count as one client. Does not apply to `excludedIPs`.
     #[serde(rename = "ipv6Subnet")]
     pub ipv6_subnet: Option<u8>,
+    /// Pontoon extension. `client`: the address that the entry point's trusted proxies vouch for, as in the access log.
+    /// `connection`: the connection's address, even behind an HTTP proxy. Cannot be combined with `depth` or `excludedIPs`.
+    /// Default: `connection`, as in Traefik.
+    pub address: Option<AddressKind>,
+}
+
+/// Which address `ipStrategy` selects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum AddressKind {
+    /// The address that trusted proxies vouch for.
+    Client,
+    /// The connection's address.
+    Connection,
+}
+
+impl IpStrategy {
+    /// Selects the client's address.
+    pub fn client() -> Self {
+        Self { address: Some(AddressKind::Client), ..Self::default() }
+    }
+
+    /// Whether it selects an entry of `X-Forwarded-For` by itself.
+    pub(crate) fn reads_header(&self) -> bool {
+        self.depth > 0 || !self.excluded_ips.is_empty()
+    }
+
+    /// Warns about options that have no effect.
+    pub fn check(&self, context: &BuildContext<'_>) {
+        if self.depth < 0 {
+            context.warn(
+                "`ipStrategy.depth` is negative and ignored: it counts from the right, from 1",
+            );
+        }
+        if self.excluded_ips.is_empty() {
+            return;
+        }
+        if self.depth > 0 {
+            context.warn("`ipStrategy.excludedIPs` is ignored beside `depth`: remove one of them");
+        } else if self.ipv6_subnet.is_some() {
+            context.warn(
+                "`ipStrategy.ipv6Subnet` is ignored beside `excludedIPs`: use `address: client` instead of `excludedIPs`",
+            );
+        }
+    }
+}
+
+impl SourceCriterion {
+    /// Warns about options that have no effect, or that let a client choose its source.
+    pub fn check(&self, context: &BuildContext<'_>) {
+        if let Some(strategy) = &self.ip_strategy {
+            strategy.check(context);
+        }
+        let name = &self.request_header_name;
+        if ["x-forwarded-for", "forwarded"].iter().any(|list| list.eq_ignore_ascii_case(name)) {
+            context.warn(format!(
+                "`requestHeaderName: {name}` does not tell clients apart, since they choose how the header begins: use \
+                 `ipStrategy: {{address: client}}`"
+            ));
+        }
+    }
 }
 
 /// What a request is counted under.
@@ -78,14 +142,10 @@ impl Source {
 
     /// The source of `request`; empty where it has none.
     pub fn of<'a>(&self, request: &'a Request) -> Cow<'a, [u8]> {
-        let client = &request.exchange().connection;
         match self {
             Self::Address(address) => match address.of(request) {
-                Some(Found::Ip(ip)) if ip == client.remote.ip() => {
-                    Cow::Borrowed(client.remote_ip.as_bytes())
-                }
-                Some(Found::Ip(ip)) => Cow::Owned(ip.to_string().into_bytes()),
-                Some(Found::Text(text)) => Cow::Borrowed(text.as_bytes()),
+                Some(Found::Ip(ip)) => request.exchange().address_text(ip),
+                Some(Found::Text(text)) => Cow::Borrowed(text),
                 None => Cow::Borrowed(b""),
             },
             Self::Header(name) => Cow::Borrowed(
@@ -107,98 +167,54 @@ pub fn plain_host(host: &str) -> String {
 }
 
 /// Which address of a request counts.
-pub enum Address {
-    Remote { subnet: Option<u8> },
-    Depth { depth: usize, subnet: Option<u8> },
-    Excluding(Vec<IpNet>),
-}
-
-/// What stands where an address should be.
-pub(super) enum Found<'a> {
-    Ip(IpAddr),
-    /// An entry of `X-Forwarded-For` that is no address.
-    Text(&'a str),
+pub struct Address {
+    strategy: Strategy,
+    /// Prefix length of the IPv6 networks that count as one address.
+    subnet: Option<u8>,
 }
 
 impl Address {
     pub(super) fn new(options: Option<&IpStrategy>) -> Result<Self, BuildError> {
-        let Some(options) = options else { return Ok(Self::Remote { subnet: None }) };
-        let subnet = options.ipv6_subnet;
+        let Some(options) = options else {
+            return Ok(Self { strategy: Strategy::Connection, subnet: None });
+        };
+        let mut subnet = options.ipv6_subnet;
         if subnet.is_some_and(|bits| bits == 0 || bits > 128) {
             return Err(BuildError::option("ipStrategy.ipv6Subnet", "must be from 1 to 128"));
         }
-        if let Some(depth) = usize::try_from(options.depth).ok().filter(|depth| *depth > 0) {
-            return Ok(Self::Depth { depth, subnet });
-        }
-        if options.excluded_ips.is_empty() {
-            return Ok(Self::Remote { subnet });
-        }
-        let excluded: Result<_, _> = options
-            .excluded_ips
-            .iter()
-            .map(|text| network("ipStrategy.excludedIPs", text))
-            .collect();
-        Ok(Self::Excluding(excluded?))
+        let strategy = match (options.address, usize::try_from(options.depth)) {
+            (Some(_), _) if options.reads_header() => {
+                let problem = "cannot be combined with `depth` or `excludedIPs`";
+                return Err(BuildError::option("ipStrategy.address", problem));
+            }
+            (Some(AddressKind::Client), _) => Strategy::Client,
+            (None, Ok(depth @ 1..)) => Strategy::Depth(depth),
+            (None, _) if !options.excluded_ips.is_empty() => {
+                subnet = None;
+                Strategy::Excluding(networks("ipStrategy.excludedIPs", &options.excluded_ips)?)
+            }
+            (Some(AddressKind::Connection) | None, _) => Strategy::Connection,
+        };
+        Ok(Self { strategy, subnet })
     }
 
     /// The address of `request`; `None` where the header that should hold it is too short.
     pub(super) fn of<'a>(&self, request: &'a Request) -> Option<Found<'a>> {
-        match self {
-            Self::Remote { subnet } => {
-                Some(Found::Ip(masked(request.exchange().connection.remote.ip(), *subnet)))
-            }
-            Self::Depth { depth, subnet } => {
-                let entry = forwarded_for(request).nth(depth - 1)?;
-                Some(match parse(entry) {
-                    Some(ip) => Found::Ip(masked(ip, *subnet)),
-                    None => Found::Text(entry),
-                })
-            }
-            Self::Excluding(networks) => forwarded_for(request)
-                .filter(|entry| !entry.is_empty())
-                .map(|entry| parse(entry).map_or(Found::Text(entry), Found::Ip))
-                .find(|found| match found {
-                    Found::Ip(ip) => !contains(networks, *ip),
-                    Found::Text(_) => true,
-                }),
-        }
+        Some(match self.strategy.of(request)? {
+            Found::Ip(ip) => Found::Ip(masked(ip, self.subnet)),
+            text @ Found::Text(_) => text,
+        })
     }
-}
-
-/// The entries of `X-Forwarded-For`, from the right.
-fn forwarded_for(request: &Request) -> impl Iterator<Item = &str> {
-    let lines = request.headers().get_all("x-forwarded-for").into_iter();
-    lines
-        .rev()
-        .filter_map(|line| line.to_str().ok())
-        .flat_map(|line| line.rsplit(',').map(str::trim))
-}
-
-/// An address, without its zone; an IPv4 address in IPv6's clothes is one of IPv4.
-fn parse(text: &str) -> Option<IpAddr> {
-    let text = text.split_once('%').map_or(text, |(address, _zone)| address);
-    text.parse::<IpAddr>().ok().map(|ip| ip.to_canonical())
 }
 
 /// `ip` with all but the first bits cleared, for IPv6.
 fn masked(ip: IpAddr, subnet: Option<u8>) -> IpAddr {
-    let ip = ip.to_canonical();
     let (IpAddr::V6(address), Some(bits)) = (ip, subnet) else { return ip };
     Ipv6Net::new(address, bits).map_or(ip, |network| IpAddr::V6(network.network()))
 }
 
-/// A network, or an address as a network of one.
-pub(super) fn network(option: &'static str, text: &str) -> Result<IpNet, BuildError> {
-    if let Some(ip) = parse(text) {
-        return Ok(IpNet::from(ip));
-    }
-    text.parse::<IpNet>().map_err(|_error| {
-        BuildError::option(option, format!("`{text}` is neither an IP address nor a network"))
-    })
-}
-
-pub(super) fn contains(networks: &[IpNet], ip: IpAddr) -> bool {
-    networks.iter().any(|network| network.contains(&ip))
+pub(super) fn networks(option: &'static str, entries: &[String]) -> Result<Networks, BuildError> {
+    Networks::parse(entries).map_err(|error| BuildError::option(option, error.to_string()))
 }
 
 #[cfg(test)]
@@ -277,5 +293,18 @@ mod tests {
         assert_eq!(of(&SourceCriterion::default()), b"a.test");
         let two = SourceCriterion { request_host: true, ..by_header.clone() };
         assert!(Source::new(Some(&two), &by_host).is_err());
+    }
+
+    #[test]
+    fn a_port_does_not_make_another_source() {
+        let last = IpStrategy { depth: 1, ..Default::default() };
+        assert_eq!(found(&last, &["203.0.113.9:5000"]), "203.0.113.9");
+        assert_eq!(found(&last, &["\u{e9}, 203.0.113.9"]), "203.0.113.9");
+    }
+
+    #[test]
+    fn an_address_kind_excludes_the_other_selectors() {
+        assert!(Address::new(Some(&IpStrategy::client())).is_ok());
+        assert!(Address::new(Some(&IpStrategy { depth: 1, ..IpStrategy::client() })).is_err());
     }
 }

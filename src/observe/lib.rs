@@ -60,7 +60,7 @@ pub trait Observer: Send + Sync {
 #[derive(Debug, Clone)]
 pub struct Summary<'a> {
     pub entry_point: &'a Arc<str>,
-    /// `host:port` of the client, by the PROXY protocol where that is trusted.
+    /// `host:port` of the connection's other end, by the PROXY protocol where that is trusted.
     pub client: std::net::SocketAddr,
     /// Its IP as text.
     pub client_ip: &'a HeaderValue,
@@ -99,9 +99,8 @@ pub struct Summary<'a> {
     pub version: Version,
     /// `Host`, or HTTP/2's `:authority`. Only where the observer wants the target.
     pub host: Option<&'a HeaderValue>,
-    /// `X-Forwarded-For` as servers see it before the proxy adds to it: empty of what is not believed.
-    /// Only where the observer wants the target.
-    pub forwarded_for: Option<&'a HeaderValue>,
+    /// The client's address, if a trusted HTTP proxy has named it.
+    pub forwarded_client: Option<std::net::IpAddr>,
     /// What is spoken over HTTP.
     pub protocol: Protocol,
     /// Of the response's head or trailers.

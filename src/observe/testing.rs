@@ -1,6 +1,6 @@
 //! A request for the tests of logs and metrics.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub(super) struct Sample {
     pub(super) translated: Option<Translated>,
     pub(super) method: Method,
     pub(super) uri: Uri,
-    pub(super) forwarded_for: Option<HeaderValue>,
+    pub(super) forwarded_client: Option<IpAddr>,
     pub(super) protocol: Protocol,
     pub(super) grpc_status: Option<u16>,
     pub(super) request_headers: HeaderMap,
@@ -77,7 +77,7 @@ impl Default for Sample {
             translated: None,
             method: Method::GET,
             uri: Uri::from_static("/a?b=c"),
-            forwarded_for: None,
+            forwarded_client: None,
             protocol: Protocol::Http,
             grpc_status: None,
             request_headers: HeaderMap::from_iter([(::http::header::USER_AGENT, agent)]),
@@ -125,7 +125,7 @@ impl Sample {
             uri: Some(&self.uri),
             version: Version::HTTP_11,
             host: Some(&host),
-            forwarded_for: self.forwarded_for.as_ref(),
+            forwarded_client: self.forwarded_client,
             protocol: self.protocol,
             grpc_status: self.grpc_status,
             request_headers: Some(&self.request_headers),

@@ -4,6 +4,7 @@
 //! talked. From then on the session is bound: a server that comes, goes or is drained moves no session of another one.
 //! Loads are not evened out while choosing ("bounded loads"): peers that count a moment apart would choose differently.
 
+use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -84,7 +85,8 @@ impl Source {
     }
 
     /// The value in a request; an empty one is none.
-    fn find<'a>(&self, request: &'a Request) -> Option<&'a [u8]> {
+    fn find<'a>(&self, request: &'a Request) -> Option<Cow<'a, [u8]>> {
+        let exchange = request.exchange();
         let value = match self {
             Self::Header(name) => request.headers().get(name)?.as_bytes(),
             Self::Query(name) => {
@@ -93,9 +95,9 @@ impl Source {
                 pairs.into_iter().find(|(key, _)| key == name)?.1.as_bytes()
             }
             Self::Cookie(name) => cookie(request.headers(), name)?,
-            Self::Client => request.exchange().connection.remote_ip.as_bytes(),
+            Self::Client => return Some(exchange.address_text(exchange.client())),
         };
-        Some(value).filter(|value| !value.is_empty())
+        (!value.is_empty()).then_some(value.into())
     }
 }
 
@@ -136,7 +138,7 @@ impl Learned {
     }
 
     /// What a request is known by, if it has that.
-    pub(crate) fn value<'a>(&self, request: &'a Request) -> Option<&'a [u8]> {
+    pub(crate) fn value<'a>(&self, request: &'a Request) -> Option<Cow<'a, [u8]>> {
         self.source.find(request)
     }
 

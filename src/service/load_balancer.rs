@@ -172,7 +172,7 @@ impl LoadBalancer {
             let among = |index: usize| self.servers.get(index).is_some_and(may);
             let keeps = |index| self.keeps(index) && among(index);
             let usable = |index| self.usable(index) && among(index);
-            return Some((self.servers.get(learned.choose(value, &keeps, &usable)?)?, None));
+            return Some((self.servers.get(learned.choose(&value, &keeps, &usable)?)?, None));
         }
         let client = match &self.hash_by {
             None => Cow::Borrowed(request.exchange().connection.remote_ip.as_bytes()),

@@ -165,7 +165,7 @@ pub struct Learn {
     /// this within `cluster.syncInterval`; if two bind a client concurrently, the first entry in
     /// the Raft log wins. Pontoon extension.
     pub cookie: String,
-    /// Uses the client's address. Default: false. Pontoon extension.
+    /// Uses the client's address, also behind a trusted proxy. Default: false. Pontoon extension.
     #[serde(rename = "clientIP")]
     pub client_ip: bool,
     /// Minimum lifetime of a session after its last request; it may last up to 3/8 longer. At least

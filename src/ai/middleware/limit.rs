@@ -112,7 +112,10 @@ pub(super) fn build(
     {
         return Err("`sourceCriterion` takes one criterion".to_owned());
     }
-    let source = Source::new(None, &common).map_err(|error| error.to_string())?;
+    common.check(context.core);
+    let by_client =
+        SourceCriterion { ip_strategy: Some(IpStrategy::client()), ..SourceCriterion::default() };
+    let source = Source::new(Some(&common), &by_client).map_err(|error| error.to_string())?;
     Ok(Limiter { cashier: Cashier { place: Place::of(context), options }, limits, source }.shared())
 }
 

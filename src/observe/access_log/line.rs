@@ -151,11 +151,12 @@ impl Line<'_> {
         times::put_clf(out, self.start(), offset);
     }
 
-    /// The whole of `X-Forwarded-For` where that is believed, else the client's address.
+    /// The client's address.
+    ///
+    /// Differs: Traefik writes all of `X-Forwarded-For`, whose first entry the client can choose.
     fn client_host(&self) -> Cow<'_, str> {
-        let says = |value: &&HeaderValue| !value.as_bytes().trim_ascii().is_empty();
-        let forwarded = self.summary.forwarded_for.filter(says);
-        header_text(forwarded.unwrap_or(self.summary.client_ip))
+        let forwarded = self.summary.forwarded_client;
+        forwarded.map_or_else(|| header_text(self.summary.client_ip), |ip| ip.to_string().into())
     }
 
     /// The target, with its query as far as that is kept.

@@ -226,21 +226,14 @@ fn passwords_of_servers_are_not_told() {
 }
 
 #[test]
-fn an_empty_forwarded_for_names_nobody() {
-    let sample = Sample { forwarded_for: Some(HeaderValue::from_static(" ")), ..Sample::default() };
-    let line = line(&sample, &AccessLogFields::default(), Format::Common);
-    assert!(line.starts_with("192.0.2.7 - - ["), "{line}");
-}
-
-#[test]
 fn what_clients_send_cannot_end_a_line() {
     let sample = Sample {
         username: Some("eve\n- \"x\"".to_owned()),
-        forwarded_for: Some(HeaderValue::from_static("203.0.113.9, 192.0.2.1")),
+        forwarded_client: "203.0.113.9".parse().ok(),
         ..Sample::default()
     };
     let line = line(&sample, &AccessLogFields::default(), Format::Common);
-    assert!(line.starts_with("203.0.113.9, 192.0.2.1 - eve\\x0A- \\x22x\\x22 ["), "{line}");
+    assert!(line.starts_with("203.0.113.9 - eve\\x0A- \\x22x\\x22 ["), "{line}");
     assert_eq!(line.lines().count(), 1);
 }
 

@@ -1,6 +1,6 @@
 //! The span of a client's request: where a trace begins here, or goes on.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ::http::request::Parts;
@@ -8,13 +8,16 @@ use ::http::{HeaderMap, HeaderValue, StatusCode, Version};
 use pontoon_http::trace_ids::Ids;
 
 use super::context::{Context, TRACEPARENT, TRACESTATE};
-use super::span::{Kind, Span, first};
+use super::span::{Kind, Span};
 use super::{Tracer, Traces};
 
 /// A request that may be traced.
 pub struct Incoming<'a> {
     pub entry_point: &'a str,
-    pub client: SocketAddr,
+    /// The other end of the connection.
+    pub peer: SocketAddr,
+    /// The client's address.
+    pub client: IpAddr,
     /// What its router, or else its entry point, wants.
     pub traces: Traces,
     /// Its router is the program's own.
@@ -64,8 +67,7 @@ impl Tracer {
         let mut server = Span::new(context, name, Kind::Server, parent, parent.is_some());
         server.text("entry_point", incoming.entry_point);
         server.server_request(&parts.method, &parts.uri, parts.version, &parts.headers);
-        let forwarded = first(&parts.headers, "x-forwarded-for");
-        server.peer(incoming.client.ip(), incoming.client.port(), &forwarded);
+        server.peer(incoming.peer, incoming.client);
         if let Some(bytes) = incoming.body {
             server.body_size(bytes);
         }

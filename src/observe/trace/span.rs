@@ -1,7 +1,7 @@
 //! One span. It ends when it is dropped, and goes to the queue then.
 
 use std::borrow::Cow;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use ::http::header::USER_AGENT;
@@ -147,15 +147,12 @@ impl Span {
         self.request_headers(headers);
     }
 
-    /// Says who sent it. `forwarded` is what is believed of `X-Forwarded-For`.
-    pub(super) fn peer(&mut self, ip: IpAddr, port: u16, forwarded: &str) {
-        let peer = ip.to_canonical().to_string();
-        let first = forwarded.split(',').next().unwrap_or_default().trim();
-        let client = if first.is_empty() { peer.clone() } else { first.to_owned() };
-        self.set(text("network.peer.address", peer));
-        self.set(int("network.peer.port", port.into()));
-        self.set(text("client.address", client));
-        self.set(int("client.port", port.into()));
+    /// Says who sent it: `peer` is the other end of the connection.
+    pub(super) fn peer(&mut self, peer: SocketAddr, client: IpAddr) {
+        self.set(text("network.peer.address", peer.ip().to_canonical().to_string()));
+        self.set(int("network.peer.port", peer.port().into()));
+        self.set(text("client.address", client.to_string()));
+        self.set(int("client.port", peer.port().into()));
     }
 
     pub(super) fn body_size(&mut self, bytes: u64) {
@@ -221,7 +218,7 @@ fn lossy(value: &HeaderValue) -> Cow<'_, str> {
     String::from_utf8_lossy(value.as_bytes())
 }
 
-pub(super) fn first<'a>(headers: &'a HeaderMap, name: &str) -> Cow<'a, str> {
+fn first<'a>(headers: &'a HeaderMap, name: &str) -> Cow<'a, str> {
     headers.get(name).map(lossy).unwrap_or_default()
 }
 

@@ -25,8 +25,8 @@ fn parts(headers: &[(&'static str, &str)]) -> Parts {
 }
 
 fn incoming(traces: Traces) -> Incoming<'static> {
-    let client = "192.0.2.7:4711".parse().unwrap();
-    Incoming { entry_point: "web", client, traces, internal: false, body: Some(3) }
+    let (peer, client) = ("192.0.2.7:4711".parse().unwrap(), "203.0.113.9".parse().unwrap());
+    Incoming { entry_point: "web", peer, client, traces, internal: false, body: Some(3) }
 }
 
 /// An attribute as text.
@@ -54,7 +54,7 @@ fn the_server_span_describes_the_request_and_its_response() {
         ("host", "a.test:8080"),
         ("user-agent", "curl/8"),
         ("x-forwarded-proto", "https"),
-        ("x-forwarded-for", "203.0.113.9, 10.0.0.1"),
+        ("x-forwarded-for", "127.0.0.1, 203.0.113.9"),
         ("x-tag", "one"),
         ("x-tag", "two"),
     ]);

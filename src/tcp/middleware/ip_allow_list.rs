@@ -4,37 +4,26 @@
 
 use std::net::IpAddr;
 
-use ipnet::IpNet;
+use pontoon_http::networks::Networks;
 
 use super::{Admission, BuildError, Middleware};
 use crate::options;
 
-pub(super) struct IpAllowList(Vec<IpNet>);
+pub(super) struct IpAllowList(Networks);
 
 impl IpAllowList {
     pub(super) fn new(options: &options::IpAllowList) -> Result<Self, BuildError> {
         if options.source_range.is_empty() {
             return Err(BuildError::NoRange);
         }
-        let network = |text: &String| {
-            let trimmed = text.trim();
-            let network = trimmed.parse::<IpNet>().ok().or_else(|| {
-                trimmed.parse::<IpAddr>().ok().map(|address| address.to_canonical().into())
-            });
-            network.ok_or_else(|| BuildError::Network(text.clone()))
-        };
-        options.source_range.iter().map(network).collect::<Result<_, _>>().map(Self)
+        let networks = Networks::parse(&options.source_range);
+        networks.map(Self).map_err(|error| BuildError::Network(error.0))
     }
 }
 
 impl Middleware for IpAllowList {
     fn admit(&self, client: IpAddr) -> Admission {
-        let client = client.to_canonical();
-        if self.0.iter().any(|network| network.contains(&client)) {
-            Admission::Admitted(None)
-        } else {
-            Admission::Refused
-        }
+        if self.0.contains(client) { Admission::Admitted(None) } else { Admission::Refused }
     }
 }
 

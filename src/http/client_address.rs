@@ -1,0 +1,204 @@
+//! The client's address: the one that the trusted hops vouch for.
+//!
+//! It starts as the connection's address, which a trusted PROXY header replaces. While that is a trusted proxy, the next entry of
+//! `X-Forwarded-For` from the right replaces it. Each proxy appends the address that it saw, so entries that the client sent are
+//! never reached. An entry that is not an address ends the search at the proxy that wrote it.
+//!
+//! [`Exchange::client`] is this address. [`Strategy`] also has the ones that Traefik's `ipStrategy` selects.
+
+use std::borrow::Cow;
+use std::net::{IpAddr, SocketAddr};
+
+use ::http::{HeaderMap, HeaderName};
+
+use super::networks::{Networks, address};
+use super::{Exchange, Request};
+
+static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
+/// The senders that may name the client: `insecure` and `trustedIPs` of an entry point.
+#[derive(Debug, Clone, Default)]
+pub struct Proxies {
+    pub insecure: bool,
+    pub listed: Networks,
+}
+
+impl Proxies {
+    /// Whether the other end of a connection is trusted.
+    pub fn trusts(&self, sender: IpAddr) -> bool {
+        self.insecure || self.listed.contains(sender)
+    }
+
+    pub fn trusts_everyone(&self) -> bool {
+        self.insecure || self.listed.universal().is_some()
+    }
+
+    pub fn trusts_nobody(&self) -> bool {
+        !self.insecure && self.listed.as_slice().is_empty()
+    }
+
+    /// Whether an entry of `X-Forwarded-For` is a proxy. Trusting everyone covers only the connection: it would otherwise lead to
+    /// the leftmost entry, which the client writes.
+    fn is_hop(&self, ip: IpAddr) -> bool {
+        self.listed.as_slice().iter().any(|one| one.prefix_len() > 0 && one.contains(&ip))
+    }
+
+    /// The client that a trusted sender names in `headers`, if any.
+    fn client_in(&self, headers: &HeaderMap) -> Option<IpAddr> {
+        let mut client = None;
+        for ip in entries(headers).filter(|entry| !entry.is_empty()).map_while(parse) {
+            client = Some(ip);
+            if !self.is_hop(ip) {
+                break;
+            }
+        }
+        client
+    }
+}
+
+impl Exchange {
+    /// Takes the client's address from the headers as they arrived. Only for a connection that `proxies` trusts.
+    pub fn resolve_client(&mut self, proxies: &Proxies, headers: &HeaderMap) {
+        self.forwarded_client = proxies.client_in(headers);
+    }
+
+    /// The client's address, never IPv4-mapped. Middlewares that edit headers do not change it.
+    pub fn client(&self) -> IpAddr {
+        self.forwarded_client.unwrap_or_else(|| self.connection.remote.ip().to_canonical())
+    }
+
+    /// [`Self::client`] with its port, which is 0 behind an HTTP proxy.
+    pub fn client_socket(&self) -> SocketAddr {
+        let port = if self.forwarded_client.is_some() { 0 } else { self.connection.remote.port() };
+        SocketAddr::new(self.client(), port)
+    }
+
+    /// [`Self::client`] if an HTTP proxy has named it, for callers that have the connection's address as text already.
+    pub fn forwarded_client(&self) -> Option<IpAddr> {
+        self.forwarded_client
+    }
+
+    /// An address of this request as text; that of the connection is not formatted again.
+    pub fn address_text(&self, ip: IpAddr) -> Cow<'_, [u8]> {
+        if ip == self.connection.remote.ip() {
+            return Cow::Borrowed(self.connection.remote_ip.as_bytes());
+        }
+        Cow::Owned(ip.to_string().into_bytes())
+    }
+}
+
+/// Which address of a request a middleware uses.
+#[derive(Debug, Clone)]
+pub enum Strategy {
+    /// [`Exchange::client`].
+    Client,
+    /// The connection's address, whatever HTTP proxies say: Traefik's default.
+    Connection,
+    /// The entry of `X-Forwarded-For` at this position from the right, counted from 1.
+    Depth(usize),
+    /// The rightmost entry of `X-Forwarded-For` outside these networks.
+    Excluding(Networks),
+}
+
+/// What a [`Strategy`] selects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Found<'a> {
+    Ip(IpAddr),
+    /// An entry of `X-Forwarded-For` that is not an address.
+    Text(&'a [u8]),
+}
+
+impl Strategy {
+    /// `None` if `X-Forwarded-For` has no such entry. As in Traefik, the header counts as earlier middlewares have left it.
+    pub fn of<'a>(&self, request: &'a Request) -> Option<Found<'a>> {
+        let found = |entry: &'a [u8]| parse(entry).map_or(Found::Text(entry), Found::Ip);
+        let exchange = request.exchange();
+        match self {
+            Self::Client => Some(Found::Ip(exchange.client())),
+            Self::Connection => Some(Found::Ip(exchange.connection.remote.ip().to_canonical())),
+            Self::Depth(depth) => entries(request.headers()).nth(depth.checked_sub(1)?).map(found),
+            Self::Excluding(networks) => entries(request.headers())
+                .filter(|entry| !entry.is_empty())
+                .map(found)
+                .find(|found| !matches!(found, Found::Ip(ip) if networks.contains(*ip))),
+        }
+    }
+}
+
+/// The entries of `X-Forwarded-For`, from the right. They stay bytes, so that a prefix that is not text hides nothing.
+fn entries(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    let lines = headers.get_all(&FORWARDED_FOR).into_iter().rev();
+    lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',').map(<[u8]>::trim_ascii))
+}
+
+/// The address in an entry. Some proxies, such as Azure's, add the port or brackets.
+fn parse(entry: &[u8]) -> Option<IpAddr> {
+    let text = str::from_utf8(entry).ok()?;
+    address(text).or_else(|| {
+        let host = match text.rsplit_once(':') {
+            Some((host, port)) if port.parse::<u16>().is_ok() => host,
+            _ => text,
+        };
+        address(host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use ::http::HeaderValue;
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::Connection;
+
+    fn proxies(insecure: bool, listed: &[&str]) -> Proxies {
+        let listed: Vec<String> = listed.iter().map(ToString::to_string).collect();
+        Proxies { insecure, listed: Networks::parse(&listed).unwrap() }
+    }
+
+    /// The client of a request from 10.0.0.1.
+    fn client(proxies: &Proxies, lines: &[&[u8]]) -> String {
+        let mut headers = HeaderMap::new();
+        for line in lines {
+            headers.append(&FORWARDED_FOR, HeaderValue::from_bytes(line).unwrap());
+        }
+        let connection = Connection::new("10.0.0.1:4000".parse().unwrap(), "web".into(), None);
+        let mut exchange = Exchange::new(Arc::new(connection), Instant::now());
+        exchange.resolve_client(proxies, &headers);
+        exchange.client().to_string()
+    }
+
+    #[test]
+    fn the_client_is_the_rightmost_entry_that_is_no_trusted_proxy() {
+        let trusted = proxies(false, &["10.0.0.0/8"]);
+        let cases: [(&[u8], &str); 12] = [
+            (b"203.0.113.9", "203.0.113.9"),
+            (b"127.0.0.1, 10.0.0.7, 203.0.113.9, 10.0.0.2", "203.0.113.9"),
+            (b"\xff\xfe, 203.0.113.9", "203.0.113.9"),
+            (b"203.0.113.9 ,, ::ffff:10.0.0.2,", "203.0.113.9"),
+            (b"203.0.113.9:5000, 10.0.0.2:80", "203.0.113.9"),
+            (b"::ffff:203.0.113.9", "203.0.113.9"),
+            (b"[2001:db8::1]:443", "2001:db8::1"),
+            (b"[2001:db8::1]", "2001:db8::1"),
+            (b"fe80::1%eth0", "fe80::1"),
+            (b"10.0.0.3, 10.0.0.2", "10.0.0.3"),
+            (b"127.0.0.1, unknown, 10.0.0.2", "10.0.0.2"),
+            (b" ", "10.0.0.1"),
+        ];
+        for (line, expected) in cases {
+            assert_eq!(client(&trusted, &[line]), expected, "{}", line.escape_ascii());
+        }
+        assert_eq!(client(&trusted, &[b"127.0.0.1", b"203.0.113.9", b"10.0.0.2"]), "203.0.113.9");
+        assert_eq!(client(&trusted, &[]), "10.0.0.1");
+    }
+
+    #[test]
+    fn trusting_everyone_counts_for_one_hop() {
+        let line: &[u8] = b"127.0.0.1, 203.0.113.9, 192.0.2.1";
+        assert_eq!(client(&proxies(true, &[]), &[line]), "192.0.2.1");
+        assert_eq!(client(&proxies(false, &["0.0.0.0/0"]), &[line]), "192.0.2.1");
+        assert_eq!(client(&proxies(true, &["192.0.2.1"]), &[line]), "203.0.113.9");
+    }
+}
