@@ -55,7 +55,7 @@ impl Middleware for Guard {
         let (id, (parts, _, exchange)) = (new_id(), request.parts_mut());
         let mut inspection = Inspection {
             guard: self,
-            transaction: Some(self.rules.begin(parts, exchange.connection.remote, &id)),
+            transaction: Some(self.rules.begin(parts, exchange.client_socket(), &id)),
             id,
             exchange: exchange.clone(),
             method: parts.method.clone(),
@@ -162,7 +162,7 @@ impl Inspection<'_> {
             time_ms: u64::try_from(clock::now().as_millis()).unwrap_or(0),
             middleware: self.guard.name.clone(),
             router: self.exchange.record().router.as_deref().unwrap_or_default().to_owned(),
-            client: self.exchange.connection.remote.ip(),
+            client: self.exchange.client(),
             method: clipped(self.method.as_str()),
             host: clipped(host),
             path: clipped(&path),
