@@ -56,7 +56,7 @@ fn build(name: &str, options: &Value, context: &Context<'_>) -> Result<Shared, B
         "api-key" | "apiKey" => api_key::build(typed(options)?, context),
         "chat-completion" => completion::build(typed(options)?, Format::Chat, context),
         "content-guard" => content_guard::build(typed(options)?, context),
-        "jwt" => jwt::build(typed(options)?),
+        "jwt" => jwt::build(typed(options)?, context),
         "llm-guard" | "llm-guard-custom" => llm_guard::build(typed(options)?, context),
         "mcp" => mcp::build(typed(options)?, context),
         "messages-api" => completion::build(typed(options)?, Format::Messages, context),

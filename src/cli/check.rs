@@ -55,8 +55,15 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     }
     let is_alone = loaded.is_none();
     let startup = loaded.map_or_else(|| standing_in(&files.configuration), |loaded| loaded.startup);
-    if let Err(error) = compiled(&startup, &files, is_alone, &mut findings) {
-        findings.errors.push(at_option(document.as_ref(), output::with_causes(&error)));
+    match app::settings(&startup, app::names_of_internal_services(&startup)) {
+        Ok(settings) => {
+            let weak = settings.weak_entry_points().into_iter();
+            findings.warnings.extend(weak.map(|(_, text)| at_option(document.as_ref(), text)));
+            compiled(&settings, &files, is_alone, &mut findings);
+        }
+        Err(error) => {
+            findings.errors.push(at_option(document.as_ref(), output::with_causes(&error)));
+        }
     }
     if arguments.json {
         output::line(&format!("{:#}", findings.to_json(paths.len())));
@@ -138,19 +145,13 @@ pub(super) fn standing_in(dynamic: &Configuration) -> Startup {
 type Faults = BTreeMap<(&'static str, Reason, bool), Vec<String>>;
 
 /// Compiles it all and notes what does not work.
-fn compiled(
-    startup: &Startup,
-    files: &Files,
-    is_alone: bool,
-    findings: &mut Findings,
-) -> anyhow::Result<()> {
-    let settings = app::settings(startup, app::names_of_internal_services(startup))?;
+fn compiled(settings: &Settings, files: &Files, is_alone: bool, findings: &mut Findings) {
     let entries = files.configuration.entries();
     let changes = entries.iter().map(|(key, value)| (key.as_str(), Some(value.as_slice())));
     let source = Source::default().with(changes);
     let mut sources = Sources::new();
     sources.insert("file".into(), Arc::new(source));
-    let result = compile(&sources, &settings, &Compiled::default());
+    let result = compile(&sources, settings, &Compiled::default());
     findings.errors.extend(result.report.problems.iter().map(|text| problem(files, &result, text)));
     let mut faults = Faults::new();
     let mut add = |kind, reason: &Reason, is_error: bool, name: &str| {
@@ -181,14 +182,16 @@ fn compiled(
             add("http/middlewares", warning, false, name);
         }
     }
-    for one in result.advice() {
+    // Without the startup configuration, it is not known whom the entry points trust.
+    let weak = if is_alone { Vec::new() } else { result.weak_middlewares(settings) };
+    for one in result.advice().into_iter().chain(result.weak_tls_options()).chain(weak) {
         add(one.kind, &one.reason, one.is_error, &one.name);
     }
-    for (kind, name, reason) in unused(&sources, &settings, &result) {
+    for (kind, name, reason) in unused(&sources, settings, &result) {
         add(kind, &reason, true, &name);
     }
     if !is_alone {
-        for (kind, name, reason) in resolvers(&files.configuration, &settings) {
+        for (kind, name, reason) in resolvers(&files.configuration, settings) {
             add(kind, &reason, true, &name);
         }
     }
@@ -201,7 +204,6 @@ fn compiled(
             findings.warnings.push(line);
         }
     }
-    Ok(())
 }
 
 /// A problem of the report, with its place where it is one of a TLS object.

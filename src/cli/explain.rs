@@ -131,6 +131,9 @@ fn told(one: &Value, with_internal: bool) -> Vec<String> {
         let router = &one["router"];
         lines.push(format!("  router {}, priority {}", text(router, "name"), router["priority"]));
         lines.push(format!("    {}", text(router, "rule")));
+        if let Some(reason) = one["disabled"].as_str() {
+            lines.push(format!("    disabled, responds with 503: {reason}"));
+        }
     } else {
         lines.push("  no router: 404".to_owned());
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use pontoon_config::reason::{About, Reason};
 use pontoon_config::text::Text;
 use pontoon_service::SAME_SITES;
-use pontoon_tls::VERSIONS;
 
 use super::compilation::Compiled;
 use super::routers::compiled::Kept;
@@ -99,7 +98,7 @@ impl Compiled {
         }
     }
 
-    /// Values that count as not set, as in Traefik: `minVersion: TLS13` lets in TLS 1.2.
+    /// Values that count as not set, as in Traefik.
     fn unknown_values(&self, found: &mut Vec<Advice>) {
         for (provider, source) in &self.memory.sources {
             let mut add = |kind: &'static str, short: &str, reason: Option<Reason>| {
@@ -108,10 +107,6 @@ impl Compiled {
                     found.push(Advice { is_error: false, kind, name, reason });
                 }
             };
-            for (name, options) in &source.tls_options {
-                add("tls/options", name, unknown("minVersion", &options.min_version, &VERSIONS));
-                add("tls/options", name, unknown("maxVersion", &options.max_version, &VERSIONS));
-            }
             for (name, service) in &source.services {
                 if let Some(cookie) = service.sticky_cookie() {
                     add("http/services", name, unknown("sameSite", &cookie.same_site, &SAME_SITES));
@@ -167,7 +162,7 @@ impl Compiled {
 }
 
 /// What to say of an option that is set to none of the `known` values.
-fn unknown(option: &str, value: &str, known: &[&str]) -> Option<Reason> {
+pub(super) fn unknown(option: &str, value: &str, known: &[&str]) -> Option<Reason> {
     (!value.is_empty() && !known.contains(&value)).then(|| {
         let text = format!("{option}: `{value}` is not one of {}: it is ignored", known.join(", "));
         Reason::new(text, About::Value(value.into()))

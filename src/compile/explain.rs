@@ -38,6 +38,9 @@ pub struct Explanation {
     pub entry_point: String,
     /// The router that takes the request; `None`: 404.
     pub router: Option<Router>,
+    /// Why that router responds with 503: it is disabled, and has a guard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disabled: Option<Reason>,
     /// Routers that it passes before that one, where they stand in layers, outermost first. The rules of those below
     /// are asked about the request as it came: what middlewares change of it is not known here.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -207,14 +210,15 @@ fn one<'a>(
         routers = below.filter_map(|entry| compiled.memory.routers.get(&entry.name)).collect();
         sort(&mut routers, settings);
     };
-    let service = taker.map(|router| {
+    let disabled = taker.filter(|it| it.withheld).map(|it| Reason::all(&it.report.errors));
+    let service = taker.filter(|it| !it.withheld).map(|router| {
         service(report, &qualify(&router.report.options.service, router.provider()), 0)
     });
     let (entry_point, router) = (entry_point.to_owned(), taker.map(shown));
     tried.sort_by_key(|tried| Reverse(tried.near));
     let omitted = tried.len().saturating_sub(OTHERS_MAX);
     let others = tried.iter().take(OTHERS_MAX).map(|tried| tried.told(question)).collect();
-    Explanation { entry_point, router, through, middlewares, service, others, omitted }
+    Explanation { entry_point, router, disabled, through, middlewares, service, others, omitted }
 }
 
 /// A router that does not take the request. There may be a hundred thousand: words are made for those that are told of.
@@ -277,7 +281,7 @@ fn takes_encryption(router: &Kept, question: &Question<'_>) -> bool {
 
 /// Why the router does not take the request.
 fn refusal(router: &Kept, question: &Question<'_>) -> Option<String> {
-    if router.report.status == Status::Disabled {
+    if router.report.status == Status::Disabled && router.entry.is_none() {
         return Some(format!("disabled: {}", Reason::all(&router.report.errors)));
     }
     if !takes_encryption(router, question) {

@@ -38,7 +38,10 @@ mod tests;
 mod tls;
 pub mod validation;
 mod wanted_certificates;
+mod weak_guards;
 mod withheld;
+
+pub use advice::Advice;
 
 pub use compilation::{Compiled, compile};
 

@@ -104,24 +104,31 @@ impl<'a> Objects<'a> {
         }
     }
 
-    /// True if one of these objects is written with a mistake, or holds one that is. Whoever names it is not served without it,
-    /// and what he would serve goes to nobody else.
-    pub(crate) fn have_mistake(&self, mut open: Vec<Key>) -> bool {
+    /// Whether an object by itself is a guard, or it is unknown whether it is one: it does not decode, or is a missing middleware.
+    pub(crate) fn may_be_guard(&self, key: &Key) -> bool {
+        if key.kind == Kind::Middleware {
+            return self
+                .middleware_options(&key.name)
+                .ok()
+                .is_none_or(|options| options.is_guard());
+        }
+        let (short, provider) = split(&key.name);
+        self.source(provider).is_some_and(|source| source.has_mistaken(key.kind.place(), short))
+    }
+
+    /// Whether one of these objects, which have been asked for, [may be a guard](Self::may_be_guard) or holds one. A chain counts
+    /// only by its parts.
+    pub(crate) fn reach_guard(&self, mut open: Vec<Key>) -> bool {
         let (built, mut seen) = (self.built.borrow(), BTreeSet::new());
         while let Some(key) = open.pop() {
-            let (short, provider) = split(&key.name);
-            let source = self.source(provider);
-            if source.is_some_and(|source| source.has_mistaken(key.kind.place(), short)) {
+            let is_chain = key.kind == Kind::Middleware
+                && built.middlewares.contains_key(&key.name)
+                && self.middleware_options(&key.name).is_ok_and(|it| it.kinds() == ["chain"]);
+            if !is_chain && self.may_be_guard(&key) {
                 return true;
             }
-            let needs = match key.kind {
-                Kind::Service => built.services.get(&key.name).map(|one| &one.needs),
-                Kind::Middleware => built.middlewares.get(&key.name).map(|one| &one.needs),
-                Kind::Transport => None,
-            };
-            let needs = needs.into_iter().flat_map(|needs| needs.iter()).cloned();
-            if seen.insert(key) {
-                open.extend(needs);
+            if seen.insert(key.clone()) {
+                open.extend(built.needs(&key).iter().cloned());
             }
         }
         false
@@ -182,28 +189,22 @@ impl<'a> Objects<'a> {
             tracing::warn!(service = name, problem, "a service is running with warnings");
         }
         let mut needs = lookup.seen.into_inner();
-        if let Ok(service) = &result
-            && !options.middlewares.is_empty()
-        {
-            let mut chain = Vec::new();
-            let mut failed = None;
-            for middleware in &options.middlewares {
-                let middleware = qualify(middleware, provider);
-                needs.push(Key::middleware(middleware.as_str()));
-                match self.chain(&middleware, &user) {
-                    Ok(some) => chain.extend(some),
-                    Err(error) => failed = failed.or(Some(error)),
-                }
+        // Also for a service that has failed: its routers must know whether it has a guard.
+        let mut chain = Vec::new();
+        for middleware in &options.middlewares {
+            let middleware = qualify(middleware, provider);
+            needs.push(Key::middleware(middleware.as_str()));
+            match self.chain(&middleware, &user) {
+                Ok(some) => chain.extend(some),
+                Err(error) => result = result.and(Err(error)),
             }
-            result = match failed {
-                Some(error) => Err(error),
-                None if chain.is_empty() => Ok(service.clone()),
-                None => {
-                    let handler: SharedHandler = service.clone();
-                    let chain = Chain::new(chain.iter().map(Link::shared).collect(), handler);
-                    Ok(Arc::new(service::Behind { handler: chain, service: service.clone() }))
-                }
-            };
+        }
+        if let Ok(service) = result.as_mut()
+            && !chain.is_empty()
+        {
+            let handler: SharedHandler = service.clone();
+            let chain = Chain::new(chain.iter().map(Link::shared).collect(), handler);
+            *service = Arc::new(service::Behind { handler: chain, service: service.clone() });
         }
         (result, needs)
     }

@@ -182,13 +182,11 @@ fn parse(context: &Context<'_>, draft: &mut Draft, previous: &All) {
         && let Err(error) = draft.options.check_priority()
     {
         draft.disable(error.to_string());
-        return;
     }
     if let Some(timeouts) = &draft.options.responding_timeouts
         && let Err(error) = timeouts.check()
     {
         draft.disable(error.to_string());
-        return;
     }
     let kept = previous.get(&draft.name);
     let kept = kept.filter(|kept| Arc::ptr_eq(&kept.original, &draft.original));
@@ -224,14 +222,21 @@ fn tls(context: &Context<'_>, draft: &mut Draft) {
     context.settings.check_resolver(&draft.name, &tls.cert_resolver);
     match context.tls.acceptances.get(&*name) {
         Some(acceptance) if acceptance.config.is_some() => {}
-        _ if name == DEFAULT => draft.disable("the default TLS options cannot be used"),
+        _ if name == DEFAULT => {
+            draft.withheld = true;
+            draft.disable("the default TLS options cannot be used");
+        }
         _ => {
+            draft.withheld = true;
             let text = format!("building router handler: unknown TLS options: {name}");
             draft.disable(Reason::missing(reason::Kind::TlsOptions, &name, text));
         }
     }
     draft.hosts = draft.rule.as_ref().map(|rule| rule.hosts()).unwrap_or_default();
     if let Some(problem) = no_certificate(&tls.cert_resolver, &tls.domains, &draft.hosts) {
+        draft.warn(problem);
+    }
+    if let Some(problem) = lost_client_auth(context, draft).filter(|_| tls.options.is_empty()) {
         draft.warn(problem);
     }
     if name == DEFAULT {
@@ -245,4 +250,21 @@ fn tls(context: &Context<'_>, draft: &mut Draft) {
         return;
     }
     draft.tls_options = name;
+}
+
+/// A router's own `tls` replaces all of the entry point's, as in Traefik, and with it the demand for client certificates.
+fn lost_client_auth(context: &Context<'_>, draft: &Draft) -> Option<String> {
+    if context.tls.proving(DEFAULT).is_some() {
+        return None;
+    }
+    draft.using.iter().find_map(|entry_point| {
+        let model = context.settings.entry_point(entry_point, &draft.provider)?;
+        let name = Tls::qualify(&model.tls.as_ref()?.options, &draft.provider);
+        context.tls.proving(&name).map(|_| {
+            format!(
+                "its `tls` replaces that of the entry point {entry_point}, so no client certificate is requested: set \
+                 `tls.options` to `{name}`, or to `default` if that is intended"
+            )
+        })
+    })
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use pontoon_config::decode::nearest_of;
 use pontoon_entrypoint::ports;
 use pontoon_http::SharedHandler;
+use pontoon_http::client_address::Proxies;
 use pontoon_middleware::plugin::Registry;
 use pontoon_plan as plan;
 use pontoon_replica::limits::Limits;
@@ -108,6 +109,10 @@ pub struct Model {
     /// For routers without `tls`.
     pub tls: Option<router::options::Tls>,
     pub observability: router::options::Observability,
+    /// Whose `X-Forwarded-*` headers are trusted. Only for warnings.
+    pub forwarded_headers: Proxies,
+    /// Whose PROXY header is trusted, if one is read. Only for warnings.
+    pub proxy_protocol: Option<Proxies>,
 }
 
 impl Model {

@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 use pontoon_config::decode;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::reason::{Kind, Reason};
-use pontoon_dynamic::{for_all_kinds, mistake};
+use pontoon_dynamic::{Refusable, for_all_kinds, mistake};
 use pontoon_state::Map;
 use pontoon_tls as tls;
 use serde::Serialize;
@@ -70,7 +70,22 @@ impl Source {
         let name = percent_decode_str(name)
             .decode_utf8()
             .map_err(|_error| format!("the name in `{entry}` is not UTF-8"))?;
-        self.set(kind, &name, bytes)
+        let result = self.set(kind, &name, bytes);
+        if let (Err(error), Some(bytes)) = (&result, bytes) {
+            match kind {
+                "http/routers" => refuse(&mut self.routers, &name, bytes, error),
+                "tcp/routers" => refuse(&mut self.tcp_routers, &name, bytes, error),
+                _ => {}
+            }
+        }
+        result
+    }
+}
+
+/// Keeps the place of a router that does not decode.
+fn refuse<T: Refusable>(routers: &mut Objects<T>, name: &str, entry: &[u8], error: &str) {
+    if let Some(router) = T::refused_entry(entry, error) {
+        routers.insert(name.into(), Arc::new(router));
     }
 }
 

@@ -42,7 +42,10 @@ fn an_option_that_is_not_known_disables_its_object() {
     let unknown = entry(b"{\"rule\":\"Host(`a.test`)\",\"service\":\"s\",\"guards\":[\"g\"]}");
     let errors: Vec<&str> = unknown.errors.values().map(|error| &**error).collect();
     assert!(matches!(errors[..], [error] if error.starts_with("field not found, node: guards")));
-    assert!(!unknown.routers.contains_key("a") && unknown.routers.contains_key("b"));
+    assert!(
+        unknown.routers.get("a").unwrap().mistake.is_some()
+            && unknown.routers.get("b").unwrap().mistake.is_none()
+    );
 }
 
 /// "Domain source" and "Unknown resolver name on router".

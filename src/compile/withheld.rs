@@ -1,12 +1,47 @@
-//! A router that must not be served, since it or what it names has a mistake, keeps its place among the others: one that
-//! takes more requests may let in whom it would have kept out.
+//! A disabled router that has a guard, or may have one, keeps its place among the others and responds with 503: a broader router
+//! might admit whom it was to keep out. Other disabled routers are skipped, as in Traefik.
+//!
+//! Differs: Traefik skips every disabled router.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use pontoon_http::{Handler, ProxyError, Request, Response};
+use http::StatusCode;
+use pontoon_http::{Handler, ProxyError, Request, Response, plain_text};
 use pontoon_observe::trace::Traces;
 use pontoon_plan::{Observed, Route};
+
+use super::change::Key;
+use super::routers::compiled::Kept;
+use super::routers::draft::{Context, Draft};
+use super::source::qualify;
+use super::tls::DEFAULT;
+
+/// Whether a router has a guard, and so keeps its requests when it is disabled.
+///
+/// `below` are its children; `is_built` is false if its middlewares and service were
+/// not looked at.
+///
+/// Working middlewares of the entry point do not count, since a broader router has them too.
+pub(super) fn has_guard(
+    context: &Context<'_>,
+    draft: &Draft,
+    below: &[Arc<Kept>],
+    is_built: bool,
+) -> bool {
+    let options = &draft.original;
+    let middlewares =
+        options.middlewares.iter().map(|name| Key::middleware(qualify(name, &draft.provider)));
+    let names_guard = if is_built {
+        let service = Key::service(qualify(&options.service, &draft.provider));
+        context.objects.reach_guard(middlewares.chain([service]).collect())
+    } else {
+        middlewares.into_iter().any(|key| context.objects.may_be_guard(&key))
+    };
+    names_guard
+        || options.tls.as_ref().is_some_and(|tls| !matches!(&*tls.options, "" | DEFAULT))
+        || below.iter().any(|child| child.guarded)
+}
 
 /// The route of such a router.
 pub(super) fn route() -> Route {
@@ -21,12 +56,85 @@ pub(super) fn route() -> Route {
     }
 }
 
-/// Answers as if there were no router.
+/// Does not tell the client the cause, which may name files and objects.
 struct Withheld;
 
 #[async_trait]
 impl Handler for Withheld {
     async fn handle(&self, _: Request) -> Result<Response, ProxyError> {
-        Err(ProxyError::NotFound)
+        Ok(plain_text(StatusCode::SERVICE_UNAVAILABLE, "Service Unavailable\n"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_router::testing::get;
+    use serde_json::{Value, json};
+
+    use crate::testing::{example, settings, source};
+    use crate::{Compiled, Sources, compile};
+
+    use super::*;
+
+    /// The router that takes a request which `narrow` matches; `entries` are added as they are stored.
+    fn taker(narrow: &Value, entries: &[(&str, Value)]) -> String {
+        let mut configuration = example();
+        let http = &mut configuration["http"];
+        http["routers"] = json!({"wide": {"rule": "PathPrefix(`/`)", "service": "s"}});
+        http["middlewares"] = json!({
+            "guard": {"ipAllowList": {"sourceRange": ["::1"]}},
+            "broken-guard": {"ipAllowList": {"sourceRange": ["nowhere"]}},
+            "broken-plain": {"addPrefix": {"prefix": ""}},
+            "plain-chain": {"chain": {"middlewares": ["broken-plain"]}},
+            "guard-chain": {"chain": {"middlewares": ["plain-chain", "guard"]}},
+        });
+        http["services"]["guarded"] = json!({"middlewares": ["guard"]});
+        let mut router = json!({"rule": "PathPrefix(`/narrow`)", "service": "s"});
+        router.as_object_mut().unwrap().extend(narrow.as_object().unwrap().clone());
+        let mut source = source(&configuration);
+        for (key, value) in entries.iter().chain([&("http/routers/narrow", router)]) {
+            source = source.with([(*key, Some(value.to_string().as_bytes()))]);
+        }
+        let sources = Sources::from([("file".into(), Arc::new(source))]);
+        let plan = compile(&sources, &settings(), &Compiled::default()).plan;
+        let request = get("a", "/narrow");
+        plan.entry_points["web"].plain.find(&request.target()).unwrap().name.to_string()
+    }
+
+    #[test]
+    fn a_disabled_router_keeps_its_requests_only_if_a_guard_is_involved() {
+        for narrow in [
+            json!({"middlewares": ["broken-guard"]}),
+            json!({"middlewares": ["missing"]}),
+            json!({"middlewares": ["broken-plain", "guard"]}),
+            json!({"middlewares": ["guard-chain"]}),
+            json!({"middlewares": ["guard"], "service": "missing"}),
+            json!({"middlewares": ["guard"], "service": ""}),
+            json!({"middlewares": ["guard"], "priority": i64::MAX}),
+            json!({"service": "guarded"}),
+            json!({"optionOfANewerRelease": true}),
+        ] {
+            assert_eq!(taker(&narrow, &[]), "narrow@file", "{narrow}");
+        }
+        for narrow in [
+            json!({"middlewares": ["broken-plain"]}),
+            json!({"middlewares": ["plain-chain"]}),
+            json!({"service": "missing"}),
+            json!({"priority": i64::MAX}),
+        ] {
+            assert_eq!(taker(&narrow, &[]), "wide@file", "{narrow}");
+        }
+    }
+
+    #[test]
+    fn a_disabled_parent_keeps_the_requests_of_a_guarded_child() {
+        let child = |middlewares: Value| {
+            let child = json!({"rule": "PathPrefix(`/`)", "service": "s",
+                "parentRefs": ["narrow"], "middlewares": middlewares});
+            [("http/routers/child", child)]
+        };
+        let parent = json!({"service": "", "middlewares": ["broken-plain"]});
+        assert_eq!(taker(&parent, &child(json!(["guard"]))), "narrow@file");
+        assert_eq!(taker(&parent, &child(json!([]))), "wide@file");
     }
 }

@@ -180,6 +180,9 @@ pub fn model(options: &entrypoint::Options) -> Model {
         written: options.observability.is_some() || options.http.encoded_characters.is_some(),
         middlewares: options.http.middlewares.clone(),
         tls: options.http.tls.clone(),
+        // An invalid list keeps the entry point from starting.
+        forwarded_headers: options.forwarded_headers.proxies().unwrap_or_default(),
+        proxy_protocol: options.proxy_protocol.as_ref().and_then(|it| it.proxies().ok()),
         observability: router::options::Observability {
             access_logs: Some(observability.access_logs),
             metrics: Some(observability.metrics),

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use pontoon_config::decode::empty::refusal;
-use pontoon_config::decode::{Error, Root, nearest, part, part_and_warnings};
+use pontoon_config::decode::{Error, Root, nearest, part_and_warnings};
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::node::{Document, Entry, Node, Position, Value};
-use pontoon_router as router;
 use serde::de::DeserializeOwned;
 
-use super::{Configuration, Http, Tcp, Tls, Udp};
+use super::{Configuration, Http, Refusable, Tcp, Tls, Udp};
 
 impl Configuration {
     /// Decodes a document strictly: one bad object and nothing of it is used, as in Traefik. All errors are listed.
@@ -19,7 +18,7 @@ impl Configuration {
     }
 
     /// Decodes what can be decoded, with an error for each object that cannot, and for each key that a pruned document
-    /// loses. What cannot be decoded is among the mistakes, and routers of HTTP are there with their mistake, so that
+    /// loses. What cannot be decoded is among the mistakes, and HTTP and TCP routers are there with their mistake, so that
     /// nobody does without either. Unknown keys at the root are ignored: a file may hold the startup configuration, too.
     pub fn decode_each(document: &Document) -> (Self, Vec<Error>) {
         let mut reader = Reader { document, errors: Vec::new(), mistakes: BTreeMap::new() };
@@ -60,7 +59,7 @@ impl<'a> Reader<'a> {
         let kinds = ["routers", "services", "middlewares", "serversTransports"];
         let [routers, services, middlewares, transports] = self.section(node, "http", kinds)?;
         Some(Http {
-            routers: self.routers(routers),
+            routers: self.routers(routers, "http.routers"),
             services: self.objects(services, "http.services"),
             middlewares: self.objects(middlewares, "http.middlewares"),
             servers_transports: self.objects(transports, "http.serversTransports"),
@@ -71,7 +70,7 @@ impl<'a> Reader<'a> {
         let kinds = ["routers", "services", "middlewares", "serversTransports"];
         let [routers, services, middlewares, transports] = self.section(node, "tcp", kinds)?;
         Some(Tcp {
-            routers: self.objects(routers, "tcp.routers"),
+            routers: self.routers(routers, "tcp.routers"),
             services: self.objects(services, "tcp.services"),
             middlewares: self.objects(middlewares, "tcp.middlewares"),
             servers_transports: self.objects(transports, "tcp.serversTransports"),
@@ -144,14 +143,18 @@ impl<'a> Reader<'a> {
         is_refused
     }
 
-    /// The routers of HTTP. One with a mistake is there with what can be read of it: it keeps its place among the others.
-    fn routers(&mut self, node: Option<&'a Node>) -> BTreeMap<String, router::Options> {
-        let mut routers = self.objects(node, "http.routers");
+    /// HTTP or TCP routers. One with a mistake is there with what can be read of it: it keeps its place among the others.
+    fn routers<T: DeserializeOwned + Refusable>(
+        &mut self,
+        node: Option<&'a Node>,
+        path: &str,
+    ) -> BTreeMap<String, T> {
+        let mut routers = self.objects(node, path);
         for Entry { key: name, node: inner, .. } in node.and_then(Node::entries).unwrap_or_default()
         {
-            let key = entry_key("http/routers", name);
+            let key = entry_key(&path.replace('.', "/"), name);
             if let Some(mistake) = self.mistakes.remove(&key) {
-                routers.insert(name.clone(), mistaken(self.document, inner, mistake));
+                routers.insert(name.clone(), T::refused(self.document, inner, &mistake));
             }
         }
         routers
@@ -222,30 +225,5 @@ impl<'a> Reader<'a> {
         if self.errors.len() < ERRORS_MAX {
             self.errors.push(error);
         }
-    }
-}
-
-/// What can be read of a router that has a mistake: whatever decides which requests it takes.
-fn mistaken(document: &Document, node: &Node, mistake: String) -> router::Options {
-    let entries = node.entries().unwrap_or_default();
-    let known = |name: &'static str| {
-        let exact = entries.iter().find(|entry| entry.key.eq_ignore_ascii_case(name));
-        let meant = || entries.iter().find(|entry| nearest(&entry.key, &[name]).is_some());
-        exact.or_else(meant).map(|entry| &entry.node)
-    };
-    fn read<T: DeserializeOwned + Default>(document: &Document, node: Option<&Node>) -> T {
-        node.and_then(|node| part(document, node, "", Root::Strict).ok()).unwrap_or_default()
-    }
-    router::Options {
-        rule: read(document, known("rule")),
-        rule_syntax: read(document, known("ruleSyntax")),
-        priority: read(document, known("priority")),
-        entry_points: read(document, known("entryPoints")),
-        parent_refs: read(document, known("parentRefs")),
-        service: read(document, known("service")),
-        // Where its own options cannot be read, it takes requests over TLS all the same.
-        tls: known("tls").map(|node| read(document, Some(node))),
-        mistake: Some(mistake.into()),
-        ..router::Options::default()
     }
 }

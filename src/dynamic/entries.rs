@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Configuration, for_all_kinds};
 
 /// What stands in the place of an object that cannot be decoded: it is there, and who names it cannot do without it.
-/// Routers of HTTP have the same member beside what can be read of them.
+/// HTTP and TCP routers have the same member beside what can be read of them.
 #[derive(Serialize, Deserialize)]
 struct Mistaken<'a> {
     #[serde(borrow)]
@@ -32,7 +32,10 @@ impl Configuration {
         let routers = self.http.iter().flat_map(|http| &http.routers);
         let routers = routers.filter(|(_, router)| router.mistake.is_some());
         let routers = routers.map(|(name, _)| entry_key("http/routers", name));
-        self.mistakes.keys().cloned().chain(routers).collect()
+        let tcp = self.tcp.iter().flat_map(|tcp| &tcp.routers);
+        let tcp = tcp.filter(|(_, router)| router.mistake.is_some());
+        let tcp = tcp.map(|(name, _)| entry_key("tcp/routers", name));
+        self.mistakes.keys().cloned().chain(routers).chain(tcp).collect()
     }
 
     /// All objects. Sections without objects leave nothing behind.

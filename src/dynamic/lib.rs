@@ -5,8 +5,10 @@
 mod decode;
 mod entries;
 mod files;
+mod refused;
 
 pub use entries::mistake;
+pub use refused::Refusable;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -50,7 +52,7 @@ pub struct Configuration {
     pub udp: Option<Udp>,
     /// TLS: certificates, options, stores.
     pub tls: Option<Tls>,
-    /// Objects that cannot be decoded, by the keys of their entries, and why. Routers of HTTP hold that themselves.
+    /// Objects that cannot be decoded, by the keys of their entries, and why. HTTP and TCP routers hold that themselves.
     #[serde(skip)]
     pub mistakes: BTreeMap<String, String>,
 }

@@ -156,6 +156,12 @@ fn is_guard(kind: &str, object: &Value) -> bool {
     }
 }
 
+/// A name that no object has, for one that cannot be made. A router that needs it is disabled, and keeps its requests if a guard is
+/// involved.
+pub(crate) fn absent(namespace: &str, name: &str) -> String {
+    format!("{namespace}/{name}")
+}
+
 /// Options of TLS by which nobody is let in: they stand for those with a mistake where having none lets in everybody.
 pub(crate) fn closed() -> Value {
     json!({"clientAuth": {"clientAuthType": "unusable: see the log of the provider"}})

@@ -97,6 +97,7 @@ impl Build for ForwardAuth {
             let middleware = context.name;
             warn!(middleware, "option `tls.caOptional` is deprecated and ignored: remove it");
         }
+        self.check(context);
         if self.variables && self.address.contains('$') {
             return Ok(Arc::new(Elsewhere::new(self)?));
         }
@@ -125,6 +126,30 @@ impl Middleware for Closed {
 }
 
 impl ForwardAuth {
+    /// Warns about options that protect less than they appear to.
+    fn check(&self, context: &BuildContext<'_>) {
+        for (option, names, effect) in [
+            ("authResponseHeaders", &self.auth_response_headers, "copied or removed"),
+            ("authRequestHeaders", &self.auth_request_headers, "sent"),
+        ] {
+            // `*` is valid in a name, but is surely meant as a pattern.
+            let is_wrong =
+                |name: &&String| name.contains('*') || HeaderName::try_from(name.as_str()).is_err();
+            for name in names.iter().filter(is_wrong) {
+                context.warn(format!(
+                    "`{option}`: `{name}` is not the name of one header, so nothing is {effect} for it"
+                ));
+            }
+        }
+        let Some(tls) = &self.tls else { return };
+        let is_plain = self.address.get(..7).is_some_and(|it| it.eq_ignore_ascii_case("http://"));
+        if is_plain && !(tls.ca.is_empty() && tls.cert.is_empty()) {
+            context.warn("`tls` is not used, since `address` is not encrypted: write `https://`");
+        } else if tls.insecure_skip_verify && !tls.ca.is_empty() {
+            context.warn("`tls.ca` verifies nothing: remove `tls.insecureSkipVerify`");
+        }
+    }
+
     fn gate(&self) -> Result<Gate, BuildError> {
         let pattern = match self.auth_response_headers_regex.as_str() {
             "" => None,
@@ -134,12 +159,10 @@ impl ForwardAuth {
             told: Told {
                 trust: self.trust_forward_header.into(),
                 only: (!self.auth_request_headers.is_empty())
-                    .then(|| names("authRequestHeaders", &self.auth_request_headers)),
+                    .then(|| names(&self.auth_request_headers)),
             },
             copied: Copied {
-                names: names("authResponseHeaders", &self.auth_response_headers)
-                    .into_iter()
-                    .collect(),
+                names: names(&self.auth_response_headers).into_iter().collect(),
                 pattern,
             },
             cookies: Cookies(self.add_auth_cookies_to_response.clone()),
@@ -187,8 +210,8 @@ fn header_name(option: &'static str, name: &str) -> Option<HeaderName> {
     parsed
 }
 
-fn names(option: &'static str, names: &[String]) -> Vec<HeaderName> {
-    names.iter().filter_map(|name| header_name(option, name)).collect()
+fn names(names: &[String]) -> Vec<HeaderName> {
+    names.iter().filter_map(|name| HeaderName::try_from(name.as_str()).ok()).collect()
 }
 
 /// Bytes that may be held; negative and absent mean as many as we ever hold.

@@ -106,6 +106,12 @@ impl Build for Headers {
         if is_default(self) {
             return Err(BuildError::Other("headers configuration not valid".to_owned()));
         }
+        if self.is_development && !self.allowed_hosts.is_empty() {
+            context.warn("`allowedHosts` is not checked: remove `isDevelopment`");
+        }
+        if self.ssl_redirect {
+            context.warn("`sslRedirect` is ignored, as in Traefik v3: use `redirectScheme`, or redirect on the entry point");
+        }
         let sendable = |option: &'static str, headers: &'_ BTreeMap<String, String>| {
             let all = headers.iter();
             let sendable = all.filter(|(name, _)| custom::can_be_sent(option, name, context));

@@ -15,6 +15,7 @@ mod errors;
 mod fixed_status;
 mod forward_auth;
 mod grpc_web;
+pub mod guard;
 mod header_modifier;
 mod headers;
 mod in_flight_req;
@@ -120,8 +121,8 @@ pub struct BuildContext<'a> {
 }
 
 impl BuildContext<'_> {
-    /// Notes a mistake in the options of a middleware that is built: a guard that can let nobody in must refuse
-    /// everybody, since a router that is disabled leaves its requests to others. Shown with the middleware.
+    /// Notes a mistake in the options of a middleware that is built nevertheless. It appears in the log, the API and
+    /// `pontoon check`.
     pub fn warn(&self, problem: impl Into<String>) {
         self.warnings.borrow_mut().push(problem.into());
     }

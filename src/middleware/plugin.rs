@@ -1,7 +1,7 @@
 //! `plugin`: a middleware by its name in the registry. What the names stand for is registered at startup.
 //!
 //! Traefik v3: plugins. Differs: plugins in Go source (Yaegi) do not run. A plugin that cannot be loaded costs only the routers
-//! that use it, and they answer 503: a disabled router would leave its requests to one without that guard.
+//! that use it, and they answer 503.
 
 pub mod config;
 pub mod hub_names;

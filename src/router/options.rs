@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::RespondingTimeouts;
 
 /// The highest priority that a user may give: what is above is kept for internal routers.
-pub(crate) const USER_PRIORITY_MAX: i64 = i64::MAX - 1000;
+pub const USER_PRIORITY_MAX: i64 = i64::MAX - 1000;
 
 /// An entry of `http.routers`.
 // There may be a hundred thousand: what is alike is kept once, what is rare is boxed.
@@ -45,7 +45,7 @@ pub struct Options {
     /// The rule is a provider's default one. Providers say so; there is nothing to set.
     #[schemars(skip)]
     pub default_rule: bool,
-    /// What is wrong with it: it takes no requests, and leaves them to nobody else. Providers say so; there is nothing to set.
+    /// What is wrong with it: it responds with 503, and leaves its requests to nobody else. Providers say so; there is nothing to set.
     #[schemars(skip)]
     pub mistake: Option<Box<str>>,
 }

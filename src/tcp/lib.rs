@@ -70,12 +70,12 @@ pub enum Ending {
     Ended(Arc<Acceptance>),
 }
 
-/// A TCP router that works.
+/// What a TCP router does with its connections.
 pub struct Route {
     /// `name@provider`
     pub name: Arc<str>,
     pub ending: Ending,
     pub middlewares: Box<[Arc<dyn Middleware>]>,
-    /// Absent where only the refusal of its names is left, since its TLS options cannot be used.
+    /// Absent if the router is disabled but has a guard: its connections are closed, so that no other router gets them.
     pub service: Option<Arc<dyn Service>>,
 }

@@ -30,6 +30,9 @@ pub struct Router {
     pub priority: i64,
     /// If set, even to `{}`, the router serves only TLS connections; otherwise only those without TLS.
     pub tls: Option<RouterTls>,
+    /// What is wrong with it: it closes its connections, and leaves them to nobody else. Providers say so; there is nothing to set.
+    #[schemars(skip)]
+    pub mistake: Option<Box<str>>,
 }
 
 /// `tls` of a TCP router.
@@ -59,7 +62,7 @@ pub struct Middleware {
     /// Allows only connections from the listed IP addresses.
     pub ip_allow_list: Option<IpAllowList>,
     /// Deprecated: use `ipAllowList`.
-    pub(crate) ip_white_list: Option<IpAllowList>,
+    pub ip_white_list: Option<IpAllowList>,
 }
 
 /// Options of `inFlightConn`.

@@ -39,7 +39,7 @@ async fn a_mistake_costs_its_object_and_who_names_it() {
     for path in ["/staff", "/lost/x"] {
         assert_eq!(
             status(&running, path).await,
-            404,
+            503,
             "{path} must not be served by a wider router"
         );
     }
@@ -57,7 +57,7 @@ async fn a_mistake_costs_its_object_and_who_names_it() {
     other: {rule: 'PathPrefix(`/other`)', service: app, middlewares: [old]}";
     let text = guarded(&address, "usrs", new);
     fs::write(running.path("dynamic/app.yml"), text).unwrap();
-    running.until("/new", |answer| answer.status == 404).await;
+    running.until("/new", |answer| answer.status == 503).await;
     assert_eq!(status(&running, "/staff").await, 401);
     assert_eq!(status(&running, "/open").await, 200);
     assert_eq!(status(&running, "/other").await, 500, "its authenticator is not there");

@@ -401,7 +401,7 @@ async fn strict_options_serve_no_router_in_conflict() {
     let startup = format!("{STARTUP}core: {{strictTLSOptions: true}}\n");
     let (_backend, running, [known, _]) = shared(&startup).await;
     let config = client(rustls::ALL_VERSIONS, &["http/1.1"], Some(&known));
-    for (name, status) in [("x", 404), ("y", 404), ("a.w", 200), ("free", 200)] {
+    for (name, status) in [("x", 503), ("y", 503), ("a.w", 200), ("free", 200)] {
         let stream = shake(&running, name, &config).await.unwrap();
         assert_eq!(get(stream, &format!("{name}.test"), "/").await, Some(status), "{name}");
     }

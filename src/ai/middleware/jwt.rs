@@ -25,11 +25,13 @@ use self::key::{Key, Token};
 use super::client::{self, Client};
 use super::predicate::{Facts, Predicate};
 use super::resource::unauthorized;
-use super::step::{Halt, Step};
+use super::step::{Context, Halt, Step};
 use super::strip_credentials;
 use crate::caller::{Caller, member};
 
 const TOKEN_BYTES_MAX: usize = 64 << 10;
+/// The shortest secret that HS256 may have (RFC 7518, 3.2).
+const SECRET_BYTES_MIN: usize = 32;
 
 /// Requires a valid JSON Web Token; others get 401. `exp` and `nbf` are checked if present.
 #[derive(Default, Deserialize)]
@@ -106,7 +108,20 @@ fn keys(options: &Options) -> Result<Vec<Key>, &'static str> {
     Ok(keys)
 }
 
-pub(super) fn build(options: Options) -> Result<Shared, String> {
+/// Whether the secret is so short that it can be guessed from one token.
+fn has_short_secret(options: &Options) -> bool {
+    let secret = options.signing_secret.expose();
+    let decoded =
+        STANDARD.decode(secret.trim()).ok().filter(|_| options.signing_secret_base64_encoded);
+    (1..SECRET_BYTES_MIN).contains(&decoded.map_or(secret.len(), |bytes| bytes.len()))
+}
+
+pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, String> {
+    if has_short_secret(&options) {
+        context.core.warn(format!(
+            "`signingSecret` is short enough to be guessed from a token: use {SECRET_BYTES_MIN} random bytes or more"
+        ));
+    }
     let own = (!options.jwks_url.is_empty()).then_some((&options.issuer, &options.jwks_url));
     let mut issuers = Vec::new();
     for (name, url) in

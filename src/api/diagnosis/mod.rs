@@ -106,8 +106,13 @@ impl Inner {
         };
         let known = Some(of_plan)
             .filter(|(report, _)| std::ptr::eq(report.as_ptr(), Arc::as_ptr(&compiled.report)));
-        let (_, of_plan) = known
-            .unwrap_or_else(|| (Weak::new(), Arc::new(objects::look(compiled, &in_force.sources))));
+        let (_, of_plan) = known.unwrap_or_else(|| {
+            let mut found = objects::look(compiled, &in_force.sources);
+            if let Ok(settings) = self.parts.settings() {
+                objects::add_weak_guards(compiled, &settings, &mut found);
+            }
+            (Weak::new(), Arc::new(found))
+        });
         let mut all: Vec<Finding> = Vec::new();
         let mut found = Findings::default();
         if let Some(cluster) = self.parts.store.cluster() {

@@ -1,7 +1,7 @@
 //! Objects that do not work, or not as they are written: the plan alone says so.
 
 use pontoon_compile::source::{INTERNAL, split};
-use pontoon_compile::{Compiled, HINTS_MAX, Report, Sources, Status};
+use pontoon_compile::{Compiled, HINTS_MAX, Report, Settings, Sources, Status};
 use pontoon_config::reason::Reason;
 
 use super::finding::{Finding, Findings, Severity, place_in};
@@ -49,6 +49,31 @@ pub(super) fn look(compiled: &Compiled, sources: &Sources) -> Findings {
     findings
 }
 
+/// Adds the settings that protect less than they appear to.
+pub(super) fn add_weak_guards(compiled: &Compiled, settings: &Settings, findings: &mut Findings) {
+    let title = |name: &str| format!("{name} protects less than it appears to");
+    for one in compiled.weak_tls_options().into_iter().chain(compiled.weak_middlewares(settings)) {
+        let of = kind_of(one.kind);
+        findings.add(Severity::Warn, || {
+            let kind = of.map_or(one.kind, Kind::plural);
+            let finding = Finding { of, ..Finding::new(Severity::Warn, kind, &one.name, "weak") };
+            finding.saying(title(&one.name), one.reason.to_string(), advice(split(&one.name).1))
+        });
+    }
+    for (name, text) in settings.weak_entry_points() {
+        findings.add(Severity::Warn, || {
+            let finding = Finding::new(Severity::Warn, "entryPoints", name, "weak");
+            finding.saying(title(&format!("The entry point {name}")), text, advice(INTERNAL))
+        });
+    }
+}
+
+/// The kind at a place such as `http/routers`.
+fn kind_of(place: &str) -> Option<Kind> {
+    let place = place.split_once('/')?;
+    KINDS.into_iter().find(|one| (one.protocol(), one.plural()) == place)
+}
+
 fn severity(status: Status) -> Severity {
     if status == Status::Disabled { Severity::Bad } else { Severity::Warn }
 }
@@ -92,14 +117,13 @@ fn object(
 /// An entry that is no object.
 fn unread(provider: &str, key: &str, error: &str) -> Finding {
     let (place, _) = key.rsplit_once('/').unwrap_or_default();
-    let (protocol, kind) = place.split_once('/').unwrap_or_default();
-    let known = KINDS.iter().find(|one| (one.protocol(), one.plural()) == (protocol, kind));
+    let known = kind_of(place);
     let name = format!("{}@{provider}", name_of(key));
     let title = format!("{} of {provider} cannot be read", path_of(key));
     let finding =
-        Finding::new(Severity::Bad, known.map_or("objects", |one| one.plural()), &name, "unread");
+        Finding::new(Severity::Bad, known.map_or("objects", Kind::plural), &name, "unread");
     let finding = finding.saying(title, error.to_owned(), advice(provider));
-    Finding { of: known.copied(), source: place_in(error), ..finding }
+    Finding { of: known, source: place_in(error), ..finding }
 }
 
 /// Where to mend what a provider said.

@@ -171,8 +171,14 @@ impl<'a> Objects<'a> {
         let result = options.build(&context);
         let warnings = warnings.take();
         if !warnings.is_empty() {
-            for problem in &warnings {
-                tracing::warn!(middleware = name, problem, "a middleware is running with warnings");
+            // An operator must know that a guard is weak, whatever the level of the log; but not once for each router.
+            let known = self.built.borrow().middleware_warnings(name).to_vec();
+            for problem in warnings.iter().filter(|problem| !known.contains(problem)) {
+                tracing::error!(
+                    middleware = name,
+                    problem,
+                    "a middleware is running with warnings"
+                );
             }
             self.built.borrow_mut().warnings.insert(name.into(), warnings.into());
         }

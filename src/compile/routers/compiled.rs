@@ -23,14 +23,16 @@ pub(crate) struct Kept {
     pub(super) original: Arc<Options>,
     pub report: RouterReport,
     pub rule: Option<Arc<Rule>>,
-    /// Absent where the router is disabled.
+    /// Absent where the router is disabled and not withheld.
     pub entry: Option<Arc<Entry<Route>>>,
     /// What the route was built with, where that is more than a service.
     pub(super) parts: Option<Box<Parts>>,
     /// Disabled whatever its middlewares and its service are.
     pub(super) idle: bool,
-    /// Disabled, and its requests go to no other router: see `Objects::have_mistake`.
-    pub(super) withheld: bool,
+    /// Disabled, and its requests go to no other router: see `withheld.rs`.
+    pub(crate) withheld: bool,
+    /// It has a guard, or a router below it has. Known only of child routers and disabled ones.
+    pub(crate) guarded: bool,
 }
 
 impl Kept {

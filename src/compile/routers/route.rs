@@ -10,13 +10,13 @@ use pontoon_middleware::router_span::Traced;
 use pontoon_middleware::{Chain, Link};
 use pontoon_observe::trace::Traces;
 use pontoon_plan::{Below, Observed, Route};
-use pontoon_router::options::Observability;
+use pontoon_router::options::{Observability, USER_PRIORITY_MAX};
 use pontoon_router::{Entry, ModelReader};
 
 use super::all::All;
 use super::compiled::{Kept, Parts};
 use super::draft::{Context, Draft};
-use crate::change::{Key, Kind};
+use crate::change::Key;
 use crate::layers::{self, LAYERS_MAX};
 use crate::object_report::{Applied, RouterReport, Status};
 use crate::source::{qualify, split};
@@ -58,6 +58,10 @@ fn finish(
     let begun = if layered { draft.errors.is_empty() } else { !draft.using.is_empty() };
     let priority = if begun { draft.options.effective_priority() } else { draft.options.priority };
     let parts = if idle { None } else { parts(context, &mut draft, below, previous) };
+    // Of a working router, only a parent needs to know.
+    let guarded = draft.withheld
+        || (parts.is_none() || layered) && withheld::has_guard(context, &draft, below, !idle);
+    draft.withheld = guarded && parts.is_none();
     let has_tls = draft.options.tls.is_some() && !layered;
     // Without a host, a router goes by what the hosts of its requests have.
     let proving =
@@ -78,7 +82,7 @@ fn finish(
         old.report == report
             && old.is_made_of(parts.as_ref())
             && old.entry.as_ref().is_none_or(|entry| entry.value.proving.as_ref() == proving)
-            && (old.idle, old.withheld) == (idle, draft.withheld)
+            && (old.idle, old.withheld, old.guarded) == (idle, draft.withheld, guarded)
             && Arc::ptr_eq(&old.original, &draft.original)
             && *old.origin() == draft.origin
     };
@@ -90,12 +94,14 @@ fn finish(
         None => draft.withheld.then(withheld::route),
     };
     let route = route.map(|route| Route { proving: proving.cloned(), ..route });
+    // A priority that is too high must not put a withheld router before the internal ones.
+    let priority_max = if draft.withheld { USER_PRIORITY_MAX } else { i64::MAX };
     let entry = route.zip(draft.rule.as_ref()).map(|(value, rule)| {
         let mut providers = (0..).zip(&context.settings.precedence);
         let place = providers.find(|(_, name)| **name == *draft.provider);
         Arc::new(Entry {
             rule: rule.clone(),
-            priority: report.priority,
+            priority: report.priority.min(priority_max),
             precedence: place.map_or(u32::MAX, |(place, _)| place),
             name: draft.name.clone(),
             value,
@@ -111,6 +117,7 @@ fn finish(
         parts: parts.filter(|parts| !parts.is_service()).map(Box::new),
         idle,
         withheld: draft.withheld,
+        guarded,
     })
 }
 
@@ -182,6 +189,9 @@ fn parts(
     // All are tried, so that what has been tried does not depend on what was wrong before.
     let chains: Vec<_> =
         names.map(|name| context.objects.chain(&qualify(name, &provider), &draft.name)).collect();
+    // Among them those of the entry point.
+    let failed = options.middlewares.iter().zip(&chains).filter(|(_, chain)| chain.is_err());
+    let failed = failed.map(|(name, _)| Key::middleware(qualify(name, &provider))).collect();
     let chains: Result<Vec<Vec<Link>>, Reason> = chains.into_iter().collect();
     let last = match &*options.service {
         _ if !below.is_empty() => {
@@ -202,10 +212,7 @@ fn parts(
             Some(Parts { middlewares: chains.into_iter().flatten().collect(), service, below })
         }
         (Err(error), _) | (_, Err(error)) => {
-            let named = options.middlewares.iter().map(|name| (Kind::Middleware, name));
-            let named = named.chain([(Kind::Service, &options.service)]);
-            let named = named.map(|(kind, name)| Key::new(kind, qualify(name, &provider)));
-            draft.withheld = context.objects.have_mistake(named.collect());
+            draft.withheld = context.objects.reach_guard(failed);
             draft.disable(error);
             None
         }

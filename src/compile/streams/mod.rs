@@ -77,7 +77,8 @@ pub(super) fn same(old: &Sources, new: &Sources) -> bool {
         let before = old.get(provider).unwrap_or(&nothing);
         let after = new.get(provider).unwrap_or(&nothing);
         Arc::ptr_eq(before, after)
-            || before.tcp_routers.is_copy_of(&after.tcp_routers)
+            || before.errors == after.errors
+                && before.tcp_routers.is_copy_of(&after.tcp_routers)
                 && before.tcp_services.is_copy_of(&after.tcp_services)
                 && before.tcp_middlewares.is_copy_of(&after.tcp_middlewares)
                 && before.tcp_transports.is_copy_of(&after.tcp_transports)

@@ -18,7 +18,7 @@ use super::super::certificate_names::no_certificate;
 use super::super::models::default_entry_points;
 use super::super::object_report::{ObjectReport, RouterReport, Status, StreamServiceReport};
 use super::super::source::{qualify, split};
-use super::super::tls::Tls;
+use super::super::tls::{DEFAULT, Tls};
 use super::findings::{Context, Findings, reports};
 use super::services::{Built, MadeTransports, OverTcp, Services, Transports};
 
@@ -116,6 +116,12 @@ impl Tcp {
     }
 }
 
+/// Whether a disabled router closes its connections, instead of leaving them to others. Every TCP middleware is a guard.
+fn has_guard(options: &Options, ending: &Ending) -> bool {
+    !options.middlewares.is_empty()
+        || matches!(ending, Ending::Ended(one) if one.config.is_none() || *one.options != *DEFAULT)
+}
+
 /// What a route is made of.
 struct Parts {
     middlewares: Box<[Arc<dyn Middleware>]>,
@@ -143,6 +149,7 @@ impl Work<'_> {
         for middleware in &mut options.middlewares {
             *middleware = qualify(middleware, provider);
         }
+        let mistake = options.mistake.take();
         let mut findings = Findings::new();
         let listens = findings.listen(settings, provider, &options.entry_points, false);
         let rule = match self.rule(name, original, &options) {
@@ -159,6 +166,9 @@ impl Work<'_> {
         if let Some(problem) = problem {
             findings.warn(problem);
         }
+        if let Some(mistake) = &mistake {
+            findings.disable(&**mistake);
+        }
         let ending = self.ending(name, options.tls.as_ref(), &mut findings);
         let parts = match &rule {
             Some(_) if findings.status != Status::Disabled => {
@@ -166,13 +176,11 @@ impl Work<'_> {
             }
             _ => None,
         };
-        // Names whose TLS options cannot be used are refused, not served by others.
-        let refuses = matches!(&ending, Ending::Ended(one) if one.config.is_none());
         let route = match parts {
             Some(Parts { middlewares, service }) => {
                 Some(Route { name: name.clone(), ending, middlewares, service: Some(service) })
             }
-            None if refuses => {
+            None if mistake.is_some() || has_guard(&options, &ending) => {
                 let middlewares = Box::default();
                 Some(Route { name: name.clone(), ending, middlewares, service: None })
             }
@@ -226,6 +234,10 @@ impl Work<'_> {
     fn ending(&self, name: &str, tls: Option<&RouterTls>, findings: &mut Findings) -> Ending {
         let Some(tls) = tls else { return Ending::Plain };
         if tls.passthrough {
+            if !matches!(&*tls.options, "" | DEFAULT) {
+                findings
+                    .warn("`tls.options` is ignored with `passthrough`: the server handles TLS");
+            }
             return Ending::PassedThrough;
         }
         self.context.settings.check_resolver(name, &tls.cert_resolver);
@@ -263,6 +275,9 @@ impl Work<'_> {
         let source = self.context.sources.get(provider);
         let options = source.and_then(|source| source.tcp_middlewares.get(short));
         let options = options.ok_or_else(|| {
+            if source.is_some_and(|source| source.has_mistaken("tcp/middlewares", short)) {
+                return format!("middleware \"{name}\" has an error").into();
+            }
             let text = format!("middleware \"{name}\" does not exist");
             Reason::missing(Kind::TcpMiddleware, name, text)
         })?;

@@ -138,6 +138,16 @@ pub(crate) struct TraefikServiceSpec {
     pub(crate) failover: Option<Failover>,
 }
 
+impl TraefikServiceSpec {
+    /// The services that answer requests; mirrors do not.
+    pub(crate) fn backends(&self) -> impl Iterator<Item = &Backend> {
+        let several = self.weighted.iter().chain(&self.highest_random_weight);
+        let mirrored = self.mirroring.iter().map(|it| &it.main);
+        let failover = self.failover.iter().flat_map(|it| [&it.service, &it.fallback]);
+        several.flat_map(|it| &it.services).chain(mirrored).chain(failover)
+    }
+}
+
 #[derive(Debug, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Several {

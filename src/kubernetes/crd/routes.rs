@@ -1,5 +1,6 @@
 //! `IngressRoute`, `IngressRouteTCP` and `IngressRouteUDP`.
 
+use pontoon_config::decode::nearest;
 use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
 
@@ -14,7 +15,7 @@ use crate::backends::Wish;
 use crate::core::Service;
 use crate::draft::{
     Draft, MIDDLEWARES, Place, ROUTERS, SERVICES, TCP_MIDDLEWARES, TCP_ROUTERS, TCP_SERVICES,
-    TCP_TRANSPORTS, TLS_OPTIONS, UDP_ROUTERS, UDP_SERVICES, object,
+    TCP_TRANSPORTS, TLS_OPTIONS, UDP_ROUTERS, UDP_SERVICES, absent, object,
 };
 use crate::names::Bearer;
 use crate::objects::{Meta, Object, Resource};
@@ -40,18 +41,70 @@ fn spots<'a, T: Resource>(
     routes.map(move |(number, route)| Spot { kind: T::KIND.name, meta, spec, route, number })
 }
 
+fn is_lost_guard(key: &str) -> bool {
+    nearest(key, &["middlewares", "parentRefs"]).is_some()
+}
+
 impl Spot<'_> {
     fn tell(self, problem: impl std::fmt::Display, draft: &mut Draft) {
         let problem = format!("route `{}`: {problem}", self.route.rule);
         draft.problem(self.kind, &self.meta.namespace, &self.meta.name, problem);
     }
 
-    /// What nobody knows of a route cannot let anybody in: without it, it does less for those who may come.
-    fn tell_unknown(self, draft: &mut Draft) {
+    fn unknown_keys(self) -> Vec<String> {
         let of_services = self.route.services.iter().flat_map(|service| service.unknown.keys());
-        for key in self.spec.unknown.keys().chain(self.route.unknown.keys()).chain(of_services) {
+        self.spec
+            .unknown
+            .keys()
+            .chain(self.route.unknown.keys())
+            .chain(of_services)
+            .cloned()
+            .collect()
+    }
+
+    /// Without an unknown key, a route does less for those who may come; but see [`Self::check_keys`].
+    fn tell_unknown(self, draft: &mut Draft) {
+        for key in self.unknown_keys().iter().filter(|key| !is_lost_guard(key)) {
             self.tell(format!("`{key}` is unknown and ignored"), draft);
         }
+    }
+
+    /// Fails for a key that may be a misspelled or misplaced guard.
+    fn check_keys(self) -> Result<(), String> {
+        match self.unknown_keys().iter().find(|key| is_lost_guard(key)) {
+            Some(key) => Err(format!("`{key}` is unknown here: correct or move it")),
+            None => Ok(()),
+        }
+    }
+
+    fn may_have_guard(self) -> bool {
+        let tls = self.spec.tls.as_ref();
+        !self.route.middlewares.is_empty()
+            || tls.is_some_and(|tls| tls.options.is_some() || !tls.unknown.is_empty())
+            || self.has_guarded_service()
+            || self.check_keys().is_err()
+    }
+
+    fn has_guarded_service(self) -> bool {
+        self.route.services.iter().any(|service| !service.middlewares.is_empty())
+    }
+
+    /// Reports a route that cannot be served. If it may have a guard, returns a router that keeps its requests from other routers.
+    fn refuse(self, problem: &str, parents: &[String], draft: &mut Draft) -> Option<Value> {
+        self.tell(problem, draft);
+        let Self { meta, spec, route, .. } = self;
+        (self.may_have_guard() && !route.rule.is_empty()).then(|| {
+            object([
+                ("entryPoints", spec.entry_points.clone().into()),
+                ("rule", route.rule.as_str().into()),
+                ("ruleSyntax", route.syntax.as_str().into()),
+                ("priority", route.priority.into()),
+                ("service", absent(&meta.namespace, &meta.name).into()),
+                ("parentRefs", parents.into()),
+                ("tls", spec.tls.as_ref().map(|_| json!({})).into()),
+                ("mistake", problem.into()),
+            ])
+        })
     }
 }
 
@@ -86,9 +139,9 @@ impl Context<'_> {
         };
         for spot in spots::<IngressRoute>(meta, &object.spec) {
             spot.tell_unknown(draft);
-            match self.http_router(spot, &parents, draft) {
-                Ok(made) => draft.put(ROUTERS, self.route_name(ROUTERS, spot), made),
-                Err(problem) => spot.tell(problem, draft),
+            let made = self.http_router(spot, &parents, draft);
+            if let Some(made) = made.map_or_else(|why| spot.refuse(&why, &parents, draft), Some) {
+                draft.put(ROUTERS, self.route_name(ROUTERS, spot), made);
             }
         }
     }
@@ -106,25 +159,17 @@ impl Context<'_> {
         if route.rule.is_empty() {
             return Err("has no `match`".to_owned());
         }
+        spot.check_keys()?;
         let middlewares = self.middlewares(&meta.namespace, &route.middlewares)?;
         let tls = spec.tls.as_ref().map(|tls| self.router_tls(meta, tls)).transpose()?;
-        let service = match route.services.as_slice() {
-            [] => String::new(),
-            [one] => match self.backend(&meta.namespace, one)? {
-                Target::New(_, made) => {
-                    let name = self.route_name(SERVICES, spot);
-                    draft.put(SERVICES, name.clone(), made);
-                    name
-                }
-                Target::Known(name) => name,
-            },
-            several => {
-                let name = self.route_name(SERVICES, spot);
-                let parent = Parent { namespace: &meta.namespace, name: &name, kind: "wrr" };
-                let services = self.weighted(parent, several, draft)?;
-                draft.put(SERVICES, name.clone(), json!({"weighted": {"services": services}}));
-                name
+        let service = match self.http_service(spot, draft) {
+            Ok(service) => service,
+            // Whether the middlewares are guards is known only when all providers are merged.
+            Err(problem) if spot.may_have_guard() && !spot.has_guarded_service() => {
+                spot.tell(problem, draft);
+                absent(&meta.namespace, route.services.first().map_or("", |it| &it.name))
             }
+            Err(problem) => return Err(problem),
         };
         Ok(object([
             ("entryPoints", spec.entry_points.clone().into()),
@@ -138,6 +183,29 @@ impl Context<'_> {
             ("respondingTimeouts", route.responding_timeouts.clone()),
             ("tls", tls.into()),
         ]))
+    }
+
+    /// Adds the service of a route, and returns its name.
+    fn http_service(&self, spot: Spot<'_>, draft: &mut Draft) -> Result<String, String> {
+        let namespace = &spot.meta.namespace;
+        Ok(match spot.route.services.as_slice() {
+            [] => String::new(),
+            [one] => match self.backend(namespace, one)? {
+                Target::New(_, made) => {
+                    let name = self.route_name(SERVICES, spot);
+                    draft.put(SERVICES, name.clone(), made);
+                    name
+                }
+                Target::Known(name) => name,
+            },
+            several => {
+                let name = self.route_name(SERVICES, spot);
+                let parent = Parent { namespace, name: &name, kind: "wrr" };
+                let services = self.weighted(parent, several, draft)?;
+                draft.put(SERVICES, name.clone(), json!({"weighted": {"services": services}}));
+                name
+            }
+        })
     }
 
     /// Routers that this object's routers stand below.
@@ -193,9 +261,9 @@ impl Context<'_> {
         }
         for spot in spots::<IngressRouteTcp>(meta, &object.spec) {
             spot.tell_unknown(draft);
-            match self.tcp_router(spot, draft) {
-                Ok(made) => draft.put(TCP_ROUTERS, self.route_name(TCP_ROUTERS, spot), made),
-                Err(problem) => spot.tell(problem, draft),
+            let made = self.tcp_router(spot, draft);
+            if let Some(made) = made.map_or_else(|why| spot.refuse(&why, &[], draft), Some) {
+                draft.put(TCP_ROUTERS, self.route_name(TCP_ROUTERS, spot), made);
             }
         }
     }
@@ -205,6 +273,7 @@ impl Context<'_> {
         if route.rule.is_empty() {
             return Err("has no `match`".to_owned());
         }
+        spot.check_keys()?;
         let middlewares = route.middlewares.iter().map(|one| {
             self.refer::<MiddlewareTcp>(TCP_MIDDLEWARES, &meta.namespace, one)
                 .map_err(|problem| format!("middleware `{}`: {problem}", one.name))
@@ -364,5 +433,65 @@ impl Context<'_> {
             return Err(about(format!("those of `{namespace}` are not the default ones")));
         }
         Ok(DEFAULT.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::crd::KubernetesCrd;
+    use crate::follow::Translate as _;
+    use crate::objects::of_yaml;
+    use crate::testing::pods;
+
+    /// Whether the route has a router, and whether that is refused.
+    fn router(kind: &str, route: &str, tls: &str) -> Option<bool> {
+        let yaml = format!(
+            "apiVersion: traefik.io/v1alpha1\nkind: {kind}\nmetadata: {{name: r}}\n\
+             spec: {{routes: [{{match: 'Path(`/`)', {route}}}], tls: {{{tls}}}}}\n"
+        );
+        let options = KubernetesCrd::default();
+        let cluster = pods("web", 80, &["10.0.0.1"]) + &yaml;
+        let made = options.translate(&of_yaml(&options.watched(), &cluster));
+        assert_eq!(made.problems.len(), 1, "{:?}", made.problems);
+        let http = made.configuration.http.into_iter().flat_map(|http| http.routers.into_values());
+        let tcp = made.configuration.tcp.into_iter().flat_map(|tcp| tcp.routers.into_values());
+        http.map(|it| it.mistake.is_some()).chain(tcp.map(|it| it.mistake.is_some())).next()
+    }
+
+    #[test]
+    fn a_route_that_may_have_a_guard_keeps_its_rule() {
+        let web = "services: [{name: web, port: 80}]";
+        for kind in ["IngressRoute", "IngressRouteTCP"] {
+            for (guard, tls) in [
+                ("middlewares: [{name: m, namespace: other}]", ""),
+                ("middleware: [{name: m}]", ""),
+                ("priority: 1", "options: {name: o, namespace: other}"),
+                ("priority: 1", "option: {name: o}"),
+            ] {
+                assert_eq!(
+                    router(kind, &format!("{guard}, {web}"), tls),
+                    Some(true),
+                    "{kind} {guard} {tls}"
+                );
+            }
+        }
+        let missing = "services: [{name: missing, port: 80}]";
+        assert_eq!(
+            router("IngressRoute", &format!("middlewares: [{{name: m}}], {missing}"), ""),
+            Some(false)
+        );
+        assert_eq!(router("IngressRoute", missing, ""), None);
+    }
+
+    #[test]
+    fn a_guarded_service_that_cannot_be_made_is_left_with_a_missing_middleware() {
+        let yaml = "apiVersion: traefik.io/v1alpha1\nkind: TraefikService\nmetadata: {name: s}\n\
+                    spec: {weighted: {services: [{name: missing, port: 80, middlewares: [{name: m}]}]}}\n";
+        let options = KubernetesCrd::default();
+        let made = options.translate(&of_yaml(&options.watched(), yaml));
+        assert_eq!(
+            made.configuration.http.unwrap().services["default-s"].middlewares,
+            ["default/s"]
+        );
     }
 }

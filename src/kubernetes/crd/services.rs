@@ -9,7 +9,7 @@ use super::resources::{
 };
 use crate::backends::{Found, Wish};
 use crate::core::Service;
-use crate::draft::{Draft, SERVICES, TRANSPORTS, object};
+use crate::draft::{Draft, SERVICES, TRANSPORTS, absent, object};
 use crate::names::Bearer;
 use crate::objects::Object;
 
@@ -166,7 +166,13 @@ impl Context<'_> {
         };
         match made {
             Ok(made) => draft.put(SERVICES, own, made),
-            Err(problem) => draft.problem("TraefikService", namespace, name, problem),
+            Err(problem) => {
+                draft.problem("TraefikService", namespace, name, problem);
+                // A middleware that does not exist counts as a guard, so the routers of this service keep their requests.
+                if spec.backends().any(|backend| !backend.middlewares.is_empty()) {
+                    draft.put(SERVICES, own, json!({"middlewares": [absent(namespace, name)]}));
+                }
+            }
         }
     }
 

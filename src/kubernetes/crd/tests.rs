@@ -402,8 +402,9 @@ spec: {ingressClassName: nginx, routes: [{match: Path(`/f`), services: [{name: w
 "),
     );
     let routers = made.configuration.http.unwrap().routers;
-    let rules: Vec<&str> = routers.values().map(|router| &*router.rule).collect();
-    assert_eq!(rules, ["Path(`/e`)"]);
+    let mut rules: Vec<_> = routers.values().map(|it| (&*it.rule, it.mistake.is_some())).collect();
+    rules.sort_unstable();
+    assert_eq!(rules, [("Path(`/d`)", true), ("Path(`/e`)", false)]);
     for (number, part) in
         ["has no port `81`", "allowCrossNamespace", "ExternalName", "middleware `m`"]
             .iter()
@@ -484,6 +485,7 @@ spec: {type: NodePort, clusterIP: 10.96.0.8, ports: [{port: 80, nodePort: 30080}
         let watched = KubernetesCrd::default().watched();
         let made = options.translate(&of_yaml(&watched, &cluster)).configuration;
         let routers = made.http.iter().flat_map(|http| http.routers.values());
+        let routers = routers.filter(|router| router.mistake.is_none());
         let rules: String = routers.filter_map(|router| router.rule.chars().nth(7)).collect();
         (rules, urls(&made).join(" "))
     };
@@ -650,8 +652,10 @@ spec: {routes: [{match: Path(`/`), services: [{name: web, port: 80}]}], tls: {op
         let made = translated(&options(json), &cluster);
         let tls = made.configuration.tls.unwrap_or_default();
         let strict = tls.options.get("default").map(|options| options.sni_strict);
-        let routers = made.configuration.http.map_or(0, |http| http.routers.len());
-        (strict, tls.certificates.len(), routers, made.problems.len())
+        let routers = made.configuration.http.unwrap().routers;
+        assert_eq!(routers.len(), 1, "a route that is not served keeps its requests");
+        let served = routers.values().filter(|router| router.mistake.is_none()).count();
+        (strict, tls.certificates.len(), served, made.problems.len())
     };
     // The oldest counts; who names the other by hand is not served by this one.
     assert_eq!(found("{}"), (Some(false), 1, 0, 2));
@@ -711,7 +715,9 @@ spec: {routes: [{match: Path(`/s`), services: [{name: web, port: 80}]}], tls: {c
     let http = made.configuration.http.unwrap();
     assert_eq!(http.middlewares.keys().collect::<Vec<_>>(), ["default-small"]);
     assert!(http.servers_transports.is_empty());
-    assert_eq!(http.routers.values().map(|one| &*one.rule).collect::<Vec<_>>(), ["Path(`/`)"]);
+    let routers: Vec<_> =
+        http.routers.values().map(|it| (&*it.rule, it.mistake.is_some())).collect();
+    assert_eq!(routers, [("Path(`/`)", false), ("Path(`/s`)", true)]);
     let options = &made.configuration.tls.unwrap().options["default"];
     let kind = &options.client_auth.as_ref().unwrap().client_auth_type;
     assert!(kind.starts_with("unusable"), "nobody is let in: {kind}");

@@ -3,9 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::decode::nearest;
 use pontoon_config::node::{Dotted, segments};
 use pontoon_dynamic::Configuration;
 use serde_json::{Value, json};
+
+use crate::draft::object;
 
 const PREFIX: &str = "traefik.ingress.kubernetes.io/";
 /// The object that annotations are about while they are decoded.
@@ -53,9 +56,53 @@ fn decode(dotted: Dotted) -> Result<Configuration, String> {
     })
 }
 
+/// Whether an annotation of this kind, even a misspelled one, is about middlewares or TLS options.
+pub(super) fn may_name_guard(annotations: &BTreeMap<String, String>, kind: &str) -> bool {
+    let mut parts = about(annotations, kind).flat_map(|(option, _)| segments(option));
+    parts.any(|part| nearest(part, &["middlewares", "options"]).is_some())
+}
+
+/// Annotations about middlewares that are neither `router.…` nor `service.…`. Traefik ignores them too.
+pub(super) fn lost_middlewares(
+    annotations: &BTreeMap<String, String>,
+) -> impl Iterator<Item = String> {
+    let options = annotations.keys().filter_map(|key| key.strip_prefix(PREFIX));
+    let lost = options.filter(|option| {
+        option.contains("middlewares")
+            && !["router.", "service."].iter().any(|it| option.starts_with(it))
+    });
+    lost.map(|option| format!("annotation `{option}` is ignored: write `router.middlewares`"))
+}
+
 impl OfRouter {
     pub(super) fn read(annotations: &BTreeMap<String, String>) -> Result<Self, String> {
-        let mut dotted = Dotted::default();
+        let (dotted, path_matcher, problem) = Self::collect(annotations);
+        problem.map_or(Ok(()), Err)?;
+        let http = decode(dotted)?.http.unwrap_or_default();
+        let router = http.routers.get(IT).map_or(Ok(json!({})), serde_json::to_value);
+        Ok(Self { router: router.map_err(|error| error.to_string())?, path_matcher })
+    }
+
+    /// For an ingress that cannot be served: routers that take the same requests, name nothing else, and reject them.
+    pub(super) fn refused(annotations: &BTreeMap<String, String>, mistake: &str) -> Self {
+        let (dotted, path_matcher, _) = Self::collect(annotations);
+        let (configuration, _) =
+            Configuration::decode_each(&dotted.ordered().finish("annotations"));
+        let read =
+            configuration.http.and_then(|mut http| http.routers.remove(IT)).unwrap_or_default();
+        let router = object([
+            ("entryPoints", json!(read.entry_points)),
+            ("ruleSyntax", json!(read.rule_syntax)),
+            ("priority", read.priority.into()),
+            ("tls", read.tls.map(|_| json!({})).into()),
+            ("mistake", mistake.into()),
+        ]);
+        Self { router, path_matcher }
+    }
+
+    /// The options, the path matcher, and what is wrong with the first annotation that is no path.
+    fn collect(annotations: &BTreeMap<String, String>) -> (Dotted, String, Option<String>) {
+        let (mut dotted, mut problem) = (Dotted::default(), None);
         let mut path_matcher = "PathPrefix".to_owned();
         for (option, value) in about(annotations, "router") {
             if option.eq_ignore_ascii_case("pathmatcher") {
@@ -65,11 +112,9 @@ impl OfRouter {
                 continue;
             }
             let path = ["http", "routers", IT].into_iter().chain(segments(option));
-            dotted.insert(path, value, format!("router.{option}"))?;
+            problem = problem.or(dotted.insert(path, value, format!("router.{option}")).err());
         }
-        let http = decode(dotted)?.http.unwrap_or_default();
-        let router = http.routers.get(IT).map_or(Ok(json!({})), serde_json::to_value);
-        Ok(Self { router: router.map_err(|error| error.to_string())?, path_matcher })
+        (dotted, path_matcher, problem)
     }
 }
 

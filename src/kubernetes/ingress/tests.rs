@@ -360,6 +360,7 @@ spec: {{type: NodePort, clusterIP: 10.96.0.8, ports: [{{port: 80, nodePort: 3008
         let ingresses = ingresses(&options(json));
         let made = ingresses.translate(&of_yaml(&watched, &cluster)).configuration;
         let routers = made.http.as_ref().unwrap().routers.values();
+        let routers = routers.filter(|router| router.mistake.is_none());
         let rules: String = routers.filter_map(|router| router.rule.chars().nth(13)).collect();
         (rules, urls(&made).join(" "))
     };
@@ -431,4 +432,35 @@ spec: {{rules: [{{host: x.test, http: {{paths: [{{path: /, backend: {{service: {
         assert_eq!(balancer.servers[0].url, address);
     }
     assert_eq!(made.problems.len(), 2, "{:?}", made.problems);
+}
+
+#[test]
+fn an_ingress_that_may_have_a_guard_keeps_its_paths() {
+    let ingresses = ingresses(&KubernetesIngress::default());
+    let kept = |annotations: &[&str], service: &str| {
+        let annotations =
+            annotations.iter().map(|it| format!("traefik.ingress.kubernetes.io/router.{it}"));
+        let yaml = format!(
+            "
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {{name: i, annotations: {{{}}}}}
+spec: {{rules: [{{http: {{paths: [{{path: /a, backend: {{service: {{name: {service}, port: {{number: 80}}}}}}}}]}}}}]}}
+",
+            annotations.collect::<Vec<_>>().join(", ")
+        );
+        let cluster = pods("web", 80, &["10.0.0.1"]) + &yaml;
+        let made = ingresses.translate(&of_yaml(&ingresses.watched(), &cluster));
+        assert_eq!(made.problems.len(), 1, "{:?}", made.problems);
+        let router = made.configuration.http?.routers.into_values().next()?;
+        Some((router.mistake.is_some(), router.tls.is_some()))
+    };
+    assert_eq!(kept(&["middleware: m"], "web"), Some((true, false)));
+    assert_eq!(
+        kept(&["middlewares: m", "priority: high", "tls: 'true'"], "web"),
+        Some((true, true))
+    );
+    assert_eq!(kept(&["middlewares: m"], "missing"), Some((false, false)));
+    assert_eq!(kept(&["priority: high"], "web"), None);
+    assert_eq!(kept(&[], "missing"), None);
 }

@@ -7,12 +7,12 @@ use pontoon_provider::labels::normalized;
 use serde_json::{Value, json};
 
 use super::KubernetesIngress;
-use super::annotations::{OfRouter, OfService};
+use super::annotations::{OfRouter, OfService, lost_middlewares, may_name_guard};
 use super::resources::{Backend, HttpPath, Ingress, IngressClass, status};
 use crate::backends::{Backends, Rules, Wish};
 use crate::core::{EndpointSlice, Node, Outside, Secret, Service};
 use crate::crd::services::servers;
-use crate::draft::{Draft, ROUTERS, SERVICES};
+use crate::draft::{Draft, ROUTERS, SERVICES, absent};
 use crate::follow::{Source, Translate, Translation};
 use crate::names::{Age, Bearer, Names};
 use crate::objects::{Object, Objects, Watched};
@@ -41,6 +41,14 @@ struct Context<'a> {
     names: &'a Names,
     backends: Backends<'a>,
     references: References,
+}
+
+/// A path of a host of an ingress.
+#[derive(Clone, Copy)]
+struct Location<'a> {
+    ingress: &'a Object<Ingress>,
+    host: &'a str,
+    path: &'a HttpPath,
 }
 
 impl Translate for Ingresses {
@@ -135,9 +143,18 @@ impl Context<'_> {
 
     fn ingress(&self, ingress: &Object<Ingress>, draft: &mut Draft) {
         let (namespace, name) = (&ingress.meta.namespace, &ingress.meta.name);
+        for problem in lost_middlewares(&ingress.meta.annotations) {
+            draft.problem("Ingress", namespace, name, problem);
+        }
         let annotations = match self.annotations(ingress) {
             Ok(annotations) => annotations,
-            Err(problem) => return draft.problem("Ingress", namespace, name, problem),
+            Err(problem) => {
+                draft.problem("Ingress", namespace, name, &problem);
+                if !may_name_guard(&ingress.meta.annotations, "router") {
+                    return;
+                }
+                OfRouter::refused(&ingress.meta.annotations, &problem)
+            }
         };
         for tls in ingress.spec.tls.iter().filter(|tls| !tls.secret_name.is_empty()) {
             if let Err(problem) =
@@ -155,21 +172,10 @@ impl Context<'_> {
         let mut routers = BTreeMap::<String, Vec<(String, Value)>>::new();
         for rule in &ingress.spec.rules {
             for path in &rule.http.paths {
-                let made = self
-                    .rule(&rule.host, path, &annotations)
-                    .and_then(|text| Ok((text, self.service(namespace, &path.backend, draft)?)));
-                let (text, service) = match made {
-                    Ok(made) => made,
-                    Err(problem) => {
-                        let place = format!("`{}{}`: {problem}", rule.host, path.path);
-                        draft.problem("Ingress", namespace, name, place);
-                        continue;
-                    }
+                let location = Location { ingress, host: &rule.host, path };
+                let Some((text, router)) = self.router(location, &annotations, draft) else {
+                    continue;
                 };
-                let mut router = annotations.router.clone();
-                router["rule"] = text.as_str().into();
-                router["service"] = service.into();
-                router["observability"]["metadata"] = metadata(ingress, &path.backend);
                 let place = format!("{}{}", rule.host, path.path);
                 let key = normalized(&format!("{namespace}-{name}-{place}"));
                 let safe = format!("{namespace}_{name}_{}", normalized(&place));
@@ -186,6 +192,39 @@ impl Context<'_> {
                 draft.put(ROUTERS, hashed(&key, &rule), router);
             }
         }
+    }
+
+    /// The rule and the router of a path of a host. Without a usable backend, there is one only if a guard may be involved.
+    fn router(
+        &self,
+        location: Location<'_>,
+        annotations: &OfRouter,
+        draft: &mut Draft,
+    ) -> Option<(String, Value)> {
+        let Location { ingress, host, path } = location;
+        let (namespace, name) = (&ingress.meta.namespace, &ingress.meta.name);
+        let tell = |problem: &str, draft: &mut Draft| {
+            draft.problem("Ingress", namespace, name, format!("`{host}{}`: {problem}", path.path));
+        };
+        let text = self.rule(host, path, annotations).inspect_err(|why| tell(why, draft)).ok()?;
+        let mut router = annotations.router.clone();
+        router["service"] = match self.service(namespace, &path.backend, draft) {
+            Ok(service) => service.into(),
+            Err(problem) => {
+                tell(&problem, draft);
+                let wanted = path.backend.service.as_ref().map_or("", |service| &service.name);
+                let service = self.objects.get::<Service>(namespace, wanted);
+                if service.is_some_and(|it| may_name_guard(&it.meta.annotations, "service")) {
+                    router["mistake"] = problem.into();
+                } else if !may_name_guard(&ingress.meta.annotations, "router") {
+                    return None;
+                }
+                absent(namespace, wanted).into()
+            }
+        };
+        router["rule"] = text.as_str().into();
+        router["observability"]["metadata"] = metadata(ingress, &path.backend);
+        Some((text, router))
     }
 
     /// What an ingress says of its routers, if it may say so.
@@ -251,7 +290,7 @@ impl Context<'_> {
         let mut router = json!({
             "rule": r#"PathPrefix("/")"#, "ruleSyntax": "default", "priority": LAST, "service": DEFAULT_BACKEND,
         });
-        for key in ["entryPoints", "middlewares", "tls", "observability"] {
+        for key in ["entryPoints", "middlewares", "tls", "observability", "mistake"] {
             if let Some(value) = annotations.router.get(key) {
                 router[key] = value.clone();
             }

@@ -198,8 +198,10 @@ fn decode(name: &str, pairs: &[(&String, &String)]) -> (Configuration, Vec<Strin
         let (kind, name) = name.rsplit_once('/').unwrap_or_default();
         let kind = kind.replace("serverstransports", "serversTransports");
         let key = entry_key(&kind, name);
-        configuration = Configuration::default();
-        configuration.mistakes.insert(key, problem.clone());
+        configuration = configuration.into_refused(problem);
+        if configuration.mistaken().is_empty() {
+            configuration.mistakes.insert(key, problem.clone());
+        }
     }
     (configuration, problems, errors.iter().all(|error| error.in_object))
 }
@@ -390,5 +392,15 @@ mod tests {
         assert!(problems[0].starts_with("key `http/routers//rule`: "), "{problems:?}");
         assert!(problems[1].contains("key `http/middlewares/m/basicAuth/usrs`: "), "{problems:?}");
         assert!(!problems[1].contains("secret"));
+    }
+
+    #[tokio::test]
+    async fn a_router_with_an_unreadable_key_keeps_its_rule() {
+        for section in ["http", "tcp"] {
+            let router = format!("{section}/routers/a");
+            let (rule, bad) = (format!("{router}/rule"), format!("{router}//middlewares"));
+            let router = object(&tree(&[(&rule, "x"), (&bad, "auth")]).await, &router);
+            assert!(router["rule"] == "x" && router["mistake"].is_string(), "{router}");
+        }
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct Decoded {
     pub(super) servers: BTreeMap<String, ServerLabels>,
     /// Each names a label.
     pub(super) problems: Vec<String>,
-    /// They cost single routers and middlewares of HTTP, which are there with their mistakes.
+    /// They cost single routers and HTTP middlewares, which are there with their mistakes.
     pub(super) is_contained: bool,
 }
 
@@ -52,7 +52,19 @@ pub(super) fn decode(labels: &BTreeMap<String, String>) -> Decoded {
         && configuration.mistakes.keys().all(|key| key.starts_with("http/middlewares/"));
     decoded.configuration = configuration;
     decoded.problems.extend(errors.iter().map(|error| described("label", error)));
+    decoded.problems.extend(labels.keys().filter_map(|label| lost_middlewares(label)));
     decoded
+}
+
+/// Traefik ignores a label of an unknown section, such as `traefik.htp.routers.a.middlewares`, and serves the router without them.
+fn lost_middlewares(label: &str) -> Option<String> {
+    let lower = label.to_ascii_lowercase();
+    let path: Vec<&str> = segments(lower.strip_prefix(ROOT)?).collect();
+    let is_lost =
+        !matches!(path.first(), Some(&("http" | "tcp" | "udp"))) && path.contains(&"middlewares");
+    is_lost.then(|| {
+        format!("label `{label}` is ignored: begin it with `traefik.http.` or `traefik.tcp.`")
+    })
 }
 
 /// What is wrong with a label or a key, without its value, which may be a secret.

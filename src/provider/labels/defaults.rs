@@ -8,7 +8,7 @@ use super::decode::{Decoded, ServerLabels};
 use super::{DefaultRule, Instance, Place};
 
 /// Adds to what the labels of an instance say what they leave open. With that, what is wrong with routers, which are left
-/// out. An error: the instance has no address.
+/// out unless they may have a guard. An error: the instance has no address.
 pub(super) fn complete(
     decoded: Decoded,
     instance: &Instance<'_>,
@@ -79,7 +79,10 @@ fn complete_http(
             }
             Ok(())
         })();
-        kept(completed, "http", name, problems)
+        let may_have_guard = !router.middlewares.is_empty()
+            || router.mistake.is_some()
+            || router.tls.as_ref().is_some_and(|tls| !tls.options.is_empty());
+        kept(completed, "http", name, problems) || may_have_guard && !router.rule.is_empty()
     });
     Ok(())
 }
@@ -114,7 +117,10 @@ fn complete_tcp(
             }
             Ok(())
         })();
-        kept(completed, "tcp", name, problems)
+        let may_have_guard = !router.middlewares.is_empty()
+            || router.mistake.is_some()
+            || router.tls.as_ref().is_some_and(|tls| !tls.options.is_empty());
+        kept(completed, "tcp", name, problems) || may_have_guard && !router.rule.is_empty()
     });
     Ok(())
 }

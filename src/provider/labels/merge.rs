@@ -1,6 +1,7 @@
 //! What all instances say, put together: equal objects are one, and services that are alike share their servers.
 //!
-//! As in Traefik v3. Only objects of instances that have changed are looked at again.
+//! As in Traefik v3, except that a router or service with middlewares is refused instead of skipped if instances contradict each
+//! other, so that no other router takes its requests. Only objects of instances that have changed are looked at again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -113,7 +114,10 @@ impl Merged {
         let Some(first) = all.next() else { return };
         if all.any(|part| part.shape != first.shape) {
             self.conflicts.insert(key.clone());
-            self.entries.remove(&**key);
+            match refused(key, parts.values()) {
+                Some(value) => drop(self.entries.insert(key.clone(), value)),
+                None => drop(self.entries.remove(&**key)),
+            }
             return;
         }
         self.conflicts.remove(key);
@@ -122,6 +126,34 @@ impl Merged {
             self.entries.insert(key.clone(), value);
         }
     }
+}
+
+/// What stands for a router or service in conflict if one of its versions may have a guard. A router takes the requests of all those.
+fn refused<'a>(key: &str, all: impl Iterator<Item = &'a Part>) -> Option<Value> {
+    if !matches!(key.split('/').nth(1), Some("routers" | "services")) {
+        return None;
+    }
+    let may_have_guard = |object: &Json| {
+        ["/middlewares", "/tls/options", "/mistake"].iter().any(|at| object.pointer(at).is_some())
+    };
+    let objects = all.filter_map(|part| serde_json::from_slice::<Json>(&part.shape).ok());
+    let guarded: Vec<Json> = objects.filter(may_have_guard).collect();
+    let mut members = guarded.first()?.as_object()?.clone();
+    let rules: BTreeSet<&str> = guarded.iter().filter_map(|it| it.get("rule")?.as_str()).collect();
+    if rules.len() > 1 {
+        let priority = |object: &Json| {
+            let given = object.get("priority").and_then(Json::as_i64);
+            given.or_else(|| i64::try_from(object.get("rule")?.as_str()?.len()).ok())
+        };
+        let rules: Vec<String> = rules.iter().map(|rule| format!("({rule})")).collect();
+        members.insert("rule".to_owned(), rules.join(" || ").into());
+        members.insert("priority".to_owned(), guarded.iter().filter_map(priority).max().into());
+    }
+    members.insert(
+        "mistake".to_owned(),
+        "it is defined multiple times with different configurations".into(),
+    );
+    Some(Json::Object(members).to_string().into_bytes().into())
 }
 
 /// One object with the servers of all parts, each server once.
@@ -256,5 +288,26 @@ mod tests {
         let before = merged.entries().clone();
         merged.put("a", said("http://1", false));
         assert!(merged.entries().is_copy_of(&before));
+    }
+
+    #[test]
+    fn a_guarded_router_in_conflict_keeps_the_requests_of_its_guarded_versions() {
+        let guarded = |rule: &str| {
+            let mut configuration = said("http://1", false);
+            let router = configuration.http.as_mut().unwrap().routers.get_mut("web").unwrap();
+            (router.rule, router.middlewares) = (rule.into(), vec!["auth"].into());
+            configuration
+        };
+        let router = |merged: &Merged| -> Json {
+            serde_json::from_slice(&merged.entries()["http/routers/web"]).unwrap()
+        };
+        let mut merged = Merged::default();
+        merged.put("a", said("http://1", false));
+        merged.put("b", guarded("Path(`/b`)"));
+        assert!(router(&merged)["mistake"].is_string());
+        assert_eq!(router(&merged)["rule"], "Path(`/b`)");
+        merged.put("c", guarded("Path(`/cc`)"));
+        assert_eq!(router(&merged)["rule"], "(Path(`/b`)) || (Path(`/cc`))");
+        assert_eq!(router(&merged)["priority"], 11);
     }
 }

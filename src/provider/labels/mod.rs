@@ -1,8 +1,8 @@
 //! Labels to dynamic configuration: what Docker, Swarm and catalogues of services have in common.
 //!
 //! As in Traefik v3. A container without labels gets a service, and a router by the default rule. A mistake
-//! in a label costs the router or the middleware of HTTP that has it, and no request is served without them; any other
-//! costs all that the container says: what is left of its routers could take requests that the others were to guard.
+//! in a label costs the router or the HTTP middleware that has it, and no request is served without them; any other
+//! costs all that the container says. If it may have a guard, its routers then reject their requests.
 
 pub(crate) mod alike;
 pub(crate) mod constraints;
@@ -15,6 +15,8 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use pontoon_config::decode::nearest;
+use pontoon_config::node::segments;
 use pontoon_dynamic::Configuration;
 use tracing::{debug, error};
 
@@ -58,11 +60,33 @@ impl DefaultRule {
 /// What an instance says, and what is wrong with it: each text names a label or an object.
 pub fn read(instance: &Instance<'_>, rule: &DefaultRule) -> (Configuration, Vec<String>) {
     let decoded = decode::decode(instance.labels);
-    if !decoded.problems.is_empty() && !decoded.is_contained {
-        return (Configuration::default(), decoded.problems);
+    let problems = if decoded.problems.is_empty() || decoded.is_contained {
+        match defaults::complete(decoded, instance, rule) {
+            Ok(read) => return read,
+            Err(problem) => vec![problem],
+        }
+    } else {
+        decoded.problems
+    };
+    (refused(instance, rule, &problems), problems)
+}
+
+/// What is left of an instance that cannot be served: the routers in its labels, if any label may be about a guard.
+fn refused(instance: &Instance<'_>, rule: &DefaultRule, problems: &[String]) -> Configuration {
+    let is_about_guard = |label: &String| {
+        is_ours(label)
+            && segments(label).any(|it| nearest(it, &["middlewares", "options"]).is_some())
+    };
+    let decoded = decode::decode(instance.labels);
+    let written = &decoded.configuration;
+    let has_routers = written.http.iter().any(|http| !http.routers.is_empty())
+        || written.tcp.iter().any(|tcp| !tcp.routers.is_empty());
+    if !has_routers || !instance.labels.keys().any(is_about_guard) {
+        return Configuration::default();
     }
-    defaults::complete(decoded, instance, rule)
-        .unwrap_or_else(|problem| (Configuration::default(), vec![problem]))
+    let completed = defaults::complete(decoded, &Instance { place: None, ..*instance }, rule);
+    let (configuration, _) = completed.unwrap_or_default();
+    configuration.into_refused(problems.first().map_or("", String::as_str))
 }
 
 /// Logs what is wrong with an instance. One without labels of ours may not be meant to be served at all.

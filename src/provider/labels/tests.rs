@@ -218,8 +218,47 @@ fn a_mistake_costs_its_router_or_middleware_else_the_instance() {
         let (all, problems) =
             read_with(RULE, &[("traefik.http.routers.r.rule", "Path(`/`)"), (label, "auth")]);
         assert!(problems[0].contains(label), "{problems:?}");
-        assert_eq!(all, json!({}), "{label}");
+        if label.contains("middlewares") {
+            assert!(all["http"]["routers"]["r"]["mistake"].is_string(), "{label}");
+            assert!(all["http"]["services"].is_null(), "{label}");
+        } else {
+            assert_eq!(all, json!({}), "{label}");
+        }
     }
+}
+
+#[test]
+fn a_guarded_router_outlives_any_mistake_of_its_instance() {
+    let routers = [
+        ("traefik.http.routers.r.rule", "Path(`/`)"),
+        ("traefik.http.routers.r.middlewares", "auth"),
+        ("traefik.tcp.routers.r.rule", "HostSNI(`*`)"),
+        ("traefik.tcp.routers.r.middlewares", "office"),
+    ];
+    for mistakes in [
+        &[("traefik.http.services.s.loadbalancer.server.prot", "80")][..],
+        &[("traefik.tcp.middlewares.office.ipallowlist.sourcerang", "::1")],
+        &[("traefik.tcp.routers.r.priorty", "1")],
+        &[
+            ("traefik.http.services.s.loadbalancer.server.port", "80"),
+            ("traefik.http.services.s.loadbalancer.server.url", "http://a"),
+        ],
+        &[
+            ("traefik.http.services.a.loadbalancer.server.port", "80"),
+            ("traefik.http.services.b.loadbalancer.server.port", "81"),
+        ],
+    ] {
+        let (all, problems) = read_with(RULE, &[&routers[..], mistakes].concat());
+        assert_eq!(problems.len(), 1, "{problems:?}");
+        assert_eq!(all["http"]["routers"]["r"]["rule"], "Path(`/`)", "{mistakes:?}");
+        assert_eq!(all["tcp"]["routers"]["r"]["rule"], "HostSNI(`*`)", "{mistakes:?}");
+    }
+}
+
+#[test]
+fn middlewares_under_an_unknown_section_are_reported() {
+    let (all, problems) = read_with(RULE, &[("traefik.htp.routers.web.middlewares", "auth")]);
+    assert!(problems[0].contains("is ignored") && all["http"]["routers"]["web"].is_object());
 }
 
 #[test]

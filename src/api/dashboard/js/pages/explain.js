@@ -43,7 +43,7 @@ const flowOf = one => one.flow ?? {entryPoint: {name: one.entryPoint}, middlewar
 const answer = (one, url) => h('section', {class: 'answer'},
   h('h2', {}, one.router ? [icon('ok', 'taken'), ' ', link('routers', one.router.name), ' matches this URL']
     : [icon('bad', 'no match'), ' No router matches: 404'], h('span', {class: 'hint'}, ' on ', isolate(one.entryPoint))),
-  one.router ? flowView(flowOf(one), {...one.router, priority: order(one.router.priority)}, {protocol: 'http'}, {through: one.through})
+  one.disabled ? h('p', {}, badge('bad', isolate(`It is disabled, and responds with 503: ${one.disabled}`))) : one.router ? flowView(flowOf(one), {...one.router, priority: order(one.router.priority)}, {protocol: 'http'}, {through: one.through})
     : h('a', {class: 'button', href: `#/edit?${new URLSearchParams({url})}`}, 'New router for it'), others(one));
 
 /** The dashboard and its like take any host: nobody who asks for a site of their own means them. An entry point's redirection is for all sites. */

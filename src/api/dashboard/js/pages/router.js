@@ -30,7 +30,7 @@ const open = ({rule = '', tls}) => {
 
 export const view = ({router, flow, service, rates, series}, at) => [
   h('div', {class: 'tools'}, h('h1', {}, icon(objectState(router), router.status), ' ', name(router.name)), at.protocol === 'http' && open(router), writable(router, at, 'routers', remove)),
-  faults(router, 'Its requests go to the next matching router, or get 404.'),
+  faults(router, 'If it has a guard, it rejects its requests. Otherwise they go to the next matching router, or get 404.'),
   flowView(flow, router, at, {rates, service}),
   series && figures(series),
   h('div', {class: 'halves'},

@@ -1,0 +1,271 @@
+//! Settings that protect less than they appear to, which no middleware can tell by itself: TLS options, whom entry points trust, and
+//! guards that do not fit that trust.
+//!
+//! They are not part of the report, since the digest must not depend on a peer's own lists of proxies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use pontoon_config::reason::Reason;
+use pontoon_http::client_address::Proxies;
+use pontoon_http::networks::Networks;
+use pontoon_middleware as middleware;
+use pontoon_middleware::guard::Reliance;
+use pontoon_tls::{self as tls, VERSIONS};
+
+use super::advice::{Advice, unknown};
+use super::compilation::Compiled;
+use super::settings::{Model, Settings};
+use super::source::{qualify, split};
+
+/// Routers of one middleware whose entry points are looked at.
+const USERS_MAX: usize = 1000;
+
+/// Chains by the qualified names of their parts.
+type Chains<'a> = BTreeMap<String, Vec<&'a str>>;
+
+impl Settings {
+    /// A sentence for each weak option of an entry point, with the entry point's name.
+    pub fn weak_entry_points(&self) -> Vec<(&str, String)> {
+        let mut found = Vec::new();
+        for (name, model) in &self.entry_points {
+            for (option, problem) in [
+                ("forwardedHeaders", vain_list(&model.forwarded_headers)),
+                ("proxyProtocol", model.proxy_protocol.as_ref().and_then(vain_list)),
+            ] {
+                let sentence = problem.map(|text| format!("entryPoints.{name}.{option}: {text}"));
+                found.extend(sentence.map(|sentence| (name.as_str(), sentence)));
+            }
+        }
+        found
+    }
+}
+
+/// What is wrong with a list of proxies that restricts nothing.
+fn vain_list(proxies: &Proxies) -> Option<String> {
+    if let Some(all) = proxies.listed.universal() {
+        return Some(format!("`{all}` lets any client choose its address: list only your proxies"));
+    }
+    (proxies.insecure && !proxies.listed.as_slice().is_empty())
+        .then(|| "any client is trusted, not only `trustedIPs`: remove `insecure`".to_owned())
+}
+
+impl Compiled {
+    /// TLS options that demand less than they appear to.
+    pub fn weak_tls_options(&self) -> Vec<Advice> {
+        let mut found = Vec::new();
+        for (provider, source) in &self.memory.sources {
+            for (name, options) in &source.tls_options {
+                let reasons = [
+                    unknown("minVersion", &options.min_version, &VERSIONS),
+                    unknown("maxVersion", &options.max_version, &VERSIONS),
+                    options.client_auth.as_ref().and_then(unverified),
+                ];
+                let name: Arc<str> = format!("{name}@{provider}").into();
+                let reasons = reasons.into_iter().flatten();
+                found.extend(reasons.map(|reason| warning("tls/options", &name, reason)));
+            }
+        }
+        found
+    }
+
+    /// Guards that know clients by something that their entry points do not make reliable.
+    pub fn weak_middlewares(&self, settings: &Settings) -> Vec<Advice> {
+        let (mut found, mut chains) = (Vec::new(), None);
+        for (name, one) in &self.report.middlewares {
+            let Some(reliance) = one.options.reliance() else { continue };
+            // Annotations of ingress-nginx cannot select another address for a limit.
+            let is_limit =
+                reliance == Reliance::DefaultAddress && one.options.source_range().is_none();
+            if is_limit && split(name).1 == "kubernetesingressnginx" {
+                continue;
+            }
+            let problems = settings.entry_points.iter().filter_map(|(entry_point, model)| {
+                Some((entry_point, mismatch(&one.options, reliance, model)?))
+            });
+            for (entry_point, problem) in problems {
+                if self.is_used_on(name, entry_point, chains.get_or_insert_with(|| self.chains())) {
+                    let reason = format!("on the entry point {entry_point}, {problem}");
+                    found.push(warning("http/middlewares", name, reason.into()));
+                    break;
+                }
+            }
+        }
+        for (name, router) in &self.report.streams.tcp.routers {
+            let report = &router.report;
+            let is_open = |entry_point: &str| {
+                settings.entry_points.get(entry_point).is_some_and(trusts_any_proxy_header)
+            };
+            if !report.options.middlewares.is_empty()
+                && let Some(entry_point) = report.using.iter().find(|name| is_open(name))
+            {
+                let reason = format!("on the entry point {entry_point}, {OPEN_PROXY_PROTOCOL}");
+                found.push(warning("tcp/routers", name, reason.into()));
+            }
+        }
+        for (name, one) in &self.report.streams.tcp.middlewares {
+            let list = one.options.ip_allow_list.as_ref().or(one.options.ip_white_list.as_ref());
+            let allowed = list.and_then(|list| Networks::parse(&list.source_range).ok());
+            if let Some(all) = allowed.and_then(|allowed| allowed.universal()) {
+                let reason =
+                    format!("`sourceRange` has `{all}`, which admits every address of its family");
+                found.push(warning("tcp/middlewares", name, reason.into()));
+            }
+        }
+        found
+    }
+
+    fn chains(&self) -> Chains<'_> {
+        let mut chains = Chains::new();
+        for (name, one) in &self.report.middlewares {
+            for part in one.options.chain.iter().flat_map(|chain| &chain.middlewares) {
+                chains.entry(qualify(part, split(name).1)).or_default().push(name);
+            }
+        }
+        chains
+    }
+
+    /// Whether a router of the entry point uses the middleware, directly or through chains.
+    fn is_used_on<'a>(&self, middleware: &'a str, entry_point: &str, chains: &Chains<'a>) -> bool {
+        let (mut open, mut seen) = (vec![middleware], BTreeSet::new());
+        while let Some(name) = open.pop() {
+            let users = self.report.middlewares.get(name).into_iter();
+            let mut users = users.flat_map(|one| one.used_by.keys()).take(USERS_MAX);
+            if users.any(|router| self.listens(router, entry_point)) {
+                return true;
+            }
+            let holders = chains.get(name).into_iter().flatten().copied();
+            open.extend(holders.filter(|holder| seen.insert(*holder)));
+        }
+        false
+    }
+
+    /// Whether the router, or one above it, is on the entry point.
+    fn listens(&self, router: &str, entry_point: &str) -> bool {
+        let (mut open, mut seen) = (vec![router], BTreeSet::new());
+        while let Some(name) = open.pop() {
+            let Some(report) = self.report.routers.get(name) else { continue };
+            if report.using.iter().any(|using| *using == entry_point) {
+                return true;
+            }
+            let parents = report.options.parent_refs.iter().map(|parent| &**parent);
+            open.extend(parents.filter(|parent| seen.insert(*parent)));
+        }
+        false
+    }
+}
+
+fn warning(kind: &'static str, name: &Arc<str>, reason: Reason) -> Advice {
+    Advice { is_error: false, kind, name: name.clone(), reason }
+}
+
+/// What is wrong with CAs that verify nothing.
+fn unverified(auth: &tls::options::ClientAuth) -> Option<Reason> {
+    let kind = auth.client_auth_type.as_str();
+    let verifies_nothing =
+        matches!(kind, "NoClientCert" | "RequestClientCert" | "RequireAnyClientCert");
+    (verifies_nothing && !auth.ca_files.is_empty()).then(|| {
+        format!("clientAuthType: `{kind}` does not verify clients against `caFiles`: use `RequireAndVerifyClientCert`").into()
+    })
+}
+
+const OPEN_PROXY_PROTOCOL: &str = "any client can choose its address with a PROXY header: list only your proxies in `proxyProtocol.trustedIPs`";
+
+fn trusts_any_proxy_header(model: &Model) -> bool {
+    model.proxy_protocol.as_ref().is_some_and(Proxies::trusts_everyone)
+}
+
+/// What is wrong with a guard on an entry point.
+fn mismatch(options: &middleware::Options, reliance: Reliance, model: &Model) -> Option<String> {
+    const REMEDY: &str = "list only your proxies in `forwardedHeaders.trustedIPs`";
+    let proxies = &model.forwarded_headers;
+    match reliance {
+        Reliance::ForwardedHeaders => proxies.trusts_everyone().then(|| {
+            format!("any client can choose the host and path that the authentication server sees: {REMEDY}")
+        }),
+        _ if trusts_any_proxy_header(model) => Some(OPEN_PROXY_PROTOCOL.to_owned()),
+        Reliance::Client | Reliance::ForwardedFor if proxies.trusts_everyone() => {
+            Some(format!("any client can choose its address with `X-Forwarded-For`: {REMEDY}"))
+        }
+        Reliance::ForwardedFor if proxies.trusts_nobody() => Some(
+            "`ipStrategy` finds no address, since `X-Forwarded-For` is removed: set `forwardedHeaders.trustedIPs`".to_owned(),
+        ),
+        Reliance::DefaultAddress if !proxies.listed.as_slice().is_empty() => {
+            let effect = match options.source_range() {
+                Some(allowed) => admitted_proxy(allowed, &proxies.listed)?,
+                None => "all clients behind a trusted proxy share one limit".to_owned(),
+            };
+            Some(format!("{effect}: set `ipStrategy.address` to `client`, or to `connection` if that is intended"))
+        }
+        Reliance::DefaultAddress | Reliance::Connection | Reliance::Client | Reliance::ForwardedFor => None,
+    }
+}
+
+/// An allow list that names a proxy's own range means the proxy. One whose range merely includes the proxy does not.
+fn admitted_proxy(allowed: &[String], proxies: &Networks) -> Option<String> {
+    let allowed = Networks::parse(allowed).ok()?;
+    allowed.as_slice().iter().filter(|range| range.prefix_len() > 0).find_map(|range| {
+        let is_meant = proxies.as_slice().iter().any(|proxy| proxy.contains(range));
+        let proxy = proxies.as_slice().iter().find(|proxy| !is_meant && range.contains(*proxy))?;
+        Some(format!("`{range}` admits every client of the trusted proxy `{proxy}`"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::compile;
+    use crate::testing::{example, settings, sources};
+
+    fn proxies(insecure: bool, listed: &[&str]) -> Proxies {
+        let listed: Vec<String> = listed.iter().map(ToString::to_string).collect();
+        Proxies { insecure, listed: Networks::parse(&listed).unwrap() }
+    }
+
+    /// The warning about a middleware in a chain on `web`, which trusts `forwarded_headers`.
+    fn warned(middleware: &Value, forwarded_headers: &Proxies) -> String {
+        let mut configuration = example();
+        configuration["http"]["middlewares"] =
+            json!({"m": {"chain": {"middlewares": ["guard"]}}, "guard": middleware});
+        let mut settings = settings();
+        settings.entry_points.get_mut("web").unwrap().forwarded_headers = forwarded_headers.clone();
+        let compiled = compile(&sources(&configuration), &settings, &Compiled::default());
+        let found = compiled.weak_middlewares(&settings);
+        found.first().map(|one| one.reason.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_guard_must_fit_whom_its_entry_point_trusts() {
+        let (nobody, one, all) =
+            (proxies(false, &[]), proxies(false, &["10.0.0.5"]), proxies(true, &[]));
+        let list = |range: &str, strategy: Value| json!({"ipAllowList": {"sourceRange": [range], "ipStrategy": strategy}});
+        let limit =
+            |criterion: Value| json!({"rateLimit": {"average": 1, "sourceCriterion": criterion}});
+        let auth = json!({"forwardAuth": {"address": "http://a", "trustForwardHeader": true}});
+        for (middleware, trusted, expected) in [
+            (list("10.0.0.0/8", Value::Null), &one, "admits every client"),
+            (list("10.0.0.0/8", json!({"depth": 1})), &nobody, "finds no address"),
+            (list("10.0.0.0/8", json!({"depth": 1})), &all, "can choose its address"),
+            (list("10.0.0.0/8", json!({"address": "client"})), &all, "can choose its address"),
+            (limit(Value::Null), &one, "share one limit"),
+            (auth.clone(), &all, "can choose the host"),
+        ] {
+            assert!(warned(&middleware, trusted).contains(expected), "{middleware}");
+        }
+        for (middleware, trusted) in [
+            (list("10.0.0.0/8", Value::Null), &nobody),
+            (list("10.0.0.5", Value::Null), &one),
+            (list("192.168.0.0/16", Value::Null), &one),
+            (list("10.0.0.0/8", json!({"depth": 1})), &one),
+            (list("10.0.0.0/8", json!({"address": "client"})), &nobody),
+            (list("10.0.0.0/8", json!({"address": "connection"})), &one),
+            (limit(Value::Null), &nobody),
+            (limit(json!({"requestHost": true})), &one),
+            (auth, &one),
+        ] {
+            assert_eq!(warned(&middleware, trusted), "", "{middleware}");
+        }
+    }
+}
