@@ -16,9 +16,11 @@
 
 mod admission;
 mod api;
+mod broken_guards;
 mod catalogues;
 mod certificates;
 mod check;
+mod client_address;
 mod cluster;
 mod commands;
 mod configurations;
@@ -69,7 +71,9 @@ mod survival;
 mod tcp;
 mod telemetry;
 mod tls_options;
+mod tolerated;
 mod transports;
 mod udp;
 mod units;
 mod uploads;
+mod weak_guards;

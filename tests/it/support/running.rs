@@ -265,6 +265,19 @@ impl Running {
         eventually(&format!("`{text}` in the log"), find).await
     }
 
+    /// What `pontoon check` prints about the same installation.
+    pub(crate) async fn checked(&self) -> String {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
+        command.args(["check", "pontoon.yml"]).current_dir(self.folder.path());
+        String::from_utf8(command.output().await.unwrap().stdout).unwrap()
+    }
+
+    /// A response of the API on the entry point `traefik`.
+    pub(crate) async fn api(&self, path: &str) -> serde_json::Value {
+        let answer = get(self.address("traefik"), path).await.unwrap();
+        serde_json::from_slice(&answer.body).unwrap()
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.child.id().unwrap()
     }
