@@ -8,6 +8,8 @@ use serde_json::Value;
 
 /// Beside a plugin's name: what the secrets hold that its options name, as a list of `{name, value}`. The API never shows it.
 pub const SECRETS: &str = "@secrets";
+/// Among the firewall's options: the files that its directives name, as a list of `{from, name, path}` with `text` or `error`.
+pub const FILES: &str = "@files";
 
 /// Puts what `secrets` hold in the place of their names, at any depth.
 pub(super) fn reveal(options: &mut Value, secrets: &Value) {

@@ -17,6 +17,7 @@ mod known;
 mod last_known_good;
 pub mod options;
 mod read;
+mod rule_files;
 mod source_positions;
 mod watch;
 
