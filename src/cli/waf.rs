@@ -146,8 +146,11 @@ fn explanation(incident: &Value) -> anyhow::Result<Vec<String>> {
     ];
     for found in findings {
         lines.push(format!("rule {} (+{}): {}", found.rule, found.score, found.message));
-        lines.push(format!("  in {}: {}", found.variable, found.text));
+        if !found.variable.is_empty() {
+            lines.push(format!("  in {}: {}", found.variable, found.text));
+        }
     }
+    let findings: Vec<_> = findings.iter().filter(|found| !found.exclusion.is_empty()).collect();
     if !findings.is_empty() {
         lines.push(String::new());
         lines

@@ -13,8 +13,11 @@ export const request = one => isolate(`${one.method} ${one.host}${one.path}`);
 const finding = one => h('li', {}, icon('warn', 'matched'), h('div', {}, h('b', {}, `Rule ${one.rule}: `, isolate(one.message)),
   h('p', {}, 'in ', isolate(one.variable)), h('code', {class: 'source'}, isolate(one.text))), h('span', {}, `+${one.score}`));
 
+const advice = (middleware, exclusions) => exclusions.length === 0 ? [] : [
+  h('section', {class: 'part'}, h('h2', {}, 'If it is harmless, add to ', link('middlewares', middleware)),
+    h('pre', {class: 'source-text', tabindex: 0}, 'exclusions:\n', exclusions.map(exclusion => [isolate(`  - ${exclusion}`), '\n'])))];
+
 export const view = one => [h('h1', {}, icon(one.refused ? 'bad' : 'warn', ''), ` ${outcome(one)}, score ${one.score}`),
   h('p', {}, request(one), ` from ${one.client}, `, ago(new Date(one.timeMs).toISOString()), ', router ', isolate(one.router)),
   h('section', {class: 'part'}, h('h2', {}, 'Matched rules'), h('ul', {class: 'problems'}, one.findings.map(finding))),
-  h('section', {class: 'part'}, h('h2', {}, 'If it is harmless, add to ', link('middlewares', one.middleware)),
-    h('pre', {class: 'source-text', tabindex: 0}, 'exclusions:\n', one.findings.map(({exclusion}) => [isolate(`  - ${exclusion}`), '\n'])))];
+  ...advice(one.middleware, one.findings.map(({exclusion}) => exclusion).filter(Boolean))];
