@@ -2,9 +2,17 @@
 //!
 //! Traefik Hub: Coraza. Differs: the Core Rule Set is no part of the program; `waf.rules` or `pontoon waf install` brings it.
 
+mod budget;
+mod client;
 mod guard;
 pub mod incidents;
+mod inspection;
+mod length_limit;
+mod observation;
 mod options;
+mod overload;
+mod own_files;
+mod queue;
 pub(crate) mod rule_set;
 mod sample;
 
@@ -20,12 +28,16 @@ use pontoon_waf::{Library, Mode, Rules};
 use serde_json::{Value, json};
 use tracing::info;
 
-use self::guard::Guard;
+use self::guard::{Guard, Unavailable};
 use self::incidents::Incidents;
+use self::inspection::Reporter;
 use self::options::Coraza;
 
 /// As in Traefik Hub.
 pub const NAME: &str = "coraza";
+
+const ONLY_OWN_RULES: &str = "only the rules of `directives` run, not the Core Rule Set: \
+    set `crsEnabled: true` to run both, or `crsEnabled: false` if this is intended";
 
 /// A rule set that is known to load.
 pub struct RuleSet {
@@ -39,7 +51,7 @@ pub struct RuleSet {
 impl RuleSet {
     /// Compiles the rules of level 1: it blocks.
     pub fn new(library: Library, origin: String) -> Result<Self, pontoon_waf::Error> {
-        let stock = library.compile(&Coraza::default().into())?;
+        let stock = library.compile(&Coraza::default().with_files(None))?;
         Ok(Self { library, stock, origin })
     }
 
@@ -90,19 +102,34 @@ impl Firewalls {
         context: &BuildContext<'_>,
     ) -> Result<Shared, BuildError> {
         let mistake = |problem: String| BuildError::option("plugin.coraza", problem);
-        let options: Coraza = typed(options).map_err(mistake)?;
-        let options = pontoon_waf::Options::from(options);
+        let mut options = options.clone();
+        let files = own_files::take(&mut options, context.name).map_err(mistake)?;
+        let written: Coraza = typed(&options).map_err(mistake)?;
+        let rule_set = self.rule_set.load_full();
+        let expects_rule_set = written.expects_rule_set(rule_set.is_ok());
+        let options = written.with_files(files);
         if options.mode == Some(Mode::Off) {
             return Ok(Absent::shared(OnFailure::Open));
         }
-        let rules = match &*self.rule_set.load_full() {
+        let reporter = Arc::new(Reporter {
+            middleware: context.name.into(),
+            incidents: self.incidents.clone(),
+        });
+        let rules = match &*rule_set {
             Ok(set) => set.library.compile(&options),
             Err(reason) if options.crs_enabled => {
-                return Ok(without_rules(options.mode, reason, context));
+                return Ok(without_rules(options.mode, reason, reporter, context));
             }
             Err(_) => Library::empty().compile(&options),
         };
         let rules = rules.map_err(|error| mistake(error.to_string()))?;
+        if expects_rule_set && !options.crs_enabled {
+            context.warn(ONLY_OWN_RULES);
+        }
+        if rules.request_bytes_max() > budget::BYTES {
+            let most = budget::BYTES >> 20;
+            context.warn(format!("bodies above {most} MiB cannot be held for inspection, and get 503: lower the limit"));
+        }
         for warning in rules.warnings() {
             context.warn(warning);
         }
@@ -112,11 +139,7 @@ impl Firewalls {
             mode = word(rules.mode()),
             "firewall rules compiled"
         );
-        let guard = Arc::new(Guard {
-            name: context.name.to_owned(),
-            rules,
-            incidents: self.incidents.clone(),
-        });
+        let guard = Arc::new(Guard { rules, reporter });
         let mut guards = self.guards.lock();
         if is_sweep_due(guards.len()) {
             guards.retain(|guard| guard.strong_count() > 0);
@@ -130,7 +153,7 @@ impl Firewalls {
         let guards = self.guards.lock();
         let row = |guard: Arc<Guard>| {
             (
-                guard.name.clone(),
+                guard.reporter.middleware.to_string(),
                 json!({"mode": word(guard.rules.mode()), "rules": guard.rules.count()}),
             )
         };
@@ -138,14 +161,19 @@ impl Firewalls {
     }
 }
 
-/// A firewall that is to block lets nothing pass that it has not looked at.
-fn without_rules(mode: Option<Mode>, reason: &str, context: &BuildContext<'_>) -> Shared {
-    let (on_failure, outcome) = match mode {
-        Some(Mode::Detect) => (OnFailure::Open, "pass uninspected"),
-        _ => (OnFailure::Closed, "get 503"),
-    };
-    context.warn(format!("the firewall has no rule set, and requests {outcome}: {reason}"));
-    Absent::shared(on_failure)
+fn without_rules(
+    mode: Option<Mode>,
+    reason: &str,
+    reporter: Arc<Reporter>,
+    context: &BuildContext<'_>,
+) -> Shared {
+    if mode == Some(Mode::Detect) {
+        context
+            .warn(format!("the firewall has no rule set, and requests pass uninspected: {reason}"));
+        return Absent::shared(OnFailure::Open);
+    }
+    context.warn(format!("the firewall has no rule set, and requests get 503: {reason}"));
+    Arc::new(Unavailable { reason: format!("there is no rule set: {reason}"), reporter })
 }
 
 fn word(mode: Mode) -> &'static str {

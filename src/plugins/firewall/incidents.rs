@@ -7,10 +7,12 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use parking_lot::{Mutex, MutexGuard};
-use pontoon_waf::Match;
+use pontoon_waf::{Match, parameter_for};
 use serde::{Deserialize, Serialize};
-use tracing::warn;
+use tracing::{error, warn};
 
+/// The id under which a request is reported that the firewall could not inspect.
+pub(super) const RULE_UNINSPECTED: u32 = 200_012;
 /// Of each kind: requests that passed push out no refusal.
 const INCIDENTS_MAX: usize = 4096;
 const FINDINGS_MAX: usize = 16;
@@ -46,7 +48,7 @@ pub struct Incident {
 }
 
 /// What one rule has found.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Finding {
     pub rule: u32,
     pub message: String,
@@ -54,15 +56,28 @@ pub struct Finding {
     /// Masked.
     pub text: String,
     pub score: u32,
-    /// The entry of `exclusions` that would let it pass.
+    /// The entry of `exclusions` that would let it pass; empty if the firewall could not inspect the request.
     pub exclusion: String,
 }
 
 impl Finding {
     pub(super) fn new(found: Match, path: &str) -> Self {
         let Match { rule, message, variable, text, score, .. } = found;
-        let exclusion = exclusion(rule, common_folder(path, &clipped(path)), &variable);
+        let exclusion =
+            exclusion(rule, common_folder(path, &clipped(path)), &parameter_for(&variable));
         Self { rule, message, variable, text, score, exclusion }
+    }
+
+    pub(super) fn uninspected(reason: &str) -> Self {
+        Self {
+            rule: RULE_UNINSPECTED,
+            message: format!("Not inspected: {reason}"),
+            ..Self::default()
+        }
+    }
+
+    fn is_match(&self) -> bool {
+        !self.exclusion.is_empty()
     }
 }
 
@@ -72,6 +87,7 @@ pub struct Proposal {
     pub middleware: String,
     pub rule: u32,
     pub message: String,
+    /// As the `parameter` of an exclusion, so one for all members of a list.
     pub variable: String,
     /// What the paths of all of them begin with.
     pub path: String,
@@ -148,20 +164,32 @@ impl Incidents {
         incident.findings.truncate(FINDINGS_MAX);
         incident.findings.shrink_to_fit();
         let Incident { id, middleware, client, path, refused, score, findings, .. } = &incident;
-        let rules: Vec<u32> = findings.iter().map(|finding| finding.rule).collect();
-        warn!(id, middleware, %client, path, refused, score, ?rules, "firewall rules matched");
+        let matches = || findings.iter().filter(|finding| finding.is_match());
+        let rules: Vec<u32> = matches().map(|finding| finding.rule).collect();
+        match findings.iter().find(|it| !it.is_match()).map(|it| &it.message) {
+            Some(reason) if *refused => {
+                error!(id, middleware, %client, path, reason, "the firewall answered 503");
+            }
+            Some(reason) => {
+                warn!(id, middleware, %client, path, reason, ?rules, "the firewall skipped part of a request");
+            }
+            None => {
+                warn!(id, middleware, %client, path, refused, score, ?rules, "firewall rules matched")
+            }
+        }
         let mut rings = self.lock();
         let mut counted = HashSet::new();
-        for finding in findings.iter().filter(|_| incident.status.is_some() && !refused) {
+        for finding in matches().filter(|_| incident.status.is_some() && !refused) {
             // Many values may have one name, as all texts of an XML body do.
-            if !counted.insert((finding.rule, finding.variable.clone())) {
+            let variable = parameter_for(&finding.variable);
+            if !counted.insert((finding.rule, variable.clone())) {
                 continue;
             }
             rings.proposals.add(Proposal {
                 middleware: middleware.clone(),
                 rule: finding.rule,
                 message: finding.message.clone(),
-                variable: finding.variable.clone(),
+                variable,
                 path: path.clone(),
                 requests: 1,
                 clients: vec![*client],

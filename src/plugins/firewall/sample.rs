@@ -1,30 +1,37 @@
-//! Reads as much of a body as the firewall looks at, within a budget for all requests together.
+//! Gets the part of a body that the firewall inspects: by holding it back, or by copying it as it passes.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http_body::Body as _;
+use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use pontoon_http::{Body, BodyError};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The budget is counted in these. The first of each body is free, so that large uploads keep no form out.
-const UNIT: usize = 64 * 1024;
-static BUDGET: Semaphore = Semaphore::const_new((512 << 20) / UNIT);
+use super::budget::Lease;
+use super::overload::Overload;
 
 /// The beginning of a body.
 #[derive(Default)]
 pub(super) struct Sample {
     pub(super) bytes: Bytes,
-    /// The body is longer.
+    /// The body is longer, or has not been seen to its end.
     pub(super) is_cut: bool,
-    /// It was cut before the limit, since other bodies hold the budget.
-    pub(super) lacks_room: bool,
+    /// Why it was cut before the limit, if for lack of memory.
+    pub(super) overload: Option<Overload>,
 }
 
-/// Bytes that count against the budget until the last of them is sent.
-#[derive(Default)]
+impl Sample {
+    fn of(read: &Bytes, limit: usize) -> Self {
+        let bytes = read.slice(..read.len().min(limit));
+        Self { bytes, is_cut: read.len() > limit, overload: None }
+    }
+}
+
+/// Bytes that count against the budget until the last of them is sent or inspected.
 struct Held {
     bytes: Vec<u8>,
-    units: Vec<SemaphorePermit<'static>>,
+    lease: Lease<'static>,
 }
 
 impl AsRef<[u8]> for Held {
@@ -34,39 +41,110 @@ impl AsRef<[u8]> for Held {
 }
 
 impl Held {
-    /// False where the budget is spent.
-    fn push(&mut self, data: &[u8]) -> bool {
+    fn push(&mut self, data: &[u8]) -> Result<(), Overload> {
         self.bytes.extend_from_slice(data);
-        while self.units.len() < self.bytes.len() / UNIT {
-            let Ok(unit) = BUDGET.try_acquire() else { return false };
-            self.units.push(unit);
-        }
-        true
+        self.lease.cover(self.bytes.len())
     }
 }
 
-/// The first `limit` bytes of `body`, which stays whole.
-pub(super) async fn take(body: &mut Body, limit: usize) -> Result<Sample, BodyError> {
-    let mut has_room = true;
-    let read = match body {
-        Body::Empty => Bytes::new(),
-        Body::Full(bytes) => bytes.clone(),
-        Body::Client(_) | Body::Stream(_) => {
-            let (mut held, mut trailers) = (Held::default(), None);
-            let is_measured = body.size_hint().exact().is_some();
-            while has_room && held.bytes.len() <= limit && trailers.is_none() {
-                let Some(frame) = body.frame().await else { break };
-                match frame?.into_data() {
-                    Ok(data) => has_room = held.push(&data),
-                    Err(frame) => trailers = frame.into_trailers().ok(),
-                }
-            }
-            let read = Bytes::from_owner(held);
-            let whole = std::mem::take(body).behind(read.clone(), trailers);
-            *body = if is_measured { whole } else { whole.unmeasured() };
-            read
+/// Reads the first `limit` bytes of `body`, which stays whole.
+pub(super) async fn hold(
+    body: &mut Body,
+    limit: usize,
+    lease: Lease<'static>,
+) -> Result<Sample, BodyError> {
+    match body {
+        Body::Empty => return Ok(Sample::default()),
+        Body::Full(bytes) => return Ok(Sample::of(bytes, limit)),
+        Body::Client(_) | Body::Stream(_) => {}
+    }
+    let (mut held, mut trailers, mut overload) = (Held { bytes: Vec::new(), lease }, None, None);
+    let is_measured = body.size_hint().exact().is_some();
+    while overload.is_none() && held.bytes.len() <= limit && trailers.is_none() {
+        let Some(frame) = body.frame().await else { break };
+        match frame?.into_data() {
+            Ok(data) => overload = held.push(&data).err(),
+            Err(frame) => trailers = frame.into_trailers().ok(),
         }
-    };
-    let bytes = read.slice(..read.len().min(limit));
-    Ok(Sample { bytes, is_cut: read.len() > limit || !has_room, lacks_room: !has_room })
+    }
+    let read = Bytes::from_owner(held);
+    let whole = std::mem::take(body).behind(read.clone(), trailers);
+    *body = if is_measured { whole } else { whole.unmeasured() };
+    let sample = Sample::of(&read, limit);
+    Ok(Sample { is_cut: sample.is_cut || overload.is_some(), overload, ..sample })
+}
+
+/// Lets `body` stream, and gives its first `limit` bytes to `receive` once they have passed or the body has ended.
+pub(super) fn copy<R>(body: &mut Body, limit: usize, lease: Lease<'static>, receive: R)
+where
+    R: FnOnce(Sample) + Send + Unpin + 'static,
+{
+    match body {
+        Body::Empty => receive(Sample::default()),
+        Body::Full(bytes) => receive(Sample::of(bytes, limit)),
+        Body::Client(_) | Body::Stream(_) => {
+            let copy = Some((Held { bytes: Vec::new(), lease }, receive));
+            *body = Body::stream(Copied { body: std::mem::take(body), limit, copy });
+        }
+    }
+}
+
+struct Copied<R: FnOnce(Sample)> {
+    body: Body,
+    limit: usize,
+    /// `None` once it has been given away.
+    copy: Option<(Held, R)>,
+}
+
+impl<R: FnOnce(Sample)> Copied<R> {
+    fn see(&mut self, data: &[u8]) {
+        let Some((held, _)) = &mut self.copy else { return };
+        // One byte more than the limit shows that the body is longer.
+        let room = (self.limit + 1).saturating_sub(held.bytes.len());
+        let overload = held.push(data.get(..room).unwrap_or(data)).err();
+        if overload.is_some() || held.bytes.len() > self.limit {
+            self.finish(false, overload);
+        } else if self.body.is_end_stream() {
+            self.finish(true, None);
+        }
+    }
+
+    fn finish(&mut self, is_whole: bool, overload: Option<Overload>) {
+        if let Some((held, receive)) = self.copy.take() {
+            let sample = Sample::of(&Bytes::from_owner(held), self.limit);
+            receive(Sample { is_cut: !is_whole, overload, ..sample });
+        }
+    }
+}
+
+impl<R: FnOnce(Sample) + Unpin> HttpBody for Copied<R> {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        match frame.as_ref().map(|frame| frame.as_ref().map(Frame::data_ref)) {
+            Some(Ok(Some(data))) => self.see(data),
+            None | Some(Ok(None)) => self.finish(true, None),
+            Some(Err(_)) => self.finish(false, None),
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl<R: FnOnce(Sample)> Drop for Copied<R> {
+    fn drop(&mut self) {
+        self.finish(self.body.is_end_stream(), None);
+    }
 }

@@ -1,5 +1,6 @@
 //! Takes the body, the query and the cookies of a request apart, within bounds.
 
+mod encoding;
 mod json;
 mod multipart;
 mod xml;
@@ -13,6 +14,8 @@ use crate::{
 /// What names may take on average. JSON and multipart repeat a name for many values, which would multiply the work.
 const NAME_BYTES_PER_VALUE: usize = 128;
 const NAME_BYTES_MIN: usize = 1 << 20;
+/// XML is bounded by its bytes: 1 MiB cannot hold this many values. The bound protects memory under higher limits.
+pub(crate) const XML_VALUES: usize = 250_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Processor {
@@ -27,6 +30,8 @@ pub(crate) enum Processor {
 pub(crate) struct Bounds {
     /// For each of query, cookies and body.
     pub(crate) values: usize,
+    /// For XML, unless `values` is higher: its texts and attributes are not arguments.
+    pub(crate) xml_values: usize,
     pub(crate) depth: usize,
     /// For a body without the content of its uploaded files.
     pub(crate) no_files_bytes: usize,
@@ -63,13 +68,51 @@ impl Processor {
         Self::ALL.into_iter().find(|processor| processor.name().eq_ignore_ascii_case(name))
     }
 
-    pub(crate) fn of(content_type: &[u8]) -> Option<Self> {
+    pub(crate) fn of(method: &[u8], content_type: &[u8]) -> Option<Self> {
         match media_type(content_type).as_slice() {
             b"application/x-www-form-urlencoded" => Some(Self::Form),
             b"multipart/form-data" => Some(Self::Multipart),
             other if other.ends_with(b"/json") || other.ends_with(b"+json") => Some(Self::Json),
-            other if other.ends_with(b"/xml") || other.ends_with(b"+xml") => Some(Self::Xml),
+            other if other.ends_with(b"/xml") || other.ends_with(b"+xml") => {
+                let generic: [&[u8]; 3] =
+                    [b"application/xml", b"application/soap+xml", b"text/xml"];
+                // Files in a format that is based on XML, such as drawings and GPS tracks, are stored, not interpreted.
+                let is_file = method == b"PUT" || other == b"image/svg+xml";
+                (!is_file || generic.iter().any(|it| other.starts_with(it))).then_some(Self::Xml)
+            }
             _ => None,
+        }
+    }
+
+    /// Whether a body that it reads can change this variable.
+    pub(crate) fn fills(self, variable: Variable) -> bool {
+        match variable {
+            Variable::RequestBody | Variable::RequestBodyLength | Variable::InboundDataError => {
+                true
+            }
+            Variable::Args
+            | Variable::ArgsNames
+            | Variable::ArgsPost
+            | Variable::ArgsPostNames
+            | Variable::ArgsCombinedSize => {
+                matches!(self, Self::Form | Self::Multipart | Self::Json)
+            }
+            Variable::ReqbodyError
+            | Variable::ReqbodyErrorMsg
+            | Variable::ReqbodyProcessorError => {
+                matches!(self, Self::Multipart | Self::Json | Self::Xml)
+            }
+            Variable::Files
+            | Variable::FilesNames
+            | Variable::FilesSizes
+            | Variable::FilesCombinedSize
+            | Variable::MultipartPartHeaders
+            | Variable::MultipartFilename
+            | Variable::MultipartName
+            | Variable::MultipartStrictError
+            | Variable::MultipartUnmatchedBoundary => self == Self::Multipart,
+            Variable::Xml => self == Self::Xml,
+            _ => false,
         }
     }
 
@@ -107,7 +150,8 @@ impl<'a> Sink<'a> {
     ) -> Result<&mut Field, Fault> {
         self.values += 1;
         self.name_bytes += name.len();
-        if self.values > self.bounds.values {
+        let least = if variable == Variable::Xml { self.bounds.xml_values } else { 0 };
+        if self.values > self.bounds.values.max(least) {
             return Err(Fault::Bound("The request has more values than SecArgumentsLimit allows"));
         }
         if self.name_bytes > NAME_BYTES_MIN.max(self.bounds.values * NAME_BYTES_PER_VALUE) {
@@ -116,6 +160,18 @@ impl<'a> Sink<'a> {
             ));
         }
         Ok(self.input.add(variable, name.to_vec(), value.into()))
+    }
+}
+
+/// Whether a media type is that of a file which no application takes for a form or a document.
+pub(crate) fn is_binary(media_type: &[u8]) -> bool {
+    match cut(media_type, b'/') {
+        (b"image" | b"audio" | b"video" | b"font", _) => true,
+        (b"application", subtype) => matches!(
+            subtype,
+            b"octet-stream" | b"offset+octet-stream" | b"pdf" | b"zip" | b"gzip" | b"x-tar"
+        ),
+        _ => false,
     }
 }
 

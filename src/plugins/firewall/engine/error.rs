@@ -29,11 +29,19 @@ pub enum Error {
 /// Where a directive stands. Numbers count from 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
+    /// A file of the rule set.
     File { name: Arc<str>, line: usize },
-    Entry(usize),
+    /// A file of the operator.
+    Own { name: Arc<str>, line: usize },
+    /// An entry of `directives`; with a line if it has several.
+    Entry { number: usize, line: Option<usize> },
 }
 
 impl Place {
+    pub(crate) fn is_own(&self) -> bool {
+        !matches!(self, Self::File { .. })
+    }
+
     pub(crate) fn error(&self, problem: Problem) -> Error {
         Error::Directive { place: self.clone(), problem }
     }
@@ -42,8 +50,15 @@ impl Place {
 impl fmt::Display for Place {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::File { name, line } => write!(formatter, "{name}, line {line}"),
-            Self::Entry(number) => write!(formatter, "entry {number} of `directives`"),
+            Self::File { name, line } | Self::Own { name, line } => {
+                write!(formatter, "{name}, line {line}")
+            }
+            Self::Entry { number, line: None } => {
+                write!(formatter, "entry {number} of `directives`")
+            }
+            Self::Entry { number, line: Some(line) } => {
+                write!(formatter, "entry {number} of `directives`, line {line}")
+            }
         }
     }
 }
@@ -69,8 +84,16 @@ pub enum Problem {
         "id, phase, skips and disruptive actions belong to the first rule of a chain: move them there"
     )]
     ActionInChain,
-    #[error("the rule set has no file `{0}`: only its files can be named, as `@owasp_crs/NAME`")]
+    #[error(
+        "there is no file `{0}`: write the path of a file, or `@owasp_crs/NAME` for one of the rule set"
+    )]
     NoFile(String),
+    #[error(
+        "the rule set has no file `{0}`, and only the file provider can name other files: put the content in `directives`"
+    )]
+    FilesNotAllowed(String),
+    #[error("cannot read {0}")]
+    Unreadable(String),
     #[error("`{0}` is part of the rule set: set `crsEnabled: true`")]
     NotEnabled(String),
     #[error("too many includes, or a file includes itself: include each file once")]

@@ -69,7 +69,7 @@ struct Member<'a> {
 }
 
 impl State {
-    pub(crate) fn new(program: &Program) -> Self {
+    pub(crate) fn new(program: &Program, decoded_path: &[u8]) -> Self {
         let mut variables = HashMap::with_capacity(100);
         for (name, value) in &program.initial {
             variables.insert(
@@ -82,7 +82,7 @@ impl State {
             captures: Default::default(),
             written_bytes: 0,
             hits: Vec::new(),
-            switches: Vec::new(),
+            switches: program.switches.iter().map(|switch| switch.holds_at(decoded_path)).collect(),
             score: 0,
             mode: program.mode,
             processor: None,
@@ -387,6 +387,7 @@ impl Evaluation<'_> {
         out: &mut Vec<u8>,
     ) -> Option<Origin> {
         match name {
+            Macro::Unknown(_) => {}
             Macro::RuleId => out.extend(self.rule.id.to_string().bytes()),
             Macro::RuleMessage => out.extend(self.rule.message.prefix()),
             Macro::Variable(Variable::MatchedVarName | Variable::MatchedVarsNames, _) => {

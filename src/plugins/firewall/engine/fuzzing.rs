@@ -54,7 +54,7 @@ pub fn transformations(bytes: &[u8]) {
 
 /// Every parser keeps its bounds, and takes the beginning of a good body for good or unfinished.
 pub fn bodies(bytes: &[u8]) {
-    let bounds = Bounds { values: 50, depth: 8, no_files_bytes: 4096 };
+    let bounds = Bounds { values: 50, xml_values: 50, depth: 8, no_files_bytes: 4096 };
     for processor in Processor::ALL {
         let parse = |body| {
             let mut input = Input::empty();

@@ -218,6 +218,13 @@ impl Input {
             .map(|field| field.value.bytes())
     }
 
+    /// Drops what a parser has made of the request's body.
+    pub(crate) fn forget_body(&mut self) {
+        for variable in [Variable::ArgsPost, Variable::Xml, Variable::RequestBody] {
+            *self.list(variable) = Vec::new();
+        }
+    }
+
     pub(crate) fn forget_derived(&mut self) {
         for field in self.fields.iter_mut().flatten() {
             field.name.forget_derived();

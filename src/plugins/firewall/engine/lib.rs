@@ -1,11 +1,13 @@
 //! The firewall: the rule language of `ModSecurity` and Coraza, as the OWASP Core Rule Set uses it.
 //!
-//! A [`Library`] holds the files of a rule set. With [`Options`] it compiles to [`Rules`]: `seclang` parses, `load`
-//! follows the directives, `prune` drops what cannot run, `matcher` and `gate` build the automata. A [`Transaction`]
-//! takes one request through the five phases: `input` and `body` fill the variables, `evaluate` runs a rule over them,
-//! `report` says what was found.
+//! A [`Library`] holds the files of a rule set. With [`Options`] it compiles to [`Rules`]: `seclang` parses, `own` and
+//! `load` follow the directives, `advice` warns, `prune` drops what cannot run, `matcher` and `gate` build the automata.
+//! A [`Transaction`] takes one request through the five phases: `demand` says what is needed of a body, `input` and
+//! `body` fill the variables, `evaluate` runs a rule over them, `report` says what was found.
 
+mod advice;
 mod body;
+mod demand;
 mod error;
 mod evaluate;
 mod exclusion;
@@ -17,6 +19,7 @@ mod library;
 mod load;
 mod matcher;
 mod options;
+mod own;
 mod printable;
 mod prune;
 mod report;
@@ -29,9 +32,11 @@ mod transform;
 
 pub use error::{Error, Place, Problem};
 
+pub use exclusion::parameter_for;
+
 pub use library::Library;
 
-pub use options::{BodyLimit, Exclusion, Mode, Options, OverLimit};
+pub use options::{BodyLimit, Exclusion, Mode, Options, OverLimit, OwnFile};
 
 pub use report::{Match, Refusal, Report};
 

@@ -1,23 +1,35 @@
 //! Follows directives in their order: includes, defaults, chains, removals and updates.
 
-use std::collections::HashMap;
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
 
 use crate::{
     BodyLimit, Error, Library, Mode, Options, OverLimit, Place, Problem,
-    body::Bounds,
-    library::{SETUP, SETUP_EXAMPLE},
+    body::{Bounds, XML_VALUES},
+    library::{File, SETUP, SETUP_EXAMPLE},
+    options::BODY_BYTES_MAX,
+    own,
     rule::{Link, Rule},
     seclang::{
         self, Directive, Edit, Setting, Statement,
-        action::{Action, Selection},
+        action::{Action, Disruption, Selection},
+        variable::Variable,
     },
 };
 
-const INCLUDES_MAX: usize = 4000;
-const INCLUDE_DEPTH_MAX: usize = 16;
+pub(crate) const INCLUDES_MAX: usize = 4000;
+pub(crate) const INCLUDE_DEPTH_MAX: usize = 16;
 const WARNINGS_MAX: usize = 50;
 /// Text costs far more to inspect than uploaded files do, so by default less of it is taken.
 const NO_FILES_BYTES: usize = 1 << 20;
+
+const SETUP_ID: u32 = 900_990;
+const RULES: &str = "rules/*.conf";
+/// The files of the rule set's plugins, in the order in which they load.
+const PLUGINS: [&str; 3] =
+    ["plugins/*-config.conf", "plugins/*-before.conf", "plugins/*-after.conf"];
 
 const RECOMMENDED_NAME: &str = "@coraza.conf-recommended";
 /// The ids are those that Coraza's users know and remove. Limits and the choice of a parser are defaults of the engine.
@@ -36,7 +48,9 @@ pub(crate) struct Settings {
     pub(crate) response: BodyLimit,
     pub(crate) response_types: Vec<String>,
     pub(crate) bounds: Bounds,
-    has_no_files_limit: bool,
+    pub(crate) has_no_files_limit: bool,
+    /// The limit of a request's body, if an option or a directive sets one.
+    pub(crate) configured_bytes: Option<usize>,
 }
 
 impl Default for Settings {
@@ -48,8 +62,14 @@ impl Default for Settings {
             response_access: false,
             response: BodyLimit { bytes: 512 << 10, over: OverLimit::Pass },
             response_types: ["text/plain", "text/html", "text/xml"].map(String::from).into(),
-            bounds: Bounds { values: 10_000, depth: 128, no_files_bytes: usize::MAX },
+            bounds: Bounds {
+                values: 10_000,
+                xml_values: XML_VALUES,
+                depth: 128,
+                no_files_bytes: usize::MAX,
+            },
             has_no_files_limit: false,
+            configured_bytes: None,
         }
     }
 }
@@ -59,7 +79,11 @@ impl Settings {
         match setting {
             Setting::Engine(mode) => self.mode = Some(mode),
             Setting::RequestAccess(access) => self.request_access = access,
+            Setting::RequestLimit(bytes) if bytes > BODY_BYTES_MAX => {
+                self.configured_bytes = Some(bytes)
+            }
             Setting::RequestLimit(bytes) => {
+                self.configured_bytes = Some(bytes);
                 self.request.bytes = bytes;
                 if !self.has_no_files_limit {
                     self.bounds.no_files_bytes = bytes;
@@ -100,8 +124,10 @@ pub(crate) struct Loaded {
     pub(crate) warnings: Vec<String>,
     /// Whether the whole rule set was loaded without a directive that includes it.
     pub(crate) is_automatic: bool,
-    /// Whether `directives` have a rule of phase 3 or 4.
+    /// Whether own directives ask for responses to be inspected.
     pub(crate) has_own_response_rules: bool,
+    /// Whether any directive says `SecRuleEngine On`.
+    pub(crate) has_engine_on: bool,
 }
 
 impl Loaded {
@@ -113,29 +139,37 @@ impl Loaded {
 }
 
 pub(crate) fn load(library: &Library, options: &Options) -> Result<Loaded, Error> {
-    let mut own = Vec::new();
-    for (index, text) in options.directives.iter().enumerate() {
-        own.extend(seclang::parse(text, &|_| Place::Entry(index + 1))?);
-    }
     if options.crs_enabled && library.is_empty() {
         return Err(Error::NotInstalled);
     }
+    let mut loaded = Loaded::default();
+    let own = own::read(library, options, &mut loaded)?;
+    let includes = |folder: &str| {
+        own.iter().any(|statement| {
+            matches!(&statement.directive, Directive::Include { pattern, .. }
+                if library.find(pattern).iter().any(|file| file.name.starts_with(folder)))
+        })
+    };
     let mut loader = Loader {
         library,
+        own: &own,
         crs_enabled: options.crs_enabled,
-        loaded: Loaded::default(),
+        adds_plugins: !includes("plugins/"),
+        plugins: HashSet::new(),
+        loaded,
         defaults: HashMap::new(),
+        unused_defaults: BTreeMap::new(),
         ids: HashMap::new(),
         order: 0,
         includes: 0,
         depth: 0,
     };
-    let includes_rules = own.iter().any(|statement| matches!(&statement.directive, Directive::Include { pattern, .. } if !is_preamble(pattern)));
-    if options.crs_enabled && !includes_rules {
-        loader.automatic(own)?;
+    if options.crs_enabled && !includes("rules/") {
+        loader.automatic()?;
     } else {
         loader.follow(&own)?;
     }
+    loader.warn_of_unused();
     loader.loaded.settings.overrule(options);
     Ok(loader.loaded)
 }
@@ -144,16 +178,23 @@ fn is_setup(pattern: &str) -> bool {
     matches!(pattern.trim_start_matches('@'), SETUP | SETUP_EXAMPLE)
 }
 
-fn is_preamble(pattern: &str) -> bool {
+pub(crate) fn is_preamble(pattern: &str) -> bool {
     pattern == RECOMMENDED_NAME || is_setup(pattern)
 }
 
 struct Loader<'a> {
     library: &'a Library,
+    own: &'a [Statement],
     crs_enabled: bool,
+    /// Whether plugins load with the whole rule set: they do, unless own directives choose among them.
+    adds_plugins: bool,
+    /// The files of plugins that are loaded.
+    plugins: HashSet<Arc<str>>,
     loaded: Loaded,
     /// By phase.
     defaults: HashMap<u8, Vec<Action>>,
+    /// By phase, own defaults that no rule has followed yet.
+    unused_defaults: BTreeMap<u8, Place>,
     ids: HashMap<u32, Place>,
     order: usize,
     includes: usize,
@@ -161,21 +202,45 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
-    fn automatic(&mut self, mut own: Vec<Statement>) -> Result<(), Error> {
-        own.retain(|statement| !matches!(statement.directive, Directive::Include { .. }));
-        let (after, before): (Vec<_>, Vec<_>) = own
-            .into_iter()
+    fn automatic(&mut self) -> Result<(), Error> {
+        let (after, before): (Vec<_>, Vec<_>) = self
+            .own
+            .iter()
+            .filter(|it| !matches!(&it.directive, Directive::Include { pattern, .. } if is_preamble(pattern)))
+            .cloned()
             .partition(|statement| matches!(statement.directive, Directive::Edit(..)));
         self.loaded.is_automatic = true;
         self.loaded.settings.bounds.no_files_bytes = NO_FILES_BYTES;
-        self.built_in(RECOMMENDED_NAME, RECOMMENDED)?;
-        self.setup()?;
-        self.files("plugins/*-config.conf")?;
-        self.follow(&before)?;
-        for pattern in ["plugins/*-before.conf", "rules/*.conf", "plugins/*-after.conf"] {
+        self.recommended()?;
+        if !self.own.iter().any(is_setup_rule) {
+            self.setup()?;
+        }
+        self.whole_set(&before)?;
+        self.follow(&after)
+    }
+
+    /// All rules and plugins, with `own` between the settings of the plugins and their rules.
+    fn whole_set(&mut self, own: &[Statement]) -> Result<(), Error> {
+        let [config, before, after] = PLUGINS;
+        self.files(config)?;
+        self.follow(own)?;
+        for pattern in [before, RULES, after] {
             self.files(pattern)?;
         }
-        self.follow(&after)
+        Ok(())
+    }
+
+    /// A copy of another engine's recommended file has these rules too, under their ids, and takes their place.
+    fn recommended(&mut self) -> Result<(), Error> {
+        let place = |line| Place::File { name: RECOMMENDED_NAME.into(), line };
+        let mut statements = seclang::parse(RECOMMENDED, &place)?;
+        let own: Vec<_> = self.own.iter().filter_map(subject).collect();
+        statements.retain(|statement| {
+            subject(statement).is_none_or(|(id, variable)| {
+                !(own.iter().any(|it| it.0 == id) && own.iter().any(|it| it.1 == variable))
+            })
+        });
+        self.follow(&statements)
     }
 
     fn built_in(&mut self, name: &str, text: &str) -> Result<(), Error> {
@@ -191,7 +256,7 @@ impl Loader<'_> {
         self.built_in(
             SETUP,
             &format!(
-                "SecAction id:900990,phase:1,pass,nolog,setvar:tx.crs_setup_version={version}"
+                "SecAction id:{SETUP_ID},phase:1,pass,nolog,setvar:tx.crs_setup_version={version}"
             ),
         )
     }
@@ -199,31 +264,110 @@ impl Loader<'_> {
     /// Tells whether there was any.
     fn files(&mut self, pattern: &str) -> Result<bool, Error> {
         let files = self.library.find(pattern);
-        self.includes += files.len();
-        self.depth += 1;
-        for file in &files {
-            self.follow(file.statements()?)?;
-        }
-        self.depth -= 1;
+        self.load_files(&files)?;
         Ok(!files.is_empty())
     }
 
+    fn load_files(&mut self, files: &[&File]) -> Result<(), Error> {
+        self.includes += files.len();
+        self.depth += 1;
+        for file in files {
+            if !file.name.starts_with("plugins/") || self.plugins.insert(file.name.clone()) {
+                self.follow(file.statements()?)?;
+            }
+        }
+        self.depth -= 1;
+        Ok(())
+    }
+
     fn include(&mut self, place: &Place, pattern: &str, is_optional: bool) -> Result<(), Error> {
+        let library = self.library;
+        let mut files = library.find(pattern);
         if pattern == RECOMMENDED_NAME {
             // Differs: Coraza's file turns an earlier `SecRuleEngine On` back to `DetectionOnly`.
-            self.built_in(RECOMMENDED_NAME, RECOMMENDED)
-        } else if !self.crs_enabled
-            && (pattern.starts_with('@') || !self.library.find(pattern).is_empty())
-        {
-            Err(place.error(Problem::NotEnabled(pattern.to_owned())))
+            return self.recommended();
+        } else if !self.crs_enabled && (pattern.starts_with('@') || !files.is_empty()) {
+            return Err(place.error(Problem::NotEnabled(pattern.to_owned())));
         } else if self.includes > INCLUDES_MAX || self.depth > INCLUDE_DEPTH_MAX {
-            Err(place.error(Problem::Includes))
+            return Err(place.error(Problem::Includes));
         } else if is_setup(pattern) {
-            self.setup()
-        } else if self.files(pattern)? || is_optional {
-            Ok(())
-        } else {
-            Err(place.error(Problem::NoFile(pattern.to_owned())))
+            return self.setup();
+        } else if files.is_empty() && !is_optional {
+            return Err(place.error(Problem::NoFile(pattern.to_owned())));
+        }
+        if place.is_own() {
+            self.loaded.has_own_response_rules |= pattern.contains("RESPONSE-");
+            let names =
+                |files: &[&File]| files.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
+            if self.loaded.is_automatic {
+                // They load in their proper places anyway.
+                let plugins = names(&PLUGINS.map(|pattern| library.find(pattern)).concat());
+                files.retain(|file| !plugins.contains(&file.name));
+            } else if self.adds_plugins && names(&files) == names(&library.find(RULES)) {
+                return self.whole_set(&[]);
+            }
+        }
+        self.load_files(&files)
+    }
+
+    fn warn_of_unused(&mut self) {
+        for place in std::mem::take(&mut self.unused_defaults).values() {
+            self.warn_of_defaults(place);
+        }
+        for file in self.library.find("plugins/*.conf") {
+            let is_placeholder = || file.statements().is_ok_and(<[Statement]>::is_empty);
+            if self.crs_enabled && !self.plugins.contains(&file.name) && !is_placeholder() {
+                let name = &file.name;
+                self.loaded
+                    .warn(format!("the rule set's `{name}` is not loaded: add `Include {name}`"));
+            }
+        }
+    }
+
+    fn warn_of_defaults(&mut self, place: &Place) {
+        self.loaded.warn(format!(
+            "{place}: `SecDefaultAction` applies to no rule: put it right before the rules of its phase"
+        ));
+    }
+
+    fn set_defaults(&mut self, place: &Place, actions: &[Action]) {
+        let phase = phase(actions);
+        self.defaults.insert(phase, actions.to_vec());
+        let replaced = self.unused_defaults.remove(&phase);
+        // Defaults that only log are common for all five phases, and protect nothing.
+        let refuses =
+            |it: &Action| matches!(it, Action::Disrupt(Disruption::Deny | Disruption::Redirect(_)));
+        if place.is_own() && actions.iter().any(refuses) {
+            self.unused_defaults.insert(phase, place.clone());
+        }
+        if let Some(replaced) = replaced {
+            self.warn_of_defaults(&replaced);
+        }
+    }
+
+    fn set(&mut self, place: &Place, setting: &Setting) {
+        self.loaded.has_engine_on |= matches!(setting, Setting::Engine(Mode::Block));
+        self.loaded.has_own_response_rules |=
+            place.is_own() && matches!(setting, Setting::ResponseAccess(true));
+        if matches!(setting, Setting::RequestLimit(bytes) if *bytes > BODY_BYTES_MAX) {
+            self.loaded.warn(format!(
+                "{place}: a limit above 1 GiB applies only to files that stream; bodies that are inspected in full keep their limits"
+            ));
+        }
+        self.loaded.settings.set(setting.clone());
+    }
+
+    fn warn_of_actions(&mut self, place: &Place, actions: &[Action]) {
+        for action in actions.iter().filter(|_| place.is_own()) {
+            if let Action::WithoutEffect(what) = action {
+                self.loaded.warn(format!("{place}: {what} has no effect here"));
+            } else if let Action::Message(message) = action
+                && let Some(name) = message.unknown()
+            {
+                let name = name.escape_debug();
+                self.loaded
+                    .warn(format!("{place}: `msg` omits unknown variables, such as `{name}`"));
+            }
         }
     }
 
@@ -240,21 +384,21 @@ impl Loader<'_> {
                         self.order,
                     );
                     rule.apply(0, actions);
+                    self.unused_defaults.remove(&rule.phase);
+                    self.warn_of_actions(place, actions);
                     let mut is_open = chains(actions);
                     while is_open {
                         is_open = extend_chain(&mut rule, place, rest.next())?;
                     }
                     self.add(rule, place).map_err(|problem| place.error(problem))?;
                 }
-                Directive::DefaultAction(actions) => {
-                    self.defaults.insert(phase(actions), actions.clone());
-                }
+                Directive::DefaultAction(actions) => self.set_defaults(place, actions),
                 Directive::Marker(name) => self.loaded.markers.push((name.clone(), self.order)),
                 Directive::Include { pattern, is_optional } => {
                     self.include(place, pattern, *is_optional)?;
                 }
                 Directive::Edit(selection, edit) => self.edit(place, selection, edit),
-                Directive::Set(setting) => self.loaded.settings.set(setting.clone()),
+                Directive::Set(setting) => self.set(place, setting),
                 Directive::WithoutEffect(name) => self
                     .loaded
                     .warn(format!("{place}: `{}` has no effect here", name.escape_debug())),
@@ -271,7 +415,7 @@ impl Loader<'_> {
         if let Some(first) = self.ids.insert(rule.id, place.clone()) {
             return Err(Problem::DuplicateId { id: rule.id, first });
         }
-        if matches!(rule.phase, 3 | 4) && matches!(place, Place::Entry(_)) {
+        if matches!(rule.phase, 3 | 4) && place.is_own() {
             self.loaded.has_own_response_rules = true;
         }
         self.order += 1;
@@ -301,7 +445,7 @@ impl Loader<'_> {
             }
             true
         });
-        if !is_used && matches!(place, Place::Entry(_)) {
+        if !is_used && place.is_own() {
             self.loaded.warn(format!("{place}: it names no rule that is loaded before it"));
         }
     }
@@ -313,6 +457,20 @@ fn phase(actions: &[Action]) -> u8 {
         .rev()
         .find_map(|action| if let Action::Phase(phase) = action { Some(*phase) } else { None })
         .unwrap_or(2)
+}
+
+/// The id of a rule, and the first variable that it reads.
+fn subject(statement: &Statement) -> Option<(u32, Variable)> {
+    let Directive::Rule(Some(condition), actions) = &statement.directive else { return None };
+    let id =
+        actions.iter().find_map(|it| if let Action::Id(id) = it { Some(*id) } else { None })?;
+    Some((id, condition.targets.included.first()?.variable))
+}
+
+/// Whether it is the rule by which a copy of `crs-setup.conf` announces itself.
+fn is_setup_rule(statement: &Statement) -> bool {
+    let Directive::Rule(_, actions) = &statement.directive else { return false };
+    actions.iter().any(|action| matches!(action, Action::Id(SETUP_ID)))
 }
 
 fn chains(actions: &[Action]) -> bool {

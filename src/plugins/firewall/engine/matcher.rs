@@ -24,6 +24,8 @@ const RECENT_MAX: usize = 4;
 pub(crate) struct Source {
     pub(crate) kind: Kind,
     pub(crate) text: Arc<str>,
+    /// Names and contents of the operator's files among those that `text` names.
+    pub(crate) own_lists: Vec<(Arc<str>, Arc<str>)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -144,9 +146,9 @@ impl Matcher {
             }
             _ if text.is_empty() => Err(Problem::invalid(text, "an argument for the operator")),
             Kind::Phrases => Self::phrases(&words(&[' ', '\t'])),
-            Kind::PhraseFiles => Self::phrases(&lines(library, text)?),
+            Kind::PhraseFiles => Self::phrases(&lines(library, source)?),
             Kind::Networks => Self::networks(&words(&[' ', ','])),
-            Kind::NetworkFiles => Self::networks(&lines(library, text)?),
+            Kind::NetworkFiles => Self::networks(&lines(library, source)?),
         }
     }
 
@@ -188,10 +190,12 @@ impl Matcher {
     }
 }
 
-fn lines<'a>(library: &'a Library, names: &str) -> Result<Vec<&'a [u8]>, Problem> {
+fn lines<'a>(library: &'a Library, source: &'a Source) -> Result<Vec<&'a [u8]>, Problem> {
     let mut lines = Vec::new();
-    for name in names.split_whitespace() {
-        let data = library.data(name).ok_or_else(|| Problem::NoFile(name.to_owned()))?;
+    for name in source.text.split_whitespace() {
+        let own = source.own_lists.iter().find(|(own, _)| **own == *name);
+        let data = own.map(|(_, text)| text.as_bytes()).or_else(|| library.data(name));
+        let data = data.ok_or_else(|| Problem::NoFile(name.to_owned()))?;
         lines.extend(
             data.split(|&byte| byte == b'\n')
                 .map(<[u8]>::trim_ascii)
@@ -302,8 +306,12 @@ mod tests {
     fn the_cache_shares_what_is_used_and_forgets_the_rest() {
         let library = Library::empty();
         let compile = |text: &str| {
-            let source = Source { kind: Kind::Expression, text: text.into() };
-            library.cache.compile(&library, &[(&source, &Place::Entry(1))]).unwrap()
+            let source =
+                Source { kind: Kind::Expression, text: text.into(), own_lists: Vec::new() };
+            library
+                .cache
+                .compile(&library, &[(&source, &Place::Entry { number: 1, line: None })])
+                .unwrap()
         };
         let used = compile("used");
         for number in 0..50 {

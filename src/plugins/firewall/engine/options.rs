@@ -4,11 +4,15 @@ use crate::Error;
 
 /// No limit of a body may be higher, since what is inspected is held in memory.
 pub(crate) const BODY_BYTES_MAX: usize = 1 << 30;
+/// The variable of the Core Rule Set that `allowedContentTypes` stands for.
+pub(crate) const CONTENT_TYPES: &str = "allowed_request_content_type";
 
 /// Hub's options, and plain ones that win over what `directives` say.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Hash)]
 pub struct Options {
     pub directives: Vec<String>,
+    /// The files that `directives` name. `None` where the provider of the options may not name files.
+    pub files: Option<Vec<OwnFile>>,
     /// Lets directives include the rule set. Where none includes a file of rules, all of it is loaded.
     pub crs_enabled: bool,
     /// Whether phases 3 and 4 run.
@@ -19,10 +23,23 @@ pub struct Options {
     pub inbound_threshold: Option<u32>,
     pub outbound_threshold: Option<u32>,
     pub allowed_methods: Vec<String>,
+    pub allowed_content_types: Vec<String>,
     pub exclusions: Vec<Exclusion>,
     /// Bytes of a request's body that are inspected, up to 1 GiB.
     pub body_limit: Option<usize>,
     pub over_limit: Option<OverLimit>,
+}
+
+/// A file of directives, phrases or networks that is not part of the rule set.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct OwnFile {
+    /// The path of the file that names it; empty for `directives`.
+    pub from: String,
+    /// As it is written there. A name with `*` stands for several files.
+    pub name: String,
+    pub path: String,
+    /// Or why it cannot be read.
+    pub content: Result<String, String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -53,7 +70,8 @@ pub struct Exclusion {
     pub tag: Option<String>,
     /// A prefix of the decoded path, by whole segments. A path with dot segments matches none.
     pub path: Option<String>,
-    /// An argument's name, or `COLLECTION:name` or `COLLECTION` as a match prints it.
+    /// An argument's name, or `COLLECTION:name` or `COLLECTION` as a match prints it. In a name, `*` stands for the
+    /// index of a list; a name between two `/` is an expression.
     pub parameter: Option<String>,
 }
 
@@ -75,19 +93,47 @@ impl Options {
         if self.allowed_methods.iter().any(|method| method.parse::<http::Method>().is_err()) {
             return wrong("allowedMethods", "a list with one method in each entry");
         }
+        if !self.allowed_content_types.iter().all(|kind| is_media_type(kind)) {
+            let expected =
+                "a list with one `type/subtype` in each entry, without `*` or parameters";
+            return wrong("allowedContentTypes", expected);
+        }
         Ok(())
     }
 
-    /// The variables of the Core Rule Set that plain options stand for, with their values.
-    pub(crate) fn variables(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let methods = self.allowed_methods.join(" ").to_ascii_uppercase();
+    /// The plain options that are set, each with the variable of the Core Rule Set that it stands for, and its value.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = (&'static str, &'static str, String)> {
+        let number = |number: Option<u32>| number.map(|it| it.to_string()).unwrap_or_default();
+        let types: Vec<_> = self.allowed_content_types.iter().map(|it| format!("|{it}|")).collect();
         [
-            ("blocking_paranoia_level", self.paranoia_level.map(|level| level.to_string())),
-            ("inbound_anomaly_score_threshold", self.inbound_threshold.map(|n| n.to_string())),
-            ("outbound_anomaly_score_threshold", self.outbound_threshold.map(|n| n.to_string())),
-            ("allowed_methods", (!methods.is_empty()).then_some(methods)),
+            (
+                "paranoiaLevel",
+                "blocking_paranoia_level",
+                number(self.paranoia_level.map(u32::from)),
+            ),
+            ("inboundThreshold", "inbound_anomaly_score_threshold", number(self.inbound_threshold)),
+            (
+                "outboundThreshold",
+                "outbound_anomaly_score_threshold",
+                number(self.outbound_threshold),
+            ),
+            (
+                "allowedMethods",
+                "allowed_methods",
+                self.allowed_methods.join(" ").to_ascii_uppercase(),
+            ),
+            ("allowedContentTypes", CONTENT_TYPES, types.join(" ").to_ascii_lowercase()),
         ]
         .into_iter()
-        .filter_map(|(name, value)| Some((name, value?)))
+        .filter(|(_, _, value)| !value.is_empty())
     }
+}
+
+/// RFC 6838, 4.2.
+fn is_media_type(text: &str) -> bool {
+    let is_name = |name: &str| {
+        !name.is_empty()
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$&-^_.+".contains(&byte))
+    };
+    text.split_once('/').is_some_and(|(kind, subtype)| is_name(kind) && is_name(subtype))
 }

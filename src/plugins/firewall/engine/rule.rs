@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use crate::{
-    Place,
+    Exclusion, Place,
+    exclusion::Switch,
     seclang::{
-        action::{Action, Control, Disruption, Effect, Removal, Selection, Skip},
-        operator::Condition,
-        template::Template,
-        variable::Variable,
+        action::{Action, Assignment, Control, Disruption, Effect, Removal, Selection, Skip},
+        operator::{Condition, Operator},
+        template::{Macro, Template},
+        variable::{Target, Variable},
     },
     transform::Pipeline,
 };
@@ -23,6 +24,8 @@ pub(crate) struct Rule {
     pub(crate) disruption: Disruption,
     /// What `block` stands for.
     default_disruption: Disruption,
+    /// Whether its own actions have `block` or `status`.
+    pub(crate) expects_refusal: bool,
     pub(crate) skip: Option<Skip>,
     pub(crate) links: Vec<Link>,
     /// Its position among all rules and markers.
@@ -69,6 +72,7 @@ impl Rule {
             status: None,
             disruption: Disruption::Pass,
             default_disruption: Disruption::Pass,
+            expects_refusal: false,
             skip: None,
             links: vec![link],
             order,
@@ -77,6 +81,7 @@ impl Rule {
         };
         rule.apply(0, defaults);
         rule.default_disruption = rule.disruption.clone();
+        rule.expects_refusal = false;
         rule
     }
 
@@ -84,6 +89,7 @@ impl Rule {
     pub(crate) fn apply(&mut self, link: usize, actions: &[Action]) {
         let Some(link) = self.links.get_mut(link) else { return };
         for action in actions.iter().cloned() {
+            self.expects_refusal |= matches!(action, Action::Block | Action::Status(_));
             match action {
                 Action::Id(id) => self.id = id,
                 Action::Phase(phase) => self.phase = phase,
@@ -94,7 +100,7 @@ impl Rule {
                 Action::Disrupt(disruption) => self.disruption = disruption,
                 Action::Block => self.disruption = self.default_disruption.clone(),
                 Action::Skip(skip) => self.skip = Some(skip),
-                Action::Chain => {}
+                Action::Chain | Action::WithoutEffect(_) => {}
                 Action::Capture => link.captures = true,
                 Action::MultiMatch => link.matches_each_step = true,
                 Action::Transform(None) => link.pipeline = Pipeline::default(),
@@ -123,9 +129,64 @@ impl Rule {
         })
     }
 
+    pub(crate) fn assignments(&self) -> impl Iterator<Item = &Assignment> {
+        self.effects().filter_map(|effect| match effect {
+            Effect::Assign(assignment) => Some(assignment),
+            Effect::Control(_) => None,
+        })
+    }
+
+    pub(crate) fn controls(&self) -> impl Iterator<Item = &Control> {
+        self.effects().filter_map(|effect| match effect {
+            Effect::Control(control) => Some(control),
+            Effect::Assign(_) => None,
+        })
+    }
+
+    fn conditions(&self) -> impl Iterator<Item = &Condition> {
+        self.links.iter().filter_map(|link| link.condition.as_ref())
+    }
+
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &Target> {
+        self.conditions().flat_map(|condition| &condition.targets.included)
+    }
+
     pub(crate) fn variables(&self) -> impl Iterator<Item = Variable> {
-        let conditions = self.links.iter().filter_map(|link| link.condition.as_ref());
-        conditions.flat_map(|condition| &condition.targets.included).map(|target| target.variable)
+        self.targets().map(|target| target.variable)
+    }
+
+    /// Those of its operators, assignments, message and redirect.
+    pub(crate) fn macros(&self) -> impl Iterator<Item = &Macro> {
+        let arguments = self.conditions().filter_map(|condition| match &condition.operator {
+            Operator::Direct(_, argument) => Some(argument),
+            Operator::Compiled(_) => None,
+        });
+        let assigned = self.assignments().flat_map(|it| [&it.name, &it.value]);
+        let location =
+            if let Disruption::Redirect(to) = &self.disruption { Some(to) } else { None };
+        arguments.chain(assigned).chain([&self.message]).chain(location).flat_map(Template::macros)
+    }
+
+    /// Whether it reads this member of `TX`. With `or_counts`, asking whether it is set is enough.
+    pub(crate) fn reads_tx(&self, name: &[u8], or_counts: bool) -> bool {
+        self.targets().any(|it| it.covers(Variable::Tx, name) && (or_counts || !it.counts))
+            || self
+                .macros()
+                .any(|it| matches!(it, Macro::Variable(Variable::Tx, key) if key == name))
+    }
+
+    /// Whether the operator wrote it. A copy of the Core Rule Set among the operator's files does not count.
+    pub(crate) fn is_own(&self) -> bool {
+        self.links.first().is_some_and(|link| link.place.is_own())
+            && !self.tags.iter().any(|tag| &**tag == "OWASP_CRS")
+    }
+
+    /// Whether an exclusion takes it out of all requests.
+    pub(crate) fn is_excluded(&self, switches: &[Switch]) -> bool {
+        self.switches.iter().filter_map(|&at| switches.get(at)).any(|switch| {
+            switch.targets.is_empty()
+                && switch.exclusion.as_ref().is_some_and(Exclusion::is_everywhere)
+        })
     }
 
     pub(crate) fn refuses(&self) -> bool {
@@ -140,8 +201,6 @@ impl Rule {
         }
         self.refuses()
             || self.logs && (!self.message.prefix().is_empty() || reads_input())
-            || self
-                .effects()
-                .any(|effect| matches!(effect, Effect::Assign(assignment) if assignment.scores))
+            || self.assignments().any(|assignment| assignment.scores)
     }
 }

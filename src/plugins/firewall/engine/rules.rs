@@ -3,15 +3,17 @@
 use std::{fmt, net::SocketAddr, sync::Arc};
 
 use crate::{
-    Error, Library, Mode, Options, RULE_BODY_LIMIT, RULE_BOUNDS, Transaction,
+    Error, Library, Mode, Options, RULE_BODY_LIMIT, RULE_BOUNDS, Transaction, advice,
     exclusion::Switch,
     load::{self, Loaded, Settings},
     matcher::Matchers,
+    options::CONTENT_TYPES,
     prune::Pruner,
     rule::Rule,
     seclang::{
         action::{Control, Effect, Skip},
         operator::{Condition, Operator, integer},
+        template::Macro,
         variable::Variable,
     },
 };
@@ -32,9 +34,18 @@ pub(crate) struct Program {
     pub mode: Mode,
     /// The plain option `mode: detect` wins over `ctl:ruleEngine=On`.
     pub(crate) may_block: bool,
+    pub(crate) enables: Enables,
     pub(crate) checks_responses: bool,
     count: usize,
     warnings: Vec<String>,
+}
+
+/// What a `ctl` of some rule may turn on for a request.
+pub(crate) struct Enables {
+    /// The last phase in which blocking may begin; 0 if there is none.
+    pub(crate) blocking_through: u8,
+    pub(crate) request_access: bool,
+    pub(crate) response_access: bool,
 }
 
 impl Rules {
@@ -43,61 +54,39 @@ impl Rules {
         let mut loaded = load::load(library, options)?;
         let initial = pin_variables(&mut loaded, options);
         let mut switches = exclusions(&mut loaded, options)?;
+        let mut warnings = advice::warnings(&loaded, options, &switches);
         let mut phases = phases(&mut loaded, options, Pruner::new(&initial));
+        warnings.extend(idle_exclusions(&phases, &switches));
         wire_removals(&mut phases, &mut switches);
         // Excluded rules are compiled too, so that rules which differ in exclusions share one gate.
         let matchers = matchers(library, &mut phases)?;
 
         let rules = || phases.iter().flatten();
-        let is_off = |switch: &Switch| {
-            switch.targets.is_empty()
-                && switch.exclusion.as_ref().is_some_and(|exclusion| exclusion.path.is_none())
-        };
-        let count = rules()
-            .filter(|rule| {
-                rule.detects()
-                    && !rule.switches.iter().filter_map(|&at| switches.get(at)).any(is_off)
-            })
-            .count();
-        let reads_bodies = loaded.settings.request_access
-            || rules()
-                .flat_map(Rule::effects)
-                .any(|effect| matches!(effect, Effect::Control(Control::RequestAccess(true))));
-        let names_body = rules().flat_map(Rule::variables).any(|variable| {
-            matches!(
-                variable,
-                Variable::RequestBody | Variable::ArgsPost | Variable::Xml | Variable::Files
-            )
-        });
-        let Loaded { settings, mut warnings, has_own_response_rules, .. } = loaded;
-        let mode = settings.mode.unwrap_or(Mode::Detect);
-        for (applies, warning) in [
-            (
-                settings.mode.is_none(),
-                "nothing is enforced: set `mode: block` or `SecRuleEngine On`",
-            ),
-            (count == 0, "no rule runs: set `crsEnabled: true` or add rules to `directives`"),
-            (
-                names_body && !reads_bodies,
-                "bodies are not inspected: add `SecRequestBodyAccess On`",
-            ),
-            (
-                has_own_response_rules && !options.response_check,
-                "rules of phases 3 and 4 do not run: set `responseCheck: true`",
-            ),
-        ] {
-            if applies && mode != Mode::Off {
-                warnings.push(warning.to_owned());
-            }
+        let count = rules().filter(|rule| rule.detects() && !rule.is_excluded(&switches)).count();
+        if count == 0 {
+            warnings
+                .push("no rule runs: set `crsEnabled: true` or add rules to `directives`".into());
         }
+        let last_phase = |wanted: fn(&Control) -> bool| {
+            let rules = rules().filter(|rule| rule.phase < 5 && rule.controls().any(wanted));
+            rules.map(|rule| rule.phase).max().unwrap_or(0)
+        };
+        let may_block = options.mode != Some(Mode::Detect);
+        let enables = Enables {
+            blocking_through: last_phase(|it| matches!(it, Control::Engine(Mode::Block))),
+            request_access: last_phase(|it| matches!(it, Control::RequestAccess(true))) > 0,
+            response_access: last_phase(|it| matches!(it, Control::ResponseAccess(true))) > 0,
+        };
+        warnings.append(&mut loaded.warnings);
         Ok(Self(Arc::new(Program {
             phases,
             matchers,
             switches,
-            settings,
+            mode: loaded.settings.mode.unwrap_or(Mode::Detect),
+            settings: loaded.settings,
             initial,
-            mode,
-            may_block: options.mode != Some(Mode::Detect),
+            may_block,
+            enables,
             checks_responses: options.response_check,
             count,
             warnings,
@@ -111,6 +100,11 @@ impl Rules {
     /// How many rules that detect something can run, unless the mode is off.
     pub fn count(&self) -> usize {
         self.0.count
+    }
+
+    /// The most that is inspected of a request's body.
+    pub fn request_bytes_max(&self) -> usize {
+        self.0.settings.request.bytes
     }
 
     pub fn warnings(&self) -> &[String] {
@@ -140,7 +134,7 @@ impl fmt::Debug for Rules {
 
 /// Takes out each `setvar` that would undo a plain option, and returns what `TX` begins with.
 fn pin_variables(loaded: &mut Loaded, options: &Options) -> Vec<(&'static str, String)> {
-    let mut initial: Vec<_> = options.variables().collect();
+    let mut initial: Vec<_> = options.variables().map(|(_, name, value)| (name, value)).collect();
     let level = options.paranoia_level.map_or(i64::MIN, i64::from);
     for link in loaded.rules.iter_mut().flat_map(|rule| &mut rule.links) {
         link.effects.retain(|effect| match effect {
@@ -148,6 +142,15 @@ fn pin_variables(loaded: &mut Loaded, options: &Options) -> Vec<(&'static str, S
                 // The rule set refuses all requests if it detects at a lower level than it blocks.
                 Some(b"detection_paranoia_level") => {
                     assignment.value.literal().is_none_or(|value| integer(value) >= level)
+                }
+                // Plugins add the types that their application needs on some paths.
+                Some(name)
+                    if name == CONTENT_TYPES.as_bytes()
+                        && assignment.value.macros().any(
+                            |it| matches!(it, Macro::Variable(Variable::Tx, key) if key == name),
+                        ) =>
+                {
+                    true
                 }
                 name => initial.iter().all(|(pinned, _)| name != Some(pinned.as_bytes())),
             },
@@ -165,18 +168,32 @@ fn exclusions(loaded: &mut Loaded, options: &Options) -> Result<Vec<Switch>, Err
     for (index, exclusion) in options.exclusions.iter().enumerate() {
         let number = index + 1;
         switches.push(exclusion.compile().map_err(|remedy| Error::Exclusion { number, remedy })?);
-        let mut is_used = exclusion.lifts(RULE_BODY_LIMIT) || exclusion.lifts(RULE_BOUNDS);
         for rule in loaded.rules.iter_mut().filter(|rule| exclusion.concerns(rule)) {
             rule.switches.push(index);
-            is_used = true;
-        }
-        if !is_used {
-            loaded.warn(format!(
-                "exclusion {number} names no rule that detects: check its `rule` and `tag`"
-            ));
         }
     }
     Ok(switches)
+}
+
+/// Warnings about exclusions that cannot do what they say. All `switches` are exclusions.
+fn idle_exclusions(phases: &[Vec<Rule>], switches: &[Switch]) -> Vec<String> {
+    let warning = |(index, switch): (usize, &Switch)| {
+        let exclusion = switch.exclusion.as_ref()?;
+        let rules = || phases.iter().flatten().filter(|rule| rule.switches.contains(&index));
+        let problem = exclusion.doubt().or_else(|| {
+            if exclusion.lifts(RULE_BODY_LIMIT) || exclusion.lifts(RULE_BOUNDS) {
+                None
+            } else if rules().next().is_none() {
+                Some("names no rule that detects and runs: check its `rule` and `tag`, and the paranoia level")
+            } else if !rules().any(|rule| switch.affects(rule)) {
+                Some("has a `parameter` that its rules do not read: copy the one from `pontoon waf explain`")
+            } else {
+                None
+            }
+        })?;
+        Some(format!("exclusion {} {problem}", index + 1))
+    };
+    switches.iter().enumerate().filter_map(warning).collect()
 }
 
 /// Sorts the rules that can run into the five phases, and resolves their skips.

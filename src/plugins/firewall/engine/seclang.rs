@@ -29,6 +29,13 @@ const WITHOUT_EFFECT: &[&str] = &[
     "secwebappid",
     "secsensorid",
     "secserversignature",
+    "secrxprefilter",
+    "secresponsebodyjsondepthlimit",
+    "secunicodecodepage",
+    "secguardianlog",
+    "seccachetransformations",
+    "secruleperftime",
+    "secignorerulecompilationerrors",
 ];
 
 #[derive(Clone)]
@@ -169,7 +176,7 @@ fn directive(line: &str) -> Result<Directive, Problem> {
         "seccomponentsignature" => Directive::Remark,
         "secargumentseparator" if one()? == "&" => Directive::Remark,
         "seccookieformat" if one()? == "0" => Directive::Remark,
-        "secxmlexternalentity" if !switch(one()?)? => Directive::Remark,
+        "secxmlexternalentity" | "secparsexmlintoargs" if !switch(one()?)? => Directive::Remark,
         _ if WITHOUT_EFFECT.iter().any(|start| lower.starts_with(start)) => {
             Directive::WithoutEffect(name.clone())
         }
@@ -187,7 +194,9 @@ fn setting(name: &str, value: &str) -> Result<Setting, Problem> {
     Ok(match name.to_ascii_lowercase().as_str() {
         "secruleengine" => Setting::Engine(mode(value)?),
         "secrequestbodyaccess" => Setting::RequestAccess(switch(value)?),
-        "secrequestbodylimit" => Setting::RequestLimit(bytes()?),
+        "secrequestbodylimit" => {
+            Setting::RequestLimit(number(value, 1..=usize::MAX, "a number of bytes")?)
+        }
         "secrequestbodylimitaction" => Setting::RequestOver(over()?),
         "secrequestbodynofileslimit" => Setting::NoFilesLimit(bytes()?),
         "secresponsebodyaccess" => Setting::ResponseAccess(switch(value)?),

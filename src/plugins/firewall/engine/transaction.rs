@@ -2,13 +2,16 @@
 
 use std::{cell::Cell, sync::Arc};
 
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+
 use crate::{
     BodyLimit, Match, Mode, OverLimit, Refusal, Report,
     body::{Fault, Processor, Sink, parse_head},
+    demand::{Content, Demand},
     evaluate::{Evaluation, State},
-    input::Input,
+    input::{Input, media_type},
     rules::Program,
-    seclang::{action::Disruption, variable::Variable},
+    seclang::{action::Disruption, operator::integer, variable::Variable},
     transform::hex_digits,
 };
 
@@ -38,11 +41,13 @@ struct Inspection {
     allowed_through: u8,
     /// A bound that the head exceeds.
     exceeded: Option<&'static str>,
+    /// The request's body has been reported as too long.
+    is_too_long: bool,
 }
 
 impl Transaction {
     pub(crate) fn new(program: Arc<Program>, input: Input) -> Self {
-        let state = State::new(&program);
+        let state = State::new(&program, input.get(Variable::RequestFilename, b""));
         Self(Box::new(Inspection {
             program,
             input,
@@ -51,10 +56,26 @@ impl Transaction {
             enforced: None,
             allowed_through: 0,
             exceeded: None,
+            is_too_long: false,
         }))
     }
 
-    /// Phase 1.
+    /// Whether refusals are enforced at this point.
+    pub fn blocks(&self) -> bool {
+        self.0.state.mode == Mode::Block
+    }
+
+    /// Whether this phase or a later one can refuse. If not, nothing has to wait for them.
+    pub fn may_refuse(&self, phase: u8) -> bool {
+        let Inspection { program, state, .. } = &*self.0;
+        match state.mode {
+            Mode::Block => true,
+            Mode::Detect => program.may_block && program.enables.blocking_through >= phase,
+            Mode::Off => false,
+        }
+    }
+
+    /// Phase 1. It also refuses a body whose `Content-Length` is over the limit.
     pub fn request_head(&mut self) -> Option<Refusal> {
         if self.0.runs(1) {
             self.0.read_head();
@@ -65,22 +86,64 @@ impl Transaction {
             {
                 self.0.exceed(RULE_BOUNDS, Variable::Args, message, Some(400));
             }
+            let length = self.0.announced_length();
+            if length > 0 && self.request_length_max().is_some_and(|most| length > most) {
+                self.request_too_long();
+            }
         }
         self.0.enforced.clone()
     }
 
-    /// How much of this request's body is inspected, now that phase 1 may have allowed it or turned that off.
-    pub fn request_body_limit(&self) -> Option<BodyLimit> {
-        (self.0.runs(2) && self.0.state.request_access).then_some(self.0.program.settings.request)
+    /// Before phase 1: the most that [`Self::request_body_limit`] can be after it.
+    pub fn request_body_forecast(&self) -> Option<usize> {
+        let Inspection { program, state, .. } = &*self.0;
+        let has_access = state.request_access || program.enables.request_access;
+        (self.0.runs(2) && has_access && !self.0.demand().excludes_all())
+            .then_some(program.settings.request.bytes)
     }
 
-    /// Phase 2, also for a request without a body. Unless it `is_whole`, `body` is the beginning of a longer one.
+    /// After phase 1: how much of this request's body is inspected. `None` if no rule will read it.
+    pub fn request_body_limit(&self) -> Option<BodyLimit> {
+        let demand = self.0.demand();
+        (self.0.has_request_access() && demand.reads_request()).then(|| demand.request_limit())
+    }
+
+    /// After phase 1: the length above which this request's body is refused, whether it is inspected or not.
+    pub fn request_length_max(&self) -> Option<usize> {
+        let demand = self.0.demand();
+        let refuses = self.0.has_request_access()
+            && self.0.program.settings.request.over == OverLimit::Refuse
+            && !demand.lifts(RULE_BODY_LIMIT);
+        refuses.then(|| demand.request_bytes_max()).flatten()
+    }
+
+    /// The request's body has turned out to be longer than [`Self::request_length_max`].
+    pub fn request_too_long(&mut self) -> Option<Refusal> {
+        let limit = self.0.demand().request_limit();
+        let bytes = self.0.demand().request_bytes_max().unwrap_or(limit.bytes);
+        self.0.exceed_request_limit(BodyLimit { bytes, ..limit });
+        self.0.enforced.clone()
+    }
+
+    /// Phase 2, also for a request without a body, or with one that no rule reads. Unless it `is_whole`, `body` is the
+    /// beginning of a longer one.
     pub fn request_body(&mut self, body: &[u8], is_whole: bool) -> Option<Refusal> {
-        if self.request_body_limit().is_some() {
+        if self.0.has_request_access() {
             self.0.read_body(body, is_whole);
         }
         self.0.run(2);
+        // Parsed values take far more memory than their body, and the server may take long to respond.
+        if body.len() > KEPT_BYTES_IDLE_MAX
+            && !self.0.demand().reads(3, Variable::is_of_request_body)
+        {
+            self.0.input.forget_body();
+        }
         self.0.enforced.clone()
+    }
+
+    /// Whether phases 3 and 4 run. If not, only the status of a response is read.
+    pub fn checks_responses(&self) -> bool {
+        self.0.program.checks_responses
     }
 
     /// Phase 3.
@@ -94,27 +157,34 @@ impl Transaction {
         self.0.enforced.clone()
     }
 
-    /// How much of the response's body is inspected: nothing of other types, compressed bodies and event streams.
+    /// Before phase 3: the most that [`Self::response_body_limit`] can be after it.
+    pub fn response_body_forecast(&self, response: &http::response::Parts) -> Option<usize> {
+        let Inspection { program, state, .. } = &*self.0;
+        if !state.response_access && !program.enables.response_access {
+            return None;
+        }
+        let kind = response.headers.get(CONTENT_TYPE).map(|kind| media_type(kind.as_bytes()))?;
+        let codings = response.headers.get_all(CONTENT_ENCODING).iter();
+        let is_read = self.0.reads_response(&kind, codings.map(http::HeaderValue::as_bytes));
+        is_read.then_some(program.settings.response.bytes)
+    }
+
+    /// After phase 3: how much of the response's body is inspected. `None` if no rule will read it.
     pub fn response_body_limit(&self) -> Option<BodyLimit> {
         let Inspection { program, input, state, .. } = &*self.0;
-        let media_type = input.get(Variable::ResponseContentType, b"");
-        let is_inspected = state.response_access
-            && self.0.runs(4)
-            && media_type != b"text/event-stream"
-            && program.settings.response_types.iter().any(|wanted| wanted.as_bytes() == media_type)
-            && input
-                .all(Variable::ResponseHeaders, b"content-encoding")
-                .all(|coding| coding.eq_ignore_ascii_case(b"identity"));
-        is_inspected.then_some(program.settings.response)
+        let kind = input.get(Variable::ResponseContentType, b"");
+        let codings = input.all(Variable::ResponseHeaders, b"content-encoding");
+        (state.response_access && self.0.reads_response(kind, codings))
+            .then_some(program.settings.response)
     }
 
     /// Phase 4, also where no body is inspected.
     pub fn response_body(&mut self, body: &[u8], is_whole: bool) -> Option<Refusal> {
         if let Some(limit) = self.response_body_limit() {
-            let is_cut = !is_whole || body.len() > limit.bytes;
+            let is_over = self.0.is_over(body, is_whole, limit);
             self.0.input.set(Variable::ResponseBody, body.get(..limit.bytes).unwrap_or(body));
-            self.0.input.set_flag(Variable::OutboundDataError, is_cut);
-            if is_cut {
+            self.0.input.set_flag(Variable::OutboundDataError, is_over);
+            if is_over {
                 self.0.exceed_limit(Variable::ResponseBody, limit, 500);
             }
         }
@@ -136,16 +206,40 @@ impl Inspection {
             && (self.enforced.is_none() || phase == 5)
     }
 
+    fn demand(&self) -> Demand<'_> {
+        Demand { program: &self.program, input: &self.input, state: &self.state }
+    }
+
+    fn has_request_access(&self) -> bool {
+        self.runs(2) && self.state.request_access
+    }
+
+    /// Other media types, compressed bodies and event streams are not inspected.
+    fn reads_response<'a>(&self, kind: &[u8], mut codings: impl Iterator<Item = &'a [u8]>) -> bool {
+        self.program.checks_responses
+            && self.runs(4)
+            && kind != b"text/event-stream"
+            && self.program.settings.response_types.iter().any(|wanted| wanted.as_bytes() == kind)
+            && codings.all(|coding| coding.eq_ignore_ascii_case(b"identity"))
+            && self.demand().reads_response()
+    }
+
+    fn announced_length(&self) -> usize {
+        let length = integer(self.input.get(Variable::RequestHeaders, b"content-length"));
+        usize::try_from(length.max(0)).unwrap_or(usize::MAX)
+    }
+
+    /// A copy that is only observed may also end early because its stream has.
+    fn is_over(&self, body: &[u8], is_whole: bool, limit: BodyLimit) -> bool {
+        body.len() > limit.bytes
+            || !is_whole && (body.len() == limit.bytes || self.state.mode == Mode::Block)
+    }
+
     fn read_head(&mut self) {
-        let path = self.input.get(Variable::RequestFilename, b"");
-        let switches = self.program.switches.iter();
-        self.state.switches = switches
-            .map(|switch| {
-                switch.exclusion.as_ref().is_some_and(|exclusion| exclusion.holds_at(path))
-            })
-            .collect();
-        self.state.processor =
-            Processor::of(self.input.get(Variable::RequestHeaders, b"content-type"));
+        self.state.processor = Processor::of(
+            self.input.get(Variable::RequestMethod, b""),
+            self.input.get(Variable::RequestHeaders, b"content-type"),
+        );
         self.input
             .set(Variable::ReqbodyProcessor, self.state.processor.map_or("", Processor::name));
         if let Err(Fault::Bound(message)) =
@@ -156,18 +250,21 @@ impl Inspection {
     }
 
     fn read_body(&mut self, body: &[u8], is_whole: bool) {
-        let (mut limit, bounds) = (self.program.settings.request, self.program.settings.bounds);
-        let processor = self.state.processor.unwrap_or(Processor::Raw);
-        if processor != Processor::Multipart {
-            limit.bytes = limit.bytes.min(bounds.no_files_bytes);
-        }
+        let (demand, bounds) = (self.demand(), self.program.settings.bounds);
+        let (processor, limit) = (demand.processor(), demand.request_limit());
+        let streams = demand.content() == Content::File
+            && demand.request_bytes_max().is_none_or(|most| most > limit.bytes);
         let is_cut = !is_whole || body.len() > limit.bytes;
-        self.input.set(Variable::RequestBodyLength, body.len().to_string());
-        self.input.set_flag(Variable::InboundDataError, is_cut);
+        let is_over = !streams && self.is_over(body, is_whole, limit);
+        let length = if is_cut { body.len().max(self.announced_length()) } else { body.len() };
+        self.input.set(Variable::RequestBodyLength, length.to_string());
+        self.input.set_flag(Variable::InboundDataError, is_over);
         self.input.set_flag(Variable::MultipartStrictError, false);
         let mut body = body.get(..limit.bytes).unwrap_or(body);
+        if is_over {
+            self.exceed_request_limit(limit);
+        }
         if is_cut {
-            self.exceed_limit(Variable::RequestBody, limit, 413);
             body = without_cut_character(body);
         }
         if self.enforced.is_some() {
@@ -178,11 +275,9 @@ impl Inspection {
             Ok(()) => {}
             Err(Fault::Unfinished) => error = (!is_cut).then_some("it is truncated"),
             Err(Fault::Malformed(why)) => error = Some(why),
-            Err(Fault::TooLong) => self.exceed_limit(
-                Variable::RequestBody,
-                BodyLimit { bytes: bounds.no_files_bytes, ..limit },
-                413,
-            ),
+            Err(Fault::TooLong) => {
+                self.exceed_request_limit(BodyLimit { bytes: bounds.no_files_bytes, ..limit });
+            }
             Err(Fault::Bound(message)) => {
                 self.exceed(RULE_BOUNDS, Variable::RequestBody, message, Some(400));
             }
@@ -197,9 +292,17 @@ impl Inspection {
                 || error.is_some()
                 || self.state.forces_body_variable
             {
-                self.input
-                    .set(Variable::RequestBody, body.get(..bounds.no_files_bytes).unwrap_or(body));
+                let bytes =
+                    if processor == Processor::Raw { limit.bytes } else { bounds.no_files_bytes };
+                self.input.set(Variable::RequestBody, body.get(..bytes).unwrap_or(body));
             }
+        }
+    }
+
+    fn exceed_request_limit(&mut self, limit: BodyLimit) {
+        // Blocking may have begun since the first report.
+        if !std::mem::replace(&mut self.is_too_long, true) || self.state.mode == Mode::Block {
+            self.exceed_limit(Variable::RequestBody, limit, 413);
         }
     }
 
@@ -215,12 +318,7 @@ impl Inspection {
 
     /// Reports a limit of the engine as if it were a rule, unless an exclusion lifts it.
     fn exceed(&mut self, rule: u32, variable: Variable, message: &str, status: Option<u16>) {
-        let active =
-            self.program.switches.iter().zip(&self.state.switches).filter(|(_, is_on)| **is_on);
-        if active
-            .filter_map(|(switch, _)| switch.exclusion.as_ref())
-            .any(|exclusion| exclusion.lifts(rule))
-        {
+        if self.demand().lifts(rule) {
             return;
         }
         self.report.matches.push(Match {

@@ -6,29 +6,68 @@ use quick_xml::{
     events::{BytesStart, Event},
 };
 
-use super::{Fault, Sink, TOO_DEEP};
+use super::{
+    Fault, Sink, TOO_DEEP,
+    encoding::{Encoding, from_utf16},
+};
 use crate::{report::is_secret_name, seclang::variable::Variable};
 
 const MALFORMED: Fault = Fault::Malformed("it is not XML");
 
 pub(super) fn parse(body: &[u8], sink: &mut Sink<'_>) -> Result<(), Fault> {
-    if body.contains(&0) {
-        return Err(Fault::Malformed("XML must be in UTF-8 or another superset of ASCII"));
+    if let Some(text) = from_utf16(body) {
+        read(&text, Encoding::Utf16, sink)?;
+        return if body.len().is_multiple_of(2) { Ok(()) } else { Err(Fault::Unfinished) };
     }
-    let mut document = Document { sink, text: String::new(), open: Vec::new() };
-    let read = document.read(&String::from_utf8_lossy(body));
-    document.end_text().and(read)
+    let mut document = Document::new(Encoding::Ascii, sink);
+    let first = document.read_all(&String::from_utf8_lossy(body));
+    // Some applications ignore the declaration, so both readings are inspected.
+    let Some(text) = document.encoding.without_pairs(body) else { return first };
+    let second = read(&text, Encoding::Ascii, sink);
+    if first == Err(Fault::Unfinished) { second.and(first) } else { first.and(second) }
+}
+
+fn read(text: &str, encoding: Encoding, sink: &mut Sink<'_>) -> Result<(), Fault> {
+    Document::new(encoding, sink).read_all(text)
 }
 
 struct Document<'a, 'b> {
     sink: &'a mut Sink<'b>,
+    /// What the first bytes show, and then what the declaration says.
+    encoding: Encoding,
     /// The text since the last tag, as an application sees it: joined across references, comments and CDATA.
     text: String,
     /// For each open element, whether it holds a secret.
     open: Vec<bool>,
 }
 
-impl Document<'_, '_> {
+impl<'a, 'b> Document<'a, 'b> {
+    fn new(encoding: Encoding, sink: &'a mut Sink<'b>) -> Self {
+        Self { sink, encoding, text: String::new(), open: Vec::new() }
+    }
+
+    fn read_all(&mut self, body: &str) -> Result<(), Fault> {
+        if body.contains('\0') {
+            return Err(MALFORMED);
+        }
+        let read = self.read(body);
+        self.end_text().and(read)
+    }
+
+    fn declare(&mut self, name: &str) -> Result<(), Fault> {
+        let declared = Encoding::named(name)?;
+        // Some parsers change the encoding at the declaration, and would read another document from there on.
+        let conflicts = match self.encoding {
+            Encoding::Ascii => declared == Encoding::Utf16,
+            known @ (Encoding::Utf16 | Encoding::ShiftJis | Encoding::Paired) => declared != known,
+        };
+        if conflicts {
+            return Err(Fault::Malformed("the XML is not in the encoding that it declares"));
+        }
+        self.encoding = declared;
+        Ok(())
+    }
+
     fn read(&mut self, body: &str) -> Result<(), Fault> {
         let mut reader = Reader::from_str(body);
         let rest = |reader: &Reader<&[u8]>| {
@@ -70,13 +109,8 @@ impl Document<'_, '_> {
                     ));
                 }
                 Event::Decl(declaration) => {
-                    if declaration
-                        .encoding()
-                        .is_some_and(|name| !name.is_ok_and(|name| extends_ascii(&name)))
-                    {
-                        return Err(Fault::Malformed(
-                            "XML must be in UTF-8, ISO 8859 or Windows-125x",
-                        ));
+                    if let Some(name) = declaration.encoding() {
+                        self.declare(&name.or(Err(MALFORMED))?)?;
                     }
                 }
                 Event::DocType(_) | Event::Comment(_) | Event::PI(_) => {}
@@ -108,11 +142,4 @@ impl Document<'_, '_> {
         }
         Ok(())
     }
-}
-
-fn extends_ascii(encoding: &str) -> bool {
-    let encoding = encoding.to_ascii_lowercase();
-    ["utf-8", "utf8", "us-ascii", "ascii", "iso-8859-", "latin", "windows-125"]
-        .iter()
-        .any(|start| encoding.starts_with(start))
 }

@@ -30,6 +30,8 @@ pub(crate) enum Action {
     /// Without a transformation it is `t:none`.
     Transform(Option<Transformation>),
     Effect(Effect),
+    /// Configures what this engine does not have.
+    WithoutEffect(&'static str),
 }
 
 #[derive(Clone, Default)]
@@ -175,7 +177,7 @@ fn action(name: &str, value: &str) -> Result<Option<Action>, Problem> {
         ("phase", "response") => Action::Phase(4),
         ("phase", "logging") => Action::Phase(5),
         ("phase", _) => Action::Phase(number(value, 1..=5, "a phase from 1 to 5")?),
-        ("msg", _) => Action::Message(Template::parse(value)?),
+        ("msg", _) => Action::Message(Template::message(value)),
         ("tag", _) => Action::Tag(value.into()),
         ("log", "") => Action::Log(true),
         ("nolog", "") => Action::Log(false),
@@ -201,7 +203,10 @@ fn action(name: &str, value: &str) -> Result<Option<Action>, Problem> {
                 .ok_or_else(|| Problem::unknown("transformation", value))?,
         )),
         ("setvar", _) => Action::Effect(Effect::Assign(assignment(value)?)),
-        ("ctl", _) => return Ok(control(value)?.map(Effect::Control).map(Action::Effect)),
+        ("ctl", _) => match control(value)? {
+            Some(control) => Action::Effect(Effect::Control(control)),
+            None => Action::WithoutEffect("`ctl` for the audit or debug log"),
+        },
         // These describe the rule for an audit log, whose place the report takes.
         (
             "logdata" | "severity" | "ver" | "rev" | "maturity" | "accuracy" | "auditlog"
@@ -209,7 +214,7 @@ fn action(name: &str, value: &str) -> Result<Option<Action>, Problem> {
             _,
         ) => return Ok(None),
         // The Core Rule Set opens collections for its plugins. Reading or writing one is an error.
-        ("initcol", _) => return Ok(None),
+        ("initcol", _) => Action::WithoutEffect("`initcol`"),
         _ => return Err(Problem::unknown("action", name)),
     }))
 }

@@ -61,7 +61,9 @@ impl Operator {
             None => ("rx", text),
         };
         let argument = argument.trim_ascii_start();
-        let compiled = |kind| Ok(Self::Compiled(Source { kind, text: argument.into() }));
+        let compiled = |kind| {
+            Ok(Self::Compiled(Source { kind, text: argument.into(), own_lists: Vec::new() }))
+        };
         let test = match name.to_ascii_lowercase().as_str() {
             "rx" => return compiled(Kind::Expression),
             "pm" => return compiled(Kind::Phrases),

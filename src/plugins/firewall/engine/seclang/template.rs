@@ -18,10 +18,21 @@ pub(crate) enum Macro {
     Variable(Variable, Vec<u8>),
     RuleId,
     RuleMessage,
+    /// Only in a message, where it expands to nothing.
+    Unknown(String),
 }
 
 impl Template {
-    pub(super) fn parse(mut text: &str) -> Result<Self, Problem> {
+    pub(super) fn parse(text: &str) -> Result<Self, Problem> {
+        let template = Self::message(text);
+        if let Some(name) = template.unknown() {
+            return Err(Problem::unknown("variable", name));
+        }
+        Ok(template)
+    }
+
+    /// A message changes no verdict, so it may name variables that only other engines have.
+    pub(super) fn message(mut text: &str) -> Self {
         let mut pieces = Vec::new();
         while let Some((before, rest)) = text.split_once("%{")
             && let Some((inside, after)) = rest.split_once('}')
@@ -34,7 +45,10 @@ impl Template {
                 match inside.split_once(['.', ':']).unwrap_or((&inside, "")) {
                     ("rule", "id") => Macro::RuleId,
                     ("rule", "msg") => Macro::RuleMessage,
-                    (name, key) => Macro::Variable(Variable::parse(name)?, key.into()),
+                    (name, key) => match Variable::parse(name) {
+                        Ok(variable) => Macro::Variable(variable, key.into()),
+                        Err(_) => Macro::Unknown(name.to_ascii_uppercase()),
+                    },
                 },
             ));
             text = after;
@@ -42,7 +56,20 @@ impl Template {
         if !text.is_empty() {
             pieces.push(Piece::Text(text.into()));
         }
-        Ok(Self(pieces.into()))
+        Self(pieces.into())
+    }
+
+    pub(crate) fn macros(&self) -> impl Iterator<Item = &Macro> {
+        self.0.iter().filter_map(|piece| match piece {
+            Piece::Macro(name) => Some(name),
+            Piece::Text(_) => None,
+        })
+    }
+
+    /// The first variable that this engine does not have.
+    pub(crate) fn unknown(&self) -> Option<&str> {
+        self.macros()
+            .find_map(|it| if let Macro::Unknown(name) = it { Some(&**name) } else { None })
     }
 
     /// The text, if it has no macro.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use regex_automata::meta::Regex;
 
 use crate::{
-    Problem, matcher,
+    Problem,
+    body::Processor,
+    matcher,
     printable::{NAME_BYTES_MAX, printable},
 };
 
@@ -108,6 +110,31 @@ impl Variable {
             Self::ResponseHeadersNames => Self::ResponseHeaders,
             _ => return None,
         })
+    }
+
+    /// The first phase in which it can have a value.
+    pub(crate) fn first_phase(self) -> u8 {
+        match self {
+            _ if self.is_of_response_body() => 4,
+            Self::ResponseHeaders
+            | Self::ResponseHeadersNames
+            | Self::ResponseContentLength
+            | Self::ResponseContentType
+            | Self::ResponseProtocol
+            | Self::ResponseStatus => 3,
+            Self::Args | Self::ArgsNames | Self::ArgsCombinedSize => 1,
+            _ if self.is_of_request_body() => 2,
+            _ => 1,
+        }
+    }
+
+    /// Whether the body of a request can change it.
+    pub(crate) fn is_of_request_body(self) -> bool {
+        Processor::ALL.iter().any(|processor| processor.fills(self))
+    }
+
+    pub(crate) fn is_of_response_body(self) -> bool {
+        matches!(self, Self::ResponseBody | Self::OutboundDataError)
     }
 
     /// Whether rules make the value, rather than the request or the response.

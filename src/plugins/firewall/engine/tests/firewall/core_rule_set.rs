@@ -165,6 +165,31 @@ fn includes_work_as_in_hub() {
             .map(|exchange| exchange.status(&all)),
         [200, 403, 403]
     );
+    assert_eq!(all.warnings(), [""; 0]);
+}
+
+#[test]
+#[ignore = "needs PONTOON_TEST_CRS"]
+fn allowed_content_types_replace_the_default_and_rules_can_add_to_them() {
+    const API: &str = "application/vnd.api+json";
+    let rules = stock(|options| {
+        options.allowed_content_types = vec![API.to_uppercase(), "text/plain".into()];
+        options.directives.push(
+            "SecRule REQUEST_HEADERS:X-Dav . \"id:1,phase:1,nolog,\
+            setvar:'tx.allowed_request_content_type=%{tx.allowed_request_content_type} |text/vcard|'\"".into(),
+        );
+    });
+    assert_eq!(rules.warnings(), [""; 0]);
+    for (exchange, status) in [
+        (post(API, "{}"), 200),
+        (post("text/plain; charset=utf-8", "a"), 200),
+        (post("text/vcard", "a").with("x-dav", "1"), 200),
+        (post("text/vcard", "a"), 403),
+        (post(JSON, "{}"), 403),
+        (post(API, &format!(r#"{{"a":"{SQL}"}}"#)), 403),
+    ] {
+        assert_eq!(exchange.status(&rules), status, "{:?}", exchange.head.headers["content-type"]);
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! People's own rules, without a rule set.
 
-use pontoon_waf::{Error, Exclusion, Library, Mode, Options, Rules, Transaction};
+use pontoon_waf::{Error, Exclusion, Library, Mode, Options, Rules, Transaction, parameter_for};
 
 use crate::exchange::{FORM, JSON, get, post, query};
 
@@ -110,13 +110,16 @@ fn what_is_not_understood_is_an_error_with_its_place() {
         ("SecRule ARGS \"@pmFromFile ../a\" id:1", "no file"),
     ] {
         let error = compile(text).unwrap_err().to_string();
-        assert!(
-            error.starts_with("entry 2 of `directives`: ") && error.contains(message),
-            "{error}"
-        );
+        let line = if text.contains('\n') { ", line 2" } else { "" };
+        let place = format!("entry 2 of `directives`{line}: ");
+        assert!(error.starts_with(&place) && error.contains(message), "{error}");
     }
     let options = Options { exclusions: vec![Exclusion::default()], ..Options::default() };
     assert!(matches!(Library::empty().compile(&options), Err(Error::Exclusion { number: 1, .. })));
+    for kind in ["image/*", "text/plain; charset=utf-8", "a/b c/d", "a/b|", "json"] {
+        let options = Options { allowed_content_types: vec![kind.into()], ..Options::default() };
+        assert!(matches!(Library::empty().compile(&options), Err(Error::Option { .. })), "{kind}");
+    }
 }
 
 #[test]
@@ -127,6 +130,52 @@ fn what_has_no_effect_is_a_warning() {
     assert_eq!(rules.mode(), Mode::Detect);
     for warning in ["`SecAuditLog` has no effect", "nothing is enforced", "no rule runs"] {
         assert!(rules.warnings().concat().contains(warning), "{warning}");
+    }
+}
+
+/// Whether a body with a forbidden word passes under an exclusion of `parameter`.
+fn excluded(parameter: &str, kind: &str, body: &str) -> bool {
+    let options = Options {
+        directives: vec!["SecRequestBodyAccess On\nSecRule ARGS bad id:1,deny".into()],
+        mode: Some(Mode::Block),
+        exclusions: vec![Exclusion { parameter: Some(parameter.into()), ..Exclusion::default() }],
+        ..Options::default()
+    };
+    post(kind, body).status(&Library::empty().compile(&options).unwrap()) == 200
+}
+
+#[test]
+fn an_exclusion_names_a_field_in_all_members_of_a_list() {
+    let proposed = parameter_for("ARGS:json.items.0.html");
+    for parameter in [
+        &proposed,
+        "items.*.html",
+        "items[*].html",
+        r"ARGS:/^json\.items\.[0-9]+\.html$/",
+        r"/^items\.\d+\.html$/",
+    ] {
+        let bodies = [
+            r#"{"items":[{"html":"bad"},{"html":"bad"}]}"#,
+            r#"{"items":[{"title":"bad"}]}"#,
+            r#"{"items":{"a":{"html":"bad"}}}"#,
+        ];
+        assert_eq!(
+            bodies.map(|body| excluded(parameter, JSON, body)),
+            [true, false, false],
+            "{parameter}"
+        );
+    }
+    assert!(excluded("items[*][html]", FORM, "items[12][html]=bad"));
+}
+
+#[test]
+fn a_client_cannot_widen_a_proposed_exclusion_by_the_name_of_a_field() {
+    for name in ["/./", "*", "*.a", "[*]"] {
+        let parameter = parameter_for(&format!("ARGS:{name}"));
+        assert!(excluded(&parameter, FORM, &format!("{name}=bad")), "{parameter}");
+        for other in ["a", "1", "1.a", "[1]"] {
+            assert!(!excluded(&parameter, FORM, &format!("{other}=bad")), "{parameter} {other}");
+        }
     }
 }
 
@@ -156,7 +205,7 @@ fn reports_keep_secrets() {
 #[test]
 fn streams_and_compressed_responses_are_not_held() {
     let rules =
-        compile("SecResponseBodyAccess On\nSecResponseBodyMimeType text/event-stream").unwrap();
+        compile("SecResponseBodyAccess On\nSecResponseBodyMimeType text/event-stream\nSecRule RESPONSE_BODY a id:1,phase:4,deny").unwrap();
     for (kind, coding, is_held) in [
         ("text/html", "identity", true),
         ("text/html", "gzip", false),

@@ -93,9 +93,10 @@ impl Exchange {
     fn run(&self, rules: &Rules) -> (u16, Report) {
         let mut transaction = rules.begin(&self.head, ([192, 0, 2, 7], 40_000).into(), "id");
         let by_head = transaction.request_head();
-        let length =
-            transaction.request_body_limit().map_or(0, |limit| limit.bytes.min(self.body.len()));
-        let (body, rest) = self.body.split_at(length);
+        let (body, rest) = transaction
+            .request_body_limit()
+            .map(|limit| self.body.split_at(limit.bytes.min(self.body.len())))
+            .unwrap_or_default();
         let response = http::Response::builder().header("content-type", "text/html; charset=utf-8");
         let response = response.body(()).expect("a valid response").into_parts().0;
         let refusal = by_head

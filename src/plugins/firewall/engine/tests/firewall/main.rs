@@ -1,6 +1,7 @@
 //! The firewall through its interface.
 #![cfg(test)]
 
+mod bodies;
 mod chains;
 mod core_rule_set;
 mod directives;
@@ -8,7 +9,9 @@ mod exchange;
 mod library;
 mod location;
 mod ordinary;
+mod own_files;
 mod properties;
+mod warnings;
 
 use std::sync::OnceLock;
 
