@@ -1,12 +1,16 @@
 //! The firewall before a server: modes, ids, exclusions, bodies. The package `pontoon-waf` has the tests of the rules themselves.
 
+mod capacity;
+mod configuration;
+mod streams;
+
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use crate::commands::{run, text};
 use crate::support::backend::Backend;
 use crate::support::h1::Reader;
-use crate::support::running::{Answer, Running, echo, get, input, send};
+use crate::support::running::{Answer, Running, echo, eventually, get, input, send};
 
 const STARTUP: &str = "
 entryPoints:
@@ -28,8 +32,13 @@ struct Guarded {
 
 impl Guarded {
     async fn start(more: &str, coraza: Value) -> Self {
+        Self::start_with(more, coraza, &[]).await
+    }
+
+    async fn start_with(more: &str, coraza: Value, environment: &[(&str, &str)]) -> Self {
         let (backend, address) = echo("app", "http").await;
-        let proxy = Running::start_in(Running::prepare(&format!("{STARTUP}{more}"), &[])).await;
+        let folder = Running::prepare(&format!("{STARTUP}{more}"), &[]);
+        let proxy = Running::start_with(folder, environment).await;
         let guarded = Self { proxy, backend, address };
         guarded.configure(coraza);
         guarded.proxy.until("/", |answer| answer.status != 404).await;
@@ -37,13 +46,7 @@ impl Guarded {
     }
 
     fn configure(&self, coraza: Value) {
-        let routes = json!({"http": {
-            "routers": {"shop": {"rule": "PathPrefix(`/`)", "service": "app", "middlewares": ["waf"], "entryPoints": ["web"]}},
-            "middlewares": {"waf": {"plugin": {"coraza": coraza}}},
-            "services": {"app": {"loadBalancer": {"servers": [{"url": format!("http://{}", self.address)}]}}},
-        }});
-        std::fs::write(self.proxy.path("next"), format!("{routes:#}")).unwrap();
-        std::fs::rename(self.proxy.path("next"), self.proxy.path("dynamic/app.yml")).unwrap();
+        write(&self.proxy, "dynamic/app.yml", &routes(&self.address, coraza));
     }
 
     async fn get(&self, path: &str) -> Answer {
@@ -63,6 +66,40 @@ impl Guarded {
         let api = format!("--api=http://{}", self.proxy.address("traefik"));
         text(&run(self.proxy.folder.path(), &[&["waf"], arguments, &[&api]].concat(), &[]).await)
     }
+}
+
+fn routes(server: &str, coraza: Value) -> String {
+    let routes = json!({"http": {
+        "routers": {"shop": {"rule": "PathPrefix(`/`)", "service": "app", "middlewares": ["waf"], "entryPoints": ["web"]}},
+        "middlewares": {"waf": {"plugin": {"coraza": coraza}}},
+        "services": {"app": {"loadBalancer": {"servers": [{"url": format!("http://{server}")}]}}},
+    }});
+    format!("{routes:#}")
+}
+
+fn write(proxy: &Running, name: &str, text: &str) {
+    std::fs::write(proxy.path("next"), text).unwrap();
+    std::fs::rename(proxy.path("next"), proxy.path(name)).unwrap();
+}
+
+/// What the API returns for `path`, once it has `text`.
+async fn reported(proxy: &Running, path: &str, text: &str) -> String {
+    eventually(format!("`{text}` in {path}"), || async {
+        let answer = get(proxy.address("traefik"), path).await.ok()?;
+        Some(answer.text()).filter(|all| answer.status == 200 && all.contains(text))
+    })
+    .await
+}
+
+/// Checks that a 503 has an id, an incident, a line in the log and `Retry-After`.
+async fn assert_explained(guarded: &Guarded, answer: &Answer, reason: &str) {
+    let id = answer.header("pontoon-id").unwrap();
+    assert_eq!((answer.status, answer.text()), (503, format!("Service Unavailable\nid: {id}\n")));
+    assert_eq!(answer.header("retry-after").unwrap(), "5");
+    assert!(guarded.proxy.logged(&id).await.contains(reason));
+    let told = guarded.command(&["explain", &id]).await;
+    assert!(told.contains("blocked with 503") && told.contains(reason), "{told}");
+    assert!(!told.contains("exclusions"), "{told}");
 }
 
 /// The lines of a command's output that an operator pastes.
@@ -114,6 +151,30 @@ async fn a_request_counts_once_for_a_proposal_however_many_of_its_values_match()
 }
 
 #[tokio::test]
+async fn the_members_of_a_json_list_make_one_proposal() {
+    let options = |mode: &str, exclusions: Value| json!({"mode": mode, "directives": ["SecRequestBodyAccess On", RULE], "exclusions": exclusions});
+    let guarded = Guarded::start("", options("detect", json!([]))).await;
+    let post = async |body: &str| {
+        let head = "POST /pages HTTP/1.1\r\nHost: a.test\r\nContent-Type: application/json";
+        let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let mut client =
+            Reader::new(TcpStream::connect(guarded.proxy.address("web")).await.unwrap());
+        send(&mut client, request.as_bytes()).await.unwrap().status
+    };
+    assert_eq!(post(r#"{"items":[{"html":"forbidden"},{"html":"forbidden"}]}"#).await, 200);
+    reported(&guarded.proxy, "/api/waf", "/pages").await;
+    let proposed = exclusions(&guarded.command(&["proposals"]).await);
+    assert_eq!(
+        proposed,
+        json!([{"rule": 7, "path": "/pages", "parameter": "ARGS:json.items.*.html"}])
+    );
+    guarded.configure(options("block", proposed));
+    guarded.proxy.until("/?text=forbidden", |answer| answer.status == 403).await;
+    assert_eq!(post(r#"{"items":[1,2,{"html":"forbidden"}]}"#).await, 200);
+    assert_eq!(post(r#"{"items":[{"title":"forbidden"}]}"#).await, 403);
+}
+
+#[tokio::test]
 async fn bodies_are_looked_at_up_to_the_limit_and_arrive_whole() {
     let directives = ["SecRuleEngine On", "SecRequestBodyAccess On", RULE];
     let options = |over: &str, mark: &str| {
@@ -147,7 +208,7 @@ async fn responses_are_looked_at_on_request() {
 #[tokio::test]
 async fn without_its_rules_a_firewall_that_blocks_lets_nothing_pass() {
     let guarded = Guarded::start("waf: {rules: nowhere}", json!({"mode": "block"})).await;
-    assert_eq!(guarded.get("/").await.status, 503);
+    assert_explained(&guarded, &guarded.get("/").await, "there is no rule set").await;
     assert!(guarded.proxy.logged("the firewall has no rule set").await.contains("nowhere"));
     guarded.configure(json!({"mode": "detect"}));
     guarded.proxy.until("/", |answer| answer.status == 200).await;
