@@ -3,6 +3,7 @@
 //! This only finds names and reads them; the firewall parses the directives, and reports what is missing.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::{fs, io};
@@ -125,7 +126,7 @@ impl Reader<'_> {
 /// The files that a path stands for, sorted. Its last segment may have `*`, which matches no hidden file.
 fn expand(pattern: &Path) -> io::Result<Vec<PathBuf>> {
     let pattern: PathBuf = pattern.components().collect();
-    let Some(name) = pattern.file_name().and_then(|it| it.to_str()).filter(|it| it.contains('*'))
+    let Some(name) = pattern.file_name().and_then(OsStr::to_str).filter(|it| it.contains('*'))
     else {
         return fs::metadata(&pattern).map(|_| vec![pattern]);
     };
