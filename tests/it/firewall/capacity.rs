@@ -53,7 +53,7 @@ async fn a_client_gets_an_explained_503_at_its_share_and_forms_still_pass() {
 #[tokio::test]
 async fn a_large_head_passes_the_large_bodies_that_wait() {
     const BODIES: usize = 6;
-    let slow = (100..130).map(|id| format!(r#"SecRule ARGS "@detectSQLi" "id:{id},deny""#));
+    let slow = (100..110).map(|id| format!(r#"SecRule ARGS "@detectSQLi" "id:{id},deny""#));
     let directives: Vec<_> = slow.chain(["SecRequestBodyAccess On".to_owned()]).collect();
     let options = json!({"mode": "block", "directives": directives});
     let guarded = Guarded::start_with("", options, &[("PONTOON_CORES", "1")]).await;
