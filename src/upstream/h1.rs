@@ -33,8 +33,11 @@ use self::send::Sending;
 ///
 /// Differs: a response whose head has more than 1 MiB, or more than 2000 fields, is refused and answered 500.
 const LIMITS: Limits = Limits { head_bytes_max: 1024 * 1024, headers_max: 2000 };
-/// Interim responses after which other requests get their turn. Their number is not limited (RFC 9110, 15.2).
-const INTERIM_PER_TURN: u64 = 16;
+/// Interim responses after which other requests get their turn.
+const INTERIM_PER_TURN: u128 = 16;
+/// A long job may send any number of them (RFC 9110, 15.2). More than these, plus one per interval, are a flood.
+const INTERIM_BURST: u128 = 1000;
+const INTERIM_INTERVAL_MS: u128 = 10;
 /// How long the body is held back for a server's 100; then it is sent all the same, as Go does.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// What is left of a request when it is answered is sent for at most so long.
@@ -193,7 +196,7 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
     ) -> Result<ResponseHead, Error> {
         let mut timer = Timer::default();
         let mut stage = Stage::Sending;
-        let mut interim = 0;
+        let (mut interim, mut since) = (0_u128, None::<Instant>);
         loop {
             let head = poll_fn(|cx| {
                 self.poll_timers(cx, &mut timer, &mut stage, head_timeout)?;
@@ -219,6 +222,10 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
                 let is_late = timer.deadline().is_some_and(|due| due <= Instant::now());
                 if is_late && stage == Stage::Waiting {
                     return Err(Error::HeadTimeout);
+                }
+                let passed_ms = since.get_or_insert_with(Instant::now).elapsed().as_millis();
+                if interim > INTERIM_BURST + passed_ms / INTERIM_INTERVAL_MS {
+                    return Err(Error::Head("too many interim responses"));
                 }
                 Box::pin(tokio::task::yield_now()).await;
             }

@@ -89,7 +89,7 @@ async fn rapid_resets_end_the_connection() {
     scene.unharmed("rapid resets").await;
 }
 
-/// Slow resets: each request is under way before it is taken back, by a reset or by what forces us to send one.
+/// Each request is canceled right after it was sent, by a reset or by an error that forces us to send one.
 #[tokio::test]
 async fn resets_of_requests_under_way_end_the_connection() {
     for provoked in [false, true] {
@@ -101,19 +101,16 @@ async fn resets_of_requests_under_way_end_the_connection() {
         } else {
             |stream| frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])
         };
-        let mut ended = false;
-        for (number, stream) in streams(2000).enumerate() {
-            attacker.send(&get(stream, "/__delay/5000")).await;
+        let canceled = |stream| [get(stream, "/__delay/5000"), takes_back(stream)].concat();
+        for (round, streams) in streams(10_000).collect::<Vec<_>>().chunks(500).enumerate() {
+            let requests: Vec<u8> = streams.iter().copied().flat_map(canceled).collect();
             // The pong comes behind the frames that were read before it.
-            attacker.send(&frame(PING, 0, 0, &[0; 8])).await;
-            attacker.until("a pong", |seen| seen.acks > number + 1).await;
-            attacker.send(&takes_back(stream)).await;
-            if attacker.seen.closed {
-                ended = true;
+            attacker.send(&[requests, frame(PING, 0, 0, &[0; 8])].concat()).await;
+            if attacker.until("a pong", |seen| seen.acks > round + 1).await.closed {
                 break;
             }
         }
-        assert!(ended, "2000 requests were taken back: {provoked}");
+        assert!(attacker.seen.closed, "10,000 requests were canceled: {provoked}");
         let codes = [ENHANCE_YOUR_CALM, PROTOCOL_ERROR];
         assert!(attacker.seen.ended_with(&codes), "{provoked}: {:?}", attacker.seen.goaways);
         scene.unharmed("resets under way").await;

@@ -59,7 +59,7 @@ const OTHER_STREAMS_MAX: u32 = 16;
 const UNKNOWN_STREAMS_MAX: u32 = 100;
 /// Bytes of a request's body that a client may send ahead.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
-/// The same for all requests. When stalled uploads use it up, not even the headers of other requests arrive.
+/// Bytes that a client may send ahead in all. When stalled uploads use them up, not even the headers of other requests arrive.
 const RECEIVE_WINDOW_BYTES: u32 = 24 * STREAM_WINDOW_BYTES;
 /// Bytes of responses that the client has not acknowledged, for all streams.
 const SEND_WINDOW_BYTES: u64 = 2 * 1024 * 1024;

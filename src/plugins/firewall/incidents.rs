@@ -174,7 +174,7 @@ impl Incidents {
                 warn!(id, middleware, %client, path, reason, ?rules, "the firewall skipped part of a request");
             }
             None => {
-                warn!(id, middleware, %client, path, refused, score, ?rules, "firewall rules matched")
+                warn!(id, middleware, %client, path, refused, score, ?rules, "firewall rules matched");
             }
         }
         let mut rings = self.lock();

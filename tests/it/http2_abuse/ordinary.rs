@@ -90,7 +90,7 @@ async fn a_refused_upload_goes_on_and_the_answer_stays() {
     let mut peer = scene.attacker().await;
     let mut fields = request("POST", "/");
     // No server sees it, and nobody reads its body.
-    fields.extend([("x", "1"); 600]);
+    fields.extend(vec![("x", "1"); 600]);
     peer.send(&frame(HEADERS, END_HEADERS, 1, &block(&fields))).await;
     // As much as the first window of a stream.
     let part = frame(DATA, 0, 1, &[b'u'; 16_000]);

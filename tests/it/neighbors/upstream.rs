@@ -95,6 +95,8 @@ pub(super) fn start(produced: &Produced) -> String {
             tokio::spawn(async move {
                 let mut builder = Builder::new(TokioExecutor::new());
                 builder.http2().max_send_buf_size(16 * 1024);
+                // By default, 21 cancels that arrive with their requests close the connection, as they do on a busy machine.
+                builder.http2().max_pending_accept_reset_streams(1000);
                 drop(builder.serve_connection(TokioIo::new(socket), service).await);
             });
         }

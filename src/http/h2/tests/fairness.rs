@@ -80,7 +80,7 @@ async fn many_stalled_uploads_do_not_stop_another() {
     for _ in 0..100 {
         let (held, mut send) =
             fixture.client.send_request(request(Method::POST, "/hold"), false).unwrap();
-        send.send_data(Bytes::from_static(&[b'u'; 1 << 20]), false).unwrap();
+        send.send_data(vec![b'u'; 1 << 20].into(), false).unwrap();
         stalled.push((held, send));
         fixture.client = fixture.client.ready().await.unwrap();
     }

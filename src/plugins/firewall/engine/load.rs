@@ -80,7 +80,7 @@ impl Settings {
             Setting::Engine(mode) => self.mode = Some(mode),
             Setting::RequestAccess(access) => self.request_access = access,
             Setting::RequestLimit(bytes) if bytes > BODY_BYTES_MAX => {
-                self.configured_bytes = Some(bytes)
+                self.configured_bytes = Some(bytes);
             }
             Setting::RequestLimit(bytes) => {
                 self.configured_bytes = Some(bytes);

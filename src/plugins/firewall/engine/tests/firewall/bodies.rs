@@ -59,7 +59,7 @@ fn a_body_that_no_rule_will_read_is_not_held() {
                 tag,
                 path: Some(path.into()),
                 parameter,
-            })
+            });
         })
     };
     let control = |action: &str| with_rule(&format!("SecAction id:9,phase:1,nolog,{action}"));
