@@ -33,9 +33,7 @@ use self::send::Sending;
 ///
 /// Differs: a response whose head has more than 1 MiB, or more than 2000 fields, is refused and answered 500.
 const LIMITS: Limits = Limits { head_bytes_max: 1024 * 1024, headers_max: 2000 };
-/// Interim responses after which other requests get their turn.
-const INTERIM_PER_TURN: u128 = 16;
-/// A long job may send any number of them (RFC 9110, 15.2). More than these, plus one per interval, are a flood.
+/// A long job may send any number of interim responses (RFC 9110, 15.2). More than these, plus one per interval, are a flood.
 const INTERIM_BURST: u128 = 1000;
 const INTERIM_INTERVAL_MS: u128 = 10;
 /// How long the body is held back for a server's 100; then it is sent all the same, as Go does.
@@ -196,39 +194,36 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
     ) -> Result<ResponseHead, Error> {
         let mut timer = Timer::default();
         let mut stage = Stage::Sending;
-        let (mut interim, mut since) = (0_u128, None::<Instant>);
+        // Boxed, like the `yield_now` below, because this future is part of every request's.
+        let mut interim: Option<Box<(u128, Instant)>> = None;
         loop {
-            let head = poll_fn(|cx| {
-                self.poll_timers(cx, &mut timer, &mut stage, head_timeout)?;
-                match self.poll_head(cx, &parts.method) {
-                    Poll::Pending => self.poll_late(cx, &mut timer, &mut stage, head_timeout),
-                    ready @ Poll::Ready(_) => ready,
-                }
-            })
-            .await?;
-            match head.status {
-                StatusCode::CONTINUE => self.sending.go_on(),
-                StatusCode::SWITCHING_PROTOCOLS => return Ok(head),
-                status if status.is_informational() => {
-                    if let Some(informational) = informational {
-                        informational.send(status, &head.headers);
+            {
+                let head = poll_fn(|cx| {
+                    self.poll_timers(cx, &mut timer, &mut stage, head_timeout)?;
+                    match self.poll_head(cx, &parts.method) {
+                        Poll::Pending => self.poll_late(cx, &mut timer, &mut stage, head_timeout),
+                        ready @ Poll::Ready(_) => ready,
                     }
+                })
+                .await?;
+                match head.status {
+                    StatusCode::CONTINUE => self.sending.go_on(),
+                    StatusCode::SWITCHING_PROTOCOLS => return Ok(head),
+                    status if status.is_informational() => {
+                        if let Some(informational) = informational {
+                            informational.send(status, &head.headers);
+                        }
+                    }
+                    _ => return Ok(head),
                 }
-                _ => return Ok(head),
-            }
-            interim += 1;
-            if interim % INTERIM_PER_TURN == 0 {
-                // An upstream that never pauses would also keep the timer from being polled.
-                let is_late = timer.deadline().is_some_and(|due| due <= Instant::now());
-                if is_late && stage == Stage::Waiting {
-                    return Err(Error::HeadTimeout);
-                }
-                let passed_ms = since.get_or_insert_with(Instant::now).elapsed().as_millis();
-                if interim > INTERIM_BURST + passed_ms / INTERIM_INTERVAL_MS {
+                let (count, since) =
+                    &mut **interim.get_or_insert_with(|| Box::new((0, Instant::now())));
+                *count += 1;
+                if *count > INTERIM_BURST + since.elapsed().as_millis() / INTERIM_INTERVAL_MS {
                     return Err(Error::Head("too many interim responses"));
                 }
-                Box::pin(tokio::task::yield_now()).await;
             }
+            Box::pin(tokio::task::yield_now()).await;
         }
     }
 

@@ -160,7 +160,9 @@ async fn interim_responses_are_passed_over() {
     let answer = "HTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\nHTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
     let (result, _, _) = ask(get("/"), answer, false).await;
     assert_eq!(response(result).status(), 200);
-    let many = "HTTP/1.1 103 Early Hints\r\n\r\n".repeat(50);
+    let long_job = "HTTP/1.1 102 Processing\r\n\r\n".repeat(500) + answer;
+    assert_eq!(response(ask(get("/"), &long_job, false).await.0).status(), 200);
+    let many = "HTTP/1.1 103 \r\n\r\n".repeat(3500);
     let (result, _, _) = ask(get("/"), &many, false).await;
     assert!(matches!(result.err().unwrap().error, Error::Head(_)));
 }
