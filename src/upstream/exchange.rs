@@ -237,6 +237,13 @@ impl Server {
     }
 
     async fn forward(&self, outgoing: &mut Outgoing, over: Over) -> Result<Response, ProxyError> {
+        // First, so that no other variable is held across this wait.
+        if let (parts, body, _) = outgoing.request.parts_mut()
+            && empty_body::is_possible(&parts.method, body)
+        {
+            let probed = Box::pin(empty_body::probe(body)).await;
+            probed.map_err(|error| ProxyError::client_body(&error))?;
+        }
         let is_first = !outgoing.is_prepared;
         self.aim(outgoing)?;
         let Outgoing { request, upgrade, unpacks, started, .. } = outgoing;
@@ -258,10 +265,6 @@ impl Server {
         let silent = parts.extensions.get::<SilentInterim>().is_some();
         let informational = exchange.informational.as_ref().filter(|_| !silent);
         let way = Way { leaves_http, informational, started, client, defers_forwarded, dials };
-        if empty_body::is_possible(&parts.method, body) {
-            let probed = Box::pin(empty_body::probe(body)).await;
-            probed.map_err(|error| ProxyError::client_body(&error))?;
-        }
         let span = self.span(parts);
         if is_first {
             *unpacks = gzip::ask(&parts.method, &mut parts.headers);
