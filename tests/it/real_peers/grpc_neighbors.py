@@ -31,6 +31,8 @@ for _ in range(80):
     calls = [collect.future(iter(silence.get, None), timeout=0.06) for _ in range(4)]
     for call in calls:
         assert call.exception().code() == grpc.StatusCode.DEADLINE_EXCEEDED, call.exception()
+    # Only now: the calls share the queue, and one whose requests end before its deadline succeeds.
+    for _ in calls:
         silence.put(None)
     check_talk()
 
