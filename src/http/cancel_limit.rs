@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::TokenBucket;
+
 /// A request that is canceled later has occupied a stream for this long, so the limit on streams already bounds its rate.
 const RAPID: Duration = Duration::from_millis(50);
 /// Rapid cancels that a client may send at once, at least. A browser cancels all its streams when the user leaves a page.
@@ -11,50 +13,25 @@ const CLIENT_BURST_MIN: u32 = 1000;
 /// Time after which a client may send one more.
 const CLIENT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A token bucket.
+/// The cancels of one client's connection.
 #[derive(Debug)]
-pub struct CancelLimit {
-    burst: u32,
-    interval: Duration,
-    used: u32,
-    /// Up to when `used` has been refunded.
-    refunded: Instant,
-}
+pub(crate) struct CancelLimit(TokenBucket);
 
 impl CancelLimit {
-    /// Allows `burst` cancels at once, and one more per `interval`.
-    pub fn new(burst: u32, interval: Duration, now: Instant) -> Self {
-        Self { burst, interval, used: 0, refunded: now }
-    }
-
     /// For a client that is offered `streams_max` concurrent streams.
     pub(crate) fn for_client(streams_max: u32, now: Instant) -> Self {
-        Self::new(streams_max.saturating_mul(4).max(CLIENT_BURST_MIN), CLIENT_INTERVAL, now)
-    }
-
-    /// Counts a cancel; false if it exceeds the limit.
-    pub fn allows(&mut self, now: Instant) -> bool {
-        let passed = now.saturating_duration_since(self.refunded);
-        let due = passed.as_nanos() / self.interval.as_nanos().max(1);
-        match u32::try_from(due) {
-            Ok(due) if due < self.used => {
-                self.used -= due;
-                self.refunded += self.interval * due;
-            }
-            _ => (self.used, self.refunded) = (0, now),
-        }
-        self.used = self.used.saturating_add(1);
-        self.used <= self.burst
+        let burst = streams_max.saturating_mul(4).max(CLIENT_BURST_MIN);
+        Self(TokenBucket::new(burst, CLIENT_INTERVAL, now))
     }
 
     /// Counts the cancel of a client's request that began at `begun`, if it is a rapid one.
     pub(crate) fn allows_request(&mut self, begun: Instant, now: Instant) -> bool {
-        now.saturating_duration_since(begun) >= RAPID || self.allows(now)
+        now.saturating_duration_since(begun) >= RAPID || self.0.take(now)
     }
 
     /// A request that got its response makes up for one cancel.
     pub(crate) fn refund(&mut self) {
-        self.used = self.used.saturating_sub(1);
+        self.0.refund();
     }
 }
 

@@ -30,6 +30,7 @@ pub mod pattern;
 mod request;
 mod request_timeouts;
 pub mod splice;
+mod token_bucket;
 pub mod trace_ids;
 pub mod upgrade;
 pub mod url;
@@ -45,7 +46,8 @@ use async_trait::async_trait;
 
 pub use body::{Body, BodyError, Late, Piece, Source};
 
-pub use cancel_limit::CancelLimit;
+pub(crate) use cancel_limit::CancelLimit;
+pub use token_bucket::TokenBucket;
 
 pub use connection::{Connection, Noted, TlsSession};
 

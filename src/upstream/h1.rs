@@ -23,7 +23,8 @@ use pontoon_base::timer::Timer;
 use pontoon_http::h1::{self, Decoder, Limits, ResponseHead, Wire};
 use pontoon_http::splice::Socket;
 use pontoon_http::{
-    Body, BodyError, Connection as Client, Informational, Piece, Response, Source, Upgraded,
+    Body, BodyError, Connection as Client, Informational, Piece, Response, Source, TokenBucket,
+    Upgraded,
 };
 use tokio::time::Instant;
 
@@ -34,8 +35,8 @@ use self::send::Sending;
 /// Differs: a response whose head has more than 1 MiB, or more than 2000 fields, is refused and answered 500.
 const LIMITS: Limits = Limits { head_bytes_max: 1024 * 1024, headers_max: 2000 };
 /// A long job may send any number of interim responses (RFC 9110, 15.2). More than these, plus one per interval, are a flood.
-const INTERIM_BURST: u128 = 1000;
-const INTERIM_INTERVAL_MS: u128 = 10;
+const INTERIM_BURST: u32 = 1000;
+const INTERIM_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the body is held back for a server's 100; then it is sent all the same, as Go does.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// What is left of a request when it is answered is sent for at most so long.
@@ -195,7 +196,7 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
         let mut timer = Timer::default();
         let mut stage = Stage::Sending;
         // Boxed, like the `yield_now` below, because this future is part of every request's.
-        let mut interim: Option<Box<(u128, Instant)>> = None;
+        let mut interim: Option<Box<TokenBucket>> = None;
         loop {
             {
                 let head = poll_fn(|cx| {
@@ -216,10 +217,9 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
                     }
                     _ => return Ok(head),
                 }
-                let (count, since) =
-                    &mut **interim.get_or_insert_with(|| Box::new((0, Instant::now())));
-                *count += 1;
-                if *count > INTERIM_BURST + since.elapsed().as_millis() / INTERIM_INTERVAL_MS {
+                let now = Instant::now();
+                let bucket = || Box::new(TokenBucket::new(INTERIM_BURST, INTERIM_INTERVAL, now));
+                if !interim.get_or_insert_with(bucket).take(now) {
                     return Err(Error::Head("too many interim responses"));
                 }
             }

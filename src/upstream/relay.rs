@@ -26,6 +26,14 @@ thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
+fn with_buffer<T>(read: impl FnOnce(&mut [u8]) -> T) -> T {
+    let mut buffer = BUFFER.take();
+    buffer.resize(BUFFER_BYTES, 0);
+    let result = read(&mut buffer);
+    BUFFER.set(buffer);
+    result
+}
+
 /// Copies until both directions have ended. Once one has, the other may go on for `cut`; `None`: for ever.
 pub async fn both_ways(
     client: &mut (dyn Stream + '_),
@@ -36,17 +44,13 @@ pub async fn both_ways(
     // A client's FIN without `close_notify` is a half-close, as in Go. The stream to an upstream tells that by itself.
     up.ends_without_notify = true;
     let mut timer: Option<Pin<Box<Sleep>>> = None;
-    poll_fn(|cx| {
+    let is_broken = poll_fn(|cx| {
         loop {
-            up.source_was_reset = down.was_reset;
-            up.poll(cx, client, server);
-            down.source_was_reset = up.was_reset;
-            down.poll(cx, server, client);
-            if up.state == State::Broken || down.state == State::Broken {
-                return Poll::Ready(());
-            }
-            if up.is_over() && down.is_over() {
-                return Poll::Ready(());
+            up.poll(cx, client, server, down.was_reset);
+            down.poll(cx, server, client, up.was_reset);
+            let is_broken = up.state == State::Broken || down.state == State::Broken;
+            if is_broken || up.is_over() && down.is_over() {
+                return Poll::Ready(is_broken);
             }
             let has_ended = up.state == State::Ended || down.state == State::Ended;
             let Some(cut) = cut.filter(|_| has_ended && !up.stopped) else { return Poll::Pending };
@@ -60,7 +64,6 @@ pub async fn both_ways(
         }
     })
     .await;
-    let is_broken = up.state == State::Broken || down.state == State::Broken;
     if is_broken || !up.is_drained || !down.is_drained {
         let client = close(client, up.is_drained, is_broken);
         let server = close(server, down.is_drained, is_broken);
@@ -93,8 +96,6 @@ struct Direction {
     is_drained: bool,
     /// A write has found the destination reset. That consumes the error, so reading from there then looks like an end.
     was_reset: bool,
-    /// The other direction's `was_reset`.
-    source_was_reset: bool,
     state: State,
 }
 
@@ -123,10 +124,13 @@ impl Direction {
         cx: &mut Context<'_>,
         from: &mut (dyn Stream + '_),
         to: &mut (dyn Stream + '_),
+        source_was_reset: bool,
     ) {
         loop {
             let polled = match self.state {
-                State::Open => self.poll_copy(cx, from, to),
+                State::Open => self.poll_copy(cx, from, to).map_ok(|next| {
+                    if self.is_drained && source_was_reset { State::Breaking } else { next }
+                }),
                 State::Ending => Pin::new(&mut *to).poll_shutdown(cx).map_ok(|()| State::Ended),
                 State::Breaking => Pin::new(&mut *to).poll_flush(cx).map_ok(|()| State::Broken),
                 State::Refused => return self.discard(cx, from),
@@ -145,14 +149,15 @@ impl Direction {
     }
 
     fn discard(&mut self, cx: &mut Context<'_>, from: &mut (dyn Stream + '_)) {
-        let mut buffer = BUFFER.take();
-        buffer.resize(BUFFER_BYTES, 0);
-        while !self.is_drained {
-            let mut space = ReadBuf::new(&mut buffer);
-            let Poll::Ready(read) = Pin::new(&mut *from).poll_read(cx, &mut space) else { break };
-            self.is_drained = read.is_err() || space.filled().is_empty();
-        }
-        BUFFER.set(buffer);
+        with_buffer(|buffer| {
+            while !self.is_drained {
+                let mut space = ReadBuf::new(buffer);
+                let Poll::Ready(read) = Pin::new(&mut *from).poll_read(cx, &mut space) else {
+                    break;
+                };
+                self.is_drained = read.is_err() || space.filled().is_empty();
+            }
+        });
     }
 
     /// Ready with the next state; an error is the destination's.
@@ -173,11 +178,7 @@ impl Direction {
             if self.stopped {
                 return Poll::Ready(Ok(State::Ending));
             }
-            let mut buffer = BUFFER.take();
-            buffer.resize(BUFFER_BYTES, 0);
-            let step = self.poll_read(cx, from, to, &mut buffer);
-            BUFFER.set(buffer);
-            match step {
+            match with_buffer(|buffer| self.poll_read(cx, from, to, buffer)) {
                 Poll::Ready(Ok(State::Open)) => {}
                 Poll::Ready(next) => return Poll::Ready(next),
                 Poll::Pending => {
@@ -209,11 +210,7 @@ impl Direction {
         let read = space.filled();
         if read.is_empty() {
             self.is_drained = true;
-            return Poll::Ready(Ok(if self.source_was_reset {
-                State::Breaking
-            } else {
-                State::Ending
-            }));
+            return Poll::Ready(Ok(State::Ending));
         }
         self.unflushed = true;
         let taken = match Pin::new(to).poll_write(cx, read) {

@@ -12,7 +12,7 @@ use crate::{Drain, linger};
 
 /// What arrives after our last frame is discarded for so long, because a reset could take that frame away from the client.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// And no more than this: bodies that were under way.
+/// And no more than this: bodies that were in flight.
 const FAREWELL_BYTES: u64 = 4 * 1024 * 1024;
 /// Two GOAWAY frames, a PING and the end of TLS. A client that has vanished never acknowledges them, and misses no response.
 const CLOSING_BYTES: usize = 256;

@@ -32,7 +32,7 @@ use crate::{Body, Informational, Response};
 
 /// Its answer shows that the client knows of the end, and that all requests have come that it sent before.
 pub(super) const SHUTDOWN_PING: [u8; 8] = *b"goodbye!";
-/// How long that answer is awaited while no request is under way. An idle connection in a client's pool is not read, so it never comes.
+/// How long that answer is awaited while no request is in flight. An idle connection in a client's pool is not read, so it never comes.
 const SHUTDOWN_PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Times that requests and client are looked at before other connections get their turn.
 const TURNS_MAX: usize = 32;
@@ -80,7 +80,7 @@ pub(super) struct Connection<IO, S, F> {
     /// When it is told to end, however busy it is.
     until: Option<Instant>,
     pub(super) begun: u64,
-    /// Of the last request that ended when no other was under way.
+    /// Of the last request that ended when no other was in flight.
     idle_since: Instant,
     /// When the client was told that the connection ends.
     pub(super) ending: Option<Instant>,
@@ -155,7 +155,7 @@ where
         }
     }
 
-    /// Ready once the client was told of the end and has no request under way.
+    /// Ready once the client was told of the end and has no request in flight.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         self.streams.attend();
         for _ in 0..TURNS_MAX {
@@ -170,7 +170,7 @@ where
             if self.last_taken.is_some() && self.streams.is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            let _is_written = self.line.output.poll_flush(&mut self.io, cx)?.is_ready();
+            _ = self.line.output.poll_flush(&mut self.io, cx)?;
             if self.streams.has_queued(&self.line) {
                 continue;
             }
@@ -281,7 +281,7 @@ where
         self.until = Some(self.until.map_or(latest, |until| until.min(latest)));
     }
 
-    /// Takes no more requests but those that are on their way; those under way go on.
+    /// Takes no more requests but those that are on their way; those in flight go on.
     pub(super) fn end(&mut self) {
         if self.ending.is_none() {
             self.ending = Some(Instant::now());

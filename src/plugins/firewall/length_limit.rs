@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use pontoon_http::Body;
 
-/// Tells whether a body has been broken off at its limit.
+/// Tells whether a body has been aborted at its limit.
 pub(super) struct LengthLimit(Arc<AtomicBool>);
 
 impl LengthLimit {

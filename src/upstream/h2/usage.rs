@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_http::CancelLimit;
+use pontoon_http::TokenBucket;
 use tokio::time::Instant;
 
 /// Servers close a connection on which too many streams are reset, with the streams of all other clients. nghttp2, and so
@@ -17,13 +17,13 @@ const CANCELS_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Usage {
     /// Large uploads that wait for the upstream's flow control.
     blocked_uploads: AtomicUsize,
-    cancels: Mutex<CancelLimit>,
+    cancels: Mutex<TokenBucket>,
     is_retired: AtomicBool,
 }
 
 impl Usage {
     pub(super) fn new() -> Arc<Self> {
-        let cancels = Mutex::new(CancelLimit::new(CANCELS_BURST, CANCELS_INTERVAL, Instant::now()));
+        let cancels = Mutex::new(TokenBucket::new(CANCELS_BURST, CANCELS_INTERVAL, Instant::now()));
         Arc::new(Self { blocked_uploads: 0.into(), cancels, is_retired: false.into() })
     }
 
@@ -72,7 +72,7 @@ impl Awaited {
 impl Drop for Awaited {
     fn drop(&mut self) {
         if let Some(Slot(usage)) = self.0.as_deref()
-            && !usage.cancels.lock().allows(Instant::now())
+            && !usage.cancels.lock().take(Instant::now())
         {
             usage.is_retired.store(true, Relaxed);
         }
