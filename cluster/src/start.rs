@@ -223,7 +223,9 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     let network = Network {
         links: Arc::clone(&links),
         shared: Arc::clone(&shared),
+        log: log.clone(),
         restarts: Arc::clone(&restarts),
+        voter_logs: Arc::default(),
         host: Arc::clone(&host),
     };
     if read_only {

@@ -1,5 +1,6 @@
 //! The second half of a run: one fault that lasts, or one procedure, with the promises that hold for it.
 
+use futures_util::future::join_all;
 use pontoon_cluster::{ClockVerdict, Expected};
 
 use crate::chaos::wrong_clock;
@@ -208,6 +209,13 @@ fn flapping_follower(world: &mut World) -> Verdict {
 }
 
 fn graceful_stop(world: &mut World) -> Verdict {
+    // A new leader must not take longer because its log is long.
+    for _ in 0..world.dice.pick(&[0, 12]) {
+        let writes = async |client: crate::clients::Client| {
+            join_all((0..50).map(|_| client.write("a", 0, Expected::Any))).await;
+        };
+        world.call(leader(world)?, seconds(11), writes)?;
+    }
     let term = calm(world)?;
     let (since, leader) = (now(), leader(world)?);
     let others = world.all_but(&[leader]);

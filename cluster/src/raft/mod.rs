@@ -11,6 +11,7 @@ pub(crate) mod snapshot_transfer;
 pub(crate) mod state_machine;
 #[cfg(test)]
 mod tests;
+pub(crate) mod voter_logs;
 
 use std::fmt;
 use std::sync::Arc;
@@ -95,10 +96,11 @@ pub(crate) async fn wait_until(raft: &Raft, holds: impl Fn() -> bool) -> bool {
     true
 }
 
-/// The index that a linearizable read must see, once a quorum has confirmed this leader.
+/// The index that a linearizable read must see, once a quorum has confirmed this leader. The reader waits until it has
+/// applied that itself, so a follower does not wait for the leader's disk.
 pub(crate) async fn read_index(raft: &Raft) -> Option<u64> {
     let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
-    Some(linearizer.await_ready(raft).await.ok()?.read_log_id().index())
+    Some(linearizer.read_log_id().index())
 }
 
 /// This peer does not lead, and has appended nothing.

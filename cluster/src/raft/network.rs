@@ -17,7 +17,9 @@ use openraft::raft::{
 };
 use parking_lot::Mutex;
 
+use super::log::LogStore;
 use super::replicated::Shared;
+use super::voter_logs::VoterLogs;
 use super::{Peer, Snapshot, Types, Vote, log, snapshot_transfer};
 use crate::codec::{self, proto};
 use crate::platform::Host;
@@ -35,7 +37,9 @@ const INHERITED_BYTES_MAX: usize = 32 << 10;
 pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
     pub(crate) shared: Arc<Shared>,
+    pub(crate) log: LogStore,
     pub(crate) restarts: Arc<Restarts>,
+    pub(crate) voter_logs: Arc<VoterLogs>,
     pub(crate) host: Arc<dyn Host>,
 }
 
@@ -202,6 +206,10 @@ impl RaftNetworkV2<Types> for Client {
         // openraft backs off only before a request. A call that is opened without one would be retried at once, for ever.
         let results = input.into_future().then(move |(first, rest)| async move {
             let Some(first) = first else { return stream::empty().boxed() };
+            let (term, previous) = (first.vote.leader_id.term, first.prev_log_id);
+            if self.network.voter_logs.skips(self.target, term, previous) {
+                return stream::iter([Ok(Ok(previous))]).boxed();
+            }
             let Some(shortened) = without_inherited(&first) else {
                 return self.append_all(stream::iter([first]).chain(rest).boxed());
             };
@@ -221,8 +229,16 @@ impl RaftNetworkV2<Types> for Client {
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let response = self.link(Purpose::Raft).elect(elect_to(&request), CALL_TIMEOUT).await;
-        if response.as_ref().is_ok_and(|response| response.granted && response.restarted) {
-            self.network.restarts.note_support(request.vote.leader_id.term);
+        let term = request.vote.leader_id.term;
+        if let Some(granted) = response.as_ref().ok().filter(|response| response.granted) {
+            if granted.restarted {
+                self.network.restarts.note_support(term);
+            }
+            if let Some(last) = granted.last.as_ref().map(codec::log_id_of)
+                && self.network.log.has(last).await
+            {
+                self.network.voter_logs.note_vote(self.target, term, last.index);
+            }
         }
         response.and_then(elected_of).map_err(|failure| unreachable(&failure))
     }
