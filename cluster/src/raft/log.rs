@@ -26,8 +26,8 @@ const READ_BYTES: usize = 8 << 20;
 const ENTRY_OVERHEAD: usize = 128;
 /// What of the log stays after a state snapshot, by size; their number is bounded by Raft's options.
 const KEPT_BYTES: usize = 32 << 20;
-/// How long the mark of what is committed may wait for a write that takes it along. After that time what was committed
-/// has been applied and sent, too, so that a large entry need not stay in memory.
+/// How long the mark of what is committed may wait for a write that takes it along, plus two syncs. After that time what
+/// was committed has been applied and sent, too, so that a large entry need not stay in memory.
 const COMMITTED_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
@@ -378,10 +378,11 @@ impl RaftLogStorage<Types> for LogStore {
             std::mem::replace(&mut cache.dirty, committed.is_some())
         };
         if !waiting {
-            // Appended entries take the mark along; this is for the time when there are none.
-            let store = self.clone();
+            // Appended entries take the mark along; this is for the time when there are none. On a slow disk, a batch of its
+            // own would delay the next append.
+            let (store, delay) = (self.clone(), COMMITTED_DELAY + 2 * self.writer.sync_time());
             tokio::runtime::Handle::current().spawn(async move {
-                tokio::time::sleep(COMMITTED_DELAY).await;
+                tokio::time::sleep(delay).await;
                 store.settle().await;
             });
         }

@@ -176,11 +176,15 @@ impl RaftStateMachine<Types> for StateMachine {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
         let mut batches = entries.try_ready_chunks(APPLIED_AT_ONCE);
-        while let Some(batch) = batches.try_next().await.map_err(|failed| failed.1)? {
+        while let Some(mut batch) = batches.try_next().await.map_err(|failed| failed.1)? {
             // openraft applies what other peers have on disk. A restarted peer must serve no less than it did before.
-            let last = batch.last().map_or(0, |(entry, _)| entry.log_id.index);
-            self.durable.wait_for(|durable| *durable >= last).await.map_err(io::Error::other)?;
-            self.apply_batch(batch)?;
+            while let Some(first) = batch.first().map(|(entry, _)| entry.log_id.index) {
+                let synced = self.durable.wait_for(|durable| *durable >= first).await;
+                let durable = synced.map(|durable| *durable).map_err(io::Error::other)?;
+                let count = batch.partition_point(|(entry, _)| entry.log_id.index <= durable);
+                let later = batch.split_off(count);
+                self.apply_batch(std::mem::replace(&mut batch, later))?;
+            }
         }
         Ok(())
     }

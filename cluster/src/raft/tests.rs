@@ -110,7 +110,7 @@ async fn an_entry_is_applied_only_when_it_is_on_the_local_disk() {
     let (mut machine, shared) = StateMachine::open(storage, durable).unwrap();
     let sync = async {
         tokio::task::yield_now().await;
-        assert!(shared.progress().index() < 2);
+        assert_eq!(shared.progress().index(), 1);
         synced.send_replace(2);
     };
     tokio::join!(apply_blanks(&mut machine, 2), sync);

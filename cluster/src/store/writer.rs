@@ -62,6 +62,7 @@ pub(crate) struct Writer {
     jobs: mpsc::Sender<Job>,
     durable: watch::Sender<u64>,
     trouble: watch::Receiver<Option<DiskTrouble>>,
+    timing: Arc<Timing>,
 }
 
 impl Writer {
@@ -69,9 +70,19 @@ impl Writer {
     pub(crate) fn start(storage: Storage, timing: Arc<Timing>) -> Self {
         let (jobs, waiting) = mpsc::channel(JOBS_MAX);
         let (durable, (troubled, trouble)) = (watch::Sender::new(0), watch::channel(None));
-        let task = Task { storage, timing, durable: durable.clone(), trouble: troubled };
+        let task = Task {
+            storage,
+            timing: Arc::clone(&timing),
+            durable: durable.clone(),
+            trouble: troubled,
+        };
         tokio::runtime::Handle::current().spawn(task.run(waiting));
-        Self { jobs, durable, trouble }
+        Self { jobs, durable, trouble, timing }
+    }
+
+    /// How long a batch typically takes.
+    pub(crate) fn sync_time(&self) -> Duration {
+        self.timing.sync()
     }
 
     /// Why the disk takes nothing, as long as that is so. What is to be written waits.
