@@ -36,26 +36,6 @@ pub(super) async fn send(
     vote: Vote,
     snapshot: Snapshot,
 ) -> Result<Vote, Failure> {
-    let result = try_send(network, &link(), vote, snapshot).await;
-    // openraft reads the snapshot from the disk for each attempt: it gets the error once another attempt can succeed.
-    while result.is_err() && !answers(&link()).await {
-        sleep(BACKOFF).await;
-    }
-    result
-}
-
-/// Asks for a vote in term 0, which changes nothing at the follower and renews no lease.
-async fn answers(link: &Link) -> bool {
-    let request = proto::ElectRequest { vote: Some(proto::Vote::default()), ..Default::default() };
-    link.elect(request, CALL_TIMEOUT).await.is_ok()
-}
-
-async fn try_send(
-    network: &Network,
-    link: &Link,
-    vote: Vote,
-    snapshot: Snapshot,
-) -> Result<Vote, Failure> {
     let Snapshot { meta, snapshot: bytes } = snapshot;
     let hashed = bytes.clone();
     let id = network.host.run(Work::Compute, move || content_id(&hashed)).await;
@@ -66,33 +46,77 @@ async fn try_send(
         id: id.map_err(|_stopped| Failure::Timeout)?,
         ..Default::default()
     };
-    let mut start = 0;
-    if link.serves_streams() {
-        let checkpoints = network.shared.read().hashes.checkpoints();
-        let request = proto::InstallRequest { resume: true, checkpoints, ..header.clone() };
+    let mut sending = Sending { network, vote, header, bytes, delivered: 0 };
+    let failure = loop {
+        let before = sending.delivered;
+        match sending.attempt(&link()).await {
+            Ok(theirs) => return Ok(theirs),
+            // A transfer that gets on resumes at once: each way through openraft costs several round trips.
+            Err(_) if sending.delivered > before => {}
+            Err(failure) => break failure,
+        }
+    };
+    drop(sending);
+    // openraft reads the snapshot from the disk for each attempt: it gets the error once another attempt can succeed.
+    while !answers(&link()).await {
+        sleep(BACKOFF).await;
+    }
+    Err(failure)
+}
+
+/// Asks for a vote in term 0, which changes nothing at the follower and renews no lease.
+async fn answers(link: &Link) -> bool {
+    let request = proto::ElectRequest { vote: Some(proto::Vote::default()), ..Default::default() };
+    link.elect(request, CALL_TIMEOUT).await.is_ok()
+}
+
+/// One snapshot on its way to one follower.
+struct Sending<'a> {
+    network: &'a Network,
+    vote: Vote,
+    /// What each chunk repeats.
+    header: proto::InstallRequest,
+    bytes: Bytes,
+    /// The end of the farthest chunk that the follower has acknowledged.
+    delivered: usize,
+}
+
+impl Sending<'_> {
+    /// Where the follower's part of this snapshot ends.
+    async fn resume_at(&self, link: &Link) -> Result<usize, Failure> {
+        if !link.serves_streams() {
+            return Ok(0);
+        }
+        let checkpoints = self.network.shared.read().hashes.checkpoints();
+        let request = proto::InstallRequest { resume: true, checkpoints, ..self.header.clone() };
         let expected = link.install(request, CALL_TIMEOUT).await?.expected;
         let offset = expected.and_then(|segment| usize::try_from(segment.offset).ok());
-        start = offset.filter(|offset| *offset < bytes.len()).unwrap_or(0);
+        Ok(offset.filter(|offset| *offset < self.bytes.len()).unwrap_or(0))
     }
-    *network.shared.snapshot_sent.lock() = Some(Instant::now());
-    tracing::info!(bytes = bytes.len(), offset = start, "sending a snapshot to a follower");
-    let chunks = (start..bytes.len()).step_by(CHUNK_BYTES).map(move |offset| {
-        let end = bytes.len().min(offset + CHUNK_BYTES);
-        let (data, done) = (bytes.slice(offset..end), end == bytes.len());
-        proto::InstallRequest { offset: offset as u64, data, done, ..header.clone() }
-    });
-    let mut left = chunks.len();
-    let mut responses = link.install_all(stream::iter(chunks).boxed());
-    while let Some(response) = responses.next().await {
-        // There is no vote if the follower expected another chunk.
-        let theirs = codec::vote_of(&response?.vote.ok_or(Failure::Malformed("vote"))?);
-        *network.shared.snapshot_sent.lock() = Some(Instant::now());
-        left = left.saturating_sub(1);
-        if left == 0 || theirs > vote {
-            return Ok(theirs);
+
+    async fn attempt(&mut self, link: &Link) -> Result<Vote, Failure> {
+        let (start, size) = (self.resume_at(link).await?, self.bytes.len());
+        *self.network.shared.snapshot_sent.lock() = Some(Instant::now());
+        tracing::info!(bytes = size, offset = start, "sending a snapshot to a follower");
+        let (bytes, header) = (self.bytes.clone(), self.header.clone());
+        let chunks = (start..size).step_by(CHUNK_BYTES).map(move |offset| {
+            let end = size.min(offset + CHUNK_BYTES);
+            let (data, done) = (bytes.slice(offset..end), end == size);
+            proto::InstallRequest { offset: offset as u64, data, done, ..header.clone() }
+        });
+        let (mut responses, mut end) = (link.install_all(stream::iter(chunks).boxed()), start);
+        while let Some(response) = responses.next().await {
+            // There is no vote if the follower expected another chunk.
+            let theirs = codec::vote_of(&response?.vote.ok_or(Failure::Malformed("vote"))?);
+            *self.network.shared.snapshot_sent.lock() = Some(Instant::now());
+            end += CHUNK_BYTES;
+            self.delivered = self.delivered.max(end);
+            if end >= size || theirs > self.vote {
+                return Ok(theirs);
+            }
         }
+        Err(Failure::Malformed("response"))
     }
-    Err(Failure::Malformed("response"))
 }
 
 /// What a chunk has led to.
