@@ -200,7 +200,7 @@ struct State {
     reserved: u64,
     /// On lease, and not reserved.
     credit: u64,
-    /// Shown to the others, who have not answered yet.
+    /// Shown to the others, who have not answered yet; or kept for the next round.
     claimed: u64,
     /// By requests that wait.
     wanted: u64,
@@ -485,7 +485,8 @@ impl Account {
             state.is_untold |= state.credit > 0;
             (state.credit, state.drawn) = (0, 0);
         }
-        let wanted = std::mem::take(&mut state.wanted);
+        let (wanted, kept) =
+            (std::mem::take(&mut state.wanted), std::mem::take(&mut state.claimed));
         let runs_low = wanted > 0 || state.credit < state.drawn;
         let is_known = !state.is_untold && !state.is_log_outdated();
         if !runs_low && is_known && state.told_at.elapsed() < LEASE_IDLE {
@@ -499,8 +500,8 @@ impl Account {
                 free.saturating_sub(state.needed) / 8 / (self.link.others.load(Relaxed) + 1);
             let stock =
                 std::mem::take(&mut state.drawn).saturating_mul(2).max(wanted.saturating_mul(8));
-            state.claimed =
-                state.needed.min(free) + stock.min(stock_max.saturating_sub(state.credit));
+            state.claimed = state.needed.min(free.max(kept))
+                + stock.min(stock_max.saturating_sub(state.credit));
         }
         state.write(0, &self.link);
         (state.is_untold, state.told_at, state.is_claiming) = (false, state.at, true);
@@ -561,6 +562,11 @@ impl Account {
         let granted = if has_quorum { claimed.min(state.free()) } else { 0 };
         state.credit += granted;
         state.is_short = has_quorum && granted < state.needed;
+        // Far peers that claim the same tokens step back together, and collide again. A claim that stays by chance keeps
+        // those out that have stepped back.
+        if state.is_short && self.link.random().is_multiple_of(2) {
+            state.claimed = claimed.min(state.needed).saturating_sub(granted);
+        }
         state.ledger.is_confirmed |= has_quorum;
         let ends_share = has_quorum && state.shared_at.take().is_some();
         if ends_share {
