@@ -1,7 +1,8 @@
 //! Estimates how many requests of a source a peer has.
 //!
 //! While a share moves, neither its old nor its new holder can use it, so shares must not follow chance. The estimate is a long
-//! average that starts again when a short one differs from it by more than chance explains.
+//! average that starts again when a short one differs from it by more than chance explains. At low rates a short average has too
+//! few requests to tell, so evidence of a halved or doubled rate is also added up over time.
 
 /// The short average covers the time in which all peers together have so many requests.
 const SHORT_REQUESTS: f64 = 30.0;
@@ -14,8 +15,31 @@ const LONG_FACTOR: f64 = 20.0;
 const DEVIATIONS: f64 = 4.0;
 /// A silence in which so many requests were due is no chance either.
 const MISSED_MAX: f64 = 6.0;
+/// The log-likelihood ratio at which a halved or doubled rate counts as a change.
+const EVIDENCE_MAX: f64 = 7.0;
 /// A lower rate is no request, but a bucket that refills.
 const RATE_MIN: f64 = 0.01;
+
+/// The recent past that speaks for a changed rate (a CUSUM test).
+#[derive(Debug, Clone, Copy, Default)]
+struct Shift {
+    evidence: f64,
+    requests: f64,
+    seconds: f64,
+}
+
+impl Shift {
+    /// Whether the rate is `factor` times `assumed` by now.
+    fn update(&mut self, factor: f64, assumed: f64, rate: f64, seconds: f64) -> bool {
+        self.evidence += (rate * factor.ln() - (factor - 1.0) * assumed) * seconds;
+        self.requests += rate * seconds;
+        self.seconds += seconds;
+        if self.evidence <= 0.0 {
+            *self = Self::default();
+        }
+        self.evidence > EVIDENCE_MAX
+    }
+}
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Demand {
@@ -25,6 +49,8 @@ pub(super) struct Demand {
     covered: f64,
     /// Requests that were due since the last one.
     missed: f64,
+    fall: Shift,
+    rise: Shift,
 }
 
 impl Demand {
@@ -45,7 +71,16 @@ impl Demand {
         // That of an exponential average over a Poisson process.
         let variance = self.long / (2.0 * short);
         if (self.short - self.long).powi(2) > DEVIATIONS * DEVIATIONS * variance {
-            (self.long, self.covered) = (self.short, short);
+            self.restart(self.short, short);
+        } else if self.fall.update(0.5, self.long, rate, seconds) {
+            self.restart(self.fall.requests / self.fall.seconds, self.fall.seconds);
+        } else if self.rise.update(2.0, self.long, rate, seconds) {
+            self.restart(self.rise.requests / self.rise.seconds, self.rise.seconds);
         }
+    }
+
+    fn restart(&mut self, rate: f64, covered: f64) {
+        (self.long, self.covered) = (rate, covered);
+        (self.fall, self.rise) = Default::default();
     }
 }

@@ -395,6 +395,19 @@ fn shares_follow_a_load_that_moves_to_another_peer() {
 }
 
 #[test]
+fn shares_follow_a_moderate_change_of_a_low_rate() {
+    let mut world = World::new(3, rate(24.0, 12.0), NONE, 1);
+    world.owed = Some([0.0, 0.3, 0.6]);
+    let per_step = |rates: [f64; 3]| rates.map(|rate| rate * STEP.as_secs_f64());
+    world.run(30 * SECOND, &per_step([18.0, 0.0, 18.0]));
+    world.run(3 * SECOND, &per_step([6.4; 3]));
+    let (passed, offered) = (world.passed.len() as f64, world.offered as f64);
+    world.run(8 * SECOND, &per_step([6.4; 3]));
+    let passed = (world.passed.len() as f64 - passed) / (world.offered as f64 - offered);
+    assert!(passed >= 0.95, "{passed}");
+}
+
+#[test]
 fn a_slow_source_keeps_its_lease_between_requests() {
     let mut world = World::new(3, rate(0.2, 6.0), NONE, 1);
     for _ in 0..50 {
