@@ -20,6 +20,7 @@ import socket
 import statistics
 import struct
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -33,7 +34,8 @@ proxybench = importlib.import_module("proxybench")
 NEIGHBORS = 50
 SMALL_BYTES = 100
 LARGE = "/b/16000000"
-SETTLE_SECONDS = 2.0
+UNREAD_BURST = 1000
+SETTLE_SECONDS = 4.0
 PROBE_INTERVAL_SECONDS = 0.001
 DATA, HEADERS, RST_STREAM, SETTINGS, WINDOW_UPDATE = 0, 1, 3, 4, 8
 END_STREAM, ACK, END_HEADERS = 1, 1, 4
@@ -89,7 +91,7 @@ def paused(ports: Ports, http2: bool) -> Neighbor:
 
 
 def not_reading(ports: Ports, http2: bool) -> Neighbor:
-    """Sends five requests a second for as long as they are accepted."""
+    """Fills all buffers with a burst of requests, and then sends five a second for as long as they are accepted."""
     with connect(ports, http2=http2) as client:
         client.setblocking(False)
         for stream in itertools.count(1, 2):
@@ -97,7 +99,7 @@ def not_reading(ports: Ports, http2: bool) -> Neighbor:
                 client.send(get2(stream, "/b/10000") if http2 else get1("/b/10000"))
             except OSError:
                 yield from itertools.repeat(60.0)
-            yield 0.2
+            yield 0.001 if stream < 2 * UNREAD_BURST else 0.2
 
 
 def canceling(ports: Ports, http2: bool) -> Neighbor:
@@ -182,10 +184,10 @@ def measure(proxy: Any, requests: int) -> list[float]:
         alone = [p99_us(ports, requests, http2=http2) for http2 in (False, True)]
         with noise(ports):
             beside = [p99_us(ports, requests, http2=http2) for http2 in (False, True)]
-            memory = [proxybench.pss_kb(proxy.pids) / 1000]
+            memory = [proxybench.pss_kb(proxy.pids)[1] / 1000]
             for http2 in (False, True):
                 p99_us(ports, 9 * requests, http2=http2, pause=0)
-            memory.append(proxybench.pss_kb(proxy.pids) / 1000)
+            memory.append(proxybench.pss_kb(proxy.pids)[1] / 1000)
         return [alone[0], beside[0], alone[1], beside[1], *memory]
     finally:
         proxy.stop()
@@ -197,7 +199,11 @@ def main() -> None:
     parser.add_argument("--requests", type=int, default=2000, help="for each p99 (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=5, help="the table has medians (default: %(default)s)")
     setup = parser.parse_args()
-    proxybench.own_netns()
+    # `own_netns` would enter the namespace by running proxybench.py instead of this script.
+    if "PROXYBENCH_NETNS" not in os.environ and os.geteuid() == 0:
+        os.execvpe("unshare", ["unshare", "-n", sys.executable, *sys.argv], {**os.environ, "PROXYBENCH_NETNS": "1"})
+    if "PROXYBENCH_NETNS" in os.environ:
+        proxybench.own_netns()
     cores = sorted(os.sched_getaffinity(0))
     os.sched_setaffinity(0, {cores[-1]})
     setup.threads, setup.base_port, setup.backend_port, setup.proxy_cpus = 1, 21000, 20999, {cores[0]}
