@@ -663,6 +663,28 @@ mod tests {
         }
     }
 
+    #[test]
+    fn one_of_the_peers_that_claim_the_same_tokens_in_lockstep_gets_them() {
+        let peers = [peer(), peer(), peer()];
+        let is_drawn = |(_, account): &(Budgets, Arc<Account>)| {
+            account.draw(900, &(900..=900), OnNoQuorum::Share, 0) == Ok(Some(900))
+        };
+        for _ in 0..200 {
+            if peers.iter().any(is_drawn) {
+                return;
+            }
+            let claims = peers.each_ref().map(|(_, account)| account.claim().unwrap().statement);
+            for (who, claim) in claims.into_iter().enumerate() {
+                let answer = peers[(who + 1) % 3].0.merge(claim).unwrap();
+                peers[who].0.merge(answer);
+            }
+            for (_, account) in &peers {
+                account.conclude(true);
+            }
+        }
+        panic!("the peers block each other");
+    }
+
     proptest! {
         /// Each step is one of: a request, a claim, one other peer hears it, its answer arrives.
         #[test]
