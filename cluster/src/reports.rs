@@ -174,14 +174,21 @@ impl Reports {
 
     pub(crate) fn slowest(&self) -> Slowest {
         let voters: Vec<u64> = membership(&self.raft).voter_ids().collect();
-        let measured = self.current(|id, seen| {
-            let round_trip = seen.round_trips.median().unwrap_or_default();
-            voters.contains(&id).then(|| (round_trip, Duration::from_micros(seen.report.sync_us)))
+        // Only a leader follows the others' timeouts: they would otherwise hold each other's up.
+        let is_elected = self.lead.elected_term().is_some();
+        let measured = self.current(|id, Seen { report, round_trips, .. }| {
+            let election_ms = if is_elected { report.election_timeout_ms } else { 0 };
+            voters.contains(&id).then(|| Slowest {
+                round_trip: round_trips.median().unwrap_or_default(),
+                sync: Duration::from_micros(report.sync_us),
+                election: Duration::from_millis(election_ms),
+            })
         });
-        let own = Slowest { round_trip: Duration::ZERO, sync: self.timing.sync() };
-        measured.into_iter().fold(own, |slowest, (round_trip, sync)| Slowest {
-            round_trip: slowest.round_trip.max(round_trip),
-            sync: slowest.sync.max(sync),
+        let own = Slowest { sync: self.timing.sync(), ..Slowest::default() };
+        measured.into_iter().fold(own, |slowest, other| Slowest {
+            round_trip: slowest.round_trip.max(other.round_trip),
+            sync: slowest.sync.max(other.sync),
+            election: slowest.election.max(other.election),
         })
     }
 

@@ -42,6 +42,9 @@ impl Samples {
 pub(crate) struct Slowest {
     pub(crate) round_trip: Duration,
     pub(crate) sync: Duration,
+    /// The longest election timeout among them, if this peer is their leader. A leader that is cut off from the far voters
+    /// measures only the near ones, and would not stay quiet for long enough to let those campaign.
+    pub(crate) election: Duration,
 }
 
 #[derive(Debug)]
@@ -73,9 +76,10 @@ impl Timing {
         }
         // A lease is renewed up to two round trips after its heartbeat was sent. A candidate may retry after half of this
         // timeout, and needs a round trip and two syncs, each of which may wait behind another.
-        let Slowest { round_trip, sync } = *self.slowest.lock();
+        let Slowest { round_trip, sync, election } = *self.slowest.lock();
         let allowance = round_trip.saturating_mul(3).saturating_add(sync.saturating_mul(5));
-        self.base_election() + allowance.min(ALLOWANCE_MAX)
+        let base = self.base_election();
+        base + allowance.max(election.saturating_sub(base)).min(ALLOWANCE_MAX)
     }
 
     pub(crate) fn adapt(&self, slowest: Slowest) {
@@ -94,7 +98,7 @@ impl Timing {
     /// Why the configured election timeout cannot work, if that is so.
     pub(crate) fn warning(&self) -> Option<String> {
         let configured = self.configured?;
-        let Slowest { round_trip, sync } = *self.slowest.lock();
+        let Slowest { round_trip, sync, .. } = *self.slowest.lock();
         let needed = self.heartbeat + 2 * round_trip + 3 * sync;
         (configured < needed).then(|| {
             format!(
@@ -140,18 +144,27 @@ mod tests {
         for (round_trip, sync, election) in
             [(0, 0, 500), (300, 0, 1400), (300, 500, 3900), (60_000, 0, 10_500), (1, 1, 508)]
         {
-            timing.adapt(Slowest { round_trip: ms(round_trip), sync: ms(sync) });
+            timing.adapt(Slowest { round_trip: ms(round_trip), sync: ms(sync), election: ms(0) });
             assert_eq!(timing.election(), ms(election));
             assert_eq!(timing.warning(), None);
         }
     }
 
     #[test]
+    fn a_leader_waits_at_least_as_long_as_its_voters() {
+        let timing = Timing::default();
+        for (of_voters, election) in [(600, 800), (1900, 1900), (u64::MAX, 10_500)] {
+            timing.adapt(Slowest { round_trip: ms(100), sync: ms(0), election: ms(of_voters) });
+            assert_eq!(timing.election(), ms(election));
+        }
+    }
+
+    #[test]
     fn a_configured_timeout_stays_and_warns_when_it_is_too_short() {
         let timing = Timing::new(ms(100), Some(ms(500)), ms(5000));
-        timing.adapt(Slowest { round_trip: ms(160), sync: ms(2) });
+        timing.adapt(Slowest { round_trip: ms(160), sync: ms(2), election: ms(900) });
         assert_eq!((timing.election(), timing.warning()), (ms(500), None));
-        timing.adapt(Slowest { round_trip: ms(300), sync: ms(2) });
+        timing.adapt(Slowest { round_trip: ms(300), sync: ms(2), election: ms(900) });
         assert_eq!(timing.election(), ms(500));
         assert!(timing.warning().unwrap().contains("need at least 706 ms"));
     }

@@ -153,7 +153,9 @@ fn bridge(world: &mut World) -> Verdict {
 /// One peer is dead. The leader reaches one follower, whose vote the other two need.
 fn leader_with_one_follower(world: &mut World) -> Verdict {
     let leader = leader(world)?;
-    let followers = world.all_but(&[leader]);
+    let mut followers = world.all_but(&[leader]);
+    // It keeps the nearest, so that it measures shorter round trips than the others do.
+    followers[1..].sort_by_key(|peer| world.network.lock().paths[leader][*peer].delay);
     let cut = any_cut(&world.dice);
     world.crash(followers[0], Presence::Off);
     world.cut(&[leader], &followers[2..], cut);
