@@ -92,3 +92,19 @@ for flags in [b"--entryPoints.web.address=:80\n--api\n--log.level=DEBUG", b"--pi
     write("startup_config", b"f" + flags)
 write("startup_config", b"eTRAEFIK_API=true\nTRAEFIK_ENTRYPOINTS_WEB_ADDRESS=:81")
 write("dynamic_config", b'j{"http":{"routers":{"a":{"rule":"Path(`/`)","service":"b"}}}}')
+for rule in [
+    b'SecRule ARGS|!ARGS:/^x/|&TX:a "@rx (?i)<b" "id:1,phase:2,deny,t:none,t:urlDecodeUni,capture,msg:\'%{TX.0}\',setvar:tx.a=+1"',
+    b'SecRule REQUEST_URI "@beginsWith /a" "id:2,phase:1,pass,chain,skipAfter:END"\nSecRule ARGS:a "@eq 1" "ctl:ruleRemoveById=1-9"\nSecMarker END',
+    b'SecDefaultAction "phase:2,log,deny,status:403"\nSecAction "id:3,phase:1,ctl:requestBodyProcessor=JSON"\nSecRuleUpdateTargetById 3 "!ARGS:b"',
+    b'SecRuleEngine On\nSecRequestBodyAccess On\nSecRequestBodyLimit 100\nSecRule RESPONSE_BODY "@pm a b" \\\n "id:4,phase:4,block,tag:x"',
+    b'SecRule REMOTE_ADDR "@ipMatch 192.0.2.0/24" "id:5,ctl:ruleRemoveTargetByTag=x;ARGS:a"\nSecRule ARGS "@validateByteRange 1-9,32" "id:6"',
+]:
+    write("waf_directives", rule)
+for body in [
+    b"a=1&b=%3Cb+c",
+    b'{"a": [1, {"b": "\\u003c"}], "c": null}',
+    b'<?xml version="1.0" encoding="ISO-8859-1"?><!DOCTYPE a [<!ENTITY e "x">]><a b="c">&e;&#60;<![CDATA[d]]></a>',
+    b'--b\r\nContent-Disposition: form-data; name="a"; filename="f"\r\nContent-Type: text/plain\r\n\r\ntext\r\n--b--\r\n',
+]:
+    write("waf_bodies", body)
+write("waf_transformations", b"%u003c &lt; \\x3c /a/../b/* c */ ' or 1=1 -- <script>")

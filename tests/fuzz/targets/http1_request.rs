@@ -2,4 +2,8 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_properties::http1_request(bytes));
+#[expect(dead_code, reason = "each target uses one property")]
+#[path = "../../properties/http1.rs"]
+mod http1;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| http1::http1_request(bytes));

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_properties::http2_connection(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_http::h2::fuzzing::connection(bytes));

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_properties::http3_head(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pontoon_http::h3::fuzzing::head(bytes));
