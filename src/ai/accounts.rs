@@ -430,7 +430,7 @@ impl Account {
         let (most, period) =
             (unspent.min(*amount.end()), Duration::from_millis(state.ledger.budget.period_ms));
         if is_alone || (is_isolated && policy == OnNoQuorum::Allow) {
-            state.credit = most.min(state.credit + state.free());
+            state.credit = most.min(state.credit + state.free() + state.claimed);
         } else if is_isolated
             && policy == OnNoQuorum::Share
             && state.shared_at.is_none_or(|at| at.elapsed() >= period)
@@ -661,6 +661,16 @@ mod tests {
                 (0..20).filter_map(|_| account.draw(900, &(100..=100), policy, 0).ok().flatten());
             assert_eq!(drawn.sum::<u64>(), expected, "{policy:?}");
         }
+    }
+
+    #[test]
+    fn an_unanswered_claim_keeps_nothing_from_an_isolated_peer_that_allows() {
+        let (budgets, account) = peer();
+        let draw = || account.draw(900, &(450..=450), OnNoQuorum::Allow, 0);
+        assert_eq!(draw(), Ok(None));
+        assert!(account.claim().is_some());
+        budgets.link.is_isolated.store(true, Relaxed);
+        assert_eq!([draw(), draw()], [Ok(Some(450)); 2]);
     }
 
     #[test]
