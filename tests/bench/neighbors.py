@@ -20,7 +20,6 @@ import socket
 import statistics
 import struct
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -199,11 +198,7 @@ def main() -> None:
     parser.add_argument("--requests", type=int, default=2000, help="for each p99 (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=5, help="the table has medians (default: %(default)s)")
     setup = parser.parse_args()
-    # `own_netns` would enter the namespace by running proxybench.py instead of this script.
-    if "PROXYBENCH_NETNS" not in os.environ and os.geteuid() == 0:
-        os.execvpe("unshare", ["unshare", "-n", sys.executable, *sys.argv], {**os.environ, "PROXYBENCH_NETNS": "1"})
-    if "PROXYBENCH_NETNS" in os.environ:
-        proxybench.own_netns()
+    proxybench.own_netns()
     cores = sorted(os.sched_getaffinity(0))
     os.sched_setaffinity(0, {cores[-1]})
     setup.threads, setup.base_port, setup.backend_port, setup.proxy_cpus = 1, 21000, 20999, {cores[0]}

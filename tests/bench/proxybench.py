@@ -632,7 +632,7 @@ def own_netns():
         return True
     if shutil.which("unshare") and subprocess.run(["unshare", "-n", "true"], stderr=subprocess.DEVNULL).returncode == 0:
         os.environ["PROXYBENCH_NETNS"] = "1"
-        os.execvp("unshare", ["unshare", "-n", sys.executable, os.path.abspath(__file__), *sys.argv[1:]])
+        os.execvp("unshare", ["unshare", "-n", sys.executable, *sys.argv])
     return False
 
 
