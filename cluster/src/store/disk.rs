@@ -26,6 +26,9 @@ use crate::secret::Keyring;
 const CHUNK_BYTES: usize = 500 << 10;
 /// Records that are resealed in one go.
 const RESEAL_BYTES: usize = 8 << 20;
+/// Purged chunks that one batch deletes, plus two for each key that it writes. sled syncs whenever it reads back a page that it has
+/// just changed and evicted: deleting 10,000 records at once takes about 60 syncs, during which nothing is appended.
+const PURGE_CHUNKS: usize = 16;
 const STATE_MAGIC: &[u8; 16] = b"pontoon state 1\n";
 
 /// What must be free, beside twice what is to be written, before a database is opened again that found no room.
@@ -49,6 +52,8 @@ pub(crate) struct Disk {
     owed: Mutex<Option<Owed>>,
     /// The number of the last batch that was acknowledged.
     written: AtomicU64,
+    /// Records up to this index are purged, and not all deleted yet.
+    purged: Mutex<Option<u64>>,
 }
 
 impl Disk {
@@ -63,6 +68,7 @@ impl Disk {
             closed: AtomicBool::new(false),
             stale: AtomicBool::new(open.witness.is_none()),
             owed: Mutex::default(),
+            purged: Mutex::default(),
             written: AtomicU64::new(open.batches.load(Ordering::Relaxed)),
             open: RwLock::new(Some(open)),
         }
@@ -278,25 +284,52 @@ fn delete(
     Ok(())
 }
 
+/// Deletes the oldest records up to `last`, whole, until `chunks` are reached. True if none is left.
+fn delete_oldest(
+    database: &sled::Db,
+    edits: &mut Edits,
+    last: u64,
+    chunks: usize,
+) -> Result<bool, sled::Error> {
+    let range = log_key(0, 0)..after(last);
+    for (count, key) in database.range(range.clone()).keys().enumerate() {
+        let key = key?;
+        if count >= chunks && matches!(parse_log_key(&key), Some((_, 0))) {
+            return Ok(false);
+        }
+        edits.insert(key.to_vec(), None);
+    }
+    edits.range_mut(range).for_each(|(_, value)| *value = None);
+    Ok(true)
+}
+
 impl Disk {
     fn write_batch(&self, steps: &[Step]) -> Result<(), Error> {
         self.with("write", |open| {
             let mut edits = Edits::new();
+            let mut purged = *self.purged.lock();
             for step in steps {
                 match step {
-                    Step::Append { index, record } => self.append(&mut edits, *index, record)?,
+                    Step::Append { index, record } => {
+                        purged = purged.min(index.checked_sub(1));
+                        self.append(&mut edits, *index, record)?;
+                    }
                     Step::TruncateFrom(index) => {
                         delete(&open.database, &mut edits, log_key(*index, 0)..vec![META])?;
                     }
-                    Step::PurgeTo(index) => {
-                        delete(&open.database, &mut edits, log_key(0, 0)..after(*index))?;
-                    }
+                    Step::PurgeTo(index) => purged = purged.max(Some(*index)),
                     Step::Meta { name, value } => {
                         let key = meta_key(name);
                         let value = checked(&key, 1, value);
                         edits.insert(key, Some(value));
                     }
                 }
+            }
+            let chunks = PURGE_CHUNKS + 2 * edits.len();
+            if let Some(last) = purged
+                && delete_oldest(&open.database, &mut edits, last, chunks)?
+            {
+                purged = None;
             }
             let number = open.batches.fetch_add(1, Ordering::Relaxed) + 1;
             let key = meta_key(BATCHES);
@@ -314,6 +347,7 @@ impl Disk {
             open.file.sync_data()?;
             open.witness.as_ref().map_or(Ok(()), |witness| witness.note(number))?;
             self.written.store(number, Ordering::Relaxed);
+            *self.purged.lock() = purged;
             Ok(())
         })
     }

@@ -29,7 +29,7 @@ pub enum Step {
     },
     /// Deletes this index and all after it.
     TruncateFrom(u64),
-    /// Deletes all up to this index.
+    /// Deletes all up to this index, now or with later writes.
     PurgeTo(u64),
     Meta {
         name: String,

@@ -132,3 +132,19 @@ fn a_damaged_state_snapshot_is_noticed() {
     fs::write(store.state_path(), bytes).unwrap();
     assert!(matches!(store.load_state(), Err(Error::Corrupt { .. })));
 }
+
+#[test]
+fn a_purge_is_spread_over_batches_and_outpaces_appends() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = disk(directory.path(), &secret::new_secret().unwrap());
+    let large = vec![7; 3 * CHUNK_BYTES];
+    let record = |index| append(index, if index == 15 { &large } else { b"small" });
+    store.write(&(1..=500).map(record).collect::<Vec<_>>()).unwrap();
+    let first = || store.read(0, u64::MAX, 1).unwrap()[0].0;
+    store.write(&[Step::PurgeTo(450)]).unwrap();
+    assert_eq!(first(), 16, "a record is deleted whole");
+    store.write(&(501..=600).map(record).collect::<Vec<_>>()).unwrap();
+    assert_eq!(first(), 232);
+    store.write(&(601..=800).map(record).collect::<Vec<_>>()).unwrap();
+    assert_eq!((first(), store.read(0, u64::MAX, usize::MAX).unwrap().len()), (451, 350));
+}
