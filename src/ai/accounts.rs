@@ -25,8 +25,8 @@ const ACCOUNTS_MAX: usize = 100_000;
 const LEASE_WAIT: Duration = Duration::from_secs(4);
 /// Longest wait for a lease that goes through the log, which may need an election first.
 const LOGGED_LEASE_WAIT: Duration = Duration::from_secs(10);
-/// Longest wait for what other requests have reserved: most give much of it back.
-const RESERVED_WAIT: Duration = Duration::from_secs(20);
+/// Longest wait of a request, over all its reservations, for what others have reserved: most give much of it back.
+pub(crate) const RESERVED_WAIT: Duration = Duration::from_secs(20);
 /// Peers that want the last of a budget at once may all step back; each tries so often.
 const TRIES: u32 = 5;
 /// A lease that nobody draws on goes back after this time; one that is in use is told again.
@@ -232,10 +232,13 @@ struct Logged {
     staged: Option<(i64, bool)>,
     /// When the last committed claim was made.
     renewed: Option<Instant>,
+    /// The last write failed. Until one succeeds nothing is claimed, since that would only keep it from the other peers.
+    is_failing: bool,
 }
 
 impl Logged {
-    const NEW: Self = Self { ceiling: Some((0, false)), staged: None, renewed: None };
+    const NEW: Self =
+        Self { ceiling: Some((0, false)), staged: None, renewed: None, is_failing: false };
 
     fn is_older_than(&self, age_ms: u64) -> bool {
         self.renewed.is_none_or(|at| at.elapsed() >= Duration::from_millis(age_ms))
@@ -274,6 +277,11 @@ impl State {
 
     fn free(&self) -> u64 {
         self.ledger.left_for(self.row).saturating_sub(self.held())
+    }
+
+    /// All that it could have, as far as it knows.
+    fn available(&self) -> u64 {
+        self.credit + self.claimed + self.free()
     }
 
     /// True where the row's lease has grown, was given back, or is halfway through its term.
@@ -353,57 +361,42 @@ impl Account {
     }
 
     /// Reserves the end of `amount`, or what is left of `limit`, or half of that at least; never less than its start.
+    /// `patience` is how long it tries again while others hold the rest.
     pub(crate) async fn reserve(
         self: Arc<Self>,
         limit: u64,
         amount: RangeInclusive<u64>,
         policy: OnNoQuorum,
+        patience: Duration,
     ) -> Result<Reservation, Refusal> {
-        let mut since = None;
-        loop {
-            match self.lease(limit, &amount, policy).await {
-                Err(Refusal::Reserved)
-                    if since.get_or_insert_with(Instant::now).elapsed() < RESERVED_WAIT =>
-                {
-                    let pause = Duration::from_millis(20 + self.link.random() % 180);
-                    sleep(pause).await;
-                }
-                leased => {
-                    return leased.map(|amount| Reservation {
-                        account: self,
-                        amount,
-                        spent: 0,
-                        settled: 0,
-                    });
-                }
-            }
-        }
-    }
-
-    async fn lease(
-        self: &Arc<Self>,
-        limit: u64,
-        amount: &RangeInclusive<u64>,
-        policy: OnNoQuorum,
-    ) -> Result<u64, Refusal> {
-        let (mut deadline, mut tries) = (None, 0);
-        loop {
+        let (mut began, mut deadline, mut tries, mut is_contended) = (None, None, 0, false);
+        let amount = loop {
             let leased = self.leased.notified();
-            if let Some(amount) = self.draw(limit, amount, policy, tries)? {
-                return Ok(amount);
+            let drawn = self.draw(limit, &amount, policy, tries);
+            if let Ok(Some(amount)) = drawn {
+                break amount;
             }
+            let began = *began.get_or_insert_with(Instant::now);
+            if drawn == Err(Refusal::Reserved) && began.elapsed() < patience {
+                (deadline, tries, is_contended) = (None, 0, true);
+                sleep(Duration::from_millis(20 + self.link.random() % 180)).await;
+                continue;
+            }
+            drawn?;
             let wait = if self.uses_log() { LOGGED_LEASE_WAIT } else { LEASE_WAIT };
             let until = *deadline.get_or_insert_with(|| Instant::now() + wait);
             timeout_at(until, leased).await.map_err(|_elapsed| Refusal::NoQuorum)?;
-            let is_short = self.state().is_short;
-            tries += u32::from(is_short);
-            // The others have answered, however far away they are: the next try has its own time.
-            deadline = deadline.filter(|_| !is_short);
-            if is_short && tries < TRIES {
-                let jitter = Duration::from_millis(self.link.random() % 20);
-                sleep(jitter).await;
+            if self.state().is_short {
+                // The others have answered, however far away they are: the next try has its own time.
+                (deadline, is_contended) = (None, true);
+                tries = if began.elapsed() < patience { tries + 1 } else { TRIES };
+                if tries < TRIES {
+                    sleep(Duration::from_millis(self.link.random() % 20)).await;
+                }
             }
-        }
+        };
+        let waited = began.filter(|_| is_contended).map_or(Duration::ZERO, |at| at.elapsed());
+        Ok(Reservation { account: self, amount, spent: 0, settled: 0, waited })
     }
 
     /// `None`: a lease is asked for. `tries` of them have brought too little.
@@ -430,12 +423,12 @@ impl Account {
         let (most, period) =
             (unspent.min(*amount.end()), Duration::from_millis(state.ledger.budget.period_ms));
         if is_alone || (is_isolated && policy == OnNoQuorum::Allow) {
-            state.credit = most.min(state.credit + state.free() + state.claimed);
+            state.credit = most.min(state.available());
         } else if is_isolated
             && policy == OnNoQuorum::Share
             && state.shared_at.is_none_or(|at| at.elapsed() >= period)
         {
-            state.credit = (state.credit + state.free() + state.claimed) / (others + 1);
+            state.credit = state.available() / (others + 1);
             state.shared_at = Some(state.at);
         }
         state.credit = state.credit.min(unspent.saturating_sub(state.reserved));
@@ -493,8 +486,9 @@ impl Account {
             return None;
         }
         let free = state.free();
-        state.needed = wanted.saturating_sub(state.credit);
-        if runs_low {
+        let is_failing = state.log.as_ref().is_some_and(|log| log.is_failing);
+        state.needed = if is_failing { 0 } else { wanted.saturating_sub(state.credit) };
+        if runs_low && !is_failing {
             // All peers together keep no more than an eighth of what is free in stock.
             let stock_max =
                 free.saturating_sub(state.needed) / 8 / (self.link.others.load(Relaxed) + 1);
@@ -556,7 +550,11 @@ impl Account {
     /// The answers to [`Self::claim`] are merged: what still fits is on lease now.
     pub(crate) fn conclude(&self, has_majority: bool) {
         let mut state = self.state();
-        let has_quorum = !std::mem::take(&mut state.awaits_log) && has_majority;
+        let is_unlogged = std::mem::take(&mut state.awaits_log);
+        let has_quorum = has_majority && !is_unlogged;
+        if let Some(log) = state.log.as_mut().filter(|_| has_majority) {
+            log.is_failing = is_unlogged;
+        }
         state.is_claiming = false;
         let claimed = std::mem::take(&mut state.claimed);
         let granted = if has_quorum { claimed.min(state.free()) } else { 0 };
@@ -588,6 +586,8 @@ pub(crate) struct Reservation {
     pub(crate) spent: u64,
     /// What the ledger has of it already.
     settled: u64,
+    /// For what others held.
+    pub(crate) waited: Duration,
 }
 
 impl Reservation {
@@ -626,97 +626,4 @@ impl Drop for Reservation {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const BUDGET: Budget = Budget { limit: 900, period_ms: 3_600_000, refills: false };
-
-    impl Account {
-        pub(crate) fn grow_older(&self, time: Duration) {
-            let State { at, drawn_at, told_at, shared_at, log, .. } = &mut *self.state.lock();
-            let renewed = log.as_mut().and_then(|log| log.renewed.as_mut());
-            for moment in [at, drawn_at, told_at].into_iter().chain(shared_at).chain(renewed) {
-                *moment -= time;
-            }
-        }
-    }
-
-    fn peer() -> (Budgets, Arc<Account>) {
-        let budgets = Budgets::default();
-        budgets.link.others.store(2, Relaxed);
-        let account = budgets.account("a", BUDGET).unwrap();
-        (budgets, account)
-    }
-
-    #[test]
-    fn without_a_majority_the_policy_decides() {
-        for (policy, expected) in
-            [(OnNoQuorum::Deny, 0), (OnNoQuorum::Share, 300), (OnNoQuorum::Allow, 900)]
-        {
-            let (budgets, account) = peer();
-            budgets.link.is_isolated.store(true, Relaxed);
-            let drawn =
-                (0..20).filter_map(|_| account.draw(900, &(100..=100), policy, 0).ok().flatten());
-            assert_eq!(drawn.sum::<u64>(), expected, "{policy:?}");
-        }
-    }
-
-    #[test]
-    fn an_unanswered_claim_keeps_nothing_from_an_isolated_peer_that_allows() {
-        let (budgets, account) = peer();
-        let draw = || account.draw(900, &(450..=450), OnNoQuorum::Allow, 0);
-        assert_eq!(draw(), Ok(None));
-        assert!(account.claim().is_some());
-        budgets.link.is_isolated.store(true, Relaxed);
-        assert_eq!([draw(), draw()], [Ok(Some(450)); 2]);
-    }
-
-    #[test]
-    fn one_of_the_peers_that_claim_the_same_tokens_in_lockstep_gets_them() {
-        let peers = [peer(), peer(), peer()];
-        let is_drawn = |(_, account): &(Budgets, Arc<Account>)| {
-            account.draw(900, &(900..=900), OnNoQuorum::Share, 0) == Ok(Some(900))
-        };
-        for _ in 0..200 {
-            if peers.iter().any(is_drawn) {
-                return;
-            }
-            let claims = peers.each_ref().map(|(_, account)| account.claim().unwrap().statement);
-            for (who, claim) in claims.into_iter().enumerate() {
-                let answer = peers[(who + 1) % 3].0.merge(claim).unwrap();
-                peers[who].0.merge(answer);
-            }
-            for (_, account) in &peers {
-                account.conclude(true);
-            }
-        }
-        panic!("the peers block each other");
-    }
-
-    proptest! {
-        /// Each step is one of: a request, a claim, one other peer hears it, its answer arrives.
-        #[test]
-        fn leases_never_add_up_to_more_than_the_limit(steps in prop::collection::vec((0..3_usize, 1..3_usize, 1..500_u64), 1..120)) {
-            let peers = [peer(), peer(), peer()];
-            let (mut asked, mut answered, mut spent) = ([None, None, None], [None, None, None], 0);
-            for (who, other, amount) in steps {
-                let (budgets, account) = &peers[who];
-                if let Some(answer) = answered[who].take() {
-                    budgets.merge(answer);
-                    account.conclude(true);
-                } else if let Some(question) = asked[who].take() {
-                    answered[who] = peers[(who + other) % 3].0.merge(question);
-                } else if let Ok(Some(amount)) = account.draw(900, &(1..=amount), OnNoQuorum::Deny, 2) {
-                    spent += amount;
-                    drop(Reservation { account: account.clone(), amount, spent: amount, settled: 0 });
-                } else {
-                    asked[who] = account.claim().map(|claim| claim.statement);
-                }
-                let leased: u64 = peers.iter().map(|(_, account)| account.state().credit).sum();
-                prop_assert!(spent + leased <= BUDGET.limit, "{spent} + {leased}");
-            }
-        }
-    }
-}
+mod tests;

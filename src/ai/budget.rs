@@ -14,7 +14,7 @@ use pontoon_replica::limits::OnNoQuorum;
 use pontoon_service::ai::Price;
 use serde::{Deserialize, Serialize};
 
-use super::accounts::{Account, Budgets, Refusal, Reservation};
+use super::accounts::{Account, Budgets, RESERVED_WAIT, Refusal, Reservation};
 use super::ledger::Budget;
 use super::meter::Meter;
 use super::price::{self, PARTS, whole};
@@ -234,13 +234,22 @@ pub struct Tab {
     policy: OnNoQuorum,
     /// Tokens of output that all lines cover.
     pub(crate) room: u64,
+    /// How much longer it may wait for what others have reserved.
+    patience: Duration,
     drawing: Option<BoxFuture<'static, Result<Reservation, Refusal>>>,
 }
 
 impl Tab {
     /// For a call that hopes for `output` tokens.
     pub fn new(price: Price, policy: OnNoQuorum, output: u64) -> Self {
-        Self { lines: Vec::new(), price, policy, room: output, drawing: None }
+        Self {
+            lines: Vec::new(),
+            price,
+            policy,
+            room: output,
+            patience: RESERVED_WAIT,
+            drawing: None,
+        }
     }
 
     /// The output to reserve at first: a stream draws more as it goes.
@@ -275,9 +284,12 @@ impl Tab {
                     limit.budget.limit,
                     amount(self.room.min(1))..=amount(self.room),
                     self.policy,
+                    self.patience,
                 )
-                .await;
-            self.lines.push((limit.clone(), reserved.map_err(|refusal| limit.denied(refusal))?));
+                .await
+                .map_err(|refusal| limit.denied(refusal))?;
+            self.patience = self.patience.saturating_sub(reserved.waited);
+            self.lines.push((limit.clone(), reserved));
             self.room = self.room.min(self.shortest(usage).1);
         }
         // What a client pays that hangs up before the answer begins.
@@ -385,11 +397,13 @@ impl Meter for Tab {
                     limit.budget.limit,
                     amount,
                     self.policy,
+                    self.patience,
                 ))
             });
             let drawn = ready!(drawing.as_mut().poll(cx));
             self.drawing = None;
             let Ok(more) = drawn else { return Poll::Ready(None) };
+            self.patience = self.patience.saturating_sub(more.waited);
             reservation.absorb(more);
         }
         Poll::Ready(Some(self.room - (step - 1)))

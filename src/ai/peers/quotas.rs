@@ -11,7 +11,7 @@ use pontoon_replica::limits::OnNoQuorum;
 use super::checkpoints::WallClock;
 use super::leases::Leases;
 use super::{budgets, checkpoints};
-use crate::accounts::{Budgets, Refusal};
+use crate::accounts::{Budgets, RESERVED_WAIT, Refusal};
 use crate::ledger::Budget;
 
 /// A sliding window of one source.
@@ -41,8 +41,9 @@ impl Quotas {
         let period_ms = u64::try_from(quota.period.as_millis()).unwrap_or(u64::MAX);
         let budget = Budget { limit: quota.limit, period_ms, refills: false };
         let account = self.0.account(quota.account, budget).ok_or(Refusal::NoQuorum)?;
-        let mut reservation =
-            account.reserve(quota.limit, tokens..=tokens, quota.on_no_quorum).await?;
+        let mut reservation = account
+            .reserve(quota.limit, tokens..=tokens, quota.on_no_quorum, RESERVED_WAIT)
+            .await?;
         reservation.spent = tokens;
         Ok(())
     }

@@ -65,7 +65,12 @@ impl World {
 
     /// Whether the peer had the tokens on lease. If not, it wants them.
     fn request(&mut self, who: usize, tokens: u64) -> bool {
-        let reserving = self.account(who).reserve(BUDGET.limit, tokens..=tokens, OnNoQuorum::Deny);
+        let reserving = self.account(who).reserve(
+            BUDGET.limit,
+            tokens..=tokens,
+            OnNoQuorum::Deny,
+            crate::accounts::RESERVED_WAIT,
+        );
         let Some(Ok(mut reservation)) = reserving.now_or_never() else { return false };
         reservation.spent = tokens;
         self.admitted.push((Instant::now(), tokens));
