@@ -19,6 +19,8 @@ const CHUNK_BYTES: usize = 128 << 10;
 const SNAPSHOT_BYTES_MAX: usize = 2 << 30;
 /// How long the received part of a snapshot waits for the rest.
 const PARTIAL_KEPT: Duration = Duration::from_mins(10);
+/// Attempts in a row without progress that are repeated at once. A far link may be reset before the first chunk is acknowledged.
+const STALLS_MAX: u32 = 2;
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Names a snapshot by its content, so that a transfer never continues with other bytes.
@@ -47,12 +49,14 @@ pub(super) async fn send(
         ..Default::default()
     };
     let mut sending = Sending { network, vote, header, bytes, delivered: 0 };
+    let mut stalls = 0;
     let failure = loop {
         let before = sending.delivered;
         match sending.attempt(&link()).await {
             Ok(theirs) => return Ok(theirs),
             // A transfer that gets on resumes at once: each way through openraft costs several round trips.
-            Err(_) if sending.delivered > before => {}
+            Err(_) if sending.delivered > before => stalls = 0,
+            Err(_) if stalls < STALLS_MAX => stalls += 1,
             Err(failure) => break failure,
         }
     };
