@@ -20,6 +20,7 @@ import socket
 import statistics
 import struct
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -175,29 +176,49 @@ def p99_us(ports: Ports, requests: int, *, http2: bool, pause: float = PROBE_INT
     return statistics.quantiles(times, n=100)[98] * 1e6
 
 
-def measure(proxy: Any, requests: int) -> list[float]:
-    """Returns the figures of one round, in the order of the table's rows."""
+@contextmanager
+def running(proxy: Any) -> Iterator[Ports]:
     proxy.start()
     try:
-        ports = proxy.v
+        yield proxy.v
+    finally:
+        proxy.stop()
+
+
+def latencies(proxy: Any, requests: int) -> list[float]:
+    """Returns the figures of one round, in the order of the table's rows."""
+    with running(proxy) as ports:
         alone = [p99_us(ports, requests, http2=http2) for http2 in (False, True)]
         with noise(ports):
             beside = [p99_us(ports, requests, http2=http2) for http2 in (False, True)]
-            memory = [proxybench.pss_kb(proxy.pids)[1] / 1000]
+    return [alone[0], beside[0], alone[1], beside[1]]
+
+
+def memory_mb(proxy: Any, requests: int) -> list[float]:
+    """Returns the memory after `requests` over each protocol, and after ten times as many."""
+    with running(proxy) as ports, noise(ports):
+        figures = []
+        for count, pause in ((requests, PROBE_INTERVAL_SECONDS), (9 * requests, 0)):
             for http2 in (False, True):
-                p99_us(ports, 9 * requests, http2=http2, pause=0)
-            memory.append(proxybench.pss_kb(proxy.pids)[1] / 1000)
-        return [alone[0], beside[0], alone[1], beside[1], *memory]
-    finally:
-        proxy.stop()
+                p99_us(ports, count, http2=http2, pause=pause)
+            figures.append(proxybench.pss_kb(proxy.pids)[1] / 1000)
+        return figures
+
+
+def spread(figures: list[float]) -> str:
+    """Formats the median and the quartiles."""
+    low, median, high = statistics.quantiles(figures, n=4, method="inclusive")
+    return f"{median:,.0f} ({low:,.0f} to {high:,.0f})"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("pontoon", type=Path, help="the Pontoon binary")
     parser.add_argument("--requests", type=int, default=2000, help="for each p99 (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=5, help="the table has medians (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=10, help="the table has their quartiles (default: %(default)s)")
     setup = parser.parse_args()
+    if setup.rounds < 2:
+        parser.error("--rounds must be at least 2")
     proxybench.own_netns()
     cores = sorted(os.sched_getaffinity(0))
     os.sched_setaffinity(0, {cores[-1]})
@@ -212,15 +233,21 @@ def main() -> None:
             proxybench.wait_port(setup.backend_port, backend)
             peers = [(name, *proxybench.PEERS[name]) for name in ("haproxy", "nginx")]
             proxies = proxybench.make_proxies(setup, peers)
-            rounds = [[measure(proxy, setup.requests) for proxy in proxies] for _ in range(setup.rounds)]
+            rounds = []
+            for number in range(setup.rounds):
+                print(f"round {number + 1} of {setup.rounds}", file=sys.stderr)
+                rounds.append([latencies(proxy, setup.requests) for proxy in proxies])
+            memory = [memory_mb(proxy, setup.requests) for proxy in proxies]
         finally:
             backend.kill()
     rows = [f"p99 over {version} {who}, µs" for version in ("HTTP/1.1", "HTTP/2") for who in ("alone", "beside them")]
-    rows += [f"memory beside them after {2 * times * setup.requests:,} requests, MB" for times in (1, 10)]
     print("| | " + " | ".join(proxy.name for proxy in proxies) + " |\n|---|" + "---:|" * len(proxies))
     for row, label in enumerate(rows):
-        medians = [statistics.median(one[column][row] for one in rounds) for column in range(len(proxies))]
-        print(f"| {label} | " + " | ".join(f"{median:,.0f}" for median in medians) + " |")
+        cells = [spread([one[column][row] for one in rounds]) for column in range(len(proxies))]
+        print(f"| {label} | " + " | ".join(cells) + " |")
+    for row, times in enumerate((1, 10)):
+        label = f"memory beside them after {2 * times * setup.requests:,} requests, MB"
+        print(f"| {label} | " + " | ".join(f"{one[row]:,.0f}" for one in memory) + " |")
 
 
 if __name__ == "__main__":
