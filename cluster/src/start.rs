@@ -220,12 +220,14 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     let acquaintances = Arc::new(acquaintances);
     let links = Arc::new(Links::new(dialer, Arc::clone(&acquaintances)));
     let restarts = Arc::new(Restarts::new(log.vote().is_some()));
+    let confirmations = Arc::default();
     let network = Network {
         links: Arc::clone(&links),
         shared: Arc::clone(&shared),
         log: log.clone(),
         restarts: Arc::clone(&restarts),
         voter_logs: Arc::default(),
+        confirmations: Arc::clone(&confirmations),
         host: Arc::clone(&host),
     };
     if read_only {
@@ -244,6 +246,7 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     let contacts = Arc::new(contacts);
     let lead = Lead::new(raft.clone(), log.clone(), Arc::clone(&contacts), Arc::clone(&timing));
     let core = Arc::new(Core::new(Base {
+        confirmations,
         clocks: Arc::new(PeerClocks::new(identity.id, Arc::clone(&host))),
         options,
         identity,

@@ -1,6 +1,7 @@
 //! openraft's traits for our types.
 
 pub(crate) mod changes;
+pub(crate) mod confirmations;
 pub(crate) mod log;
 pub(crate) mod network;
 pub(crate) mod recovery;

@@ -17,6 +17,7 @@ use openraft::raft::{
 };
 use parking_lot::Mutex;
 
+use super::confirmations::Confirmations;
 use super::log::LogStore;
 use super::replicated::Shared;
 use super::voter_logs::VoterLogs;
@@ -40,6 +41,7 @@ pub(crate) struct Network {
     pub(crate) log: LogStore,
     pub(crate) restarts: Arc<Restarts>,
     pub(crate) voter_logs: Arc<VoterLogs>,
+    pub(crate) confirmations: Arc<Confirmations>,
     pub(crate) host: Arc<dyn Host>,
 }
 
@@ -117,6 +119,10 @@ fn appended_of(response: &proto::AppendResponse) -> Result<AppendEntriesResponse
     }
 }
 
+fn accepts_leader(response: &AppendEntriesResponse<Types>) -> bool {
+    !matches!(response, AppendEntriesResponse::HigherVote(_))
+}
+
 fn elect_to(request: &VoteRequest<Types>) -> proto::ElectRequest {
     proto::ElectRequest {
         caller: None,
@@ -145,16 +151,24 @@ impl Client {
         // A response does not repeat which entries it is about.
         let unanswered = Arc::new(Mutex::new(VecDeque::new()));
         let (sent, shared) = (Arc::clone(&unanswered), Arc::clone(&self.network.shared));
+        let confirmations = Arc::clone(&self.network.confirmations);
         let requests = requests.map(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            sent.lock().push_back((request.vote.leader_id.term, request.prev_log_id, last));
+            let term = request.vote.leader_id.term;
+            sent.lock().push_back((term, confirmations.mark(term), request.prev_log_id, last));
             append_to(&request, &shared)
         });
         let restarts = Arc::clone(&self.network.restarts);
+        let (confirmations, target) = (Arc::clone(&self.network.confirmations), self.target);
         let result = move |message: proto::AppendResponse| {
             let response = appended_of(&message)?;
             match unanswered.lock().pop_front() {
-                Some((term, previous, last)) if previous.is_some() || !response.is_conflict() => {
+                Some((term, mark, previous, last))
+                    if previous.is_some() || !response.is_conflict() =>
+                {
+                    if accepts_leader(&response) {
+                        confirmations.note(target, mark);
+                    }
                     if message.restarted {
                         restarts.note_support(term);
                     }
@@ -180,13 +194,16 @@ impl RaftNetworkV2<Types> for Client {
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let message = append_to(&request, &self.network.shared);
+        let mark = self.network.confirmations.mark(request.vote.leader_id.term);
         let response = self.link(Purpose::Raft).append(message, CALL_TIMEOUT).await;
         if response.as_ref().is_ok_and(|response| response.restarted) {
             self.network.restarts.note_support(request.vote.leader_id.term);
         }
-        response
-            .and_then(|response| appended_of(&response))
-            .map_err(|failure| unreachable(&failure))
+        let response = response.and_then(|response| appended_of(&response));
+        if response.as_ref().is_ok_and(accepts_leader) {
+            self.network.confirmations.note(self.target, mark);
+        }
+        response.map_err(|failure| unreachable(&failure))
     }
 
     fn stream_append<S>(
