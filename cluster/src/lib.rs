@@ -205,15 +205,14 @@ impl Cluster {
         })
     }
 
-    /// Runs on the peer's own threads, so that a busy caller stalls no election.
-    async fn run<T: Send + 'static>(
+    /// Runs on the peer's own threads, so that a busy caller stalls no election. It is not an `async fn`, which would nest
+    /// `call` in the future of every caller, beyond the compiler's recursion limit.
+    fn run<T: Send + 'static>(
         &self,
         call: impl Future<Output = T> + Send + 'static,
-    ) -> Option<T> {
-        if self.0.stop.is_cancelled() {
-            return None;
-        }
-        self.0.handle.spawn(call).await.ok()
+    ) -> impl Future<Output = Option<T>> {
+        let task = (!self.0.stop.is_cancelled()).then(|| self.0.handle.spawn(call));
+        async move { task?.await.ok() }
     }
 
     /// Writes. Answered when a majority has it on disk and this peer has applied it.
