@@ -271,27 +271,14 @@ impl From<Error> for Failure {
 
 type Edits = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// Deletes a range of keys, of those stored and of those that the batch adds.
+/// Deletes a range of log keys, of those stored and of those that the batch adds. It stops at the first whole record after
+/// `chunks` stored keys. True if none is left.
 fn delete(
     database: &sled::Db,
     edits: &mut Edits,
     range: std::ops::Range<Vec<u8>>,
-) -> Result<(), sled::Error> {
-    for key in database.range(range.clone()).keys() {
-        edits.insert(key?.to_vec(), None);
-    }
-    edits.range_mut(range).for_each(|(_, value)| *value = None);
-    Ok(())
-}
-
-/// Deletes the oldest records up to `last`, whole, until `chunks` are reached. True if none is left.
-fn delete_oldest(
-    database: &sled::Db,
-    edits: &mut Edits,
-    last: u64,
     chunks: usize,
 ) -> Result<bool, sled::Error> {
-    let range = log_key(0, 0)..after(last);
     for (count, key) in database.range(range.clone()).keys().enumerate() {
         let key = key?;
         if count >= chunks && matches!(parse_log_key(&key), Some((_, 0))) {
@@ -315,7 +302,12 @@ impl Disk {
                         self.append(&mut edits, *index, record)?;
                     }
                     Step::TruncateFrom(index) => {
-                        delete(&open.database, &mut edits, log_key(*index, 0)..vec![META])?;
+                        delete(
+                            &open.database,
+                            &mut edits,
+                            log_key(*index, 0)..vec![META],
+                            usize::MAX,
+                        )?;
                     }
                     Step::PurgeTo(index) => purged = purged.max(Some(*index)),
                     Step::Meta { name, value } => {
@@ -327,7 +319,7 @@ impl Disk {
             }
             let chunks = PURGE_CHUNKS + 2 * edits.len();
             if let Some(last) = purged
-                && delete_oldest(&open.database, &mut edits, last, chunks)?
+                && delete(&open.database, &mut edits, log_key(0, 0)..after(last), chunks)?
             {
                 purged = None;
             }
