@@ -13,7 +13,7 @@ use crate::contacts::Contacts;
 use crate::lead::Lead;
 use crate::raft::confirmations::Confirmations;
 use crate::raft::replicated::Shared;
-use crate::raft::{Raft, observe, read_index};
+use crate::raft::{Raft, membership, read_index};
 use crate::rounds::Rounds;
 use crate::timing::{RETRY_PAUSE, Timing};
 
@@ -111,14 +111,10 @@ impl Reads {
             return None;
         }
         let began = self.confirmations.mark(self.lead.elected_term()?);
-        let voters = || {
-            observe(&self.raft, |metrics| {
-                metrics.membership_config.membership().get_joint_config().clone()
-            })
-        };
+        let voters = || membership(&self.raft).membership().get_joint_config().clone();
         let confirming = async {
             let index = read_index(&self.raft).await?;
-            self.confirmations.wait(self.own, began, voters).await;
+            self.confirmations.wait(began, voters).await;
             Some(index)
         };
         timeout(3 * self.timing.election(), confirming).await.ok()?

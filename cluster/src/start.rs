@@ -22,6 +22,7 @@ use crate::peer::Core;
 use crate::peer_clocks::PeerClocks;
 use crate::platform::{Host, Platform, System};
 use crate::raft::Raft;
+use crate::raft::confirmations::Confirmations;
 use crate::raft::log::LogStore;
 use crate::raft::network::Network;
 use crate::raft::runtime::RaftClock;
@@ -220,7 +221,7 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     let acquaintances = Arc::new(acquaintances);
     let links = Arc::new(Links::new(dialer, Arc::clone(&acquaintances)));
     let restarts = Arc::new(Restarts::new(log.vote().is_some()));
-    let confirmations = Arc::default();
+    let confirmations = Arc::new(Confirmations::new(identity.id));
     let network = Network {
         links: Arc::clone(&links),
         shared: Arc::clone(&shared),
@@ -244,7 +245,13 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         identity.initial.clone(),
     );
     let contacts = Arc::new(contacts);
-    let lead = Lead::new(raft.clone(), log.clone(), Arc::clone(&contacts), Arc::clone(&timing));
+    let lead = Lead::new(
+        raft.clone(),
+        log.clone(),
+        Arc::clone(&contacts),
+        Arc::clone(&timing),
+        Arc::clone(&confirmations),
+    );
     let core = Arc::new(Core::new(Base {
         confirmations,
         clocks: Arc::new(PeerClocks::new(identity.id, Arc::clone(&host))),

@@ -17,7 +17,7 @@ use openraft::raft::{
 };
 use parking_lot::Mutex;
 
-use super::confirmations::Confirmations;
+use super::confirmations::{Confirmations, Mark};
 use super::log::LogStore;
 use super::replicated::Shared;
 use super::voter_logs::VoterLogs;
@@ -43,6 +43,25 @@ pub(crate) struct Network {
     pub(crate) voter_logs: Arc<VoterLogs>,
     pub(crate) confirmations: Arc<Confirmations>,
     pub(crate) host: Arc<dyn Host>,
+}
+
+impl Network {
+    /// Decodes the response of `peer` to the append that was sent at `sent`, and records its support for this leader.
+    fn appended(
+        &self,
+        peer: u64,
+        sent: Mark,
+        message: &proto::AppendResponse,
+    ) -> Result<AppendEntriesResponse<Types>, Failure> {
+        if message.restarted {
+            self.restarts.note_support(sent.term);
+        }
+        let response = appended_of(message)?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.confirmations.note(peer, sent);
+        }
+        Ok(response)
+    }
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -119,10 +138,6 @@ fn appended_of(response: &proto::AppendResponse) -> Result<AppendEntriesResponse
     }
 }
 
-fn accepts_leader(response: &AppendEntriesResponse<Types>) -> bool {
-    !matches!(response, AppendEntriesResponse::HigherVote(_))
-}
-
 fn elect_to(request: &VoteRequest<Types>) -> proto::ElectRequest {
     proto::ElectRequest {
         caller: None,
@@ -154,28 +169,19 @@ impl Client {
         let confirmations = Arc::clone(&self.network.confirmations);
         let requests = requests.map(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            let term = request.vote.leader_id.term;
-            sent.lock().push_back((term, confirmations.mark(term), request.prev_log_id, last));
+            let mark = confirmations.mark(request.vote.leader_id.term);
+            sent.lock().push_back((mark, request.prev_log_id, last));
             append_to(&request, &shared)
         });
-        let restarts = Arc::clone(&self.network.restarts);
-        let (confirmations, target) = (Arc::clone(&self.network.confirmations), self.target);
+        let (network, target) = (self.network.clone(), self.target);
         let result = move |message: proto::AppendResponse| {
-            let response = appended_of(&message)?;
-            match unanswered.lock().pop_front() {
-                Some((term, mark, previous, last))
-                    if previous.is_some() || !response.is_conflict() =>
-                {
-                    if accepts_leader(&response) {
-                        confirmations.note(target, mark);
-                    }
-                    if message.restarted {
-                        restarts.note_support(term);
-                    }
-                    Ok(response.into_stream_result(previous, last))
-                }
-                _ => Err(Failure::Malformed("request")),
+            let request = unanswered.lock().pop_front();
+            let (mark, previous, last) = request.ok_or(Failure::Malformed("request"))?;
+            let response = network.appended(target, mark, &message)?;
+            if previous.is_none() && response.is_conflict() {
+                return Err(Failure::Malformed("request"));
             }
+            Ok(response.into_stream_result(previous, last))
         };
         let responses = self.link(Purpose::Bulk).append_all(requests.boxed());
         let results = responses.map(move |response| {
@@ -196,13 +202,8 @@ impl RaftNetworkV2<Types> for Client {
         let message = append_to(&request, &self.network.shared);
         let mark = self.network.confirmations.mark(request.vote.leader_id.term);
         let response = self.link(Purpose::Raft).append(message, CALL_TIMEOUT).await;
-        if response.as_ref().is_ok_and(|response| response.restarted) {
-            self.network.restarts.note_support(request.vote.leader_id.term);
-        }
-        let response = response.and_then(|response| appended_of(&response));
-        if response.as_ref().is_ok_and(accepts_leader) {
-            self.network.confirmations.note(self.target, mark);
-        }
+        let response =
+            response.and_then(|message| self.network.appended(self.target, mark, &message));
         response.map_err(|failure| unreachable(&failure))
     }
 
