@@ -162,7 +162,7 @@ impl Client {
         }
     }
 
-    async fn read(&self) {
+    pub(crate) async fn read(&self) {
         let (number, floor) = self.begin(false);
         let result = self.cluster.linearizable().await;
         let judge = |revision: Revision| {

@@ -8,7 +8,7 @@ use crate::environment::{Environment, THIN_LINK};
 use crate::ledger::{Verdict, require};
 use crate::liveness::{self, holds, leader, operations_succeed, settling_time, term_is};
 use crate::machine::DiskFault;
-use crate::network::{Cut, Presence};
+use crate::network::{Cut, Presence, name};
 use crate::time::{Dice, ms, now, seconds};
 use crate::world::World;
 use crate::{histories, limits, quotas};
@@ -52,6 +52,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { prepare: lossless, after_chaos: false, ..anywhere("limits", limits::run) },
     Scenario { after_chaos: false, ..anywhere("quota-deny", quotas::deny) },
     Scenario { after_chaos: false, ..anywhere("quota-lenient", quotas::lenient) },
+    Scenario { prepare: quick_elections, ..anywhere("late-responses", late_responses) },
 ];
 
 pub(crate) fn scenario_of(seed: u64) -> &'static Scenario {
@@ -66,6 +67,13 @@ fn five_peers(environment: &mut Environment) {
 /// For scenarios that bound a latency, which one retransmission exceeds.
 fn lossless(environment: &mut Environment) {
     environment.loss = 0.0;
+}
+
+/// A new leader is elected before the old one's connections time out.
+fn quick_elections(environment: &mut Environment) {
+    environment.round_trip = environment.round_trip.clamp(ms(20), ms(80));
+    environment.syncs.fill(ms(2));
+    environment.equidistant = false;
 }
 
 fn thin_links(environment: &mut Environment) {
@@ -161,6 +169,32 @@ fn leader_with_one_follower(world: &mut World) -> Verdict {
     world.cut(&[leader], &followers[2..], cut);
     world.cut(&followers[2..], &[leader], cut);
     holds(world, &followers[1..], &[leader])
+}
+
+/// The responses to a leader's last appends reach it after it has been replaced, as they do when its process resumes after a pause.
+/// They confirm neither its reads nor its lease.
+fn late_responses(world: &mut World) -> Verdict {
+    calm(world)?;
+    let old = leader(world)?;
+    let others = world.all_but(&[old]);
+    let write = async |client: crate::clients::Client| client.write("a", 0, Expected::Any).await;
+    let claims_to_lead = |world: &World| {
+        world.cluster(old).is_some_and(|cluster| cluster.status().leader == Some(name(old)))
+    };
+    world.cut(&others, &[old], Cut::Packets);
+    world.spawn(old, write);
+    world.until(settling_time(world), |world| !claims_to_lead(world))?;
+    world.cut(&[old], &others, Cut::Packets);
+    world.until(settling_time(world), |world| world.leader().is_some_and(|new| new != old))?;
+    world.call(leader(world)?, seconds(11), write)?;
+    // Only the connections that the old leader has opened deliver again.
+    world.cut(&others, &[old], Cut::Connections);
+    for _ in 0..60 {
+        world.spawn(old, async |client| client.read().await);
+        let claims = world.until(ms(100), claims_to_lead)?;
+        require!(!claims, "one-leader", "a replaced leader has a lease: {}", world.describe());
+    }
+    Ok(())
 }
 
 fn failed_disk(world: &mut World) -> Verdict {
