@@ -24,7 +24,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -142,6 +142,23 @@ def noise(ports: Ports) -> Iterator[None]:
         process.join()
 
 
+def spin(core: int, parent: int) -> None:
+    # Where sessions are scheduling groups, a policy counts only within its group.
+    os.setsid()
+    with suppress(OSError):
+        Path("/proc/self/autogroup").write_text("19")
+    os.sched_setaffinity(0, {core})
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+    while os.getppid() == parent:
+        os.sched_yield()
+
+
+def keep_awake(cores: set[int]) -> None:
+    """Fills the idle time of cores. Waking a halted virtual core can take a millisecond, which would be the p99."""
+    for core in cores:
+        multiprocessing.get_context("fork").Process(target=spin, args=(core, os.getpid()), daemon=True).start()
+
+
 def small_request(client: socket.socket, http2: bool) -> Callable[[], None]:
     """Returns a function that sends one request, and reads its whole response."""
     reader, streams, path = client.makefile("rb"), itertools.count(1, 2), f"/b/{SMALL_BYTES}"
@@ -221,6 +238,7 @@ def main() -> None:
         parser.error("--rounds must be at least 2")
     proxybench.own_netns()
     cores = sorted(os.sched_getaffinity(0))
+    keep_awake({cores[0], cores[-1]})
     os.sched_setaffinity(0, {cores[-1]})
     setup.threads, setup.base_port, setup.backend_port, setup.proxy_cpus = 1, 21000, 20999, {cores[0]}
     setup.proxy = [f"Pontoon={setup.pontoon.resolve()} --configFile={{config}}"]
