@@ -1,6 +1,7 @@
 //! Wiring: builds each part, hands out handles, start and shutdown order.
 
 pub(crate) mod allocator;
+mod control_plane;
 mod extensions;
 pub(crate) mod liveness;
 mod ports;
@@ -9,6 +10,7 @@ mod settings;
 mod shutdown;
 pub(crate) mod socket;
 mod sources;
+mod startup_changes;
 pub(crate) mod systemd;
 
 use std::collections::{BTreeSet, HashMap};
@@ -17,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use pontoon_api::parts::SettledLater;
-use pontoon_api::ping::{Draining, Readiness};
+use pontoon_api::ping::Draining;
 use pontoon_api::{ControlPlane, calls};
 use pontoon_base::cores::Cores;
 use pontoon_base::task::Group;
@@ -28,19 +30,20 @@ use pontoon_control::documents::Store;
 use pontoon_control::follow::{self, Follower};
 use pontoon_control::leader::{self, Duty};
 use pontoon_control::limit_sync;
+use pontoon_control::members::Members;
 use pontoon_control::metrics::Numbers;
 use pontoon_control::ocsp::Stapler;
 use pontoon_control::orphaned_documents::{self, Leftovers};
+use pontoon_control::stale_files::FileVersions;
 use pontoon_control::tickets;
-use pontoon_control::traffic::Everywhere;
 use pontoon_entrypoint::host_resolver::HostResolver;
 use pontoon_entrypoint::{self as entrypoint, Bound};
 use pontoon_http::SharedHandler;
 use pontoon_observe::{self as observe, Observer, Observers};
 use pontoon_plan as plan;
 use pontoon_plugins as plugins;
+use pontoon_provider::Entries;
 use pontoon_provider::file::FileProvider;
-use pontoon_provider::{Entries, Providers};
 use pontoon_replica::challenges::Challenges;
 use pontoon_replica::limits::Limits;
 use pontoon_replica::sessions::Sessions;
@@ -133,31 +136,26 @@ async fn serve(
     observers: Arc<Observers>,
 ) -> Result<()> {
     let ends = watch_signals(&loaded.startup)?;
-    let startup = told(loaded);
     let tasks = Group::new(tokio::runtime::Handle::current());
+    let origin = loaded.origin.clone();
+    let startup = told(loaded);
     let draining = Draining::default();
     let plan = plan::Handle::default();
     let store = store(&startup, routes.as_ref()).await?;
     let limits = shared_limits(&startup, &store, &tasks)?;
     let (shown, view) = follow::view();
     let resolvers = resolvers(&startup, &store, &view, &tasks).await;
-    let readiness = Readiness {
-        draining: draining.clone(),
-        view: view.clone(),
-        cluster: store.cluster().cloned(),
-        // `rest` says something only when it is told to.
-        has_providers: startup.providers.names().iter().any(|name| *name != "Rest"),
-    };
+    let readiness = control_plane::readiness(&startup, &store, &draining, &view);
     let settled = SettledLater::default();
     let leaving = CancellationToken::new();
-    let providers = Providers::default();
-    let traffic = observers.traffic().unwrap_or_default();
-    let traffic = Arc::new(Everywhere::new(traffic, store.cluster().cloned()));
     let extensions = Extensions::new(&startup);
-    let plugins = Box::pin(extensions.start(&startup, &store, &tasks)).await?;
-    let gateway = extensions.gateway.clone();
-    let plane =
-        ControlPlane { store: store.clone(), providers, readiness, traffic, plugins, gateway };
+    let inputs = control_plane::Inputs {
+        startup: &startup,
+        origin,
+        observers: &observers,
+        extensions: &extensions,
+    };
+    let plane = Box::pin(control_plane::start(inputs, &store, readiness, &tasks)).await?;
     let more = calls(&startup, &plane, settled.clone(), leaving.clone())?;
     let mut services = internal_services(&startup, &plane, more);
     let commands = api_of_commands(&startup, &plane, &services, settled.clone());
@@ -182,6 +180,7 @@ async fn serve(
     let addresses = addresses(&bound);
     let outputs = follow::Outputs { plan, shown, answers: Answers::new(challenges) };
     share_sessions(&startup, &store, &settings.sessions, &tasks).await;
+    tasks.spawn(control::advice::log(view.clone(), settings.clone(), tasks.stop_token()));
     let mut follower = Follower::new(store.clone(), settings, outputs, tasks.clone());
     // What the store holds is served before a leader is known.
     follower.first().await;
@@ -316,15 +315,19 @@ fn start_providers(
         error!("{problem}: this provider is not used");
     }
     let throttle = startup.providers.providers_throttle_duration.into();
+    let file_versions = Arc::<FileVersions>::default();
     if let Some(cluster) = store.cluster().cloned() {
         let view = readiness.view.clone();
         let ready = move || readiness.check().is_ok();
-        let of_all = providers.clone();
+        let files = control::cluster::Files {
+            providers: providers.clone(),
+            versions: file_versions.clone(),
+        };
         // One that could not be built is in the configuration, too: then nothing is told.
         if all_built {
             cluster.report(|report| report.providers = orphaned_documents::told(&providers));
         }
-        tasks.spawn(control::cluster::report(cluster, view, ready, of_all, tasks.clone()));
+        tasks.spawn(control::cluster::report(cluster, view, ready, files, tasks.clone()));
     }
     let (local, providers): (Vec<_>, Vec<_>) =
         providers.into_iter().partition(|provider| provider.is_local());
@@ -332,11 +335,14 @@ fn start_providers(
     for provider in local {
         leader::run_here(&store, provider, throttle, tasks);
     }
-    let mut duties: Vec<Arc<dyn Duty>> =
-        vec![Arc::new(tickets::Rotation(store.clone())), Arc::new(leftovers)];
+    let mut duties: Vec<Arc<dyn Duty>> = vec![
+        Arc::new(tickets::Rotation(store.clone())),
+        Arc::new(leftovers),
+        Arc::new(Members(store.clone())),
+    ];
     duties.extend(resolvers.map(|resolvers| resolvers as Arc<dyn Duty>));
     tasks.spawn(tickets::follow(store.clone(), tasks.stop_token()));
-    let work = leader::Work { providers, throttle, duties };
+    let work = leader::Work { providers, throttle, duties, file_versions };
     tasks.spawn(leader::lead(store, work, tasks.clone()));
     names
 }
@@ -508,6 +514,7 @@ fn connect(
         view: plane.readiness.view.clone(),
         store: plane.store.clone(),
         limits: settings.limits.clone(),
+        peer_problems: plane.peer_problems.clone(),
         families: Box::new(move || gateway.statistics.families()),
         sessions: settings.sessions.clone(),
         orders: resolvers.map(|resolvers| resolvers.counts.clone()),

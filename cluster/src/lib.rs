@@ -16,6 +16,7 @@ mod compaction;
 mod contacts;
 mod health;
 mod histories;
+mod invitation;
 mod lead;
 mod members;
 mod membership;
@@ -69,6 +70,10 @@ pub use pontoon_state::known_fault;
 
 pub use pontoon_state::map::{Difference, Iter, Map};
 
+pub use self::invitation::{Doorman, Invitation, MalformedToken, Terms, Visit};
+
+pub use self::transport::admission::AdmissionError;
+
 pub use self::members::{Change as MemberChange, ChangeError};
 
 pub use self::membership::Error as MembershipError;
@@ -99,8 +104,8 @@ pub use self::secret::{Error as SecretError, check_secrets, new_secret};
 pub use self::start::Error;
 
 pub use pontoon_state::{
-    Change, ChangeKind, Compacted, Document, Documents, Entry, KeyChange, PEOPLE, SESSIONS_MAX,
-    Scope, Session, Sessions, is_internal,
+    Change, ChangeKind, Compacted, Document, Documents, Entry, KeyChange, MEMBERS, PEOPLE,
+    SERVER_STATES, SESSIONS_MAX, Scope, Session, Sessions, is_internal,
 };
 
 pub use self::status::{Leadership, PeerReport, PeerStatus, Role, Standing, Start, Status};
@@ -169,6 +174,7 @@ struct Inner {
     core: Arc<Core>,
     backend: Arc<dyn Backend>,
     keyring: Arc<Keyring>,
+    door: Arc<transport::admission::Door>,
     runtime: Mutex<Option<Runtime>>,
     handle: Handle,
     stop: CancellationToken,
@@ -284,6 +290,11 @@ impl Cluster {
     /// Answers other peers' questions on `topic`, whoever leads. The last one for a topic counts.
     pub fn answer_others(&self, topic: &'static str, answerer: Answerer) {
         self.0.core.questions.set(Whom::Each, topic, answerer);
+    }
+
+    /// Lets machines with a join token call this peer. Only the first counts.
+    pub fn set_doorman(&self, doorman: Doorman) {
+        self.0.door.doorman.get_or_init(|| doorman);
     }
 
     /// A key for `purpose`, the same at all peers whose first secret is the same.

@@ -105,6 +105,11 @@ impl Replica {
         self.shared().read().state.history.newest(provider).take(limit).cloned().collect()
     }
 
+    /// The remembered changes of all documents, oldest first.
+    pub fn all_changes(&self) -> Vec<Arc<Change>> {
+        self.shared().read().state.history.changes().into_iter().cloned().collect()
+    }
+
     /// The changes of one provider's document after a revision, oldest first.
     pub fn changes_since(
         &self,
@@ -187,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_alone_keeps_the_history_of_what_people_write() {
+    async fn a_peer_alone_keeps_a_history() {
         let replica = Replica::alone();
         let propose = async |command| replica.propose(command).await.unwrap();
         let first = propose(patch(PEOPLE, "1", Expected::Absent)).await;
@@ -197,10 +202,7 @@ mod tests {
         propose(patch(PEOPLE, "3", Expected::At(Revision(1)))).await;
         propose(patch("file", "1", Expected::Any)).await;
         assert_eq!(replica.history(PEOPLE, 9).len(), 2);
-        assert!(
-            replica.history("file", 9).is_empty(),
-            "nobody goes back there, and it costs memory"
-        );
+        assert_eq!(replica.history("file", 9).len(), 1);
         let before = replica.document_at(PEOPLE, first.revision).unwrap();
         assert_eq!(&*before.get("key").unwrap().bytes, b"1");
         assert_eq!(*replica.watch().borrow(), Revision(4));

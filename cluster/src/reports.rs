@@ -27,7 +27,7 @@ use crate::raft::replicated::Shared;
 use crate::raft::{Raft, membership, observe};
 use crate::status::{PeerStatus, Role, Seen, Status, in_force, report_to};
 use crate::timing::{Slowest, Timing};
-use crate::transport::client::{Link, Links};
+use crate::transport::client::{Failure, Link, Links};
 
 /// A peer heard of this lately is reachable.
 const REACHABLE: Duration = Duration::from_secs(3);
@@ -57,6 +57,8 @@ pub(crate) struct Reports {
     health: Arc<Health>,
     /// What the others have reported last.
     seen: Mutex<BTreeMap<u64, Seen>>,
+    /// Peers with which the last handshake has failed.
+    untrusted: Mutex<BTreeSet<u64>>,
     /// Reports of this peer.
     count: AtomicU64,
     /// Changes with each report of another peer.
@@ -81,6 +83,7 @@ impl Reports {
             histories,
             health,
             seen: Mutex::default(),
+            untrusted: Mutex::default(),
             count: AtomicU64::new(0),
             heard: watch::Sender::default(),
             probed: Notify::new(),
@@ -284,6 +287,11 @@ impl Reports {
             }
         };
         set_silent(answer.is_err());
+        if matches!(answer, Err(Failure::Untrusted(_))) {
+            self.untrusted.lock().insert(id);
+        } else {
+            self.untrusted.lock().remove(&id);
+        }
         match answer {
             Ok(response) => {
                 if let Some(report) = response.report {
@@ -461,6 +469,7 @@ impl Reports {
             let says = report.wall_ms.is_some();
             peers.push(PeerStatus {
                 round_trip,
+                untrusted: self.untrusted.lock().contains(&id),
                 sync: says.then(|| Duration::from_micros(report.sync_us)),
                 election_timeout: says.then(|| Duration::from_millis(report.election_timeout_ms)),
                 timing_warning: Some(report.timing_warning).filter(|warning| !warning.is_empty()),

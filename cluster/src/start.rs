@@ -33,6 +33,7 @@ use crate::store;
 use crate::store::disk::{Disk, Owed};
 use crate::store::writer::{Storage, Writer};
 use crate::timing::Timing;
+use crate::transport::admission::Door;
 use crate::transport::client::Links;
 use crate::transport::refusals::Refusals;
 use crate::transport::server::serve;
@@ -157,8 +158,20 @@ pub(crate) async fn start_on(options: Options, platform: Platform) -> Result<Inn
     let counters = Arc::new(Counters::default());
     let refusals = Arc::new(Refusals::new(Arc::clone(&counters)));
     let stop = CancellationToken::new();
-    run(options, platform, Opened { identity, keyring, counters, refusals, read_only: false, stop })
-        .await
+    run(
+        options,
+        platform,
+        Opened {
+            identity,
+            keyring,
+            counters,
+            refusals,
+            read_only: false,
+            door: Arc::default(),
+            stop,
+        },
+    )
+    .await
 }
 
 fn open_identity(options: &Options, host: &dyn Host) -> Result<(Identity, Option<Owed>), Error> {
@@ -174,6 +187,7 @@ struct Opened {
     refusals: Arc<Refusals>,
     /// The store could only be opened for reading.
     read_only: bool,
+    door: Arc<Door>,
     stop: CancellationToken,
 }
 
@@ -181,7 +195,7 @@ async fn run_on_system(options: Options, stop: CancellationToken) -> Result<Inne
     let secrets = secret::parse(&options.secrets)?;
     config(&options, &timing(&options))?;
     let tls = Tls::new(&secrets)?;
-    let keyring = Arc::new(Keyring::new(secrets)?);
+    let (keyring, door) = (Arc::new(Keyring::new(secrets)?), Arc::clone(&tls.door));
     let address = options.address;
     let listener =
         TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
@@ -199,7 +213,8 @@ async fn run_on_system(options: Options, stop: CancellationToken) -> Result<Inne
         incoming: sockets::incoming(listener, tls.clone(), Arc::clone(&refusals), stop.clone()),
         dialer: Arc::new(tls),
     };
-    run(options, platform, Opened { identity, keyring, counters, refusals, read_only, stop }).await
+    run(options, platform, Opened { identity, keyring, counters, refusals, read_only, door, stop })
+        .await
 }
 
 fn timing(options: &Options) -> Timing {
@@ -208,7 +223,7 @@ fn timing(options: &Options) -> Timing {
 
 async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inner, Error> {
     let Platform { host, backend, dialer, incoming } = platform;
-    let Opened { identity, keyring, counters, refusals, read_only, stop } = opened;
+    let Opened { identity, keyring, counters, refusals, read_only, door, stop } = opened;
     let timing = Arc::new(timing(&options));
     let config = Arc::new(config(&options, &timing)?);
     let storage = Storage { backend, host, counters };
@@ -274,7 +289,7 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     for task in tasks(&core, clock, &stop).into_iter().chain([serving]) {
         handle.spawn(stop.clone().run_until_cancelled_owned(task));
     }
-    Ok(Inner { core, backend, keyring, runtime: Mutex::default(), handle, stop })
+    Ok(Inner { core, backend, keyring, door, runtime: Mutex::default(), handle, stop })
 }
 
 /// What runs until the peer stops.

@@ -135,6 +135,8 @@ pub struct PeerStatus {
     pub leader: bool,
     /// It has been heard of in the last seconds.
     pub reachable: bool,
+    /// It has a different cluster secret.
+    pub untrusted: bool,
     /// Since it was last heard of, in milliseconds; none if never since this peer started.
     pub last_contact_ms: Option<u64>,
     /// What is in force there, as far as it has told: of this its plan was made.

@@ -18,8 +18,13 @@ const ENTRY_OVERHEAD: usize = 32;
 /// The document that people write, by the API. All others are those of providers.
 pub const PEOPLE: &str = "cluster";
 
+/// The document of servers that an operator has drained or taken down.
+pub const SERVER_STATES: &str = ".servers";
+/// The leader's copy of the membership.
+pub const MEMBERS: &str = ".members";
+
 /// Whether a document holds what peers keep for themselves (certificate orders, ticket keys …), and no configuration:
-/// its name begins with a dot. It has no history, so that what is replaced is gone.
+/// its name begins with a dot. Apart from [`SERVER_STATES`] and [`MEMBERS`] it has no history, so that what is replaced is gone.
 pub fn is_internal(name: &str) -> bool {
     name.starts_with('.')
 }
@@ -102,29 +107,17 @@ struct Bounds {
     documents: usize,
     /// All documents together.
     bytes: usize,
-    /// What providers do has a history, as what people do has.
-    remembers_providers: bool,
 }
 
 impl Bounds {
     /// No other peer has to take it: nothing is too large.
-    const ALONE: Self = Self {
-        name_bytes: usize::MAX,
-        documents: usize::MAX,
-        bytes: usize::MAX,
-        remembers_providers: false,
-    };
+    const ALONE: Self = Self { name_bytes: usize::MAX, documents: usize::MAX, bytes: usize::MAX };
 }
 
 impl Default for Bounds {
     /// Those of a cluster.
     fn default() -> Self {
-        Self {
-            name_bytes: NAME_BYTES_MAX,
-            documents: DOCUMENTS_MAX,
-            bytes: DOCUMENT_BYTES_MAX,
-            remembers_providers: true,
-        }
+        Self { name_bytes: NAME_BYTES_MAX, documents: DOCUMENTS_MAX, bytes: DOCUMENT_BYTES_MAX }
     }
 }
 
@@ -155,11 +148,6 @@ impl Store {
 
     pub(super) fn check_size(&self) -> Result<(), Reply> {
         if self.bytes <= self.bounds.bytes { Ok(()) } else { Err(too_large()) }
-    }
-
-    /// Whether it is remembered how a provider's document was.
-    pub(super) fn has_history(&self, provider: &str) -> bool {
-        !is_internal(provider) && (self.bounds.remembers_providers || provider == PEOPLE)
     }
 
     fn check_name(&self, what: &str, name: &str) -> Result<(), Reply> {

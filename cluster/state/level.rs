@@ -13,7 +13,7 @@ use super::command::Operation;
 /// | 1 | 0.1 | documents |
 /// | 2 | format 1 | levels, joining and leaving, learned sessions |
 /// | 3 | format 2 | what people wrote has a history of its own, with the time of the wall clock; idempotency keys outlast a leap of that clock |
-/// | 4 | format 3 | the cluster id, the running hash, revisions that differ between histories |
+/// | 4 | format 3 | the cluster id, the running hash, revisions that differ between histories; a history of drained servers and of the membership |
 ///
 /// What a release adds has one level, however many things it is; name them here.
 pub const OWN: u32 = 4;
@@ -27,6 +27,9 @@ pub const LEAPS: u32 = 3;
 
 /// From this level on a cluster has a [`crate::Lineage`] and a running hash.
 pub const LINEAGE: u32 = 4;
+
+/// From this level on the history has drained servers and the membership.
+pub(crate) const OPERATIONS: u32 = 4;
 
 /// A peer whose release understands this level serves pre-votes, leadership transfers and paced streams.
 pub const STREAMS: u32 = 4;

@@ -27,7 +27,8 @@ use self::documents::Context;
 pub use self::documents::Store;
 
 pub use self::documents::{
-    Change, ChangeKind, Document, Documents, Entry, KeyChange, PEOPLE, is_internal,
+    Change, ChangeKind, Document, Documents, Entry, KeyChange, MEMBERS, PEOPLE, SERVER_STATES,
+    is_internal,
 };
 
 pub use self::history::Compacted;
@@ -198,7 +199,8 @@ impl State {
             Operation::RaiseLevel(_) => return Reply::Unchanged,
             Operation::Learn(learn) => return self.sessions.learn(learn, self.stamp_ms),
         };
-        if let Some(change) = change.filter(|change| self.store.has_history(&change.provider)) {
+        let level = self.level();
+        if let Some(change) = change.filter(|change| has_history(&change.provider, level)) {
             self.history.push(change, self.level() >= level::APART);
         }
         reply
@@ -248,8 +250,8 @@ impl State {
         }
         let created = self.store.documents.is_empty();
         self.store = store;
-        for change in changes.into_iter().filter(|change| self.store.has_history(&change.provider))
-        {
+        let level = self.level();
+        for change in changes.into_iter().filter(|change| has_history(&change.provider, level)) {
             self.history.push(change, self.level() >= level::APART);
         }
         Reply::Stored { revision: context.revision, created }
@@ -275,6 +277,12 @@ impl State {
         let document = self.store.documents.get(provider).map(Arc::as_ref);
         self.history.document_at(provider, document, revision)
     }
+}
+
+/// Whether the changes of a document are remembered.
+fn has_history(provider: &str, level: u32) -> bool {
+    !is_internal(provider)
+        || (matches!(provider, SERVER_STATES | MEMBERS) && level >= level::OPERATIONS)
 }
 
 /// The documents of a state, as a backup holds them.

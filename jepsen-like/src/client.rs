@@ -196,7 +196,9 @@ impl Client {
 
     /// The newest changes that the peer knows of, oldest first.
     pub(crate) async fn changes(&self, peer: usize) -> anyhow::Result<Vec<Change>> {
-        let value = self.json(peer, &format!("/api/config/history?limit={CHANGES_MAX}")).await?;
+        let value = self
+            .json(peer, &format!("/api/config/history?source=cluster&limit={CHANGES_MAX}"))
+            .await?;
         changes(&value).with_context(|| format!("the history is not as documented: {value}"))
     }
 

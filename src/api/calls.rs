@@ -2,7 +2,7 @@
 //! plane's threads.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::diagnosis::{self, cache::Diagnosis};
 use super::list::Query;
-use super::parts::{Asked, Head, Inner, Parts, broken};
+use super::parts::{Asked, Caller, Head, Inner, Parts, broken};
 use super::problem::Problem;
 use super::route::Row;
 use super::tokens::{self, Tokens};
@@ -27,6 +27,7 @@ const WRITE_UNITS: usize = 128;
 const WRITE_UNIT: usize = 1 << 20;
 /// Other calls at once.
 const READS_MAX: usize = 64;
+const DIGEST_INTERVAL: Duration = Duration::from_secs(2);
 /// Watches at once.
 const WATCHES_MAX: usize = 64;
 
@@ -56,7 +57,7 @@ impl Calls {
     pub fn new(parts: Parts) -> Result<Self, Error> {
         let tokens = parts.token_file.as_deref().map(Tokens::open);
         let tokens = tokens.transpose().map_err(Error::Tokens)?;
-        if parts.writable && tokens.is_none() {
+        if parts.writable && tokens.is_none() && parts.store.cluster().is_none() {
             return Err(Error::NoTokens);
         }
         let semaphore = |permits| Arc::new(Semaphore::new(permits));
@@ -74,7 +75,13 @@ impl Calls {
         });
         diagnosis::start(&inner);
         super::failing::start(&inner.parts);
+        drop(inner.parts.control.spawn(share_token_digest(Arc::downgrade(&inner))));
         Ok(Self(inner))
+    }
+
+    /// Whether the headers carry a valid token. Blocks.
+    pub(super) fn has_token(&self, headers: &http::HeaderMap) -> bool {
+        self.0.role(headers).is_some()
     }
 
     async fn call(&self, request: Request) -> Result<Response, Problem> {
@@ -92,11 +99,18 @@ impl Calls {
         let (inner, headers) = (self.0.clone(), parts.headers.clone());
         let control = &self.0.parts.control;
         let only_reads = !call.callers.write() && call.callers.role() == Some(tokens::Role::Read);
-        let is_free = only_reads && parts.extensions.get::<Owner>().is_some();
-        let author = control.spawn_blocking(move || {
-            if is_free { Ok(String::new()) } else { inner.authorise(call.callers, &headers) }
+        let needs_no_role = !call.callers.write() && call.callers.role().is_none();
+        let is_free = (only_reads || needs_no_role || call.is_for_owner)
+            && parts.extensions.get::<Owner>().is_some();
+        let identified = control.spawn_blocking(move || {
+            if is_free {
+                return Ok((String::new(), Caller::Owner));
+            }
+            let author = inner.authorise(call.callers, &headers)?;
+            let caller = inner.role(&headers).map_or(Caller::Anonymous, |_| Caller::Token);
+            Ok::<_, Problem>((author, caller))
         });
-        let author = author.await.map_err(|_error| broken())??;
+        let (author, caller) = identified.await.map_err(|_error| broken())??;
         let announced = body.size_hint().exact().and_then(|size| usize::try_from(size).ok());
         let permit = permit(&self.0, call, announced)?;
         // A body that is announced and does not come would hold the place of a call that needs none.
@@ -104,9 +118,24 @@ impl Calls {
             Method::GET | Method::HEAD => Bytes::new(),
             _ => gather(body, call.body_bytes_max).await?,
         };
-        let head = Head { headers: parts.headers, query, author };
+        let head = Head { headers: parts.headers, query, author, caller };
         let work = (call.work)(self.0.clone(), Asked { head, body, values, permit });
         control.spawn(work).await.map_err(|_error| broken())?
+    }
+}
+
+/// Lets the other peers compare their token files with this one's.
+async fn share_token_digest(inner: Weak<Inner>) {
+    while let Some(inner) = inner.upgrade() {
+        let share = move || {
+            let (tokens, problems) = (inner.tokens.as_ref()?, inner.parts.peer_problems.as_ref()?);
+            problems.set_token_digest(tokens.digest());
+            Some(())
+        };
+        if !matches!(tokio::task::spawn_blocking(share).await, Ok(Some(()))) {
+            return;
+        }
+        tokio::time::sleep(DIGEST_INTERVAL).await;
     }
 }
 

@@ -1,7 +1,8 @@
 //! What a change changes: each object before and after it, without its secrets.
 
 use bytes::Bytes;
-use pontoon_cluster::{Change, ChangeKind};
+use pontoon_cluster::{Change, ChangeKind, MEMBERS, PEOPLE, SERVER_STATES, is_internal};
+use pontoon_http::url::without_secrets;
 use serde_json::{Value, json};
 
 use super::document::{Difference, Stored, path_of};
@@ -9,6 +10,17 @@ use super::mask::{hidden_changes, masked};
 
 /// Most bytes of objects that are told; of others only what happened to them.
 const BYTES_MAX: usize = 1 << 20;
+
+/// The path of an entry of the document `provider`.
+pub(super) fn path_in(provider: &str, key: &str) -> String {
+    match (provider, key.split_once(' ')) {
+        (SERVER_STATES, Some((server, service))) => {
+            format!("state.servers.{service} {}", without_secrets(server))
+        }
+        (MEMBERS, _) => format!("state.members.{key}"),
+        _ => path_of(key),
+    }
+}
 
 /// Changes as they are told, within their limit.
 #[derive(Default)]
@@ -23,10 +35,10 @@ impl Changes {
         let mut changes = Self::default();
         let before = |key: &str| stored.get(key).map(|entry| entry.bytes.to_bytes());
         for (key, after) in &difference.set {
-            changes.add(key, before(key), Some(after.clone()));
+            changes.add(PEOPLE, key, before(key), Some(after.clone()));
         }
         for key in &difference.deleted {
-            changes.add(key, before(key), None);
+            changes.add(PEOPLE, key, before(key), None);
         }
         changes.told.into()
     }
@@ -37,18 +49,23 @@ impl Changes {
         for one in &change.keys {
             let before = one.previous.as_ref().map(|entry| entry.bytes.to_bytes());
             let after = after.get(&*one.key).filter(|_| matches!(one.kind, ChangeKind::Set));
-            changes.add(&one.key, before, after.map(|entry| entry.bytes.to_bytes()));
+            changes.add(
+                &change.provider,
+                &one.key,
+                before,
+                after.map(|entry| entry.bytes.to_bytes()),
+            );
         }
         changes.told.into()
     }
 
-    fn add(&mut self, key: &str, before: Option<Bytes>, after: Option<Bytes>) {
+    fn add(&mut self, provider: &str, key: &str, before: Option<Bytes>, after: Option<Bytes>) {
         let change = match (&before, &after) {
             (None, _) => "created",
             (Some(_), Some(_)) => "changed",
             (Some(_), None) => "deleted",
         };
-        let mut told = json!({ "path": path_of(key), "change": change });
+        let mut told = json!({ "path": path_in(provider, key), "change": change });
         let size = before.as_ref().map_or(0, Bytes::len) + after.as_ref().map_or(0, Bytes::len);
         let fits = self.bytes + size <= BYTES_MAX;
         if let Some(fields) = told.as_object_mut() {
@@ -56,12 +73,17 @@ impl Changes {
                 self.bytes += size;
                 let [before, after] =
                     [before, after].map(|bytes| serde_json::from_slice::<Value>(&bytes?).ok());
-                if let (Some(before), Some(after)) = (&before, &after) {
+                if let (Some(before), Some(after), false) = (&before, &after, is_internal(provider))
+                {
                     let hidden = hidden_changes(before, after);
                     if !hidden.is_empty() {
                         fields.insert("hiddenChanges".to_owned(), hidden.into());
                     }
                 }
+                // The internal documents that have a history hold no secrets.
+                let masked = |object: &Value| {
+                    if is_internal(provider) { object.clone() } else { masked(object) }
+                };
                 let objects = [("before", before), ("after", after)];
                 fields.extend(
                     objects
@@ -84,9 +106,9 @@ mod tests {
     fn what_is_too_much_is_left_out() {
         let mut changes = Changes::default();
         let large = Bytes::from(format!("\"{}\"", "x".repeat(BYTES_MAX - 10)));
-        changes.add("http/routers/a", None, Some(large.clone()));
-        changes.add("http/routers/b", Some(large), None);
-        changes.add("http/routers/c", None, Some(Bytes::from_static(b"{}")));
+        changes.add(PEOPLE, "http/routers/a", None, Some(large.clone()));
+        changes.add(PEOPLE, "http/routers/b", Some(large), None);
+        changes.add(PEOPLE, "http/routers/c", None, Some(Bytes::from_static(b"{}")));
         let told: Vec<_> = changes.told.iter().map(|one| one["omitted"] == true).collect();
         assert_eq!(told, [false, true, false]);
         assert_eq!(changes.told[1]["change"], "deleted");

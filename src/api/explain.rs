@@ -115,7 +115,10 @@ impl Asked {
         let late = Late { model: self.model.as_deref(), ..Late::default() };
         let target = Target::new(&self.method, &self.uri, &self.headers, self.client)
             .map_err(|error| error.to_string())?;
-        let question = Question { target: target.noting(&late), secure: self.secure, entry_point };
+        let usual_port = if self.secure { 443 } else { 80 };
+        let port = self.uri.authority().map(|authority| authority.port_u16().unwrap_or(usual_port));
+        let question =
+            Question { target: target.noting(&late), secure: self.secure, port, entry_point };
         let host = self.secure.then(|| question.target.host());
         let explanations = explain(compiled, settings, &question);
         let shown = explanations.iter().map(|one| {

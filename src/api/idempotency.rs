@@ -72,7 +72,12 @@ mod tests {
         for (name, value) in headers {
             map.append(*name, value.parse().unwrap());
         }
-        Head { headers: map, query: Query::parse(query), author: "ann".to_owned() }
+        Head {
+            headers: map,
+            query: Query::parse(query),
+            author: "ann".to_owned(),
+            caller: crate::parts::Caller::Token,
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use pontoon_cluster::PEOPLE;
 use pontoon_compile::source::split;
 use pontoon_compile::{
     Compiled, ObjectReport, Report, RouterReport, ServiceReport, Status, StreamServiceReport,
@@ -407,6 +408,9 @@ impl<'a> Item<'a> {
         add(self.rule(), "");
         add(self.service(), provider);
         self.middlewares().into_iter().for_each(|name| add(name, provider));
-        self.servers().into_iter().for_each(|server| add(server, ""));
+        for server in self.servers() {
+            // A search would let callers without a token guess what is masked.
+            if provider == PEOPLE { add(&super::mask::server(server), "") } else { add(server, "") }
+        }
     }
 }

@@ -12,9 +12,11 @@ pub mod dashboard;
 mod diagnosis;
 mod document;
 mod elements;
+mod events;
 pub mod explain;
 mod failing;
 pub mod flow;
+mod history;
 mod idempotency;
 mod index;
 mod items;
@@ -27,6 +29,8 @@ pub mod ping;
 mod plugins;
 mod problem;
 mod read;
+mod replicated_tokens;
+mod requests;
 mod resolvers;
 pub mod rest;
 mod route;
@@ -56,14 +60,18 @@ use pontoon_acme::state::State;
 use pontoon_ai::gateway::Gateway;
 use pontoon_base::task::run_blocking;
 use pontoon_compile::Report;
+use pontoon_control::admission::Admission;
 use pontoon_control::documents::Store;
 use pontoon_control::follow::{InForce, View};
+use pontoon_control::peer_problems::PeerProblems;
+use pontoon_control::requests::Requests;
 use pontoon_control::traffic::{Everywhere, Rates};
 use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use pontoon_observe::traffic::Kind as Counted;
 use pontoon_plugins::Loader;
 use pontoon_provider::Providers;
 
+use calls::{Calls, Owner};
 use flow::{Addresses, Flow};
 use index::Index;
 use items::{Item, Kind};
@@ -98,6 +106,13 @@ pub struct ControlPlane {
     pub providers: Providers,
     pub readiness: Readiness,
     pub traffic: Arc<Everywhere>,
+    pub requests: Requests,
+    /// Present in a cluster.
+    pub peer_problems: Option<Arc<PeerProblems>>,
+    /// Present in a cluster.
+    pub admission: Option<Arc<Admission>>,
+    /// What has changed in the startup configuration file since the start.
+    pub pending_restart: tokio::sync::watch::Receiver<Option<String>>,
 }
 
 /// Traefik's calls that are worked on at once; others wait. Each takes a thread.
@@ -108,11 +123,11 @@ pub struct Api {
     reads: Arc<Reads>,
     places: Arc<Semaphore>,
     /// The calls of docs/API.md.
-    more: Option<Arc<dyn Handler>>,
+    more: Option<Calls>,
 }
 
 impl Api {
-    pub fn new(reads: Reads, more: Option<Arc<dyn Handler>>) -> Self {
+    pub fn new(reads: Reads, more: Option<Calls>) -> Self {
         Self { reads: Arc::new(reads), places: Arc::new(Semaphore::new(READS_MAX)), more }
     }
 }
@@ -163,13 +178,16 @@ impl Reads {
         self.control.spawn(async move { reads.traffic.busiest(kind).await }).await.ok()
     }
 
-    /// A router, where it is written, and the way behind it; a service or a middleware.
-    fn detail(&self, now: &InForce, kind: Kind, one: Item<'_>) -> Value {
+    /// A router, where it is written, and the way behind it; a service or a middleware as Traefik shows it, or with its `source`.
+    fn detail(&self, now: &InForce, kind: Kind, one: Item<'_>, query: &list::Query) -> Value {
         let mut shown = one.to_json();
-        if let (Some(fields), "router") = (shown.as_object_mut(), kind.word()) {
+        let Some(fields) = shown.as_object_mut() else { return shown };
+        if kind.word() == "router" || query.get("withSource") == Some("true") {
             let place = kind.place(&self.providers, &now.compiled, one.name);
-            let source = place.map_or_else(|| json!({}), |place| json!(place));
-            fields.insert("source".to_owned(), source);
+            fields
+                .insert("source".to_owned(), place.map_or_else(|| json!({}), |place| json!(place)));
+        }
+        if kind.word() == "router" {
             let flow = Flow::of_router(&now.compiled, &self.addresses, kind, one);
             fields.insert("flow".to_owned(), json!(flow));
         }
@@ -207,11 +225,14 @@ impl Handler for Api {
             let _place = self.places.acquire().await;
             reads.rates(&inside, uri.query().unwrap_or_default()).await
         };
+        let is_owner = request.extensions().get::<Owner>().is_some();
+        let (more, headers) = (self.more.clone(), request.headers().clone());
         // There may be a hundred thousand objects: a core that proxies has no time for them.
         let work = run_blocking(&self.reads.control, &self.places, move || {
             let segments: Vec<&str> = inside.split('/').collect();
             let query = list::Query::parse(uri.query().unwrap_or_default());
-            reads.read(&segments, &query, &reads.view.load(), rates.as_deref())
+            let is_trusted = is_owner || more.is_some_and(|calls| calls.has_token(&headers));
+            reads.read(&segments, &query, rates.as_deref(), is_trusted)
         });
         let answer = work.await.map_err(|error| ProxyError::Internal(error.to_string()))??;
         // Of the paths that there are, only GET is routed.
@@ -240,6 +261,8 @@ fn is_ours(segments: &[&str]) -> bool {
                 | "waf"
                 | "ai"
                 | "problems"
+                | "requests"
+                | "resolvers"
                 | "summary"
                 | "tokens"
                 | "traffic",
@@ -254,10 +277,12 @@ impl Reads {
         &self,
         segments: &[&str],
         query: &list::Query,
-        now: &InForce,
         rates: Option<&Rates>,
+        is_trusted: bool,
     ) -> Result<Response, ProxyError> {
+        let now = &*self.view.load();
         let report = &now.compiled.report;
+        let shown = |kind, one: Item<'_>, element| visible(kind, one, element, is_trusted);
         match segments {
             // No name is empty.
             ["api", .., ""] => Err(ProxyError::NotFound),
@@ -268,7 +293,7 @@ impl Reads {
                 Ok(version)
             }
             ["api", "support-dump"] => Ok(self.dump(report)),
-            ["api", "rawdata"] => Ok(answer(StatusCode::OK, &elements::rawdata(report))),
+            ["api", "rawdata"] => Ok(answer(StatusCode::OK, &rawdata(report, is_trusted))),
             ["api", "overview"] => Ok(answer(StatusCode::OK, &overview::of(now, &self.facts))),
             ["api", "entrypoints"] => {
                 let all =
@@ -302,7 +327,8 @@ impl Reads {
             ] => {
                 let kind = Kind::of(protocol, kind).ok_or(ProxyError::NotFound)?;
                 let prepared = self.index.of(report, kind, &self.control);
-                Ok(list::objects(report, kind, &prepared, query, rates))
+                let chosen = list::objects(report, kind, &prepared, query, rates);
+                Ok(list::page_of(chosen, query, |one| shown(kind, one, one.to_json())))
             }
             [
                 "api",
@@ -314,7 +340,12 @@ impl Reads {
                 let id = decoded(id);
                 Ok(kind.find(report, &id).map_or_else(
                     || missing(kind.word(), &id),
-                    |one| answer(StatusCode::OK, &self.detail(now, kind, one)),
+                    |one| {
+                        answer(
+                            StatusCode::OK,
+                            &shown(kind, one, self.detail(now, kind, one, query)),
+                        )
+                    },
                 ))
             }
             _ => Err(ProxyError::NotFound),
@@ -358,6 +389,28 @@ impl Reads {
         }
         version
     }
+}
+
+/// `element` of the object `one`, as a caller may see it.
+fn visible(kind: Kind, one: Item<'_>, mut element: Value, is_trusted: bool) -> Value {
+    if !is_trusted && kind.word() == "router" {
+        mask::hide_written_servers(&mut element);
+    } else if !is_trusted {
+        mask::hide_written(one.name, &mut element);
+    }
+    element
+}
+
+fn rawdata(report: &Report, is_trusted: bool) -> Value {
+    let mut all = elements::rawdata(report);
+    for section in ["middlewares", "services"].into_iter().filter(|_| !is_trusted) {
+        for (name, element) in
+            all.get_mut(section).and_then(Value::as_object_mut).into_iter().flatten()
+        {
+            mask::hide_written(name, element);
+        }
+    }
+    all
 }
 
 fn named(options: &Value, name: &str) -> Value {

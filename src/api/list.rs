@@ -41,6 +41,10 @@ impl Query {
         found.map(|(_, value)| value.as_str()).collect()
     }
 
+    pub(super) fn pairs(&self) -> &[(String, String)] {
+        &self.0
+    }
+
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|(name, _)| name.as_str())
     }
@@ -82,7 +86,7 @@ pub(super) fn page(all: Vec<Value>, query: &Query) -> Response {
 }
 
 /// One page of `all`, of which only that is made into JSON. `X-Next-Page` is 1 on the last one.
-fn page_of<T>(all: Vec<T>, query: &Query, show: impl Fn(T) -> Value) -> Response {
+pub(super) fn page_of<T>(all: Vec<T>, query: &Query, show: impl Fn(T) -> Value) -> Response {
     let numbers = query
         .number("per_page", 100)
         .and_then(|size| query.number("page", 1).map(|page| (page, size)));
@@ -104,14 +108,14 @@ fn page_of<T>(all: Vec<T>, query: &Query, show: impl Fn(T) -> Value) -> Response
     response
 }
 
-/// A list of routers, services or middlewares.
-pub(super) fn objects(
-    report: &Report,
+/// The routers, services or middlewares that `query` selects, in its order.
+pub(super) fn objects<'a>(
+    report: &'a Report,
     kind: Kind,
     prepared: &Prepared,
     query: &Query,
     rates: Option<&Rates>,
-) -> Response {
+) -> Vec<Item<'a>> {
     let all = kind.all(report);
     let words = words(query);
     let found = (!words.is_empty()).then(|| prepared.texts(&all).fitting(&words));
@@ -135,7 +139,7 @@ pub(super) fn objects(
     if query.is_descending() {
         chosen.reverse();
     }
-    page_of(chosen, query, Item::to_json)
+    chosen
 }
 
 /// The words of `search`, in lower case: all must be there.

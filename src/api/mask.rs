@@ -5,6 +5,8 @@
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
+use pontoon_cluster::PEOPLE;
+use pontoon_compile::source::split;
 use serde_json::Value;
 
 use super::support::HIDDEN;
@@ -37,6 +39,48 @@ static SHOWN: LazyLock<HashSet<&str>> = LazyLock::new(|| OPTIONS.split(' ').coll
 /// An object without its secrets.
 pub(super) fn masked(object: &Value) -> Value {
     option("", "", object)
+}
+
+/// Hides the secrets in a service or middleware as Traefik's calls show it, if it was written through the API.
+pub(super) fn hide_written(name: &str, element: &mut Value) {
+    let Some(fields) = element.as_object_mut().filter(|_| split(name).1 == PEOPLE) else { return };
+    for (key, value) in fields {
+        match (key.as_str(), &*value) {
+            ("serverStatus" | "serverState", Value::Object(servers)) => {
+                let masked = |(url, it): (&String, &Value)| (server(url), it.clone());
+                *value = servers.iter().map(masked).collect();
+            }
+            (_, Value::Object(_)) => *value = option("", key, value),
+            _ => {}
+        }
+    }
+}
+
+/// Hides the secrets in the server URLs of services that were written through the API, in a flow or a list of servers.
+pub(super) fn hide_written_servers(value: &mut Value) {
+    let is_written =
+        |key| value.get(key).and_then(Value::as_str).is_some_and(|it| split(it).1 == PEOPLE);
+    let hide = |url: Option<&mut Value>| {
+        if let Some(Value::String(url)) = url {
+            *url = server(url);
+        }
+    };
+    if is_written("service") {
+        hide(value.get_mut("server"));
+    } else if is_written("name") {
+        let servers = value.get_mut("servers").and_then(Value::as_array_mut);
+        servers.into_iter().flatten().for_each(|server| hide(server.get_mut("url")));
+    }
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(hide_written_servers),
+        Value::Object(fields) => fields.values_mut().for_each(hide_written_servers),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+/// A server's URL as callers without a token see it.
+pub(super) fn server(url: &str) -> String {
+    without_query(&without_login(url))
 }
 
 /// Where two objects differ although they look the same when masked, such as `basicAuth.users`.

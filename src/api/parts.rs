@@ -11,11 +11,14 @@ use pontoon_ai::gateway::Gateway;
 use pontoon_cluster::{Cluster, Replica};
 use pontoon_compile::Settings;
 use pontoon_compile::validation::Verdict;
+use pontoon_control::admission::Admission;
 use pontoon_control::documents::Store;
+use pontoon_control::peer_problems::PeerProblems;
+use pontoon_control::requests::Requests;
 use pontoon_control::traffic::Everywhere;
 use pontoon_plugins::Loader;
 use pontoon_provider::Providers;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::runtime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -26,8 +29,9 @@ use super::flow::Addresses;
 use super::list::Query;
 use super::ping::Readiness;
 use super::problem::{Mistake, Problem};
+use super::replicated_tokens;
 use super::summary::cache::Shared;
-use super::tokens::{Role, Tokens};
+use super::tokens::{self, Role, Token, Tokens};
 
 /// Set once everything is there: the calls are a part of what these settings hold.
 pub type SettledLater = Arc<OnceLock<Weak<Settings>>>;
@@ -42,6 +46,13 @@ pub struct Parts {
     pub plugins: Arc<Loader>,
     pub gateway: Arc<Gateway>,
     pub traffic: Arc<Everywhere>,
+    pub requests: Requests,
+    /// Present in a cluster.
+    pub peer_problems: Option<Arc<PeerProblems>>,
+    /// Present in a cluster.
+    pub admission: Option<Arc<Admission>>,
+    /// What has changed in the startup configuration file since the start.
+    pub pending_restart: tokio::sync::watch::Receiver<Option<String>>,
     /// Those that the plan is made with, so that a compilation without effect finds everything as it was left.
     pub settings: SettledLater,
     pub readiness: Readiness,
@@ -124,6 +135,27 @@ pub(super) struct Head {
     pub(super) query: Query,
     /// The name of the token; empty without one.
     pub(super) author: String,
+    pub(super) caller: Caller,
+}
+
+/// What has allowed a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caller {
+    /// It comes from the user that this process runs as, or from root.
+    Owner,
+    Token,
+    /// The call needs no token, and has none.
+    Anonymous,
+}
+
+impl Head {
+    /// `value` as this caller may see it.
+    pub(super) fn visible(&self, mut value: Value) -> Value {
+        if self.caller == Caller::Anonymous {
+            super::mask::hide_written_servers(&mut value);
+        }
+        value
+    }
 }
 
 /// A call as it came, once its caller may make it.
@@ -161,14 +193,33 @@ impl Inner {
             let detail = "this peer does not accept writes: `api.writable` is false";
             return Err(Problem::new(StatusCode::FORBIDDEN, detail));
         }
-        match (&self.tokens, callers.role()) {
-            (Some(tokens), Some(role)) => tokens.check(headers, role).map(|name| name.to_string()),
-            (None, _) if callers.always_have_token() => {
-                let detail = "this endpoint requires tokens: set `api.tokenFile`";
+        let Some(role) = callers.role() else { return Ok(String::new()) };
+        match self.all_tokens() {
+            Some(all) => tokens::check(&all, headers, role).map(|token| token.name.to_string()),
+            None if callers.always_have_token() => {
+                let detail = "this endpoint requires tokens: set `api.tokenFile`, or run `pontoon token create`";
                 Err(Problem::new(StatusCode::FORBIDDEN, detail))
             }
-            (_, _) => Ok(String::new()),
+            None => Ok(String::new()),
         }
+    }
+
+    /// Blocks.
+    pub(super) fn file_tokens(&self) -> Arc<[Token]> {
+        self.tokens.as_ref().map(Tokens::current).unwrap_or_default()
+    }
+
+    /// Those of the file and of the cluster; `None` where neither is in use. Blocks.
+    fn all_tokens(&self) -> Option<Vec<Token>> {
+        let replicated = replicated_tokens::all(&self.parts.store);
+        (replicated.is_some() || self.tokens.is_some()).then(|| {
+            self.file_tokens().iter().cloned().chain(replicated.into_iter().flatten()).collect()
+        })
+    }
+
+    /// The role of the token that the request carries, if it is valid. Blocks.
+    pub(super) fn role(&self, headers: &HeaderMap) -> Option<Role> {
+        tokens::check(&self.all_tokens()?, headers, Role::Read).ok().map(|token| token.role)
     }
 
     pub(super) fn cluster(&self) -> Result<&Cluster, Problem> {

@@ -13,7 +13,7 @@ use super::answer;
 
 /// Why a call was not carried out.
 #[derive(Debug, Clone)]
-pub struct Problem(Box<Content>);
+pub(crate) struct Problem(Box<Content>);
 
 #[derive(Debug, Clone)]
 struct Content {
@@ -64,7 +64,7 @@ impl From<decode::Error> for Mistake {
 }
 
 impl Problem {
-    pub fn new(status: StatusCode, detail: impl Into<String>) -> Self {
+    pub(crate) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         Self(Box::new(Content { status, detail: detail.into(), more: Map::new(), header: None }))
     }
 
@@ -106,18 +106,18 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, detail).header(header::RETRY_AFTER, seconds)
     }
 
-    pub fn with(mut self, name: &str, value: Value) -> Self {
+    pub(crate) fn with(mut self, name: &str, value: Value) -> Self {
         self.0.more.insert(name.to_owned(), value);
         self
     }
 
-    pub fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
+    pub(crate) fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.0.header = Some((name, value));
         self
     }
 
     /// The list of mistakes of a 422.
-    pub fn mistakes(&self) -> Option<&Value> {
+    pub(crate) fn mistakes(&self) -> Option<&Value> {
         self.0.more.get("errors")
     }
 
@@ -125,7 +125,7 @@ impl Problem {
         self.0.status
     }
 
-    pub fn into_response(self) -> Response {
+    pub(crate) fn into_response(self) -> Response {
         let Content { status, detail, more, header: field } = *self.0;
         let mut body = json!({
             "type": "about:blank",

@@ -7,22 +7,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{StatusCode, header};
-use pontoon_cluster::{Cluster, Compacted, Documents, Revision};
+use pontoon_cluster::{Cluster, Documents, Revision};
+use pontoon_control::peer_problems::PeerProblem;
 use pontoon_http::{Body, Response};
 use serde_json::{Value, json};
 
-use super::changes::Changes;
 use super::condition::etag;
 use super::document::{self, Object, Stored};
+use super::events::Events;
 use super::explain::Asked as Explained;
-use super::parts::{Asked, Callers, Head, Inner, broken, mistakes, number};
+use super::parts::{Asked, Head, Inner, broken, mistakes, number};
 use super::problem::{Problem, with_causes};
 use super::tokens::Role;
 use super::watch::{self, PROVIDER};
 use super::{answer, credentials};
-
-/// Changes that history tells of, unless asked for more.
-const HISTORY_DEFAULT: usize = 100;
 
 impl Inner {
     pub(super) fn ready(&self) -> Result<Response, Problem> {
@@ -33,12 +31,13 @@ impl Inner {
     }
 
     pub(super) fn status(&self) -> Result<Response, Problem> {
-        Ok(answer(StatusCode::OK, &shown(self.cluster()?)))
+        let problems = self.parts.peer_problems.as_ref().map(|problems| problems.current());
+        Ok(answer(StatusCode::OK, &shown(self.cluster()?, &problems.unwrap_or_default())))
     }
 
     /// Whose token the caller holds, and whether it can change something here. Blocks.
     pub(super) fn own_token(&self, head: &Head) -> Result<Response, Problem> {
-        let role = self.tokens.as_ref().and_then(|tokens| tokens.role(&head.headers));
+        let role = self.role(&head.headers);
         // It was valid a moment ago.
         let role = role.ok_or_else(|| {
             Problem::new(StatusCode::UNAUTHORIZED, "the token has just been revoked")
@@ -89,38 +88,6 @@ impl Inner {
         Ok(tagged(head, entry.revision, &value))
     }
 
-    pub(super) fn history(&self, head: &Head) -> Result<Response, Problem> {
-        let limit = number(head, "limit")?.map(usize::try_from);
-        let limit = limit.transpose().unwrap_or(None).unwrap_or(HISTORY_DEFAULT);
-        let changes = self.replica().history(PROVIDER, limit);
-        let shown: Vec<Value> = changes.iter().map(|change| watch::shown(change)).collect();
-        Ok(answer(StatusCode::OK, &shown))
-    }
-
-    /// One change, with each object before and after it. Blocks.
-    pub(super) fn change(&self, revision: &str) -> Result<Response, Problem> {
-        let revision = revision.parse().map(Revision);
-        let revision =
-            revision.map_err(|_error| Problem::bad_request("the revision must be a number"))?;
-        let replica = self.replica();
-        let before = Revision(revision.0.saturating_sub(1));
-        if replica.has_skipped(revision) || replica.has_skipped(before) {
-            return Err(Problem::not_found(format!("this cluster has no revision {revision}")));
-        }
-        let gone = |compacted: Compacted| watch::gone(compacted.floor);
-        let changes = replica.changes_since(PROVIDER, before).map_err(gone)?;
-        let change = changes.iter().find(|change| change.revision == revision);
-        let change = change.ok_or_else(|| {
-            Problem::not_found(format!("nothing was changed here at revision {revision}"))
-        })?;
-        let after = replica.document_at(PROVIDER, revision).map_err(gone)?;
-        let mut shown = watch::shown(change);
-        if let Some(fields) = shown.as_object_mut() {
-            fields.insert("changes".to_owned(), Changes::of_change(change, &after));
-        }
-        Ok(answer(StatusCode::OK, &shown))
-    }
-
     pub(super) async fn watch(self: &Arc<Self>, asked: Asked) -> Result<Response, Problem> {
         let Asked { head, permit, .. } = asked;
         let replica = self.replica();
@@ -139,13 +106,13 @@ impl Inner {
         {
             return Err(watch::ahead(newest));
         }
-        let draining = self.parts.readiness.draining.clone();
-        let inner = self.clone();
-        let allowed = move || inner.authorise(Callers::Readers, &head.headers).is_ok();
-        let (response, feed) =
-            watch::start(replica.clone(), from, draining, Arc::new(allowed), permit)?;
-        // It ends with the connection, and soon after this peer begins to drain or the token is no longer valid.
-        drop(self.parts.control.spawn(feed));
+        replica.changes_since(PROVIDER, from).map_err(|compacted| watch::gone(compacted.floor))?;
+        let (response, events) = Events::open(self, head.caller, head.headers);
+        let feed = watch::feed(replica.clone(), from, events);
+        drop(self.parts.control.spawn(async move {
+            feed.await;
+            drop(permit);
+        }));
         Ok(response)
     }
 
@@ -166,7 +133,7 @@ impl Inner {
         if let Some(fields) = explained.as_object_mut() {
             fields.insert("revision".to_owned(), json!(now.revision));
         }
-        Ok(answer(StatusCode::OK, &explained))
+        Ok(answer(StatusCode::OK, &head.visible(explained)))
     }
 
     /// The problems of a document that is not stored.
@@ -223,8 +190,9 @@ fn milliseconds(duration: std::time::Duration) -> f64 {
 }
 
 /// `GET /cluster`
-fn shown(cluster: &Cluster) -> Value {
+fn shown(cluster: &Cluster, problems: &[PeerProblem]) -> Value {
     let status = cluster.status();
+    let problem = |PeerProblem { kind, peer, title, detail, hint }: &PeerProblem| json!({ "kind": kind.as_str(), "peer": peer, "title": title, "detail": detail, "hint": hint });
     let peers: Vec<Value> = status
         .peers
         .iter()
@@ -264,6 +232,8 @@ fn shown(cluster: &Cluster) -> Value {
         "committed": status.committed,
         "planDigest": status.plan_digest,
         "ready": status.ready,
+        "quorum": !problems.iter().any(|problem| problem.kind.stops_writes()),
+        "problems": problems.iter().map(problem).collect::<Value>(),
         "peers": peers,
     })
 }

@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode, header};
 use pontoon_http::Response;
 use pontoon_plugins::artifacts;
+use serde_json::json;
 
 use super::document::{Object, Write};
 use super::members::Wish;
@@ -40,6 +41,8 @@ pub(super) struct Row {
     pub(super) is_watch: bool,
     /// Balancers ask it all the time: it is answered at once, whatever other calls there are.
     pub(super) is_probe: bool,
+    /// The owner of the process needs no token for it: the first token has to come from somewhere.
+    pub(super) is_for_owner: bool,
     pub(super) work: Work,
 }
 
@@ -56,6 +59,7 @@ const fn row(method: &'static str, path: &'static str, callers: Callers, work: W
         knows_dry_run: true,
         is_watch: false,
         is_probe: false,
+        is_for_owner: false,
         work,
     }
 }
@@ -67,7 +71,7 @@ const WRITE: Callers = Callers::Writers(Role::Write);
 const ADMIN: Callers = Callers::Writers(Role::Admin);
 
 /// All calls. Of two paths that fit, the first one counts.
-static ROWS: [Row; 42] = [
+static ROWS: [Row; 49] = [
     row("GET", "/api/config", SECRETS, |inner, asked| {
         Box::pin(async move { inner.read_document(&asked.head).await })
     }),
@@ -87,7 +91,9 @@ static ROWS: [Row; 42] = [
         Box::pin(async move { inner.history(&asked.head) })
     }),
     row("GET", "/api/config/history/{revision}", READ, |inner, asked| {
-        Box::pin(async move { blocking(move || inner.change(asked.values.raw(0))).await })
+        Box::pin(
+            async move { blocking(move || inner.change(&asked.head, asked.values.raw(0))).await },
+        )
     }),
     Row {
         parameters: &["revision"],
@@ -156,9 +162,38 @@ static ROWS: [Row; 42] = [
     row("GET", "/api/problems", ANY, |inner, asked| {
         Box::pin(async move { inner.problems(&asked.head).await })
     }),
+    row("GET", "/api/requests", READ, |inner, asked| {
+        Box::pin(async move { inner.requests(&asked.head).await })
+    }),
+    Row {
+        is_watch: true,
+        ..row("GET", "/api/requests/watch", READ, |inner, asked| {
+            Box::pin(async move { inner.watch_requests(asked).await })
+        })
+    },
+    row("GET", "/api/resolvers", ANY, |inner, _| {
+        let names: Vec<_> =
+            inner.parts.resolvers.keys().map(|name| json!({ "name": name })).collect();
+        Box::pin(async move { Ok(super::answer(StatusCode::OK, &names)) })
+    }),
     row("GET", "/api/tokens/self", SECRETS, |inner, asked| {
         Box::pin(async move { blocking(move || inner.own_token(&asked.head)).await })
     }),
+    for_owner("GET", "/api/tokens", Callers::Trusted(Role::Admin), |inner, _| {
+        Box::pin(async move { blocking(move || Ok(inner.list_tokens())).await })
+    }),
+    for_owner("POST", "/api/tokens", ADMIN, |inner, asked| {
+        Box::pin(async move { inner.create_token(&asked.head, &asked.body).await })
+    }),
+    for_owner("DELETE", "/api/tokens/{name}", ADMIN, |inner, asked| {
+        Box::pin(async move { inner.revoke_token(&asked.head, &asked.values.text(0)).await })
+    }),
+    Row {
+        parameters: &["ttl", "uses"],
+        ..for_owner("POST", "/api/cluster/token", ADMIN, |inner, asked| {
+            Box::pin(async move { inner.join_token(&asked.head) })
+        })
+    },
     Row {
         is_probe: true,
         ..row("GET", "/api/ready", ANY, |inner, _| Box::pin(async move { inner.ready() }))
@@ -211,7 +246,7 @@ static ROWS: [Row; 42] = [
         Box::pin(async move { Ok(inner.servers(&asked.head).await) })
     }),
     row("GET", "/api/servers/{service}/{server}/state", ANY, |inner, asked| {
-        Box::pin(async move { inner.read_server(&server(&asked.values)?) })
+        Box::pin(async move { inner.read_server(&asked.head, &server(&asked.values)?) })
     }),
     row("PUT", "/api/servers/{service}/{server}/state", WRITE, |inner, asked| {
         Box::pin(async move {
@@ -241,6 +276,11 @@ async fn blocking(
     work: impl FnOnce() -> Result<Response, Problem> + Send + 'static,
 ) -> Result<Response, Problem> {
     tokio::task::spawn_blocking(work).await.map_err(|_error| broken())?
+}
+
+/// A call about tokens.
+const fn for_owner(method: &'static str, path: &'static str, callers: Callers, work: Work) -> Row {
+    Row { is_for_owner: true, knows_dry_run: false, ..row(method, path, callers, work) }
 }
 
 /// A call that changes who is in the cluster.

@@ -7,8 +7,11 @@ use bytes::Bytes;
 use http::StatusCode;
 use pontoon_cluster::{Document, Expected, PatchDocument, Reply, Revision};
 use pontoon_compile::Report;
+use pontoon_control as control;
+use pontoon_control::failing::{Culprit, Report as Failure, Reports};
 use pontoon_control::servers::{DOCUMENT, Decision, decisions, key};
 use pontoon_http::Response;
+use pontoon_http::url::without_secrets;
 use pontoon_service::health::Checked;
 use pontoon_service::{ServerStatus, State};
 use serde_json::{Value, json};
@@ -17,7 +20,7 @@ use super::condition::{Condition, check, etag};
 use super::failing::{self, Failing};
 use super::parts::{Head, Inner};
 use super::problem::Problem;
-use super::{answer, certificates, decoded, list};
+use super::{answer, certificates, decoded, list, mask};
 
 /// Most servers that are drained or down at once; entries of servers that are gone count, too.
 const DECISIONS_MAX: usize = 10_000;
@@ -63,6 +66,21 @@ struct Shown {
 impl Shown {
     fn state(&self) -> State {
         self.decision.as_ref().map(|decision| decision.state).unwrap_or_default()
+    }
+
+    /// Why and on which peers it fails most of its requests, if it does.
+    fn failure(&self, reports: &Reports) -> Option<Value> {
+        let service = self.service.clone();
+        let culprit = match self.protocol? {
+            "tcp" => Culprit::TcpServer { service, address: self.server.clone() },
+            _ => Culprit::Server { service, url: without_secrets(&self.server) },
+        };
+        let is_about = |report: &&Failure| report.culprit == culprit;
+        let found =
+            reports.iter().filter_map(|(peer, all)| Some((peer, all.iter().find(is_about)?)));
+        let (peers, found): (Vec<_>, Vec<_>) = found.unzip();
+        let Failure { reason, message, .. } = found.first()?;
+        Some(json!({ "reason": reason, "message": message, "peers": peers }))
     }
 
     fn to_json(&self) -> Value {
@@ -186,7 +204,8 @@ fn some<'a>(names: impl Iterator<Item = &'a str>) -> String {
 fn find(report: &Report, document: &Document, named: &Named) -> Result<Shown, Problem> {
     let mut known = servers(report, document, Some(&named.service));
     let bare = |url: &str| url.split_once("://").map_or(url, |(_, rest)| rest).to_owned();
-    let mut fitting = known.keys().filter(|(_, server)| bare(server) == named.server);
+    let fits = |url: &str| bare(url) == named.server || mask::server(url) == named.server;
+    let mut fitting = known.keys().filter(|(_, server)| fits(server));
     let exact = (named.service.as_str().into(), named.server.as_str().into());
     let found = match (known.contains_key(&exact), fitting.next(), fitting.next()) {
         (true, ..) => Some(exact),
@@ -197,7 +216,8 @@ fn find(report: &Report, document: &Document, named: &Named) -> Result<Shown, Pr
         return Ok(found);
     }
     if !known.is_empty() {
-        let names = some(known.keys().map(|(_, server)| &**server));
+        let names: Vec<_> = known.keys().map(|(_, server)| mask::server(server)).collect();
+        let names = some(names.iter().map(String::as_str));
         let detail =
             format!("service `{}` has no server `{}`; it has {names}", named.service, named.server);
         return Err(Problem::not_found(detail));
@@ -223,12 +243,16 @@ impl Inner {
         self.parts.store.document(DOCUMENT).unwrap_or_default()
     }
 
-    /// `GET /servers`; `service` and `state` choose some. About one service the other peers are asked, too.
+    /// `GET /servers`; `service` and `state` choose some. The health checks of the other peers are included for one service only.
     pub(super) async fn servers(&self, head: &Head) -> Response {
-        let failing = match head.query.get("service") {
-            Some(service) => failing::everywhere(&self.parts, service).await,
-            None => Failing::new(),
+        let checks = async {
+            match head.query.get("service") {
+                Some(service) => failing::everywhere(&self.parts, service).await,
+                None => Failing::new(),
+            }
         };
+        let requests = control::failing::everywhere(&self.parts.name, self.parts.store.cluster());
+        let (failing, requests) = tokio::join!(checks, requests);
         let now = self.parts.readiness.view.load();
         let all = servers(&now.compiled.report, &self.decided(), head.query.get("service"));
         let state = head.query.get("state").map(State::named);
@@ -239,17 +263,20 @@ impl Inner {
             {
                 fields.insert("failingAt".to_owned(), json!(peers));
             }
-            shown
+            if let (Some(fields), Some(failure)) = (shown.as_object_mut(), one.failure(&requests)) {
+                fields.insert("requestsFail".to_owned(), failure);
+            }
+            head.visible(shown)
         };
         list::page(all.map(show).collect(), &head.query)
     }
 
     /// `GET /servers/SERVICE/SERVER/state`
-    pub(super) fn read_server(&self, named: &Named) -> Result<Response, Problem> {
+    pub(super) fn read_server(&self, head: &Head, named: &Named) -> Result<Response, Problem> {
         let (now, document) = (self.parts.readiness.view.load(), self.decided());
         let found = find(&now.compiled.report, &document, named)?;
         let entry = document.entries.get(&*key(&found.service, &found.server));
-        let mut response = answer(StatusCode::OK, &found.to_json());
+        let mut response = answer(StatusCode::OK, &head.visible(found.to_json()));
         if let Some(entry) = entry {
             response.headers_mut().insert(http::header::ETAG, etag(entry.revision));
         }

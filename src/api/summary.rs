@@ -8,6 +8,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use pontoon_cluster::{Standing, Status};
 use pontoon_compile::Report;
+use pontoon_control::peer_problems::Kind;
 use pontoon_http::Response;
 use pontoon_observe::traffic::Series;
 use serde_json::{Value, json};
@@ -28,7 +29,8 @@ impl Inner {
         // Whoever comes while it is made waits for it.
         let mut last = self.summary.lock().await;
         let (found, ()) = tokio::join!(self.diagnose(), self.refresh_figures(&mut last));
-        let [bad, warn] = found?.counts();
+        let found = found?;
+        let [bad, warn] = found.counts();
         let Last { by_peer, counts, lag, .. } = &mut *last;
         let mut summary = match cluster {
             Some(cluster) => of_cluster(&cluster.status(), by_peer, lag),
@@ -37,8 +39,14 @@ impl Inner {
         let member = cluster.is_none_or(|cluster| *cluster.standing().borrow() == Standing::Member);
         if let Some(fields) = summary.as_object_mut() {
             fields.insert("member".to_owned(), member.into());
+            let problems = self.parts.peer_problems.iter().flat_map(|problems| problems.current());
+            let mut causes =
+                problems.filter(|it| matches!(it.kind, Kind::NotMember | Kind::Secret));
+            let cause = causes.next().map(|it| format!("{}. {} {}", it.title, it.detail, it.hint));
+            fields.extend(cause.map(|cause| ("cause".to_owned(), cause.into())));
             fields.insert("traffic".to_owned(), traffic::moment(&traffic::sum(by_peer)));
             fields.insert("problems".to_owned(), json!({ "bad": bad, "warn": warn }));
+            fields.insert("failing".to_owned(), found.failing());
             fields.insert("counts".to_owned(), counts.clone());
         }
         Ok(answer(StatusCode::OK, &summary))

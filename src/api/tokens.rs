@@ -36,7 +36,7 @@ pub enum Role {
 }
 
 impl Role {
-    fn parse(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "read" => Self::Read,
             "write" => Self::Write,
@@ -54,12 +54,46 @@ impl Role {
     }
 }
 
-/// A line of the file.
+/// A line of the file, or a token that the cluster keeps.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Token {
-    name: Arc<str>,
-    role: Role,
+pub(super) struct Token {
+    pub(super) name: Arc<str>,
+    pub(super) role: Role,
     digest: [u8; 32],
+}
+
+impl Token {
+    pub(super) fn new(name: &str, role: &str, sha256: &str) -> Option<Self> {
+        Some(Self { name: name.into(), role: Role::parse(role)?, digest: unhex(sha256)? })
+    }
+}
+
+/// A new token, and its SHA-256 digest in hex digits. `None`: the system has no random numbers.
+pub fn generate() -> Option<(String, String)> {
+    let token = format!("pontoon_{}", pontoon_cluster::new_secret().ok()?);
+    let digest = pontoon_base::hex::lower(&Sha256::digest(&token));
+    Some((token, digest))
+}
+
+/// The one of `tokens` that the request carries, if it allows `role`.
+pub(super) fn check<'a>(
+    tokens: &'a [Token],
+    headers: &HeaderMap,
+    role: Role,
+) -> Result<&'a Token, Problem> {
+    let token = bearer(headers)
+        .and_then(|token| find(tokens, token))
+        .ok_or_else(|| unauthorized("a valid bearer token is needed"))?;
+    if token.role < role {
+        let detail = format!(
+            "token `{}` has the role {}, this endpoint requires {}",
+            token.name,
+            token.role.as_str(),
+            role.as_str()
+        );
+        return Err(Problem::new(StatusCode::FORBIDDEN, detail));
+    }
+    Ok(token)
 }
 
 /// Why a token file cannot be used.
@@ -110,32 +144,18 @@ impl Tokens {
         Ok(Self { path: path.to_owned(), state: Mutex::new(state) })
     }
 
-    /// The name of the token that the request carries, if it allows `role`.
-    pub fn check(&self, headers: &HeaderMap, role: Role) -> Result<Arc<str>, Problem> {
-        let tokens = self.current();
-        let token = bearer(headers)
-            .and_then(|token| find(&tokens, token))
-            .ok_or_else(|| unauthorized("a valid bearer token is needed"))?;
-        if token.role < role {
-            let detail = format!(
-                "token `{}` has the role {}, this endpoint requires {}",
-                token.name,
-                token.role.as_str(),
-                role.as_str()
-            );
-            return Err(Problem::new(StatusCode::FORBIDDEN, detail));
-        }
-        Ok(token.name.clone())
-    }
-
-    /// The role of the token that the request carries, if it is valid.
-    pub(super) fn role(&self, headers: &HeaderMap) -> Option<Role> {
-        let tokens = self.current();
-        find(&tokens, bearer(headers)?).map(|token| token.role)
+    /// Equal for the same tokens in any order. Blocks.
+    pub(super) fn digest(&self) -> String {
+        let mut tokens = self.current().to_vec();
+        tokens.sort_by_key(|token| token.digest);
+        let add = |hash: Sha256, token: &Token| {
+            hash.chain_update(token.digest).chain_update(token.role.as_str())
+        };
+        pontoon_base::hex::lower(&tokens.iter().fold(Sha256::new(), add).finalize())
     }
 
     /// Looks at the file again. Reads it where it is another than the last time: call it where blocking is allowed.
-    fn current(&self) -> Arc<[Token]> {
+    pub(super) fn current(&self) -> Arc<[Token]> {
         let mut state = self.state.lock();
         if state.looked.elapsed() < LOOK_INTERVAL {
             return state.tokens.clone();
@@ -281,6 +301,12 @@ fn unhex(text: &str) -> Option<[u8; 32]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Tokens {
+        fn check(&self, headers: &HeaderMap, role: Role) -> Result<Arc<str>, Problem> {
+            check(&self.current(), headers, role).map(|token| token.name.clone())
+        }
+    }
 
     fn line(name: &str, role: &str, token: &str) -> String {
         let hex = pontoon_base::hex::lower(&Sha256::digest(token));

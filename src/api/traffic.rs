@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use pontoon_http::Response;
-use pontoon_observe::traffic::{Kind, NAMES_MAX, POINTS_MAX, Series};
+use pontoon_observe::traffic::{Asked, Kind, NAMES_MAX, POINTS_MAX, Series};
 use serde_json::{Map, Value, json};
 
 use super::answer;
@@ -48,6 +48,8 @@ fn shown(series: &Series) -> Value {
     shown.insert("step".to_owned(), json!(series.step));
     shown.insert("rate".to_owned(), json!(line(&series.rate)));
     shown.insert("errors".to_owned(), json!(line(&series.errors)));
+    shown.insert("clientErrors".to_owned(), json!(line(&series.client_errors)));
+    shown.insert("redirects".to_owned(), json!(line(&series.redirects)));
     Value::Object(shown)
 }
 
@@ -63,6 +65,8 @@ pub(super) fn moment(series: &Series) -> Value {
     let mut shown = durations(series);
     shown.insert("rate".to_owned(), json!(series.rate.last().copied().map(short)));
     shown.insert("errors".to_owned(), json!(series.errors.last().copied().map(short)));
+    shown.insert("clientErrors".to_owned(), json!(series.client_errors.last().copied().map(short)));
+    shown.insert("redirects".to_owned(), json!(series.redirects.last().copied().map(short)));
     Value::Object(shown)
 }
 
@@ -106,8 +110,17 @@ impl Inner {
                 return Err(Problem::bad_request("`name` is missing; it may be given 100 times"));
             }
             Of::Each(kind) => {
-                let series = everywhere.series(kind, names.clone(), points).await;
-                names.into_iter().zip(series.iter().map(shown)).collect()
+                let service = head.query.get("service").unwrap_or_default();
+                let asked = Asked::names(kind, names.clone(), points).within(service);
+                let (series, missing) = (everywhere.series(&asked).await, everywhere.missing());
+                let partial = |series| {
+                    let mut shown = shown(series);
+                    if let Some(fields) = shown.as_object_mut().filter(|_| !missing.is_empty()) {
+                        fields.insert("missingPeers".to_owned(), json!(missing));
+                    }
+                    shown
+                };
+                names.into_iter().zip(series.iter().map(partial)).collect()
             }
         };
         Ok(answer(StatusCode::OK, &told))

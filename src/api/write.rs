@@ -116,7 +116,9 @@ impl Inner {
             self.carry_out(write, &asked).await?
         };
         match ended {
-            Ended::Would(checked, now) => Ok(would(&checked, &now)),
+            Ended::Would(checked, now) => {
+                Ok(would(&checked, &now, self.parts.store.cluster().is_some()))
+            }
             Ended::Done(done) => self.written(write, head, &done).await,
         }
     }
@@ -480,6 +482,7 @@ impl Inner {
             let here = self.parts.readiness.view.reached(revision, self.parts.timeout).await;
             add("applied", json!(here));
         }
+        add("durable", json!(self.parts.store.cluster().is_some()));
         if !warnings.is_empty() {
             add("warnings", json!(warnings));
         }
@@ -558,9 +561,10 @@ fn dry_run(head: &Head) -> bool {
 }
 
 /// What a dry run answers.
-fn would(checked: &Checked, now: &Document) -> Response {
+fn would(checked: &Checked, now: &Document, is_durable: bool) -> Response {
     let body = json!({
         "dryRun": true,
+        "durable": is_durable,
         "changes": Changes::of_write(&now.entries, &checked.difference),
         "warnings": checked.warnings,
     });

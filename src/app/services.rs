@@ -43,7 +43,7 @@ pub(crate) fn names_of_internal_services(startup: &Startup) -> HashMap<String, S
 pub(super) fn internal_services(
     startup: &Startup,
     plane: &ControlPlane,
-    more: Option<SharedHandler>,
+    more: Option<Calls>,
 ) -> HashMap<String, SharedHandler> {
     let readiness = &plane.readiness;
     let mut services: HashMap<String, SharedHandler> = HashMap::new();
@@ -145,7 +145,7 @@ pub(super) fn calls(
     plane: &ControlPlane,
     settings: SettledLater,
     leave: CancellationToken,
-) -> Result<Option<SharedHandler>> {
+) -> Result<Option<Calls>> {
     let Some(api) = &startup.api else { return Ok(None) };
     if api.writable && startup.cluster.is_none() {
         warn!(
@@ -158,6 +158,10 @@ pub(super) fn calls(
         store: plane.store.clone(),
         name: own_name(&plane.store),
         traffic: plane.traffic.clone(),
+        requests: plane.requests.clone(),
+        peer_problems: plane.peer_problems.clone(),
+        admission: plane.admission.clone(),
+        pending_restart: plane.pending_restart.clone(),
         plugins: plane.plugins.clone(),
         gateway: plane.gateway.clone(),
         settings,
@@ -175,11 +179,11 @@ pub(super) fn calls(
         providers: plane.providers.clone(),
         addresses: addresses(startup),
     })?;
-    Ok(Some(Arc::new(calls)))
+    Ok(Some(calls))
 }
 
 /// The peer's name in its cluster; alone, that of the machine.
-fn own_name(store: &Store) -> String {
+pub(super) fn own_name(store: &Store) -> String {
     let machine = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = store.cluster().map_or_else(machine, |cluster| cluster.status().name);
     Some(name.trim()).filter(|name| !name.is_empty()).unwrap_or("pontoon").to_owned()

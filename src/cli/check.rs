@@ -14,11 +14,11 @@ use std::sync::Arc;
 use clap::Args;
 use pontoon_compile::source::split;
 use pontoon_compile::validation::judge;
-use pontoon_compile::{Compiled, HINTS_MAX, Settings, Source, Sources, Status, compile};
+use pontoon_compile::{Compiled, HINTS_MAX, Settings, Severity, Source, Sources, Status, compile};
 use pontoon_config::decode::Error;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::node::Document;
-use pontoon_config::reason::{About, Kind, Reason};
+use pontoon_config::reason::{Kind, Reason};
 use pontoon_dynamic::Configuration;
 use pontoon_plan::near_name;
 use pontoon_startup::{Inputs, Loaded, Startup, load, not_built};
@@ -152,7 +152,11 @@ fn compiled(settings: &Settings, files: &Files, is_alone: bool, findings: &mut F
     let mut sources = Sources::new();
     sources.insert("file".into(), Arc::new(source));
     let result = compile(&sources, settings, &Compiled::default());
-    findings.errors.extend(result.report.problems.iter().map(|text| problem(files, &result, text)));
+    // An object that could not be decoded has been reported when its file was read.
+    let decoding: Vec<String> = findings.errors.iter().map(Error::line).collect();
+    let is_new = |text: &&String| !decoding.iter().any(|known| text.contains(known));
+    let problems = result.report.problems.iter().filter(is_new);
+    findings.errors.extend(problems.map(|text| problem(files, &result, text)));
     let mut faults = Faults::new();
     let mut add = |kind, reason: &Reason, is_error: bool, name: &str| {
         let name = name.strip_suffix("@file").unwrap_or(name).to_owned();
@@ -182,18 +186,11 @@ fn compiled(settings: &Settings, files: &Files, is_alone: bool, findings: &mut F
             add("http/middlewares", warning, false, name);
         }
     }
-    // Without the startup configuration, it is not known whom the entry points trust.
-    let weak = if is_alone { Vec::new() } else { result.weak_middlewares(settings) };
-    for one in result.advice().into_iter().chain(result.weak_tls_options()).chain(weak) {
-        add(one.kind, &one.reason, one.is_error, &one.name);
+    for one in result.advice(Some(settings).filter(|_| !is_alone)) {
+        add(one.kind, &one.reason, one.severity == Severity::Error, &one.name);
     }
     for (kind, name, reason) in unused(&sources, settings, &result) {
         add(kind, &reason, true, &name);
-    }
-    if !is_alone {
-        for (kind, name, reason) in resolvers(&files.configuration, settings) {
-            add(kind, &reason, true, &name);
-        }
     }
     for (place, ((kind, reason, is_error), names)) in faults.into_iter().enumerate() {
         let hinting = Some(&result).filter(|_| place < HINTS_MAX);
@@ -303,20 +300,4 @@ fn unused(
         Some((kind, name, reason))
     });
     named.chain(untold).collect()
-}
-
-/// Routers whose `certResolver` does not exist: they are served with another certificate.
-fn resolvers(dynamic: &Configuration, settings: &Settings) -> Vec<(&'static str, String, Reason)> {
-    let http = dynamic.http.iter().flat_map(|http| &http.routers);
-    let http = http
-        .filter_map(|(name, one)| Some(("http/routers", name, &one.tls.as_ref()?.cert_resolver)));
-    let tcp = dynamic.tcp.iter().flat_map(|tcp| &tcp.routers);
-    let tcp =
-        tcp.filter_map(|(name, one)| Some(("tcp/routers", name, &one.tls.as_ref()?.cert_resolver)));
-    let missing = http.chain(tcp).filter_map(|(kind, name, resolver)| {
-        let text = settings.missing_resolver(resolver)?;
-        let about = About::Value(resolver.as_str().into());
-        Some((kind, name.clone(), Reason::new(text, about)))
-    });
-    missing.collect()
 }

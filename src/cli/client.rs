@@ -222,7 +222,7 @@ impl Read {
         }
         // Much of it is what clients have sent.
         for line in lines(&answer)? {
-            output::line(&output::plain(&line.replace('\n', "\\n")));
+            output::line(&output::one_line(&line));
         }
         Ok(())
     }

@@ -8,13 +8,15 @@ use clap::{Args, Subcommand};
 use pontoon_acme::storage;
 use serde_json::Value;
 
-use super::client::{Api, print};
+use super::client::{Api, escape, print};
 use super::http::Call;
 use super::recover::Recover;
-use super::{members, output, recover, secret};
+use super::{members, output, recover, secret, setup};
 
 const EXAMPLES: &str = "Examples:
-  pontoon cluster secret > cluster.secret    once; the same file on every peer
+  pontoon cluster init --advertise 10.0.0.1  once; prints `pontoon join TOKEN`
+  pontoon cluster token                      prints that for one more machine
+  pontoon cluster secret > cluster.secret    to set peers up by hand
   pontoon cluster status                     queries the peer on this machine
   pontoon cluster status --api http://10.0.0.2:8080
   pontoon cluster backup edge.backup --token-file admin.token
@@ -31,9 +33,22 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Write the files of a new cluster's first peer, and print the command that each further machine runs
+    Init(setup::init::Arguments),
+    /// Print the command with which a further machine joins
+    Token {
+        /// How long the join token is valid
+        #[arg(long, value_name = "DURATION", default_value = "1h")]
+        ttl: String,
+        /// How many machines may join with it
+        #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+        uses: u32,
+        #[command(flatten)]
+        api: Api,
+    },
     /// Print a new secret for `cluster.secretFile`
     Secret,
-    /// Show the peers, as seen by one of them
+    /// Show the peers and their problems, as seen by one of them; exit 1 without a quorum
     Status {
         #[arg(long)]
         json: bool,
@@ -97,17 +112,26 @@ enum Command {
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
+        Command::Init(arguments) => setup::init::run(arguments),
+        Command::Token { ttl, uses, api } => {
+            let path = format!("/api/cluster/token?ttl={}&uses={uses}", escape(ttl));
+            let created = api.json(&Call::new("POST", path))?;
+            output::line(&format!("pontoon join {}", text(&created, "token")));
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Secret => secret::run(),
         Command::Status { json, api } => {
-            let status = api.json(&Call::new("GET", "/api/cluster"))?;
+            let status = &api.json(&Call::new("GET", "/api/cluster"))?;
             if *json {
-                print(&status);
+                print(status);
             } else {
-                for line in table(&status) {
-                    output::line(&line);
+                for line in table(status) {
+                    output::line(&output::one_line(&line));
                 }
             }
-            Ok(ExitCode::SUCCESS)
+            // Older releases do not report `quorum`.
+            let has_quorum = status["quorum"].as_bool().unwrap_or(status["leader"].is_string());
+            Ok(if has_quorum { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
         Command::Backup { file, api } => {
             let backup = api.call(&Call::new("GET", "/api/cluster/backup"))?.bytes()?;
@@ -151,6 +175,9 @@ fn table(status: &Value) -> Vec<String> {
         text(status, "name")
     ));
     lines.extend(timings(status));
+    lines.extend(status["problems"].as_array().into_iter().flatten().map(|problem| {
+        format!("{}. {} {}", text(problem, "title"), text(problem, "detail"), text(problem, "hint"))
+    }));
     lines.extend(troubles(status));
     lines.extend(other_files(status));
     lines

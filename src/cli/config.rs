@@ -264,7 +264,9 @@ fn told(change: &Value) -> String {
     let objects: Vec<String> = objects
         .map(|object| format!("{} {}", text(object, "change"), text(object, "path")))
         .collect();
-    let (time, author) = (text(change, "time"), text(change, "author"));
+    let is_written = change["source"].as_str().is_none_or(|source| source == "cluster");
+    let (time, author) =
+        (text(change, "time"), text(change, if is_written { "author" } else { "source" }));
     format!("{:>8}  {time}  {author:<16}  {}", change["revision"].to_string(), objects.join(", "))
 }
 

@@ -21,6 +21,8 @@ mod recover;
 mod run;
 mod secret;
 mod server;
+mod setup;
+mod tail;
 mod token;
 mod waf;
 
@@ -68,9 +70,12 @@ enum Command {
     /// List, renew, import and export certificates
     Certificate(certificate::Arguments),
     /// Validate configuration files without starting the proxy
+    #[command(alias = "validate")]
     Check(check::Arguments),
-    /// Manage the cluster: secret, status, membership, backups
+    /// Manage the cluster: setup, status, membership, backups
     Cluster(cluster::Arguments),
+    /// Set this machine up as a further peer, with a token from `pontoon cluster init`
+    Join(setup::join::Arguments),
     /// Read and change the configuration stored in the cluster
     Config(config::Arguments),
     /// Show which router matches a request, and why the others do not
@@ -84,7 +89,9 @@ enum Command {
     Ai(ai::Arguments),
     /// List upstream servers, drain them, and put them back into rotation
     Server(server::Arguments),
-    /// Generate an API token and its line for `api.tokenFile`
+    /// Show the live requests of all peers, with the reason of each failure
+    Tail(tail::Arguments),
+    /// Create, list and revoke API tokens
     Token(token::Arguments),
     /// Check the local proxy, or `/ping` of the one with the given flags; exit 0 if healthy
     Healthcheck(healthcheck::Arguments),
@@ -145,6 +152,7 @@ fn command(command: Command) -> anyhow::Result<ExitCode> {
         Command::Certificate(arguments) => certificate::run(&arguments),
         Command::Check(arguments) => Ok(check::run(&arguments)),
         Command::Cluster(arguments) => cluster::run(&arguments),
+        Command::Join(arguments) => setup::join::run(&arguments),
         Command::Config(arguments) => config::run(&arguments),
         Command::Explain(arguments) => explain::run(&arguments),
         #[cfg(feature = "wasm")]
@@ -152,6 +160,7 @@ fn command(command: Command) -> anyhow::Result<ExitCode> {
         Command::Ai(arguments) => ai::run(arguments),
         Command::Waf(arguments) => waf::run(&arguments),
         Command::Server(arguments) => server::run(&arguments),
+        Command::Tail(arguments) => tail::run(&arguments),
         Command::Token(arguments) => token::run(&arguments),
         Command::Healthcheck(arguments) => healthcheck::run(&arguments),
         Command::Version => {
@@ -186,7 +195,7 @@ fn environment() -> Vec<(String, String)> {
 }
 
 /// The startup configuration of `arguments`, files and environment.
-fn load(arguments: &[String]) -> Result<Loaded, LoadError> {
+pub(crate) fn load(arguments: &[String]) -> Result<Loaded, LoadError> {
     startup::load(&Inputs { arguments, environment: &environment(), read: &read_bounded })
 }
 

@@ -32,9 +32,26 @@ pub(super) fn table<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
 /// Text of others, which says nothing to the terminal: control characters are written out.
 pub(super) fn plain(text: &str) -> String {
     let written = |c: char| {
-        if c.is_control() && c != '\n' { c.escape_default().to_string() } else { c.to_string() }
+        if is_unsafe(c) && c != '\n' { c.escape_default().to_string() } else { c.to_string() }
     };
     text.chars().map(written).collect()
+}
+
+/// As [`plain`], for a text that must not begin a line of its own.
+pub(super) fn one_line(text: &str) -> String {
+    plain(&text.replace('\n', "\\n"))
+}
+
+/// JSON on one line. It also escapes what JSON allows, but a terminal acts on.
+pub(super) fn json_line(value: &serde_json::Value) -> String {
+    let written =
+        |c: char| if is_unsafe(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    value.to_string().chars().map(written).collect()
+}
+
+/// A control character, or one that breaks the line or reverses the text after it.
+fn is_unsafe(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// `1 file`, `2 files`.

@@ -127,6 +127,8 @@ fn table(servers: &[Value]) -> Vec<String> {
         let text = |name: &str| server[name].as_str().unwrap_or_default().to_owned();
         let health = match (server["configured"] == true, server["healthy"].as_bool()) {
             (false, _) => "not configured",
+            (true, Some(true)) if server["requestsFail"].is_object() => "failing",
+            (true, Some(true)) if server["check"].is_null() => "not checked",
             (true, Some(true)) => "up",
             (true, Some(false)) => "down",
             (true, None) => "-",

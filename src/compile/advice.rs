@@ -1,25 +1,41 @@
-//! What is odd, or cannot work, though each object by itself is well written: for who checks files before they are used.
+//! What is odd, or cannot work, although each object compiles. `pontoon check`, writes through the API, the log and the list of
+//! problems all report these findings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pontoon_config::reason::{About, Reason};
 use pontoon_config::text::Text;
+use pontoon_http::url::replace_login;
 use pontoon_service::SAME_SITES;
 
 use super::compilation::Compiled;
 use super::routers::compiled::Kept;
-use super::source::INTERNAL;
+use super::settings::Settings;
+use super::source::{INTERNAL, Source, split};
+use super::validation::PROBE;
 
 /// Rules that take every request.
 const CATCH_ALLS: [&str; 5] =
     ["PathPrefix(`/`)", "Host(`*`)", "HostRegexp(`.*`)", "HostRegexp(`.+`)", "HostRegexp(`^.+$`)"];
 
+/// Up to this many routers, a write is compared with all of them. Beyond, that is left to the running peer.
+const RIVALS_MAX: usize = 2000;
+
+/// How much a finding matters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    Warning,
+    /// It protects less than it appears to.
+    Weak,
+    /// It cannot work as it is written.
+    Error,
+}
+
 /// Something about one object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Advice {
-    /// It cannot work as it is written.
-    pub is_error: bool,
+    pub severity: Severity,
     /// `http/routers`, `tcp/services` …
     pub kind: &'static str,
     /// Qualified, as written.
@@ -28,18 +44,61 @@ pub struct Advice {
 }
 
 impl Compiled {
-    /// Looks at all objects but internal ones.
-    pub fn advice(&self) -> Vec<Advice> {
-        let mut found = Vec::new();
-        for router in self.memory.routers.iter().filter(|one| one.provider() != INTERNAL) {
-            hosts(router, &mut found);
-        }
+    /// Looks at all objects but internal ones. Without `settings`, entry points and certificate resolvers are unknown.
+    pub fn advice(&self, settings: Option<&Settings>) -> BTreeSet<Advice> {
+        let mut found = self.weak_tls_options();
+        found.extend(settings.into_iter().flat_map(|settings| self.weak_middlewares(settings)));
         self.rivals(&mut found);
-        self.servers(&mut found);
-        self.unknown_values(&mut found);
-        found.sort();
-        found.dedup();
-        found
+        for router in self.memory.routers.iter().filter(|one| one.provider() != INTERNAL) {
+            of_router(router, settings, &mut found);
+        }
+        for (provider, source) in
+            self.memory.sources.iter().filter(|(name, _)| ***name != *INTERNAL)
+        {
+            let services = source.services.keys().map(|name| ("http/services", name));
+            let tcp_services = source.tcp_services.keys().map(|name| ("tcp/services", name));
+            let tcp_routers = source.tcp_routers.keys().map(|name| ("tcp/routers", name));
+            let middlewares = source.middlewares.keys().map(|name| ("http/middlewares", name));
+            for (kind, short) in services.chain(tcp_services).chain(tcp_routers).chain(middlewares)
+            {
+                self.of_object(&Object { kind, short, provider, source }, settings, &mut found);
+            }
+        }
+        found.into_iter().collect()
+    }
+
+    /// The part of [`Self::advice`] that is about `objects` of `provider`, by kind and name. Its cost goes by their number.
+    pub(super) fn advice_about(
+        &self,
+        settings: &Settings,
+        provider: &str,
+        objects: &BTreeSet<(&str, String)>,
+    ) -> BTreeSet<Advice> {
+        let Some(source) = self.memory.sources.get(provider) else { return BTreeSet::new() };
+        let has = |wanted: &str| objects.iter().any(|(kind, _)| *kind == wanted);
+        let mut found = Vec::new();
+        if has("tls/options") {
+            found.extend(self.weak_tls_options());
+        }
+        if has("http/middlewares") || has("tcp/middlewares") || has("tcp/routers") {
+            found.extend(self.weak_middlewares(settings));
+        }
+        if has("http/routers") && self.report.routers.len() <= RIVALS_MAX {
+            self.rivals(&mut found);
+        }
+        found.retain(|advice| {
+            let (short, of) = split(&advice.name);
+            of == provider && objects.contains(&(advice.kind, short.to_owned()))
+        });
+        for (kind, short) in objects {
+            if *kind == "http/routers" {
+                for router in self.memory.routers.of(&format!("{short}@{provider}")) {
+                    of_router(router, Some(settings), &mut found);
+                }
+            }
+            self.of_object(&Object { kind, short, provider, source }, Some(settings), &mut found);
+        }
+        found.into_iter().collect()
     }
 
     /// The qualified name that a router was written under: an entry point may have made another one of it.
@@ -51,7 +110,7 @@ impl Compiled {
     fn rivals(&self, found: &mut Vec<Advice>) {
         let mut places: BTreeMap<(&Text, bool), Vec<&Arc<Kept>>> = BTreeMap::new();
         for router in self.memory.routers.iter() {
-            if router.entry.is_some() && router.provider() != INTERNAL {
+            if router.entry.is_some() && !matches!(router.provider(), INTERNAL | PROBE) {
                 for entry_point in &router.report.using {
                     let place = (entry_point, router.tls().is_some());
                     places.entry(place).or_default().push(router);
@@ -60,7 +119,7 @@ impl Compiled {
         }
         let mut add = |router: &Kept, message: String| {
             let (kind, name) = ("http/routers", router.origin().clone());
-            found.push(Advice { is_error: false, kind, name, reason: message.into() });
+            found.push(Advice { severity: Severity::Warning, kind, name, reason: message.into() });
         };
         for ((entry_point, _), mut routers) in places {
             routers.sort_by(|a, b| match (&a.entry, &b.entry) {
@@ -98,67 +157,97 @@ impl Compiled {
         }
     }
 
-    /// Values that count as not set, as in Traefik.
-    fn unknown_values(&self, found: &mut Vec<Advice>) {
-        for (provider, source) in &self.memory.sources {
-            let mut add = |kind: &'static str, short: &str, reason: Option<Reason>| {
-                if let Some(reason) = reason {
-                    let name = format!("{short}@{provider}").into();
-                    found.push(Advice { is_error: false, kind, name, reason });
+    /// A service, a middleware or a TCP router.
+    fn of_object(&self, object: &Object<'_>, settings: Option<&Settings>, found: &mut Vec<Advice>) {
+        let Object { kind, short, provider, source } = *object;
+        let name = || format!("{short}@{provider}");
+        let (kind, reasons) = match kind {
+            "http/services" => {
+                let Some(service) = source.services.get(short) else { return };
+                let urls = service
+                    .load_balancer
+                    .as_ref()
+                    .map(|it| it.servers.iter().map(|server| &*server.url));
+                let mut reasons = urls.map(servers).unwrap_or_default();
+                let same_site = service
+                    .sticky_cookie()
+                    .and_then(|it| unknown("sameSite", &it.same_site, &SAME_SITES));
+                reasons.extend(same_site.map(|reason| (Severity::Warning, reason)));
+                // A server with an impossible port is skipped too, which has just been said.
+                if reasons.iter().all(|(severity, _)| *severity != Severity::Error) {
+                    let built = self.report.services.get(&*name()).and_then(|it| it.built.as_ref());
+                    let warnings = built.into_iter().flat_map(|built| built.warnings());
+                    reasons.extend(warnings.map(|text| (Severity::Warning, text.clone().into())));
                 }
-            };
-            for (name, service) in &source.services {
-                if let Some(cookie) = service.sticky_cookie() {
-                    add("http/services", name, unknown("sameSite", &cookie.same_site, &SAME_SITES));
-                }
+                ("http/services", reasons)
             }
-        }
+            "http/middlewares" => {
+                let headers = source.middlewares.get(short).and_then(|it| it.headers.as_ref());
+                let texts = headers.iter().flat_map(|headers| headers.unreplaced_variables());
+                ("http/middlewares", texts.map(|text| (Severity::Warning, text.into())).collect())
+            }
+            "tcp/services" => {
+                let balancer =
+                    source.tcp_services.get(short).and_then(|it| it.load_balancer.as_ref());
+                let addresses = balancer.map(|it| it.servers.iter().map(|server| &*server.address));
+                ("tcp/services", addresses.map(servers).unwrap_or_default())
+            }
+            "tcp/routers" => {
+                let tls = source.tcp_routers.get(short).and_then(|router| router.tls.as_ref());
+                let reason = tls.and_then(|tls| resolver(&tls.cert_resolver, settings));
+                (
+                    "tcp/routers",
+                    reason.map(|reason| (Severity::Error, reason)).into_iter().collect(),
+                )
+            }
+            _ => return,
+        };
+        let advice = |(severity, reason)| Advice { severity, kind, name: name().into(), reason };
+        found.extend(reasons.into_iter().map(advice));
     }
+}
 
-    fn servers(&self, found: &mut Vec<Advice>) {
-        for (name, service) in
-            self.report.services.iter().filter(|(_, service)| service.object.options.ai.is_some())
-        {
-            let warnings = service.built.iter().flat_map(|built| built.warnings());
-            found.extend(warnings.map(|text| Advice {
-                is_error: false,
-                kind: "http/services",
-                name: name.clone(),
-                reason: text.clone().into(),
-            }));
-        }
-        for (provider, source) in
-            self.memory.sources.iter().filter(|(name, _)| ***name != *INTERNAL)
-        {
-            let http = source.services.iter().filter_map(|(name, service)| {
-                let servers = &service.load_balancer.as_ref()?.servers;
-                let urls = servers.iter().map(|server| server.url.clone());
-                Some(("http/services", name, urls.collect::<Vec<_>>()))
-            });
-            let tcp = source.tcp_services.iter().filter_map(|(name, service)| {
-                let servers = &service.load_balancer.as_ref()?.servers;
-                let addresses = servers.iter().map(|server| server.address.clone());
-                Some(("tcp/services", name, addresses.collect::<Vec<_>>()))
-            });
-            for (kind, short, servers) in http.chain(tcp) {
-                let name: Arc<str> = format!("{short}@{provider}").into();
-                let mut add = |is_error, reason| {
-                    found.push(Advice { is_error, kind, name: name.clone(), reason });
-                };
-                if servers.is_empty() {
-                    add(false, "has no servers: nothing is served".into());
-                }
-                for server in servers {
-                    if let Some(port) = impossible_port(&server) {
-                        let text = format!(
-                            "the server `{server}` cannot be reached: {port} is not a port"
-                        );
-                        add(true, Reason::new(text, About::Value(server.as_str().into())));
-                    }
-                }
-            }
-        }
+/// An object as it is written.
+#[derive(Clone, Copy)]
+struct Object<'a> {
+    kind: &'a str,
+    short: &'a str,
+    provider: &'a str,
+    source: &'a Source,
+}
+
+fn servers<'a>(servers: impl ExactSizeIterator<Item = &'a str>) -> Vec<(Severity, Reason)> {
+    if servers.len() == 0 {
+        return vec![(Severity::Warning, "has no servers: nothing is served".into())];
     }
+    let unreachable = |server: &str| {
+        let (shown, port) = (replace_login(server, ""), impossible_port(server)?);
+        let text = format!("the server `{shown}` cannot be reached: {port} is not a port");
+        Some((Severity::Error, Reason::new(text, About::Value(server.into()))))
+    };
+    servers.filter_map(unreachable).collect()
+}
+
+/// A router whose `certResolver` does not exist is served with another certificate.
+fn resolver(name: &str, settings: Option<&Settings>) -> Option<Reason> {
+    Some(Reason::new(settings?.missing_resolver(name)?, About::Value(name.into())))
+}
+
+fn of_router(router: &Kept, settings: Option<&Settings>, found: &mut Vec<Advice>) {
+    hosts(router, found);
+    found.extend(router.rule.iter().flat_map(|rule| rule.doubts()).map(|doubt| Advice {
+        severity: Severity::Warning,
+        kind: "http/routers",
+        name: router.origin().clone(),
+        reason: Reason::new(doubt, About::Value((*router.report.options.rule).into())),
+    }));
+    let tls = router.report.options.tls.as_ref();
+    found.extend(tls.and_then(|tls| resolver(&tls.cert_resolver, settings)).map(|reason| Advice {
+        severity: Severity::Error,
+        kind: "http/routers",
+        name: router.origin().clone(),
+        reason,
+    }));
 }
 
 /// What to say of an option that is set to none of the `known` values.
@@ -186,7 +275,7 @@ fn hosts(router: &Kept, found: &mut Vec<Advice>) {
             ""
         };
         found.push(Advice {
-            is_error: wrong.len() == hosts.len(),
+            severity: if wrong.len() == hosts.len() { Severity::Error } else { Severity::Warning },
             kind: "http/routers",
             name: router.origin().clone(),
             reason: Reason::new(

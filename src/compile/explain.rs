@@ -12,7 +12,7 @@ use super::compilation::Compiled;
 use super::object_report::Status;
 use super::report::Report;
 use super::routers::compiled::Kept;
-use super::settings::Settings;
+use super::settings::{Model, Settings};
 use super::source::{INTERNAL, qualify, split};
 
 /// Most other routers that are told of, an entry point.
@@ -27,6 +27,8 @@ pub struct Question<'a> {
     pub target: Target<'a>,
     /// The request came over TLS.
     pub secure: bool,
+    /// The port of its URL. If an entry point listens on it, the others are left out; else it may be forwarded to any.
+    pub port: Option<u16>,
     /// `None`: all entry points that have a router for it.
     pub entry_point: Option<&'a str>,
 }
@@ -145,12 +147,17 @@ pub fn explain(
     settings: &Settings,
     question: &Question<'_>,
 ) -> Vec<Explanation> {
-    let wanted = |name: &&String| question.entry_point.is_none_or(|asked| asked == *name);
-    let all = settings.entry_points.keys().filter(wanted).map(|name| {
+    let listens = |model: &Model| !model.udp && model.port.is_some() && model.port == question.port;
+    let is_known_port = settings.entry_points.values().any(listens);
+    let wanted = |(name, model): &(&String, &Model)| match question.entry_point {
+        Some(asked) => asked == *name,
+        None => !is_known_port || listens(model),
+    };
+    let all = settings.entry_points.iter().filter(wanted).map(|(name, _)| {
         let routers = candidates(compiled, settings, name);
         (name, routers)
     });
-    let named = question.entry_point.is_some();
+    let named = question.entry_point.is_some() || is_known_port;
     all.filter(|(_, routers)| named || routers.iter().any(|one| tls(one) == question.secure))
         .map(|(name, routers)| one(name, routers, compiled, settings, question))
         .collect()

@@ -41,7 +41,7 @@ mod wanted_certificates;
 mod weak_guards;
 mod withheld;
 
-pub use advice::Advice;
+pub use advice::{Advice, Severity};
 
 pub use compilation::{Compiled, compile};
 

@@ -219,7 +219,6 @@ fn tls(context: &Context<'_>, draft: &mut Draft) {
     let options = draft.options.clone();
     let Some(tls) = &options.tls else { return };
     let name = Text::from(Tls::qualify(&tls.options, &draft.provider));
-    context.settings.check_resolver(&draft.name, &tls.cert_resolver);
     match context.tls.acceptances.get(&*name) {
         Some(acceptance) if acceptance.config.is_some() => {}
         _ if name == DEFAULT => {

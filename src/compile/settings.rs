@@ -57,13 +57,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Logs where a router's `certResolver` does not exist: the router works, with the certificates that there are.
-    pub(super) fn check_resolver(&self, router: &str, name: &str) {
-        if let Some(problem) = self.missing_resolver(name) {
-            tracing::error!(router, "{problem}");
-        }
-    }
-
     /// What an entry point adds, by a name that routers use: its own, or `web@192.0.2.7` for those who connect to that address
     /// of the machine. For gateways, a port will do: `:9300`.
     pub fn entry_point(&self, name: &str, provider: &str) -> Option<&Model> {
@@ -79,7 +72,7 @@ impl Settings {
     }
 
     /// What is wrong if there is no certificate resolver of this name.
-    pub fn missing_resolver(&self, name: &str) -> Option<String> {
+    pub(super) fn missing_resolver(&self, name: &str) -> Option<String> {
         if name.is_empty() || self.resolvers.contains(name) {
             return None;
         }
@@ -101,6 +94,8 @@ static DATAGRAMS: LazyLock<Model> = LazyLock::new(|| Model { udp: true, ..Model:
 #[derive(Debug, Clone, Default)]
 pub struct Model {
     pub udp: bool,
+    /// The port that it listens on, if that is fixed.
+    pub port: Option<u16>,
     pub as_default: bool,
     /// Something else is written that Traefik makes a model of: what is observed, or encoded characters.
     pub written: bool,

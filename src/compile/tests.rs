@@ -534,8 +534,12 @@ fn what_takes_a_request_in_layers_is_explained() {
     let (settings, compiled) = (settings(), compiled(&configuration));
     let asked = |path: &str| {
         let request = router::testing::get("a.test", path);
-        let question =
-            explain::Question { target: request.target(), secure: false, entry_point: Some("web") };
+        let question = explain::Question {
+            target: request.target(),
+            secure: false,
+            port: None,
+            entry_point: Some("web"),
+        };
         serde_json::to_value(&explain::explain(&compiled, &settings, &question)[0]).unwrap()
     };
     let answer = asked("/y");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 use pontoon_config::entry_key::entry_key;
-use pontoon_config::reason::Reason;
+use pontoon_config::reason::{Kind, Reason};
 use pontoon_router as router;
 use pontoon_service as service;
 use pontoon_tcp as tcp;
@@ -19,7 +19,7 @@ use super::source::{Source, Sources, split};
 use super::tls::Problem;
 
 /// Provider of routers that exist only to have an object built that no router uses yet.
-const PROBE: &str = "probe of a write";
+pub(super) const PROBE: &str = "probe of a write";
 
 /// What came out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -96,6 +96,16 @@ pub fn judge(
     }
     tls(provider, keys, current, &after, &mut verdict);
     others(current, &after, &mut verdict);
+    let objects = keys.iter().filter_map(|key| key.rsplit_once('/'));
+    let objects = objects
+        .map(|(kind, name)| (kind, percent_decode_str(name).decode_utf8_lossy().into_owned()));
+    for advice in after.advice_about(settings, provider, &objects.collect()) {
+        verdict.warnings.push(format!(
+            "{}: {}",
+            entry_key(advice.kind, split(&advice.name).0),
+            advice.reason
+        ));
+    }
     verdict
 }
 
@@ -244,9 +254,10 @@ fn others(current: &Compiled, after: &Compiled, verdict: &mut Verdict) {
 
 /// What may help where a name leads nowhere.
 fn hint(reason: &Reason, after: &Compiled) -> Option<String> {
-    let (_, name) = reason.missing_name()?;
-    Some(match after.hint(reason) {
-        Some(known) => format!("did you mean `{known}`?"),
-        None => format!("write `{name}` first, or in the same request"),
-    })
+    let (kind, name) = reason.missing_name()?;
+    match after.hint(reason) {
+        Some(known) => Some(format!("did you mean `{known}`?")),
+        None if matches!(kind, Kind::EntryPoint | Kind::Matcher | Kind::TcpMatcher) => None,
+        None => Some(format!("write `{name}` first, or in the same request")),
+    }
 }

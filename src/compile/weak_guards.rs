@@ -13,7 +13,7 @@ use pontoon_middleware as middleware;
 use pontoon_middleware::guard::Reliance;
 use pontoon_tls::{self as tls, VERSIONS};
 
-use super::advice::{Advice, unknown};
+use super::advice::{Advice, Severity, unknown};
 use super::compilation::Compiled;
 use super::settings::{Model, Settings};
 use super::source::{qualify, split};
@@ -52,7 +52,7 @@ fn vain_list(proxies: &Proxies) -> Option<String> {
 
 impl Compiled {
     /// TLS options that demand less than they appear to.
-    pub fn weak_tls_options(&self) -> Vec<Advice> {
+    pub(super) fn weak_tls_options(&self) -> Vec<Advice> {
         let mut found = Vec::new();
         for (provider, source) in &self.memory.sources {
             for (name, options) in &source.tls_options {
@@ -70,7 +70,7 @@ impl Compiled {
     }
 
     /// Guards that know clients by something that their entry points do not make reliable.
-    pub fn weak_middlewares(&self, settings: &Settings) -> Vec<Advice> {
+    pub(super) fn weak_middlewares(&self, settings: &Settings) -> Vec<Advice> {
         let (mut found, mut chains) = (Vec::new(), None);
         for (name, one) in &self.report.middlewares {
             let Some(reliance) = one.options.reliance() else { continue };
@@ -156,7 +156,7 @@ impl Compiled {
 }
 
 fn warning(kind: &'static str, name: &Arc<str>, reason: Reason) -> Advice {
-    Advice { is_error: false, kind, name: name.clone(), reason }
+    Advice { severity: Severity::Weak, kind, name: name.clone(), reason }
 }
 
 /// What is wrong with CAs that verify nothing.

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use http::StatusCode;
-use pontoon_http::{Handler, ProxyError, Request, Response, plain_text};
+use pontoon_http::outcomes::Outcomes;
+use pontoon_http::{Failure, FailureKind, Handler, ProxyError, Request, Response, plain_text};
 use pontoon_observe::trace::Traces;
 use pontoon_plan::{Observed, Route};
 
@@ -52,6 +53,7 @@ pub(super) fn route() -> Route {
         observed: Observed { access_logs: true, metrics: true, traces: Traces::None },
         ingress: None,
         internal: false,
+        outcomes: Outcomes::default(),
         proving: None,
     }
 }
@@ -62,7 +64,10 @@ struct Withheld;
 #[async_trait]
 impl Handler for Withheld {
     async fn handle(&self, _: Request) -> Result<Response, ProxyError> {
-        Ok(plain_text(StatusCode::SERVICE_UNAVAILABLE, "Service Unavailable\n"))
+        let mut response = plain_text(StatusCode::SERVICE_UNAVAILABLE, "Service Unavailable\n");
+        let message = "the router has a guard and an error in its configuration";
+        response.extensions_mut().insert(Failure::new(FailureKind::RouterDisabled, message));
+        Ok(response)
     }
 }
 

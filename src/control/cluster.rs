@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 use super::follow::View;
+use super::stale_files::FileVersions;
 
 /// How often readiness and the digests of files are looked at without news of them.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
@@ -232,18 +233,25 @@ pub async fn leave(cluster: &Cluster) -> Result<(), ChangeError> {
     left
 }
 
+/// The providers that may read files on this peer, and what it has seen of them.
+pub struct Files {
+    pub providers: Vec<Arc<dyn Provider>>,
+    pub versions: Arc<FileVersions>,
+}
+
 /// Keeps telling the others whether this peer is ready and what its files hold. The plan is told by who follows it.
 pub async fn report(
     cluster: Cluster,
     view: View,
     ready: impl Fn() -> bool + Send + 'static,
-    providers: Vec<Arc<dyn Provider>>,
+    Files { providers, versions }: Files,
     tasks: Group,
 ) {
     for provider in &providers {
-        report_files(&cluster, &**provider).await;
+        report_files(&cluster, &**provider, &versions).await;
     }
-    let files = join_all(providers.iter().map(|provider| follow_files(&cluster, &**provider)));
+    let files =
+        join_all(providers.iter().map(|provider| follow_files(&cluster, &**provider, &versions)));
     let all = join3(files, report_readiness(&cluster, view, ready), follow_clock(&cluster));
     tasks.stop_token().run_until_cancelled(all).await;
 }
@@ -263,23 +271,24 @@ async fn follow_clock(cluster: &Cluster) {
     }
 }
 
-async fn follow_files(cluster: &Cluster, provider: &dyn Provider) {
+async fn follow_files(cluster: &Cluster, provider: &dyn Provider, versions: &FileVersions) {
     loop {
         if tokio::time::timeout(REPORT_EVERY, provider.changed()).await.is_ok() {
             tokio::time::sleep(DIGEST_PAUSE).await;
         }
-        report_files(cluster, provider).await;
+        report_files(cluster, provider, versions).await;
     }
 }
 
-async fn report_files(cluster: &Cluster, provider: &dyn Provider) {
-    if let Some(digest) = provider.digest().await {
+async fn report_files(cluster: &Cluster, provider: &dyn Provider, versions: &FileVersions) {
+    let active = || cluster.replica().documents().documents.get(provider.name()).cloned();
+    if let Some(digest) = versions.look(provider, active()).await {
         cluster.report(|report| {
             report.files.insert(provider.name().to_owned(), digest);
         });
     }
-    if let Some(document) = cluster.replica().documents().documents.get(provider.name()) {
-        provider.share(document).await;
+    if let Some(document) = active() {
+        provider.share(&document).await;
     }
 }
 

@@ -240,15 +240,6 @@ impl Follower {
         let faults = report.streams.faults();
         let faults = faults.map(|(status, it)| it.reworded(format!("{it} ({})", status.as_str())));
         lines.extend(faults);
-        let weak = compiled
-            .weak_tls_options()
-            .into_iter()
-            .chain(compiled.weak_middlewares(&self.settings));
-        lines
-            .extend(weak.map(|it| Reason::from(format!("{} {}: {}", it.kind, it.name, it.reason))));
-        lines.extend(
-            self.settings.weak_entry_points().into_iter().map(|(_, text)| Reason::from(text)),
-        );
         for (place, line) in lines.difference(&self.told).enumerate() {
             let hint = if place < HINTS_MAX { compiled.hint(line) } else { None };
             let hint = hint.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();

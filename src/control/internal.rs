@@ -176,6 +176,7 @@ pub fn model(options: &entrypoint::Options) -> Model {
     let observability = options.observability.clone().unwrap_or_default();
     Model {
         udp: options.is_udp(),
+        port: options.port(),
         as_default: options.as_default,
         written: options.observability.is_some() || options.http.encoded_characters.is_some(),
         middlewares: options.http.middlewares.clone(),

@@ -12,6 +12,7 @@ use tracing::{debug, error, info};
 
 use super::documents::Store;
 use super::publish::{Publisher, publish};
+use super::stale_files::FileVersions;
 
 /// Between two questions for what is in force.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -33,6 +34,7 @@ pub struct Work {
     /// Shortest time between two publications of a provider.
     pub throttle: Duration,
     pub duties: Vec<Arc<dyn Duty>>,
+    pub file_versions: Arc<FileVersions>,
 }
 
 /// Does the work while this peer leads; for ever where it is alone.
@@ -72,13 +74,21 @@ pub fn run_here(store: &Store, provider: Arc<dyn Provider>, throttle: Duration, 
         None => provider.name(),
     };
     // Nobody else writes this document, so no term is newer.
-    start(store, provider, Publisher { document, term: 0, throttle }, tasks, &tasks.stop_token());
+    let publisher = Publisher { document, term: 0, throttle };
+    start(store, Job { provider, publisher, versions: None }, tasks, &tasks.stop_token());
+}
+
+/// A provider to run.
+struct Job {
+    provider: Arc<dyn Provider>,
+    publisher: Publisher,
+    /// Present if it runs on the leader.
+    versions: Option<Arc<FileVersions>>,
 }
 
 fn start(
     store: &Store,
-    provider: Arc<dyn Provider>,
-    publisher: Publisher,
+    Job { provider, publisher, versions }: Job,
     tasks: &Group,
     stop: &CancellationToken,
 ) {
@@ -89,15 +99,16 @@ fn start(
     tasks.spawn(publish(store.clone(), publisher, intake, stop.clone()));
     let (store, stop) = (store.clone(), stop.clone());
     tasks.spawn(async move {
-        if let Some(cluster) = store.cluster().filter(|_| !provider.is_local()) {
-            let in_force = stop.run_until_cancelled(published(cluster, document));
-            match in_force.await {
-                Some(Some(in_force)) => provider.resume(&in_force).await,
-                Some(None) => {}
-                None => {
-                    source_errors::end(document);
-                    return;
+        if let (Some(cluster), Some(versions)) = (store.cluster(), versions) {
+            let take_over = async {
+                if let Some(in_force) = published(cluster, document).await {
+                    versions.wait_until_current(cluster, &*provider, &in_force).await;
+                    provider.resume(&in_force).await;
                 }
+            };
+            if stop.run_until_cancelled(take_over).await.is_none() {
+                source_errors::end(document);
+                return;
             }
         }
         match provider.run(updates, stop).await {
@@ -123,7 +134,8 @@ impl Work {
     fn start(&self, store: &Store, term: u64, tasks: &Group, stop: &CancellationToken) {
         for provider in &self.providers {
             let publisher = Publisher { document: provider.name(), term, throttle: self.throttle };
-            start(store, provider.clone(), publisher, tasks, stop);
+            let versions = Some(self.file_versions.clone());
+            start(store, Job { provider: provider.clone(), publisher, versions }, tasks, stop);
         }
         for duty in &self.duties {
             if store.cluster().is_some() {

@@ -14,12 +14,15 @@ use pontoon_tls::Pair;
 
 use super::documents::Store;
 use super::follow::View;
+use super::peer_problems::{self, PeerProblems};
 
 /// Reads from what is in force.
 pub struct Numbers {
     pub view: View,
     pub store: Store,
     pub limits: Arc<Limits>,
+    /// Present in a cluster.
+    pub peer_problems: Option<Arc<PeerProblems>>,
     /// Metrics of features outside the core, such as the AI gateway.
     pub families: Box<dyn Fn() -> Vec<Family> + Send + Sync>,
     /// Certificate orders, where there are resolvers.
@@ -123,6 +126,9 @@ impl Source for Numbers {
         if let Some(cluster) = self.store.cluster() {
             of_cluster(cluster, &mut numbers);
         }
+        if let Some(problems) = &self.peer_problems {
+            of_problems(problems, &mut numbers);
+        }
         numbers
     }
 }
@@ -191,6 +197,16 @@ fn of_sessions(sessions: &Sessions, numbers: &mut Vec<Number>) {
         "Learned sessions evicted early because `maxEntries` was reached.",
         dropped as f64,
     ));
+}
+
+fn of_problems(problems: &PeerProblems, numbers: &mut Vec<Number>) {
+    let current = problems.current();
+    for kind in peer_problems::Kind::ALL {
+        let count = current.iter().filter(|problem| problem.kind == kind).count();
+        let help = "Problems of the cluster that this peer sees, by kind.";
+        let labels = vec![("kind", kind.as_str().to_owned())];
+        numbers.push(Number { labels, ..gauge("pontoon_cluster_problems", help, count as f64) });
+    }
 }
 
 fn of_cluster(cluster: &Cluster, numbers: &mut Vec<Number>) {

@@ -11,7 +11,7 @@ use pontoon_service::State;
 use serde::{Deserialize, Serialize};
 
 /// Name of the document.
-pub const DOCUMENT: &str = ".servers";
+pub const DOCUMENT: &str = pontoon_cluster::SERVER_STATES;
 
 /// What was decided about a server, by whom and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

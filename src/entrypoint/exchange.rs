@@ -7,14 +7,15 @@ use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use ::http::header::ALT_SVC;
+use ::http::header::{ALT_SVC, HOST};
 use ::http::request::Parts;
 use ::http::{HeaderValue, Method, StatusCode};
 use futures_util::FutureExt;
 use http_body::Body as _;
+use pontoon_http::outcomes::Subject;
 use pontoon_http::{
     Body, Connection, Exchange, Informational, Noted, ProxyError, Request, Response, TlsSession,
-    h1, plain_text,
+    h1, has_failed, plain_text,
 };
 use pontoon_observe::trace::{Incoming, Recorded};
 use pontoon_plan::{EntryPoint, Route, Routed};
@@ -27,6 +28,7 @@ use tracing::debug;
 use super::Entry;
 use super::host_resolver::Flat;
 use super::observation::Observation;
+use super::pipeline::Prepared;
 
 /// The two ends of a client's connection: its socket's, or what a PROXY header said.
 #[derive(Debug, Clone, Copy)]
@@ -112,25 +114,31 @@ impl Requests {
         let exchange = Arc::new(exchange);
         // In front of all that observes, as Go's server and Traefik do.
         let ours = answered_here(&parts);
-        let mut observation = Observation::begin(
-            self.entry.observer.as_ref().filter(|_| ours.is_none()),
-            self.entry.observed,
-            &exchange,
-            &parts,
-        );
+        let mut observation = match ours {
+            None => Observation::begin(
+                self.entry.observer.as_ref(),
+                self.entry.observed,
+                &exchange,
+                &parts,
+            ),
+            Some(_) => Observation::none(),
+        };
         let body = self.entry.pipeline.guard(observation.count_request(body));
         let routing = if let Some(status) = ours {
             Routing::Never(status)
         } else {
             let prepared = self.entry.pipeline.prepare(&mut parts, &self.connection, self.trusted);
-            observation.prepared(&parts);
             match prepared {
-                Ok(defers_forwarded) => {
+                Ok(Prepared { host, defers_forwarded }) => {
+                    observation.prepared(&parts, host);
                     let mut request = Request::new(parts, body, exchange);
                     request.defers_forwarded = defers_forwarded;
                     self.routing(request)
                 }
-                Err(error) => Routing::Now((Err(error), None)),
+                Err(error) => {
+                    observation.prepared(&parts, parts.headers.get(HOST).cloned());
+                    Routing::Now((Err(error), None))
+                }
             }
         };
         let alt_svc = self.alt_svc.clone();
@@ -141,22 +149,28 @@ impl Requests {
                 Routing::Never(status) => return own_answer(status),
             };
             observation.record(recorded);
-            if let Ok((route, _)) = &routed {
+            let (route, request) = match routed {
+                Ok((route, request)) => (Some(route), request),
+                Err(error) => (None, Err(error)),
+            };
+            if let Some(route) = &route {
                 observation.routed(route);
             }
-            let result = match routed {
+            let result = match (&route, request) {
                 // A panic in the chain is an error of this request alone.
-                Ok((route, Ok(request))) => AssertUnwindSafe(route.value.handler.handle(request))
+                (Some(route), Ok(request)) => AssertUnwindSafe(route.value.handler.handle(request))
                     .catch_unwind()
                     .await
-                    .unwrap_or_else(|_panic| Err(panicked(&route)))
-                    .inspect_err(|error| error.log(&route.value.service)),
-                Ok((_, Err(error))) | Err(error) => {
-                    debug!(%error, "request rejected");
-                    Err(error)
-                }
+                    .unwrap_or_else(|_panic| Err(panicked(route))),
+                (_, Err(error)) => Err(error),
+                (None, Ok(_)) => Err(ProxyError::NotFound),
             };
             let mut response = result.unwrap_or_else(ProxyError::into_response);
+            if has_failed(&response) {
+                failed(&mut observation, route.as_deref(), &response);
+            } else if let Some(route) = &route {
+                route.value.outcomes.succeeded();
+            }
             if let Some(value) = alt_svc {
                 response.headers_mut().append(ALT_SVC, HeaderValue::clone(&value));
             }
@@ -286,6 +300,20 @@ impl Requests {
             return Err(ProxyError::Misdirected);
         }
         Ok(route.clone())
+    }
+}
+
+/// Records why a request has failed. For its router, a status below 500 is no failure.
+#[cold]
+fn failed(observation: &mut Observation, route: Option<&Routed>, response: &Response) {
+    let failure = observation.failed(route, response);
+    debug!(?failure, "request failed");
+    let Some(route) = route.filter(|route| !route.value.internal) else { return };
+    match failure.filter(|_| response.status().is_server_error()) {
+        Some(failure) => {
+            route.value.outcomes.failed(|| Subject::Router(route.name.clone()), failure);
+        }
+        None => route.value.outcomes.succeeded(),
     }
 }
 

@@ -1,16 +1,21 @@
-//! Follows a request to the end of its response and tells the observer then. Without an observer it costs nothing.
+//! Follows a request to the end of its response and tells the observer then.
+//!
+//! Without an observer, and while nobody watches requests, it keeps only what a failure would need.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::header::{HOST, HeaderMap, HeaderValue};
+use ::http::header::{HeaderMap, HeaderValue};
 use ::http::request::Parts;
+use ::http::uri::PathAndQuery;
 use ::http::{Method, Uri, Version};
 use http_body::Body as _;
 use pontoon_config::value::IngressMetadata;
-use pontoon_http::{Body, Exchange, Piece, Reason, Response, UntilEnd, boxed};
-use pontoon_observe::trace::Recorded;
-use pontoon_observe::{Observer, Protocol, Summary, Tls, grpc_status};
+use pontoon_http::{
+    Body, BodyError, Exchange, Failure, FailureKind, Piece, Reason, Response, UntilEnd, boxed,
+};
+use pontoon_observe::trace::{Recorded, Traces};
+use pontoon_observe::{Observer, Protocol, Summary, Tls, grpc_status, requests};
 use pontoon_plan::{Observed, Routed};
 use tokio::time::Instant;
 
@@ -27,12 +32,24 @@ const TOLD_BYTES_MAX: u64 = 64 * 1024;
 /// A request that is observed. Its end is its drop: whatever ends the request, it is told once.
 pub(super) struct Observation {
     inner: Option<Box<Inner>>,
+    /// Present in the place of `inner` until the request fails or succeeds.
+    head: Option<Head>,
     /// Present where spans of it are recorded.
     recorded: Option<Box<Recorded>>,
 }
 
+/// What is kept of a request in case it fails.
+struct Head {
+    exchange: Arc<Exchange>,
+    method: Method,
+    target: Option<PathAndQuery>,
+    host: Option<HeaderValue>,
+}
+
 struct Inner {
-    observer: Arc<dyn Observer>,
+    observer: Option<Arc<dyn Observer>>,
+    wants_headers: bool,
+    failure: Option<Box<Failure>>,
     exchange: Arc<Exchange>,
     method: Method,
     uri: Option<Uri>,
@@ -62,28 +79,19 @@ impl Observation {
         exchange: &Arc<Exchange>,
         parts: &Parts,
     ) -> Self {
-        let inner = observer.map(|observer| {
-            boxed(|| Inner {
-                observer: observer.clone(),
-                exchange: exchange.clone(),
-                method: parts.method.clone(),
-                uri: None,
-                version: parts.version,
-                host: None,
-                protocol: Protocol::of(&parts.headers),
-                grpc_status: None,
-                response_headers: None,
-                response_trailers: None,
-                told_bytes: 0,
-                status: 0,
-                response_bytes: 0,
-                streams: false,
-                observed,
-                ingress: None,
-                internal: false,
-            })
-        });
-        Self { inner, recorded: None }
+        let (exchange, method) = (exchange.clone(), parts.method.clone());
+        if observer.is_none() && !requests::is_watched() {
+            let head = Head { exchange, method, target: None, host: None };
+            return Self { inner: None, head: Some(head), recorded: None };
+        }
+        let mut inner = boxed(|| Inner::new(observer, observed, exchange, method));
+        (inner.version, inner.protocol) = (parts.version, Protocol::of(&parts.headers));
+        Self { inner: Some(inner), head: None, recorded: None }
+    }
+
+    /// For a request that is not observed at all.
+    pub(super) fn none() -> Self {
+        Self { inner: None, head: None, recorded: None }
     }
 
     /// The spans of the request, where it is recorded.
@@ -102,21 +110,26 @@ impl Observation {
             }
             Some(_) | None => {
                 let exchange = inner.exchange.clone();
-                body.counted(move |piece| exchange.add_request_bytes(piece.map_or(0, Piece::len)))
+                body.counted(move |piece| {
+                    if let Some(Ok(piece)) = piece {
+                        exchange.add_request_bytes(piece.len());
+                    }
+                })
             }
         }
     }
 
     /// The head that routers see: the path is clean, and the host stands in its own header.
-    pub(super) fn prepared(&mut self, parts: &Parts) {
-        let Some(inner) = &mut self.inner else { return };
-        let headers = &parts.headers;
-        if inner.observer.wants_target() {
-            inner.uri = Some(parts.uri.clone());
-            inner.host = headers.get(HOST).cloned();
-        }
-        if inner.observer.wants_headers() {
-            inner.exchange.record().note_request(headers);
+    pub(super) fn prepared(&mut self, parts: &Parts, host: Option<HeaderValue>) {
+        let Some(inner) = &mut self.inner else {
+            if let Some(head) = &mut self.head {
+                (head.target, head.host) = (parts.uri.path_and_query().cloned(), host);
+            }
+            return;
+        };
+        (inner.uri, inner.host) = (Some(parts.uri.clone()), host);
+        if inner.wants_headers {
+            inner.exchange.record().note_request(&parts.headers);
         }
     }
 
@@ -130,8 +143,36 @@ impl Observation {
         inner.internal = route.internal;
     }
 
+    /// Notes why `response` has a status of 400 or more. From now on the request is observed in any case.
+    pub(super) fn failed(
+        &mut self,
+        router: Option<&Routed>,
+        response: &Response,
+    ) -> Option<&Failure> {
+        if let Some(Head { exchange, method, target, host }) = self.head.take() {
+            let observed = Observed { access_logs: false, metrics: false, traces: Traces::None };
+            let mut inner = Box::new(Inner::new(None, observed, exchange, method));
+            (inner.uri, inner.host) = (target.map(Uri::from), host);
+            if let Some(router) = router {
+                inner.internal = router.value.internal;
+                let mut record = inner.exchange.record();
+                // A router below this one, or a service, has noted its own name.
+                record.router.get_or_insert_with(|| router.name.clone());
+                record.routed_to.get_or_insert_with(|| router.value.service.clone());
+                record.service.get_or_insert_with(|| router.value.service.clone());
+            }
+            self.inner = Some(inner);
+        }
+        let inner = self.inner.as_mut()?;
+        let failure = Failure::of(response, &inner.exchange.record());
+        inner.failure = failure.map(Box::new);
+        inner.failure.as_deref()
+    }
+
     /// The response as the client gets it: the observation ends with its body, or with the tunnel that it opens.
     pub(super) fn answered(mut self, mut response: Response) -> Response {
+        // It would keep the client's read buffer from being used again.
+        self.head = None;
         if let Some(recorded) = &mut self.recorded {
             recorded.answered(response.status(), response.headers());
             // Where middlewares have spans, theirs has it.
@@ -145,7 +186,7 @@ impl Observation {
             if inner.protocol.has_grpc_status() {
                 inner.grpc_status = grpc_status(response.headers());
             }
-            if inner.observer.wants_headers() {
+            if inner.wants_headers {
                 inner.response_headers = Some(response.headers().clone());
             }
         } else if self.recorded.is_none() {
@@ -184,8 +225,11 @@ impl Observation {
 
     /// Counts what is taken of the response's body. The observation ends with it, at the latest when it is dropped; where its
     /// `length` is known, with the last byte.
-    fn see(&mut self, piece: Option<&Piece>, length: Option<u64>) {
-        let Some(piece) = piece else {
+    fn see(&mut self, piece: Option<&Result<Piece, BodyError>>, length: Option<u64>) {
+        let Some(Ok(piece)) = piece else {
+            if let (Some(Err(error)), Some(inner)) = (piece, &mut self.inner) {
+                inner.failure.get_or_insert_with(|| Box::new(Failure::of_body(error)));
+            }
             self.inner = None;
             self.recorded = None;
             return;
@@ -194,7 +238,7 @@ impl Observation {
             inner.response_bytes += piece.len();
             if let Some(trailers) = piece.trailers() {
                 inner.grpc_status = grpc_status(trailers).or(inner.grpc_status);
-                if inner.observer.wants_headers() {
+                if inner.wants_headers {
                     inner.response_trailers = Some(trailers.clone());
                 }
             }
@@ -205,11 +249,39 @@ impl Observation {
     }
 }
 
-impl Drop for Inner {
-    fn drop(&mut self) {
-        if !(self.observed.access_logs || self.observed.metrics) {
-            return;
+impl Inner {
+    #[inline]
+    fn new(
+        observer: Option<&Arc<dyn Observer>>,
+        observed: Observed,
+        exchange: Arc<Exchange>,
+        method: Method,
+    ) -> Self {
+        Self {
+            observer: observer.cloned(),
+            wants_headers: exchange.connection.noted.headers,
+            failure: None,
+            exchange,
+            method,
+            uri: None,
+            version: Version::HTTP_11,
+            host: None,
+            protocol: Protocol::Http,
+            grpc_status: None,
+            response_headers: None,
+            response_trailers: None,
+            told_bytes: 0,
+            status: 0,
+            response_bytes: 0,
+            streams: false,
+            observed,
+            ingress: None,
+            internal: false,
         }
+    }
+
+    #[inline]
+    fn summarize(&self, report: impl FnOnce(&Summary<'_>)) {
         let connection = &self.exchange.connection;
         let record = self.exchange.record();
         let (status, response_bytes) = match self.status {
@@ -229,7 +301,7 @@ impl Drop for Inner {
         };
         let origin_rest =
             if self.streams { since_asked.saturating_sub(origin_duration) } else { Duration::ZERO };
-        self.observer.finished(&Summary {
+        report(&Summary {
             entry_point: &connection.entry_point,
             client: connection.remote,
             client_ip: &connection.remote_ip,
@@ -272,6 +344,28 @@ impl Drop for Inner {
             metrics: self.observed.metrics,
             ingress: self.ingress.as_deref(),
             internal: self.internal,
+            failure: self.failure.as_deref(),
+        });
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        if self.status == 0 {
+            let message = "the client closed the connection before the response";
+            self.failure = Some(Box::new(Failure::new(FailureKind::ClientClosed, message)));
+        }
+        let is_observed = self.observed.access_logs || self.observed.metrics;
+        if !is_observed && self.failure.is_none() {
+            return;
+        }
+        self.summarize(|summary| {
+            if summary.failure.is_some() || requests::is_watched() {
+                requests::finished(summary);
+            }
+            if let Some(observer) = self.observer.as_ref().filter(|_| is_observed) {
+                observer.finished(summary);
+            }
         });
     }
 }

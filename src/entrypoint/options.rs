@@ -53,6 +53,15 @@ impl Options {
     pub fn is_udp(&self) -> bool {
         self.address.to_ascii_lowercase().ends_with("/udp")
     }
+
+    /// `None` if any port will do, or the address is invalid.
+    pub fn port(&self) -> Option<u16> {
+        self.address
+            .parse::<crate::Address>()
+            .ok()
+            .map(|address| address.port)
+            .filter(|port| *port != 0)
+    }
 }
 
 /// `transport`.

@@ -29,6 +29,14 @@ pub(super) struct Pipeline {
     denied: Vec<&'static str>,
 }
 
+/// What [`Pipeline::prepare`] has found.
+pub(super) struct Prepared {
+    /// The header `Host`, which spares a lookup.
+    pub(super) host: Option<HeaderValue>,
+    /// The forwarded headers are still to be set.
+    pub(super) defers_forwarded: bool,
+}
+
 impl Pipeline {
     pub(super) fn new(options: &Options) -> Self {
         Self {
@@ -44,13 +52,13 @@ impl Pipeline {
     }
 
     /// Brings a request into the form that routers and servers see. `trusted`: the client's `X-Forwarded-*` are
-    /// believed. True where our forwarded headers are deferred.
+    /// believed.
     pub(super) fn prepare(
         &self,
         parts: &mut Parts,
         connection: &Connection,
         trusted: bool,
-    ) -> Result<bool, ProxyError> {
+    ) -> Result<Prepared, ProxyError> {
         make_room(&mut parts.headers)?;
         if matches!(parts.version, Version::HTTP_2 | Version::HTTP_3) {
             join_cookies(&mut parts.headers);
@@ -58,9 +66,12 @@ impl Pipeline {
         if let Some(aliases) = self.aliases {
             aliases.treat(&mut parts.headers)?;
         }
-        settle_host(parts, connection)?;
+        let host = settle_host(parts, connection)?;
         self.clean_target(parts)?;
-        Ok(self.forwarded.apply(&mut parts.headers, connection, trusted))
+        Ok(Prepared {
+            host,
+            defers_forwarded: self.forwarded.apply(&mut parts.headers, connection, trusted),
+        })
     }
 
     /// The body of a request, with the trailers that its headers could be.
@@ -156,27 +167,32 @@ fn denied(options: &EncodedCharacters) -> Vec<&'static str> {
 
 /// Makes `Host` the one place that names the host: an authority in the target (HTTP/2, absolute form) wins, and the
 /// target becomes path and query. An empty one is none: then the server's own goes to it.
-fn settle_host(parts: &mut Parts, connection: &Connection) -> Result<(), ProxyError> {
+fn settle_host(
+    parts: &mut Parts,
+    connection: &Connection,
+) -> Result<Option<HeaderValue>, ProxyError> {
     let Some(authority) = parts.uri.authority() else {
         return check_host(&mut parts.headers);
     };
     let host = connection.host(authority.as_str().as_bytes(), is_host);
-    parts.headers.insert(HOST, host.ok_or(ProxyError::BadRequest("authority"))?);
+    let host = host.ok_or(ProxyError::BadRequest("authority"))?;
+    parts.headers.insert(HOST, host.clone());
     let uri = std::mem::take(&mut parts.uri).into_parts();
     parts.uri = uri.path_and_query.unwrap_or(PathAndQuery::from_static("/")).into();
-    Ok(())
+    Ok(Some(host))
 }
 
-fn check_host(headers: &mut HeaderMap) -> Result<(), ProxyError> {
+fn check_host(headers: &mut HeaderMap) -> Result<Option<HeaderValue>, ProxyError> {
     let mut hosts = headers.get_all(HOST).iter();
-    let Some(host) = hosts.next() else { return Ok(()) };
+    let Some(host) = hosts.next() else { return Ok(None) };
     if !is_host(host.as_bytes()) || hosts.next().is_some() {
         return Err(ProxyError::BadRequest("host header"));
     }
     if host.is_empty() {
         headers.remove(HOST);
+        return Ok(None);
     }
-    Ok(())
+    Ok(Some(host.clone()))
 }
 
 /// True for what may stand in a host, by Go's measure: RFC 3986's `reg-name`, addresses in brackets, a port. Not `@`.

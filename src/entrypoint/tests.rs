@@ -51,10 +51,6 @@ impl Observer for Seen {
         self.0.lock().push((summary.status, summary.response_bytes, router));
     }
 
-    fn wants_target(&self) -> bool {
-        false
-    }
-
     fn wants_headers(&self) -> bool {
         false
     }
@@ -85,6 +81,7 @@ fn serving(options: &str) -> Fixture {
         proving: None,
         ingress: None,
         internal: false,
+        outcomes: pontoon_http::outcomes::Outcomes::default(),
     };
     let rule = Rule::parse("PathPrefix(`/`) && !Path(`/nowhere`)", Syntax::V3).unwrap();
     let entry = Routed {

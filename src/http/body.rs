@@ -120,9 +120,12 @@ impl Body {
         }
     }
 
-    /// This body, which can still be spliced; `count` is shown each piece, and its end or error as `None`.
+    /// This body, which can still be spliced; `count` is shown each piece or error, and its end as `None`.
     #[must_use]
-    pub fn counted(self, count: impl FnMut(Option<&Piece>) + Send + Unpin + 'static) -> Self {
+    pub fn counted(
+        self,
+        count: impl FnMut(Option<&Result<Piece, BodyError>>) + Send + Unpin + 'static,
+    ) -> Self {
         Self::stream(Counted { body: self, count })
     }
 
@@ -280,14 +283,14 @@ struct Counted<C> {
     count: C,
 }
 
-impl<C: FnMut(Option<&Piece>) + Send + Unpin> Source for Counted<C> {
+impl<C: FnMut(Option<&Result<Piece, BodyError>>) + Send + Unpin> Source for Counted<C> {
     fn poll_piece(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         splices: bool,
     ) -> Poll<Option<Result<Piece, BodyError>>> {
         let given = ready!(self.body.poll_next(cx, splices));
-        (self.count)(given.as_ref().and_then(|piece| piece.as_ref().ok()));
+        (self.count)(given.as_ref());
         Poll::Ready(given)
     }
 

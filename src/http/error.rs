@@ -6,7 +6,7 @@ use ::http::{HeaderValue, StatusCode, header};
 use pontoon_base::log_throttle;
 use tracing::{debug, error};
 
-use super::{Body, BodyError, Late, Response};
+use super::{Body, BodyError, Failure, Late, Response};
 
 /// Who failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,18 +75,34 @@ pub enum ProxyError {
 pub struct ConnectReason {
     /// `Other` unless the operating system reported the error.
     pub kind: io::ErrorKind,
+    pub stage: ConnectStage,
     message: Box<str>,
+}
+
+/// The step of making a connection that has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConnectStage {
+    Lookup,
+    Dial,
+    Handshake,
+}
+
+impl ConnectReason {
+    #[must_use]
+    pub fn at(self, stage: ConnectStage) -> Self {
+        Self { stage, ..self }
+    }
 }
 
 impl From<io::Error> for ConnectReason {
     fn from(error: io::Error) -> Self {
-        Self { kind: error.kind(), message: error.to_string().into() }
+        Self { kind: error.kind(), stage: ConnectStage::Dial, message: error.to_string().into() }
     }
 }
 
 impl From<String> for ConnectReason {
     fn from(message: String) -> Self {
-        Self { kind: io::ErrorKind::Other, message: message.into() }
+        Self { kind: io::ErrorKind::Other, stage: ConnectStage::Dial, message: message.into() }
     }
 }
 
@@ -156,8 +172,8 @@ impl ProxyError {
         )
     }
 
-    /// Logs what an operator has to mend: all that is answered 500, such as a certificate that is not accepted. Each cause
-    /// once in a while, since every request meets it.
+    /// Logs an error that does not become the response, and so would go unseen: all that would be answered with 500, such as a
+    /// certificate that is not accepted. Each cause is logged once in a while, since every request meets it.
     pub fn log(&self, service: &str) {
         if self.status() != StatusCode::INTERNAL_SERVER_ERROR {
             debug!(error = %self, side = ?self.side(), "request failed");
@@ -170,8 +186,9 @@ impl ProxyError {
 
     /// The response that the client gets.
     pub fn into_response(self) -> Response {
-        let nothing_sent = self.nothing_sent();
+        let (nothing_sent, failure) = (self.nothing_sent(), Failure::from(&self));
         let mut response = self.written();
+        response.extensions_mut().insert(failure);
         if nothing_sent {
             response.extensions_mut().insert(NothingSent);
         }

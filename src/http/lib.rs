@@ -14,6 +14,7 @@ mod drain;
 mod edited;
 mod error;
 mod exchange;
+mod failure;
 pub mod fields;
 pub mod forwarded;
 pub mod grpc;
@@ -25,6 +26,7 @@ mod informational;
 mod interim;
 pub mod linger;
 pub mod networks;
+pub mod outcomes;
 pub mod path;
 pub mod pattern;
 mod request;
@@ -57,9 +59,11 @@ pub use drain::{Closing, Drain};
 
 pub use edited::Edited;
 
-pub use error::{ConnectReason, NothingSent, ProxyError, Side, plain_text, reason};
+pub use error::{ConnectReason, ConnectStage, NothingSent, ProxyError, Side, plain_text, reason};
 
 pub use exchange::{Exchange, Record, Translated};
+
+pub use failure::{Failure, FailureKind, FromService, has_failed};
 
 pub use informational::{Deadline, Deadlines, Informational};
 

@@ -11,7 +11,10 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use async_trait::async_trait;
-use pontoon_http::{Answering, Handler, ProxyError, Request, Response, SharedHandler, pinned};
+use pontoon_http::{
+    Answering, Failure, FromService, Handler, ProxyError, Request, Response, SharedHandler,
+    has_failed, pinned,
+};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
@@ -95,7 +98,7 @@ impl Next<'_> {
         let edited = edits.map(|edits| edits.request(&mut request)).count();
         let (editors, rest) = self.rest.split_at(edited);
         let over_tls = request.exchange().connection.tls.is_some();
-        let result = match rest.split_first() {
+        let mut result = match rest.split_first() {
             Some((first, rest)) => {
                 bounded(first.handle(request, Next { rest, last: self.last })).await
             }
@@ -104,6 +107,15 @@ impl Next<'_> {
                 Last::Outer(next) => Box::pin(next.run(request)).await,
             },
         };
+        if let Ok(response) = &mut result
+            && has_failed(response)
+        {
+            match rest.first().map(|first| first.name()) {
+                Some(Some(name)) => Failure::attribute(response, name),
+                Some(None) => {}
+                None => drop(response.extensions_mut().insert(FromService)),
+            }
+        }
         if editors.is_empty() {
             return result;
         }

@@ -14,7 +14,8 @@ use async_trait::async_trait;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use pontoon_base::percent::NOT_IN_QUERY_VALUE;
 use pontoon_http::{
-    Body, Edited, KeepForwardedFor, ProxyError, Request, Response, SharedHandler, plain_text,
+    Body, Edited, Failure, FromService, KeepForwardedFor, ProxyError, Request, Response,
+    SharedHandler, plain_text,
 };
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -149,10 +150,10 @@ impl Middleware for Pages {
         if !self.caught.contains(status) {
             return outcome;
         }
-        if let Err(error) = &outcome {
-            let service = original.exchange().record().service.clone();
-            error.log(service.as_deref().unwrap_or_default());
-        }
+        let failure = match &outcome {
+            Ok(response) => Failure::of(response, &original.exchange().record()),
+            Err(error) => Some(Failure::from(error)),
+        };
         // The connection that the caught response came over is free for the page.
         drop(outcome);
         // What a middleware has taken off, such as a password, is no more for the page than for the service.
@@ -162,7 +163,13 @@ impl Middleware for Pages {
                 original.headers_mut().insert(HOST, host.clone());
             }
         }
-        Ok(self.page(original, status).await)
+        let mut page = self.page(original, status).await;
+        // The page stands for what was caught, whatever became of the page itself.
+        match failure {
+            Some(failure) => drop(page.extensions_mut().insert(failure)),
+            None => drop(page.extensions_mut().insert(FromService)),
+        }
+        Ok(page)
     }
 }
 

@@ -13,6 +13,7 @@ mod request_headers;
 mod response_headers;
 mod templated_address;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,15 +22,18 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Full};
-use pontoon_base::log_throttle;
 use pontoon_config::value::ClientTls;
-use pontoon_http::{Body, BodyError, ProxyError, Request, Response, Template};
+use pontoon_http::outcomes::{Outcomes, Subject};
+use pontoon_http::url::without_secrets;
+use pontoon_http::{
+    Body, BodyError, Failure, FailureKind, ProxyError, Request, Response, Template,
+};
 use pontoon_observe::trace::InSpan as _;
 use pontoon_observe::trace::{RequestHead, Span};
 use pontoon_options::options;
 use pontoon_upstream::{FetchError, Server, Transport};
 use serde::{Deserialize, Serialize};
-use tracing::{error, warn};
+use tracing::warn;
 
 use self::authenticator::{ADDRESS, Authenticator};
 use self::request_headers::Told;
@@ -99,9 +103,9 @@ impl Build for ForwardAuth {
         }
         self.check(context);
         if self.variables && self.address.contains('$') {
-            return Ok(Arc::new(Elsewhere::new(self)?));
+            return Ok(Arc::new(Elsewhere::new(self, context.name)?));
         }
-        let gate = self.gate()?;
+        let gate = self.gate(context.name)?;
         match Authenticator::new(&self.address, self.transport()?) {
             Ok(authenticator) => Ok(Arc::new(Here { gate, authenticator })),
             Err(error @ BuildError::Option { option: ADDRESS, .. }) => {
@@ -150,12 +154,14 @@ impl ForwardAuth {
         }
     }
 
-    fn gate(&self) -> Result<Gate, BuildError> {
+    fn gate(&self, name: &str) -> Result<Gate, BuildError> {
         let pattern = match self.auth_response_headers_regex.as_str() {
             "" => None,
             pattern => Some(rewrite::compile("authResponseHeadersRegex", pattern)?),
         };
         Ok(Gate {
+            name: name.into(),
+            outcomes: Outcomes::default(),
             told: Told {
                 trust: self.trust_forward_header.into(),
                 only: (!self.auth_request_headers.is_empty())
@@ -234,6 +240,9 @@ impl Middleware for Here {
 
 /// How to ask, and what to make of the answer.
 struct Gate {
+    /// Of the middleware, qualified.
+    name: Arc<str>,
+    outcomes: Outcomes,
     told: Told,
     copied: Copied,
     cookies: Cookies,
@@ -276,9 +285,6 @@ impl Gate {
         let answer = match fetched {
             Ok(answer) => answer,
             Err(error) => {
-                if let Some(left_out) = log_throttle::due(shown, &error.to_string()) {
-                    error!(address = %shown, %error, left_out, "cannot reach the authentication server");
-                }
                 let reason = format!("Error calling {shown}. Cause: {error}");
                 let refusal = bare(match error {
                     FetchError::TooLarge(_) => StatusCode::UNAUTHORIZED,
@@ -287,9 +293,14 @@ impl Gate {
                     | FetchError::Broken { .. }
                     | FetchError::Redirect { .. } => StatusCode::INTERNAL_SERVER_ERROR,
                 });
-                return Ok(because(reason, refusal));
+                return Ok(self.failed(shown, &error, because(reason, refusal)));
             }
         };
+        if answer.status().is_server_error() {
+            let error = format!("it responded with {}", answer.status().as_u16());
+            return Ok(self.failed(shown, &error, self.refusal.response(answer, &request, base)?));
+        }
+        self.outcomes.succeeded();
         if let Some(name) = self.user.as_ref().and_then(|field| answer.headers().get(field)) {
             let name = String::from_utf8_lossy(name.as_bytes()).into_owned();
             request.exchange().record().username = Some(name);
@@ -305,6 +316,19 @@ impl Gate {
         let mut response = next.run(request).await.unwrap_or_else(ProxyError::into_response);
         self.cookies.put(response.headers_mut(), cookies);
         Ok(response)
+    }
+
+    /// Marks `response` as the result of a failure of the authenticator at `address`.
+    #[cold]
+    fn failed(&self, address: &str, error: &dyn Display, mut response: Response) -> Response {
+        let failure = Failure {
+            kind: FailureKind::AuthenticatorFailed,
+            message: format!("authentication server {}: {error}", without_secrets(address)).into(),
+            middleware: Some(self.name.clone()),
+        };
+        self.outcomes.failed(|| Subject::Authenticator(self.name.clone()), &failure);
+        response.extensions_mut().insert(failure);
+        response
     }
 
     /// What the authenticator is asked.

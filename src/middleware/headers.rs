@@ -99,6 +99,35 @@ pub struct Headers {
     pub(crate) is_development: bool,
 }
 
+/// Of nginx and of Caddy.
+const FOREIGN_VARIABLES: [&str; 12] = [
+    "$remote_addr",
+    "$proxy_add_x_forwarded_for",
+    "$host",
+    "$http_",
+    "$scheme",
+    "$server_",
+    "$request_",
+    "{remote",
+    "{host}",
+    "{scheme}",
+    "{uri}",
+    "{http.",
+];
+
+impl Headers {
+    /// Describes each value that expects a variable to be replaced.
+    pub fn unreplaced_variables(&self) -> impl Iterator<Item = String> {
+        let all = self.custom_request_headers.iter().chain(&self.custom_response_headers);
+        let has_variable = |value: &str| FOREIGN_VARIABLES.iter().any(|it| value.contains(it));
+        all.filter(move |(_, value)| has_variable(value)).map(|(name, _)| {
+            format!(
+                "the value of `{name}` is sent as it is written, without replacing variables; `X-Real-Ip` and the `X-Forwarded-` headers are set by default"
+            )
+        })
+    }
+}
+
 impl Build for Headers {
     const SPAN: Option<&'static str> = Some("Headers");
 

@@ -20,6 +20,7 @@ mod header_modifier;
 mod headers;
 mod in_flight_req;
 mod ip_allow_list;
+mod named;
 mod pass_tls_client_cert;
 pub mod plugin;
 mod rate_limit;
@@ -63,6 +64,8 @@ use serde::{Deserialize, Serialize};
 
 pub use chain::{Chain, Next};
 
+pub use named::named;
+
 use rate_limit::Scope;
 
 pub use traced::Link;
@@ -79,6 +82,11 @@ pub trait Middleware: Send + Sync {
 
     /// A value that middlewares in front of this one can read with [`Next::annotation`].
     fn annotation(&self) -> Option<&dyn Any> {
+        None
+    }
+
+    /// Its qualified name, which [`named`] gives it.
+    fn name(&self) -> Option<&Arc<str>> {
         None
     }
 }

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use pontoon_http::{ProxyError, Reason, Request, Response};
+use pontoon_http::{Failure, ProxyError, Reason, Request, Response, has_failed};
 use pontoon_observe::trace::InSpan as _;
 
 use super::{Middleware, Next, Shared};
@@ -42,16 +42,24 @@ impl Middleware for Traced {
         self.inner.annotation()
     }
 
+    fn name(&self) -> Option<&Arc<str>> {
+        Some(&self.name)
+    }
+
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let span = request.span().and_then(|span| span.inner(self.kind));
         let Some(mut span) = span else { return self.inner.handle(request, next).await };
         span.text("traefik.middleware.name", &*self.name);
         request.enter(&span);
         let mut result = self.inner.handle(request, next).await;
-        if let Ok(response) = &mut result
-            && let Some(Reason(reason)) = response.extensions_mut().remove()
-        {
-            span.fail(reason);
+        if let Ok(response) = &mut result {
+            // The chain would do it only after the reason is gone.
+            if has_failed(response) {
+                Failure::attribute(response, &self.name);
+            }
+            if let Some(Reason(reason)) = response.extensions_mut().remove() {
+                span.fail(reason);
+            }
         }
         result
     }

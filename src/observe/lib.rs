@@ -12,6 +12,7 @@ mod otlp;
 mod outlet;
 mod protocol;
 mod records;
+pub mod requests;
 #[cfg(test)]
 mod testing;
 pub mod trace;
@@ -23,7 +24,7 @@ use std::time::Duration;
 
 use ::http::{HeaderMap, HeaderValue, Method, Uri, Version};
 use pontoon_config::value::IngressMetadata;
-use pontoon_http::Translated;
+use pontoon_http::{Failure, Translated};
 
 pub use access_log::{is_access_log_format, subject_and_issuer};
 
@@ -45,9 +46,6 @@ pub trait Observer: Send + Sync {
 
     /// A request and its response have ended.
     fn finished(&self, summary: &Summary<'_>);
-
-    /// True to be given the target of requests, their host and addresses: see [`Summary`].
-    fn wants_target(&self) -> bool;
 
     /// True to be given the headers of requests and responses, which costs a copy of each.
     fn wants_headers(&self) -> bool;
@@ -94,10 +92,10 @@ pub struct Summary<'a> {
     /// What the service has answered where it has seen gRPC and the client speaks gRPC-Web.
     pub translated: Option<Translated>,
     pub method: &'a Method,
-    /// The request target as it came, before any clean-up. Only where the observer wants it.
+    /// The request target as it came, before any clean-up.
     pub uri: Option<&'a Uri>,
     pub version: Version,
-    /// `Host`, or HTTP/2's `:authority`. Only where the observer wants the target.
+    /// `Host`, or HTTP/2's `:authority`.
     pub host: Option<&'a HeaderValue>,
     /// The client's address, if a trusted HTTP proxy has named it.
     pub forwarded_client: Option<std::net::IpAddr>,
@@ -131,9 +129,24 @@ pub struct Summary<'a> {
     pub ingress: Option<&'a IngressMetadata>,
     /// The router is an internal one such as `ping@internal`.
     pub internal: bool,
+    /// Present where the status is 400 or more, or the response is incomplete.
+    pub failure: Option<&'a Failure>,
 }
 
 impl Summary<'_> {
+    /// The request was for the proxy itself: its API, a probe. A user's router to `noop@internal`, such as a redirect, is a site.
+    pub(crate) fn is_built_in(&self) -> bool {
+        let is_site = || {
+            self.routed_to.is_some_and(|service| &**service == "noop@internal")
+                && self.router.is_some_and(|router| !router.ends_with("@internal"))
+        };
+        self.internal && !is_site()
+    }
+
+    pub(crate) fn client_address(&self) -> std::net::IpAddr {
+        self.forwarded_client.unwrap_or_else(|| self.client.ip().to_canonical())
+    }
+
     /// `RouterName`: all that were passed.
     pub(crate) fn router_name(&self) -> Option<Cow<'_, str>> {
         let router = self.router?;

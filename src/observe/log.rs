@@ -36,6 +36,7 @@ use super::file::{LineFile, Rotation};
 use super::options::Log;
 use super::outlet::Connect;
 use super::records::{Records, Sent, records};
+use super::requests::LOG_TARGET;
 
 const MEGABYTE: u64 = 1 << 20;
 const MEGABYTES_DEFAULT: u64 = 100;
@@ -108,7 +109,8 @@ fn filter(level: LevelFilter) -> EnvFilter {
         LevelFilter::DEBUG => LevelFilter::INFO,
         _ => LevelFilter::OFF,
     };
-    let directives: Vec<String> = TALKATIVE.iter().map(|name| format!("{name}={quiet}")).collect();
+    let mut directives: Vec<_> = TALKATIVE.iter().map(|name| format!("{name}={quiet}")).collect();
+    directives.push(format!("{LOG_TARGET}={}", level.max(LevelFilter::WARN)));
     EnvFilter::new(format!("{level},{}", directives.join(",")))
 }
 

@@ -18,7 +18,7 @@ use super::outlet::Connect;
 use super::records::Records;
 use super::trace::{Spans, Tracer};
 use super::traffic::Traffic;
-use super::{Observer, Summary, log, options};
+use super::{Observer, Summary, log, options, requests};
 
 /// Why nothing can be observed.
 #[derive(Debug, Error)]
@@ -101,6 +101,7 @@ impl Observers {
     /// Starts what sends to others, once; it ends with the group.
     pub fn start(&self, log: &log::Handle, tasks: &Group) {
         log.start(tasks);
+        tasks.spawn(requests::run(tasks.stop_token()));
         let waiting = &mut *self.waiting.lock();
         let Waiting { metrics, spans, records } = std::mem::take(waiting);
         if let Some(counted) = &self.metrics {
@@ -208,11 +209,6 @@ impl Observer for Observers {
         if let Some(access_log) = &self.access_log {
             access_log.finished(summary);
         }
-    }
-
-    fn wants_target(&self) -> bool {
-        self.access_log.is_some()
-            || self.metrics.as_ref().is_some_and(|metrics| metrics.wants_target())
     }
 
     fn wants_origin_size(&self) -> bool {

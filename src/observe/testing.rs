@@ -141,6 +141,7 @@ impl Sample {
             metrics: true,
             ingress: None,
             internal: self.internal,
+            failure: None,
         });
     }
 }

@@ -143,6 +143,8 @@ pub struct Route {
     pub ingress: Option<Arc<IngressMetadata>>,
     /// Internal routers (`api@internal` …) are left out of logs and metrics unless asked for.
     pub internal: bool,
+    /// Whether its requests fail.
+    pub outcomes: pontoon_http::outcomes::Outcomes,
 }
 
 /// Qualified names of TLS options.

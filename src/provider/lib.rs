@@ -232,3 +232,14 @@ pub fn entries_after(last: &Entries, new: BTreeMap<String, Vec<u8>>) -> Entries 
     }
     entries
 }
+
+/// Equal for equal entries, which come in the order of their keys.
+pub fn digest_of<'a>(entries: impl Iterator<Item = (&'a str, &'a [u8])>) -> String {
+    use sha2::Digest as _;
+
+    let add = |hash: sha2::Sha256, (key, value)| {
+        hash.chain_update(key).chain_update([0]).chain_update(value).chain_update([0])
+    };
+    let hash = entries.fold(sha2::Sha256::new(), add).finalize();
+    pontoon_base::hex::lower(hash.get(..8).unwrap_or(&hash))
+}

@@ -3,7 +3,7 @@
 //! Differs: a server that refuses the connection, or does not answer, costs no request: the next one is asked, whatever
 //! the method, since nothing was sent. Traefik answers 502, or waits for `dialTimeout`.
 
-use pontoon_http::{ProxyError, Response};
+use pontoon_http::{Failure, FailureKind, ProxyError, Response};
 use pontoon_upstream::{Outgoing, Over, race};
 use tracing::warn;
 
@@ -81,6 +81,9 @@ impl LoadBalancer {
 
     /// `server` took no connection; without an `error`, others were sooner.
     fn pass_over(&self, server: &Server, error: Option<&ProxyError>) {
+        let slow =
+            || Failure::new(FailureKind::ConnectTimeout, "other servers accept connections sooner");
+        self.report(server, &error.map_or_else(slow, Failure::from));
         if error.is_some() {
             self.count_failure(server);
         }

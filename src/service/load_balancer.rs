@@ -9,8 +9,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderValue, header};
+use pontoon_http::outcomes::{Outcomes, Subject};
 use pontoon_http::{
-    Answering, Handler, Pinned, ProxyError, Request, Response, Side, Template, guarded, pinned,
+    Answering, Failure, Handler, Pinned, ProxyError, Request, Response, Side, Template, guarded,
+    pinned,
 };
 use pontoon_observe::trace::InSpan as _;
 use pontoon_observe::trace::Span;
@@ -52,6 +54,7 @@ pub(super) struct Server {
     load: Arc<Load>,
     ruling: Ruling,
     pub(super) rest: Rest,
+    outcomes: Outcomes,
 }
 
 impl LoadBalancer {
@@ -78,7 +81,8 @@ impl LoadBalancer {
             let member = Member::new(Arc::clone(upstream.url()), server.weight, Arc::clone(&load));
             let (ruling, rest) = (Ruling::default(), Rest::default());
             let (used, fenced) = (member.weight > 0, server.fenced);
-            servers.push(Server { upstream, used, fenced, health, load, ruling, rest });
+            let outcomes = Outcomes::default();
+            servers.push(Server { upstream, used, fenced, health, load, ruling, rest, outcomes });
             members.push(member);
         }
         let phases = previous.map_or_else(Phases::new, |previous| previous.balancer.phases());
@@ -220,22 +224,32 @@ impl LoadBalancer {
         Some(Box::new((metrics, span)))
     }
 
-    /// Lets a passive check learn from a request.
+    /// Records the outcome of a request to `server`.
     pub(super) fn judge(&self, server: &Server, result: &Result<Response, ProxyError>) {
-        if self.passive.is_none() {
-            return;
-        }
-        let failed = match result {
-            Ok(response) => response.status().is_server_error(),
-            Err(error) if error.side() == Side::Upstream => true,
+        let failure = match result {
+            Ok(response) if response.status().is_server_error() => {
+                Failure::of_status(response.status().as_u16())
+            }
+            Ok(_) => {
+                server.outcomes.succeeded();
+                if self.passive.is_some() {
+                    server.health.request_succeeded();
+                }
+                return;
+            }
+            Err(error) if error.side() == Side::Upstream => error.into(),
             // The client's fault or ours says nothing of the server.
             Err(_) => return,
         };
-        if failed {
-            self.count_failure(server);
-        } else {
-            server.health.request_succeeded();
-        }
+        self.report(server, &failure);
+        self.count_failure(server);
+    }
+
+    /// Counts a failure of `server` for the list of problems.
+    pub(super) fn report(&self, server: &Server, failure: &Failure) {
+        let subject =
+            || Subject::Server { service: self.name.clone(), url: server.upstream.url().clone() };
+        server.outcomes.failed(subject, failure);
     }
 
     /// Lets a passive check learn that a server failed.

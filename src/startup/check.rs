@@ -397,7 +397,8 @@ fn api(startup: &Startup, problems: &mut Vec<String>) {
             api.base_path
         ));
     }
-    if api.writable && api.token_file.is_empty() {
+    // A cluster can keep tokens itself.
+    if api.writable && api.token_file.is_empty() && startup.cluster.is_none() {
         problems.push("api.writable: needs `api.tokenFile`".to_owned());
     }
 }

@@ -183,10 +183,12 @@ fn has_keys(document: &Document) -> bool {
     document.root.entries().is_some_and(|entries| !entries.is_empty())
 }
 
-/// Takes `--configFile` out of the flags: it does not count as one.
+/// Takes `--configFile`, or `--config` or `-c` as other servers spell it, out of the flags: it does not count as one.
 fn take_config_file(flags: &mut Document) -> Option<PathBuf> {
     let Value::Map(entries) = &mut flags.root.value else { return None };
-    let at = entries.iter().position(|entry| entry.key.eq_ignore_ascii_case("configfile"))?;
+    let names = ["configfile", "config", "c"];
+    let at =
+        entries.iter().position(|it| names.iter().any(|name| it.key.eq_ignore_ascii_case(name)))?;
     match entries.remove(at).node.value {
         Value::Scalar(scalar) => Some(scalar.text.into()),
         Value::List(items) => items.into_iter().rev().find_map(|item| match item.value {

@@ -153,7 +153,7 @@ pub struct Api {
     pub disable_dashboard_ad: bool,
     /// Name shown in the dashboard. Default: none.
     pub dashboard_name: String,
-    /// Enables endpoints that change the configuration; requires `tokenFile`. Default: false. Pontoon extension.
+    /// Enables endpoints that change the configuration; requires `tokenFile` or a cluster. Default: false. Pontoon extension.
     pub writable: bool,
     /// File with API tokens, one `name role sha256:HEX` per line; reloaded when it changes. Default: none. Pontoon extension.
     pub token_file: String,

@@ -91,6 +91,7 @@ fn a_named_file_must_be_there_and_does_not_count_as_a_flag() {
     let files = [("x.toml", "[ping]\n")];
     let named = loaded(&files, &["--configFile=x.toml"], &[]).unwrap();
     assert!(named.startup.ping.is_some() && named.warning_lines().is_empty());
+    assert_eq!(loaded(&files, &["-c", "x.toml"], &[]).unwrap().startup, named.startup);
     let named = loaded(&files, &["-configfile", "x.toml"], &[]).unwrap();
     assert!(named.startup.ping.is_some());
     for text in ["", "# nothing\n", "http: {routers: {a: {rule: x}}}\n", "entryPoints:\n"] {

@@ -14,6 +14,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pontoon_http::{Failure, FailureKind};
+use pontoon_upstream::stage_of;
 
 pub use pontoon_http::upgrade::Stream;
 
@@ -50,6 +52,19 @@ pub enum Error {
     Connect { server: Arc<str>, source: io::Error },
     #[error("server `{server}` does not begin TLS as PostgreSQL does")]
     StartTls { server: Arc<str> },
+}
+
+impl From<&Error> for Failure {
+    fn from(error: &Error) -> Self {
+        let kind = match error {
+            Error::NoServer => FailureKind::NoHealthyServer,
+            Error::Connect { source, .. } => {
+                FailureKind::of_connect(stage_of(source), source.kind())
+            }
+            Error::StartTls { .. } => FailureKind::Tls,
+        };
+        Self::new(kind, error.to_string())
+    }
 }
 
 /// Takes connections.

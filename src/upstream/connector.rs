@@ -8,9 +8,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use pontoon_http::splice::Socket;
-use pontoon_http::{ConnectReason, ProxyError};
+use pontoon_http::{ConnectReason, ConnectStage, ProxyError};
+use rustls::CertificateError;
 use rustls_pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -18,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::io_timeout::Limited;
-use super::lookup::Lookup;
+use super::lookup::{Lookup, LookupError};
 use super::tls::Configs;
 use super::tls_records::Records;
 
@@ -43,6 +46,13 @@ pub(super) enum ConnectError {
 }
 
 impl ConnectError {
+    fn of_io(error: io::Error) -> Self {
+        match stage_of(&error) {
+            ConnectStage::Dial if error.kind() == io::ErrorKind::TimedOut => Self::Timeout,
+            stage => Self::Refused(ConnectReason::from(error).at(stage)),
+        }
+    }
+
     pub(super) fn into_proxy_error(self, server: &str) -> ProxyError {
         let server = server.to_owned();
         match self {
@@ -132,10 +142,7 @@ impl Target {
                 .map_err(|_elapsed| ConnectError::Timeout)?,
             None => self.dial(None).await,
         };
-        let tcp = tcp.map_err(|error| match error.kind() {
-            io::ErrorKind::TimedOut => ConnectError::Timeout,
-            _ => ConnectError::Refused(error.into()),
-        })?;
+        let tcp = tcp.map_err(ConnectError::of_io)?;
         prepare(&tcp).map_err(|error| ConnectError::Refused(error.into()))?;
         let Some(name) = &self.server_name else {
             let is_h2 = self.scheme == Scheme::H2c && !http1_only;
@@ -157,6 +164,22 @@ impl Target {
             return in_turn(&first, deadline).await;
         }
         race(&first, &second, deadline).await
+    }
+}
+
+/// rustls gives the times in seconds since 1970.
+fn expiry(error: &CertificateError) -> Option<String> {
+    let CertificateError::ExpiredContext { not_after, .. } = error else { return None };
+    let end = OffsetDateTime::from_unix_timestamp(not_after.as_secs().try_into().ok()?).ok()?;
+    Some(format!("invalid peer certificate: certificate expired at {}", end.format(&Rfc3339).ok()?))
+}
+
+/// The step of making a connection that `error` comes from.
+pub fn stage_of(error: &io::Error) -> ConnectStage {
+    match error.get_ref() {
+        Some(source) if source.is::<LookupError>() => ConnectStage::Lookup,
+        Some(source) if source.is::<rustls::Error>() => ConnectStage::Handshake,
+        _ => ConnectStage::Dial,
     }
 }
 
@@ -238,12 +261,13 @@ async fn handshake(
         .map_err(|_elapsed| ConnectError::Timeout)?
         .map_err(|error| {
             let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-            match inner {
-                Some(rustls::Error::InvalidCertificate(_)) => {
-                    ConnectError::Certificate(error.to_string())
-                }
-                _ => ConnectError::Refused(format!("TLS handshake: {error}").into()),
+            if let Some(rustls::Error::InvalidCertificate(cause)) = inner {
+                return ConnectError::Certificate(
+                    expiry(cause).unwrap_or_else(|| error.to_string()),
+                );
             }
+            let reason = ConnectReason::from(format!("TLS handshake: {error}"));
+            ConnectError::Refused(reason.at(ConnectStage::Handshake))
         })?;
     let protocol = match stream.get_ref().1.alpn_protocol() {
         Some(b"h2") => Protocol::Http2,

@@ -48,6 +48,8 @@ pub use hedged_connect::{Dial, race};
 
 pub use spiffe::Identity;
 
+pub use connector::stage_of;
+
 pub use stream::{StreamServer, StreamTransport, host_and_port};
 
 pub use tls::{system_authorities, verifier_of_commands};

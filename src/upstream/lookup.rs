@@ -18,6 +18,11 @@ const ADDRESSES_MAX: usize = 16;
 type Answer = Result<Arc<[SocketAddr]>, Arc<io::Error>>;
 type Question = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
+/// The source of the `io::Error` of a failed lookup.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(super) struct LookupError(Arc<io::Error>);
+
 /// The question that is under way, if there is one. It goes with the last who waits for it: an answer is never kept.
 #[derive(Default)]
 pub(super) struct Lookup(Mutex<Option<WeakShared<Question>>>);
@@ -38,7 +43,7 @@ impl Lookup {
                 Ok(found.take(ADDRESSES_MAX).collect())
             })
         });
-        asked.await.map_err(|error| io::Error::new(error.kind(), error))
+        asked.await.map_err(|error| io::Error::new(error.kind(), LookupError(error)))
     }
 
     fn ask(&self, question: impl FnOnce() -> Question) -> Shared<Question> {

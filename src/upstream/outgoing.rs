@@ -93,7 +93,7 @@ fn note(result: &mut Result<Response, ProxyError>, exchange: &Arc<Exchange>) {
     if size.is_none() {
         let (body, exchange) = (std::mem::take(response.body_mut()), exchange.clone());
         *response.body_mut() = body.counted(move |piece| {
-            if let (Some(piece), Some(bytes)) = (piece, &mut exchange.record().origin_bytes) {
+            if let (Some(Ok(piece)), Some(bytes)) = (piece, &mut exchange.record().origin_bytes) {
                 *bytes += piece.len();
             }
         });

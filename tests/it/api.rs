@@ -99,6 +99,8 @@ async fn routers_have_the_names_and_the_options_that_entry_points_give_them() {
             "name": "early@file", "provider": "file", "type": "addprefix",
         })
     );
+    let middleware = json_of(&running, "http/middlewares/early@file?withSource=true").await;
+    assert_eq!(middleware["source"]["file"], "dynamic/app.yml");
     let router = json_of(&running, "http/routers/plain-to-secure@internal").await;
     assert_eq!(router["middlewares"], json!(["redirect-plain-to-secure@internal"]));
     assert_eq!(router["priorityStr"], "9223372036854775806");

@@ -30,6 +30,7 @@ mod demo;
 mod early_answers;
 mod entry_points;
 mod even_cores;
+mod failures;
 mod firewall;
 mod fixtures;
 mod flat;

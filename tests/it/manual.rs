@@ -45,4 +45,10 @@ mod real_peers {
     fn the_tutorial_works_as_written() {
         check(&["tutorial", BINARY]);
     }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn three_machines_form_a_cluster_as_written() {
+        check(&["machines", BINARY]);
+    }
 }

@@ -155,7 +155,7 @@ async fn an_authenticator_that_is_down_is_an_error_in_the_log() {
     let guarded =
         Guarded::start(STARTUP, &[("shop", &format!("address: 'http://{address}/'"))]).await;
     assert_eq!(guarded.ask("GET", "/shop", &[], "").await.status, 500);
-    let line = guarded.running.logged("cannot reach the authentication server").await;
+    let line = guarded.running.logged("authenticator_failed").await;
     assert!(
         line.contains("ERROR") && line.contains(&address) && line.contains("refused"),
         "{line}"

@@ -68,8 +68,8 @@ async fn what_it_prints_serves_the_same_from_a_file() {
     let running = Running::start_in(folder).await;
     let port = running.address("web").port().to_string();
     assert_eq!(status(&port, "shop.localhost").await, 200);
-    assert_eq!(status(&port, "other.localhost").await, 404);
     assert_eq!(running.output(), "", "nothing is wrong with it");
+    assert_eq!(status(&port, "other.localhost").await, 404);
 }
 
 /// Whoever trusts the printed authority gets an answer, and nobody else.

@@ -24,6 +24,20 @@ tests:
       - {eval_time: 10m, alertname: PontoonPeerMissing, exp_alerts: []}
       - {eval_time: 10m, alertname: PontoonHasNoLeader, exp_alerts: []}
 
+  - name: a rollout ends with different token files
+    interval: 1m
+    input_series:
+      - {series: 'pontoon_cluster_problems{job="pontoon",instance="a",kind="tokens"}', values: '1x30'}
+      - {series: 'pontoon_cluster_problems{job="pontoon",instance="a",kind="entry_points"}', values: '1x5 0x25'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: PontoonPeersDiffer
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: tokens}
+            exp_annotations:
+              summary: Peers differ in their tokens
+              action: "`pontoon cluster status` names them. Deploy the same files to all peers."
+
   - name: all peers die
     interval: 15s
     input_series:

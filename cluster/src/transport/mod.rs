@@ -1,5 +1,6 @@
 //! How peers reach each other: gRPC over mutual TLS.
 
+pub(crate) mod admission;
 pub(crate) mod client;
 mod paced;
 pub(crate) mod receiver;

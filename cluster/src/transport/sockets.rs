@@ -17,9 +17,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::server::TlsStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
 
+use super::admission;
 use super::refusals::Refusals;
 use super::tls::{PEER_NAME, Tls};
 use crate::platform::{Connection, Dialer};
@@ -92,6 +93,26 @@ fn make_room(handshakes: &mut VecDeque<(IpAddr, AbortHandle)>, from: IpAddr) {
     }
 }
 
+/// Who has shaken hands.
+enum Caller {
+    /// It has shown a certificate of the secret.
+    Peer(TlsStream<TcpStream>),
+    /// It has shown nothing, and may only present a join token.
+    Newcomer(TlsStream<TcpStream>),
+}
+
+async fn shake_hands(stream: TcpStream, tls: &Tls) -> io::Result<Caller> {
+    stream.set_nodelay(true)?;
+    let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+    let joins =
+        start.client_hello().alpn().is_some_and(|mut all| all.any(|it| it == admission::ALPN));
+    Ok(if joins {
+        Caller::Newcomer(start.into_stream(Arc::clone(&tls.admission)).await?)
+    } else {
+        Caller::Peer(start.into_stream(Arc::clone(&tls.server)).await?)
+    })
+}
+
 /// Accepts until told to stop.
 async fn accept(
     listener: TcpListener,
@@ -100,7 +121,6 @@ async fn accept(
     refusals: Arc<Refusals>,
     stop: CancellationToken,
 ) {
-    let acceptor = TlsAcceptor::from(tls.server);
     let mut running = JoinSet::new();
     let mut handshakes = VecDeque::new();
     loop {
@@ -118,15 +138,20 @@ async fn accept(
         };
         while running.try_join_next().is_some() {}
         make_room(&mut handshakes, from.ip());
-        let (acceptor, secured) = (acceptor.clone(), secured.clone());
+        let (tls, secured) = (tls.clone(), secured.clone());
         let (who, refusals) = (from.ip().to_string(), Arc::clone(&refusals));
         let handshake = running.spawn(async move {
-            let handshake = async {
-                stream.set_nodelay(true)?;
-                acceptor.accept(stream).await
-            };
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
-                Ok(Ok(stream)) => {
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, shake_hands(stream, &tls)).await {
+                Ok(Ok(Caller::Newcomer(stream))) => {
+                    let served = admission::within(
+                        admission::EXCHANGE_TIMEOUT,
+                        tls.door.serve(stream, from.ip()),
+                    );
+                    if let Err(error) = served.await {
+                        refusals.note_broken(&who, &error);
+                    }
+                }
+                Ok(Ok(Caller::Peer(stream))) => {
                     // The server has stopped: there is nobody to tell.
                     drop(secured.send(Box::new(Secured { stream, who, refusals })).await);
                 }

@@ -12,8 +12,9 @@ use rcgen::{
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, version::TLS13};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, TrustAnchor};
 
+use super::admission::{self, Door};
 use crate::secret::{self, Secret};
 
 /// The name in every peer's certificate: the secret is what counts, not the name.
@@ -44,6 +45,9 @@ pub enum Error {
 pub(crate) struct Tls {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
+    /// For machines with a join token, which have no certificate yet.
+    pub(crate) admission: Arc<ServerConfig>,
+    pub(crate) door: Arc<Door>,
 }
 
 fn authority(secret: &Secret) -> Result<(CertificateParams, KeyPair), Error> {
@@ -66,6 +70,22 @@ fn roots(secrets: &[Secret]) -> Result<Arc<RootCertStore>, Error> {
         roots.add(params.self_signed(&key)?.der().clone())?;
     }
     Ok(Arc::new(roots))
+}
+
+/// The authority of one secret.
+pub(crate) fn trust_anchor(secret: &Secret) -> Result<TrustAnchor<'static>, Error> {
+    let roots = roots(std::slice::from_ref(secret))?;
+    Ok(roots.roots.first().cloned().ok_or(secret::Error::None)?)
+}
+
+/// The client of a machine with a join token.
+pub(super) fn newcomer(authority: TrustAnchor<'static>) -> Result<ClientConfig, Error> {
+    let mut client = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_protocol_versions(&[&TLS13])?
+        .with_root_certificates(RootCertStore { roots: vec![authority] })
+        .with_no_client_auth();
+    client.alpn_protocols = vec![admission::ALPN.to_vec()];
+    Ok(client)
 }
 
 /// A certificate and its key.
@@ -106,13 +126,24 @@ impl Tls {
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()?;
+        let mut admission = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&[&TLS13])?
+            .with_no_client_auth()
+            .with_single_cert(chain.clone(), key.clone_key())?;
+        admission.alpn_protocols = vec![admission::ALPN.to_vec()];
+        let door = Arc::new(Door { secrets: secrets.to_vec(), ..Door::default() });
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key.clone_key())?;
         server.alpn_protocols = vec![b"h2".to_vec()];
         let client = client(roots, chain, key)?;
-        Ok(Self { server: Arc::new(server), client: Arc::new(client) })
+        Ok(Self {
+            server: Arc::new(server),
+            client: Arc::new(client),
+            admission: Arc::new(admission),
+            door,
+        })
     }
 
     /// The client of somebody who trusts `secrets`, but has a certificate of `signer` that ended in `ended`.

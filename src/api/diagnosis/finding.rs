@@ -31,6 +31,8 @@ pub(crate) struct Finding {
     /// Where the object has a list.
     pub(super) of: Option<Kind>,
     pub(super) name: String,
+    /// The server of a service that it is about.
+    pub(super) server: Option<String>,
     pub(super) title: String,
     pub(super) detail: String,
     pub(super) hint: String,
@@ -54,6 +56,7 @@ impl Finding {
             kind,
             of: None,
             name: name.to_owned(),
+            server: None,
             title: String::new(),
             detail: String::new(),
             hint: String::new(),
@@ -70,7 +73,8 @@ impl Finding {
     /// What tells it from others.
     pub(super) fn key(&self) -> String {
         let protocol = self.of.map_or("", Kind::protocol);
-        format!("{}/{protocol}/{}/{}", self.what, self.kind, self.name)
+        let server = self.server.as_deref().unwrap_or_default();
+        format!("{}/{protocol}/{}/{}/{server}", self.what, self.kind, self.name)
     }
 
     pub(super) fn to_json(&self) -> Value {
@@ -129,6 +133,17 @@ impl Findings {
         let (first_bad, first_warn): (Vec<_>, Vec<_>) = findings.into_iter().partition(bad);
         drop(self.bad.splice(0..0, first_bad));
         drop(self.warn.splice(0..0, first_warn));
+    }
+
+    /// Whether an object has a finding about one of `whats`.
+    pub(super) fn has(&self, kind: &str, name: &str, whats: &[&str]) -> bool {
+        self.iter().any(|one| one.kind == kind && one.name == name && whats.contains(&one.what))
+    }
+
+    /// The objects and servers that fail most of their requests.
+    pub(crate) fn failing(&self) -> Value {
+        let all = self.iter().filter(|one| one.what == "requests");
+        all.map(|one| json!({ "kind": one.kind, "name": one.name, "server": one.server })).collect()
     }
 
     /// Worst first.

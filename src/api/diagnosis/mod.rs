@@ -8,7 +8,9 @@ mod certificates;
 mod finding;
 mod objects;
 mod peers;
+mod process;
 mod providers;
+mod requests;
 mod servers;
 
 use std::collections::{BTreeMap, HashMap};
@@ -18,6 +20,7 @@ use std::time::Duration;
 use http::{HeaderValue, StatusCode};
 use pontoon_acme::state::State as Orders;
 use pontoon_cluster::Cluster;
+use pontoon_control::failing::{self, Reports};
 use pontoon_http::Response;
 use pontoon_provider::source_errors::{self, Trouble};
 use serde_json::Value;
@@ -87,16 +90,21 @@ impl Inner {
                 return Ok(last.found.clone());
             }
         }
-        let troubles = match self.parts.store.cluster() {
-            Some(cluster) => of_leader(cluster).await,
-            None => source_errors::now(),
+        let cluster = self.parts.store.cluster();
+        let troubles = async {
+            match cluster {
+                Some(cluster) => of_leader(cluster).await,
+                None => source_errors::now(),
+            }
         };
+        let (troubles, failing) =
+            tokio::join!(troubles, failing::everywhere(&self.parts.name, cluster));
         let inner = self.clone();
-        let look = move || inner.look(&troubles);
+        let look = move || inner.look(&troubles, &failing);
         self.parts.control.spawn_blocking(look).await.map_err(|_error| broken())
     }
 
-    fn look(&self, troubles: &BTreeMap<String, Trouble>) -> Arc<Findings> {
+    fn look(&self, troubles: &BTreeMap<String, Trouble>, failing: &Reports) -> Arc<Findings> {
         let at = Instant::now();
         let in_force = self.parts.readiness.view.load();
         let compiled = &in_force.compiled;
@@ -109,19 +117,23 @@ impl Inner {
         let (_, of_plan) = known.unwrap_or_else(|| {
             let mut found = objects::look(compiled, &in_force.sources);
             if let Ok(settings) = self.parts.settings() {
-                objects::add_weak_guards(compiled, &settings, &mut found);
+                objects::add_advice(compiled, &settings, &mut found);
             }
             (Weak::new(), Arc::new(found))
         });
         let mut all: Vec<Finding> = Vec::new();
         let mut found = Findings::default();
+        let of_cluster = self.parts.peer_problems.iter().flat_map(|problems| problems.current());
+        all.extend(of_cluster.map(peers::of_problem));
         if let Some(cluster) = self.parts.store.cluster() {
             let status = cluster.status();
             all.extend(peers::look(&status, newest));
             newest = peers::newest(&status);
         }
         all.extend(providers::look(troubles));
+        all.extend(process::look(&self.parts));
         servers::look(&compiled.report, &mut found);
+        requests::look(failing, &compiled.report, &mut found);
         found.add_all(&of_plan);
         let orders = Orders::of(&self.parts.store.documents());
         certificates::look(&compiled.listed_certificates, &orders, &mut found);

@@ -1,7 +1,9 @@
 //! Objects that do not work, or not as they are written: the plan alone says so.
 
 use pontoon_compile::source::{INTERNAL, split};
-use pontoon_compile::{Compiled, HINTS_MAX, Report, Settings, Sources, Status};
+use pontoon_compile::{
+    Compiled, HINTS_MAX, Report, Settings, Severity as Advised, Sources, Status,
+};
 use pontoon_config::reason::Reason;
 
 use super::finding::{Finding, Findings, Severity, place_in};
@@ -49,15 +51,28 @@ pub(super) fn look(compiled: &Compiled, sources: &Sources) -> Findings {
     findings
 }
 
-/// Adds the settings that protect less than they appear to.
-pub(super) fn add_weak_guards(compiled: &Compiled, settings: &Settings, findings: &mut Findings) {
+/// Adds what `pontoon check` reports beside the errors of objects.
+pub(super) fn add_advice(compiled: &Compiled, settings: &Settings, findings: &mut Findings) {
     let title = |name: &str| format!("{name} protects less than it appears to");
-    for one in compiled.weak_tls_options().into_iter().chain(compiled.weak_middlewares(settings)) {
-        let of = kind_of(one.kind);
-        findings.add(Severity::Warn, || {
-            let kind = of.map_or(one.kind, Kind::plural);
-            let finding = Finding { of, ..Finding::new(Severity::Warn, kind, &one.name, "weak") };
-            finding.saying(title(&one.name), one.reason.to_string(), advice(split(&one.name).1))
+    for one in compiled.advice(Some(settings)) {
+        let (of, name) = (kind_of(one.kind), &*one.name);
+        let kind = of.map_or(one.kind, Kind::plural);
+        let (severity, what, title) = match one.severity {
+            Advised::Error => {
+                (Severity::Bad, "unusable", format!("{name} cannot work as it is written"))
+            }
+            Advised::Weak => (Severity::Warn, "weak", title(name)),
+            // A service shows its warnings in its status, and an empty one that is used has no server left.
+            Advised::Warning if of.is_some_and(|of| is_reported(of, name, &compiled.report)) => {
+                continue;
+            }
+            Advised::Warning => {
+                (Severity::Warn, "advice", format!("{name} may not do what is intended"))
+            }
+        };
+        findings.add(severity, || {
+            let finding = Finding { of, ..Finding::new(severity, kind, name, what) };
+            finding.saying(title, one.reason.to_string(), advice(split(name).1))
         });
     }
     for (name, text) in settings.weak_entry_points() {
@@ -66,6 +81,12 @@ pub(super) fn add_weak_guards(compiled: &Compiled, settings: &Settings, findings
             finding.saying(title(&format!("The entry point {name}")), text, advice(INTERNAL))
         });
     }
+}
+
+fn is_reported(kind: Kind, name: &str, report: &Report) -> bool {
+    let service = kind.find(report, name).filter(|_| kind.word() == "service");
+    service
+        .is_some_and(|it| it.status() != Status::Enabled || matches!(it.is_up(), Some((false, _))))
 }
 
 /// The kind at a place such as `http/routers`.

@@ -1,14 +1,13 @@
 //! The cluster: its quorum, peers that are away or behind, or whose files differ.
 
-use pontoon_cluster::{PeerStatus, Revision, Role, Status};
+use pontoon_cluster::{PeerStatus, Revision, Status};
+use pontoon_control::peer_problems::{Kind, PeerProblem};
 
 use super::finding::{Finding, Severity};
 use crate::certificates::now;
 
 /// Seconds for which a peer may start or drain before that is a problem.
 const START: i64 = 6;
-/// Seconds that an ordinary election stays below.
-const ELECTION: i64 = 3;
 
 /// The newest revision that a peer proxies by.
 pub(super) fn newest(status: &Status) -> Revision {
@@ -19,11 +18,11 @@ pub(super) fn newest(status: &Status) -> Revision {
 /// What this peer sees of the others. `before` is what was the newest revision a while ago: who has not got that far is behind,
 /// and not just about to hear of the last change.
 pub(super) fn look(status: &Status, before: Revision) -> Vec<Finding> {
-    let mut found: Vec<Finding> = quorum(status).into_iter().collect();
+    let mut found = Vec::new();
     let leader = status.peers.iter().find(|peer| peer.leader);
     for peer in &status.peers {
         if !peer.reachable {
-            found.push(away(peer));
+            found.extend((!peer.untrusted).then(|| away(peer)));
             continue;
         }
         if let Some(trouble) = &peer.trouble {
@@ -56,29 +55,13 @@ fn of(peer: &PeerStatus, severity: Severity, what: &'static str) -> Finding {
     Finding::new(severity, "peers", &peer.name, what)
 }
 
-fn quorum(status: &Status) -> Option<Finding> {
-    if (status.leader.is_some() && status.reaches_majority()) || status.peers.is_empty() {
-        return None;
-    }
-    let voters = || status.peers.iter().filter(|peer| peer.role == Role::Voter);
-    let (there, all) = (voters().filter(|peer| peer.reachable).count(), voters().count());
-    let needed = all / 2 + 1;
-    let gone: Vec<&str> =
-        voters().filter(|peer| !peer.reachable).map(|peer| peer.name.as_str()).collect();
-    let finding = Finding::new(Severity::Bad, "peers", &status.name, "quorum");
-    let (title, detail, hint) = if there < needed {
-        let detail = format!(
-            "{there} of {all} voters are reachable, {needed} are needed. Traffic continues; the configuration cannot be changed."
-        );
-        ("The cluster has lost its quorum", detail, format!("Bring {} back.", gone.join(" or ")))
-    } else {
-        let detail = "The peers have not elected one yet. Traffic continues; the configuration cannot be changed.";
-        let hint =
-            "Wait a moment; if it persists, check the clocks, disks and network of the peers.";
-        ("The cluster has no leader", detail.to_owned(), hint.to_owned())
-    };
-    let settles = if there < needed { 0 } else { ELECTION };
-    Some(Finding { settles, ..finding.saying(title.to_owned(), detail, hint) })
+/// A problem that the log and the metrics have too.
+pub(super) fn of_problem(problem: PeerProblem) -> Finding {
+    let PeerProblem { kind, peer, title, detail, hint } = problem;
+    let is_bad = kind.stops_writes() || kind == Kind::Secret;
+    let severity = if is_bad { Severity::Bad } else { Severity::Warn };
+    let finding = Finding::new(severity, "peers", &peer, kind.as_str()).saying(title, detail, hint);
+    Finding { settles: i64::try_from(kind.grace().as_secs()).unwrap_or(0), ..finding }
 }
 
 fn clock(peer: &PeerStatus) -> Option<Finding> {
@@ -125,7 +108,7 @@ fn files(peer: &PeerStatus, leader: &PeerStatus) -> Option<Finding> {
     let provider = peer.files.iter().find_map(differs)?;
     let title = format!("{} has different files than the leader", peer.name);
     let detail = format!(
-        "The files of the provider {provider} differ there. Those of {} apply.",
+        "The files of the provider {provider} differ there. Those of {} apply, unless they are older than the active ones.",
         leader.name
     );
     let hint =
@@ -135,10 +118,13 @@ fn files(peer: &PeerStatus, leader: &PeerStatus) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_cluster::Role;
+
     use super::*;
 
     fn peer(name: &str) -> PeerStatus {
         PeerStatus {
+            untrusted: false,
             name: name.to_owned(),
             address: format!("{name}:7300"),
             role: Role::Voter,
@@ -195,11 +181,7 @@ mod tests {
             status.peers.iter_mut().for_each(|peer| peer.leader = false);
             status.peers.iter_mut().skip(1).for_each(|peer| peer.reachable = false);
         });
-        assert_eq!(lost, [of("quorum", "a"), of("away", "b"), of("away", "c")]);
-        let still_named = told(|status| {
-            status.peers.iter_mut().skip(1).for_each(|peer| peer.reachable = false);
-        });
-        assert_eq!(still_named, lost);
+        assert_eq!(lost, [of("away", "b"), of("away", "c")]);
         let behind = told(|status| {
             status.peers[1].revision = Revision(6);
             status.peers[2].files.insert("file".to_owned(), "2".to_owned());

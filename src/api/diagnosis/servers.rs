@@ -5,6 +5,7 @@ use pontoon_service::{ServerStatus, State};
 
 use super::finding::{Finding, Findings, Severity};
 use crate::items::{Item, Kind};
+use crate::mask;
 
 /// Most servers that a sentence names.
 const NAMED_MAX: usize = 3;
@@ -38,8 +39,8 @@ fn words(statuses: &[ServerStatus]) -> String {
         .iter()
         .take(NAMED_MAX)
         .map(|one| match &one.checked {
-            Some(checked) => format!("{}: {}", one.server, checked.said),
-            None => format!("{}: requests to it fail", one.server),
+            Some(checked) => format!("{}: {}", mask::server(&one.server), checked.said),
+            None => format!("{}: requests to it fail", mask::server(&one.server)),
         })
         .collect();
     if failing.len() > NAMED_MAX {

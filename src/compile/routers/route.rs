@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use pontoon_config::reason::Reason;
 use pontoon_config::text::shared;
+use pontoon_http::outcomes::Outcomes;
 use pontoon_http::{Limited, SharedHandler};
 use pontoon_middleware::recursion::Guarded;
 use pontoon_middleware::router_span::Traced;
@@ -172,6 +173,7 @@ fn route(traced: bool, parts: &Parts, name: &str, report: &RouterReport) -> Rout
         },
         proving: None,
         ingress,
+        outcomes: Outcomes::default(),
         internal: service.ends_with("@internal"),
         service,
     }

@@ -240,7 +240,6 @@ impl Work<'_> {
             }
             return Ending::PassedThrough;
         }
-        self.context.settings.check_resolver(name, &tls.cert_resolver);
         let name = Tls::qualify(&tls.options, split(name).1);
         let acceptance = self.context.tls.acceptances.get(name.as_str()).cloned();
         if acceptance.as_ref().is_none_or(|acceptance| acceptance.config.is_none()) {

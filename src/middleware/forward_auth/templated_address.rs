@@ -20,10 +20,10 @@ pub(super) struct Elsewhere {
 }
 
 impl Elsewhere {
-    pub(super) fn new(options: &ForwardAuth) -> Result<Self, BuildError> {
+    pub(super) fn new(options: &ForwardAuth, name: &str) -> Result<Self, BuildError> {
         let transport = options.transport()?;
         Ok(Self {
-            gate: options.gate()?,
+            gate: options.gate(name)?,
             address: Template::new(&options.address),
             _server: Server::new(&options.address, false, true, transport.clone()).ok(),
             transport,

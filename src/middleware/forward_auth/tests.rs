@@ -15,7 +15,7 @@ fn here(json: &str) -> Here {
         options.address = "http://auth.test:8000/check?x=1".to_owned();
     }
     let authenticator = Authenticator::new(&options.address, options.transport().unwrap());
-    Here { gate: options.gate().unwrap(), authenticator: authenticator.unwrap() }
+    Here { gate: options.gate("auth@file").unwrap(), authenticator: authenticator.unwrap() }
 }
 
 fn gate(json: &str) -> Gate {

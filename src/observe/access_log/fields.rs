@@ -20,6 +20,9 @@ pub(super) enum Field {
     DownstreamContentSize,
     DownstreamStatus,
     Duration,
+    FailureMessage,
+    FailureMiddleware,
+    FailureReason,
     GzipRatio,
     KubernetesIngressName,
     KubernetesIngressNamespace,
@@ -83,7 +86,7 @@ impl Name {
 }
 
 /// Fields under their names, in order.
-pub(super) static FIELDS: [(Field, Name); 40] = [
+pub(super) static FIELDS: [(Field, Name); 43] = [
     (Field::ClientAddr, Name::new("ClientAddr")),
     (Field::ClientHost, Name::new("ClientHost")),
     (Field::ClientPort, Name::new("ClientPort")),
@@ -91,6 +94,9 @@ pub(super) static FIELDS: [(Field, Name); 40] = [
     (Field::DownstreamContentSize, Name::new("DownstreamContentSize")),
     (Field::DownstreamStatus, Name::new("DownstreamStatus")),
     (Field::Duration, Name::new("Duration")),
+    (Field::FailureMessage, Name::new("FailureMessage")),
+    (Field::FailureMiddleware, Name::new("FailureMiddleware")),
+    (Field::FailureReason, Name::new("FailureReason")),
     (Field::GzipRatio, Name::new("GzipRatio")),
     (Field::KubernetesIngressName, Name::new("KubernetesIngressName")),
     (Field::KubernetesIngressNamespace, Name::new("KubernetesIngressNamespace")),
@@ -194,6 +200,8 @@ pub(super) struct Fields {
     /// By name in lower case.
     headers: HashMap<String, Mode>,
     pub(super) query: Mode,
+    /// `FailureReason` is kept by name. Only then the common format has it, since parsers expect Traefik's columns.
+    pub(super) names_reason: bool,
 }
 
 impl Fields {
@@ -218,7 +226,8 @@ impl Fields {
         let query = options.query_parameters.as_ref().map_or(Mode::Keep, |query| {
             Mode::named("queryParameters.defaultMode", &query.default_mode, Mode::Keep)
         });
-        Self { kept, headers_default, headers, query }
+        let names_reason = names.get("failurereason") == Some(&Mode::Keep);
+        Self { kept, headers_default, headers, query, names_reason }
     }
 
     pub(super) fn keeps(&self, field: Field) -> bool {

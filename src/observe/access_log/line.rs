@@ -83,7 +83,12 @@ impl Line<'_> {
         let kept = self.fields.keeps(Field::Duration);
         out.push(b' ');
         text::number(out, if kept { self.summary.duration.as_millis() } else { 0 });
-        out.extend_from_slice(b"ms\n");
+        out.extend_from_slice(b"ms");
+        if self.fields.names_reason {
+            out.push(b' ');
+            quote(out, self.summary.failure.map(|failure| failure.kind.as_str()));
+        }
+        out.push(b'\n');
     }
 
     fn generic(&self, out: &mut Vec<u8>) {
@@ -218,13 +223,12 @@ impl Line<'_> {
             Field::DownstreamContentSize => object.number(name, summary.response_bytes),
             Field::DownstreamStatus => object.number(name, summary.status),
             Field::Duration => object.number(name, nanoseconds(summary.duration)),
+            Field::FailureMessage | Field::FailureMiddleware | Field::FailureReason => {
+                object.text_of(name, self.of_failure(field));
+            }
             Field::GzipRatio => {
-                let sent = summary.response_bytes;
-                if let Some(origin) = self.origin_bytes()
-                    && origin != sent
-                    && sent != 0
-                {
-                    object.ratio(name, origin as f64 / sent as f64);
+                if let Some(ratio) = self.gzip_ratio() {
+                    object.ratio(name, ratio);
                 }
             }
             Field::KubernetesIngressName
@@ -276,6 +280,20 @@ impl Line<'_> {
                 object.text_of(name, summary.trace.map(|ids| ids.trace_hex()));
             }
         }
+    }
+
+    fn of_failure(&self, field: Field) -> Option<&str> {
+        let failure = self.summary.failure?;
+        match field {
+            Field::FailureMessage => Some(&failure.message),
+            Field::FailureMiddleware => failure.middleware.as_deref(),
+            _ => Some(failure.kind.as_str()),
+        }
+    }
+
+    fn gzip_ratio(&self) -> Option<f64> {
+        let (origin, sent) = (self.origin_bytes()?, self.summary.response_bytes);
+        (origin != sent && sent != 0).then(|| origin as f64 / sent as f64)
     }
 
     /// What the router is made of, where that is an Ingress.

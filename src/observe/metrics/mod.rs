@@ -10,6 +10,7 @@
 mod cells;
 mod conventions;
 mod exponential;
+mod failures;
 mod families;
 pub mod family;
 mod influx;
@@ -33,6 +34,7 @@ use pontoon_base::cores::PerCore;
 use tracing::warn;
 
 use self::cells::{Core, Resolution, Scope};
+use self::failures::Failures;
 use self::families::Families;
 use self::family::Family;
 use self::reader::{Keeps, Reader, ReaderId, Reading};
@@ -114,6 +116,7 @@ pub(super) struct Metrics {
     /// `None` for what no header can be called: the label stays empty.
     headers: Vec<Option<HeaderName>>,
     cores: PerCore<Core>,
+    failures: Failures,
     state: Mutex<State>,
     source: OnceLock<Arc<dyn Source>>,
 }
@@ -162,6 +165,7 @@ impl Metrics {
             header_labels,
             headers: names,
             cores: PerCore::new(Core::default),
+            failures: Failures::new(),
             state: Mutex::new(State { readers, reloads: 0, last_reload: 0.0 }),
             source: OnceLock::new(),
         })
@@ -172,14 +176,12 @@ impl Metrics {
         !self.headers.is_empty()
     }
 
-    /// True if series are told apart by hosts.
-    pub(super) fn wants_target(&self) -> bool {
-        self.conventions
-    }
-
     pub(super) fn finished(&self, summary: &Summary<'_>) {
         if !summary.metrics || (summary.internal && !self.add_internals) {
             return;
+        }
+        if let Some(failure) = summary.failure {
+            self.failures.count(failure, summary.router);
         }
         let labels = self.wants_headers().then(|| self.labels_of(summary.request_headers));
         let mut core = self.cores.local();
@@ -278,6 +280,7 @@ impl Metrics {
                 families.servers(&source.servers());
             }
             families.numbers(source.numbers());
+            families.numbers(self.failures.numbers(|router| source.has_router(router)));
             families.extend(source.families());
         }
         families.into_inner()

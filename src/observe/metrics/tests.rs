@@ -395,7 +395,6 @@ fn collectors_get_durations_by_conventions() {
         ..Default::default()
     };
     let metrics = all(&options).unwrap();
-    assert!(metrics.wants_target());
     let failed = Sample { status: 502, ..Sample::default() };
     failed.summary(|summary| metrics.finished(summary));
     let families = metrics.gather(ReaderId(1));

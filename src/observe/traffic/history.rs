@@ -8,17 +8,30 @@ const MOMENT: u32 = 8;
 const FADES_AFTER: u32 = 60;
 const HOUR: u32 = 3600;
 
-/// Requests that have ended, and those of them that failed.
+/// Requests that have ended, and those of them with a status of 5xx, 4xx and 3xx.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Count {
     pub(super) requests: u32,
     pub(super) errors: u32,
+    pub(super) client_errors: u32,
+    pub(super) redirects: u32,
 }
 
 impl Count {
+    pub(super) fn of(status: u16) -> Self {
+        Self {
+            requests: 1,
+            errors: u32::from(status >= 500),
+            client_errors: u32::from((400..500).contains(&status)),
+            redirects: u32::from((300..400).contains(&status)),
+        }
+    }
+
     pub(super) fn add(&mut self, other: Self) {
         self.requests = self.requests.saturating_add(other.requests);
         self.errors = self.errors.saturating_add(other.errors);
+        self.client_errors = self.client_errors.saturating_add(other.client_errors);
+        self.redirects = self.redirects.saturating_add(other.redirects);
     }
 }
 
@@ -82,6 +95,9 @@ pub struct Series {
     pub rate: Vec<f64>,
     /// Those of them that failed.
     pub errors: Vec<f64>,
+    /// Those with a status of 4xx, and of 3xx.
+    pub client_errors: Vec<f64>,
+    pub redirects: Vec<f64>,
     pub durations: Durations,
 }
 
@@ -115,13 +131,19 @@ impl<const LEN: usize> Hour<LEN> {
 
     /// Requests and errors a second, from the last seconds.
     pub(super) fn rate(&self, now: u32) -> (f64, f64) {
+        let (sum, seconds) = self.moment(now);
+        let seconds = f64::from(seconds);
+        (f64::from(sum.requests) / seconds, f64::from(sum.errors) / seconds)
+    }
+
+    /// What the last seconds have counted, and how many they are.
+    fn moment(&self, now: u32) -> (Count, u32) {
         let seconds = (now.saturating_sub(self.since) + 1).min(MOMENT);
         let mut sum = Count::default();
         for ago in 0..seconds {
             sum.add(now.checked_sub(ago).map(|step| self.moment.at(step)).unwrap_or_default());
         }
-        let seconds = f64::from(seconds);
-        (f64::from(sum.requests) / seconds, f64::from(sum.errors) / seconds)
+        (sum, seconds)
     }
 
     /// At most `points` of the last hour, and at least two.
@@ -131,7 +153,7 @@ impl<const LEN: usize> Hour<LEN> {
         let group = u32::try_from(group).unwrap_or(1);
         let step = group * Self::STEP;
         let newest = now / step;
-        let (mut rate, mut errors) = (Vec::with_capacity(points), Vec::with_capacity(points));
+        let mut counts = Vec::with_capacity(points);
         for ago in (1..points).rev() {
             let mut sum = Count::default();
             // Before the program has started there is nothing.
@@ -140,15 +162,25 @@ impl<const LEN: usize> Hour<LEN> {
             {
                 sum.add(self.steps.at(part));
             }
-            rate.push(f64::from(sum.requests) / f64::from(step));
-            errors.push(f64::from(sum.errors) / f64::from(step));
+            counts.push((sum, step));
         }
-        let (rate_now, errors_now) = self.rate(now);
-        rate.push(rate_now);
-        errors.push(errors_now);
+        counts.push(self.moment(now));
+        let line = |part: fn(&Count) -> u32| {
+            counts
+                .iter()
+                .map(|(count, seconds)| f64::from(part(count)) / f64::from(*seconds))
+                .collect()
+        };
         let mut durations = self.durations.clone();
         durations.fade((now / FADES_AFTER).saturating_sub(self.faded));
-        Series { step, rate, errors, durations }
+        Series {
+            step,
+            rate: line(|it| it.requests),
+            errors: line(|it| it.errors),
+            client_errors: line(|it| it.client_errors),
+            redirects: line(|it| it.redirects),
+            durations,
+        }
     }
 }
 
@@ -167,7 +199,34 @@ impl Series {
         };
         add(&mut self.rate, &other.rate);
         add(&mut self.errors, &other.errors);
+        add(&mut self.client_errors, &other.client_errors);
+        add(&mut self.redirects, &other.redirects);
         self.durations.add(&other.durations);
+    }
+
+    /// This series as it looks `seconds` later if nothing has happened since, with the points of `shape`.
+    #[must_use]
+    pub fn aged(&self, seconds: u64, shape: &Self) -> Self {
+        let step = u64::from(self.step.max(1));
+        let shift = usize::try_from(seconds.div_ceil(step)).unwrap_or(usize::MAX).max(1);
+        let group = usize::try_from(u64::from(shape.step) / step).unwrap_or(1).max(1);
+        let line = |rates: &[f64]| {
+            let rate =
+                |ago: usize| ago.checked_sub(shift).and_then(|ago| rates.iter().nth_back(ago));
+            let point = |ago: usize| {
+                let parts = (ago * group + 1).saturating_sub(group)..=ago * group;
+                parts.filter_map(rate).sum::<f64>() / group as f64
+            };
+            (0..shape.rate.len()).rev().map(point).collect()
+        };
+        Self {
+            step: shape.step,
+            rate: line(&self.rate),
+            errors: line(&self.errors),
+            client_errors: line(&self.client_errors),
+            redirects: line(&self.redirects),
+            durations: Durations::default(),
+        }
     }
 }
 
@@ -180,7 +239,15 @@ mod tests {
     use super::*;
 
     fn count(requests: u32) -> Count {
-        Count { requests, errors: requests / 2 }
+        Count { requests, errors: requests / 2, ..Count::default() }
+    }
+
+    #[test]
+    fn an_aged_series_moves_into_the_past_and_ends_in_zero() {
+        let series = |step, rate: &[f64]| Series { step, rate: rate.to_vec(), ..Series::default() };
+        let last = series(10, &[0.0, 0.0, 0.0, 2.0, 4.0, 6.0]);
+        assert_eq!(last.aged(15, &last).rate, [0.0, 2.0, 4.0, 6.0, 0.0, 0.0]);
+        assert_eq!(last.aged(5, &series(20, &[0.0; 3])).rate, [1.0, 5.0, 0.0]);
     }
 
     proptest! {

@@ -47,10 +47,18 @@ pub enum Kind {
     EntryPoint,
     Router,
     Service,
+    /// By URL, over all services.
     Server,
+    /// See [`server_of`].
+    ServerOfService,
 }
 
-const KINDS: usize = 4;
+const KINDS: usize = 5;
+
+/// The name of a server within one service. URLs hold no spaces.
+fn server_of(service: &str, url: &str) -> String {
+    format!("{url} {service}")
+}
 
 /// The way of a request, by the addresses of its names: the table keeps what is at them, so they stay unique.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -116,10 +124,10 @@ impl Default for Traffic {
 impl Traffic {
     /// Counts a request that has ended.
     pub(super) fn finished(&self, summary: &Summary<'_>) {
-        if summary.internal {
+        if summary.is_built_in() {
             return;
         }
-        let count = Count { requests: 1, errors: u32::from(summary.status >= 500) };
+        let count = Count::of(summary.status);
         let duration = (summary.status != 101).then_some(summary.duration);
         let mut core = self.cores.local();
         let way = Way::of(summary);
@@ -272,7 +280,9 @@ fn names(summary: &Summary<'_>) -> Names {
     let all = entry_point.chain(routers.map(|name| (Kind::Router, name)));
     let all = all.chain(services.map(|name| (Kind::Service, name)));
     let all = all.chain(servers.map(|name| (Kind::Server, name)));
-    all.map(|(kind, name)| (kind, name.clone())).collect()
+    let own = summary.service.zip(summary.server_url);
+    let own = own.map(|(service, url)| (Kind::ServerOfService, server_of(service, url).into()));
+    all.map(|(kind, name)| (kind, name.clone())).chain(own).collect()
 }
 
 #[cfg(test)]

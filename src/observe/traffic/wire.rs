@@ -4,7 +4,7 @@ use prost::Message;
 
 use super::durations::Durations;
 use super::history::Series;
-use super::{Kind, Traffic};
+use super::{Kind, Traffic, server_of};
 
 /// Names that one question has.
 pub const NAMES_MAX: usize = 100;
@@ -26,6 +26,9 @@ pub struct Asked {
     /// Asks for the busiest names instead.
     #[prost(bool, tag = "4")]
     busiest: bool,
+    /// Counts servers only within this service.
+    #[prost(string, tag = "5")]
+    service: String,
 }
 
 /// An answer: a line for each name that was asked for, or the busiest names with their rates.
@@ -35,6 +38,9 @@ pub struct Told {
     lines: Vec<Line>,
     #[prost(message, repeated, tag = "2")]
     busiest: Vec<Busy>,
+    /// Seconds since the peer has started; 0 from older releases.
+    #[prost(uint32, tag = "3")]
+    pub uptime: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -47,6 +53,10 @@ struct Line {
     errors: Vec<f32>,
     #[prost(uint32, repeated, tag = "4")]
     durations: Vec<u32>,
+    #[prost(float, repeated, tag = "5")]
+    client_errors: Vec<f32>,
+    #[prost(float, repeated, tag = "6")]
+    redirects: Vec<f32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -65,6 +75,12 @@ impl Asked {
 
     pub fn names(kind: Kind, names: Vec<String>, points: usize) -> Self {
         Self { kind: kind as u32 + 1, names, ..Self::whole(points) }
+    }
+
+    /// Of servers, only the requests of `service`.
+    #[must_use]
+    pub fn within(self, service: &str) -> Self {
+        Self { service: service.to_owned(), ..self }
     }
 
     pub fn busiest(kind: Kind) -> Self {
@@ -93,6 +109,8 @@ impl From<&Series> for Line {
             step: series.step,
             rate: short(&series.rate),
             errors: short(&series.errors),
+            client_errors: short(&series.client_errors),
+            redirects: short(&series.redirects),
             durations: series.durations.counts(),
         }
     }
@@ -109,6 +127,8 @@ impl From<&Line> for Series {
             step: line.step,
             rate: long(&line.rate),
             errors: long(&line.errors),
+            client_errors: long(&line.client_errors),
+            redirects: long(&line.redirects),
             durations: Durations::from_counts(&line.durations),
         }
     }
@@ -136,7 +156,11 @@ impl Traffic {
     pub fn tell(&self, asked: &Asked) -> Told {
         let points = usize::try_from(asked.points).unwrap_or(POINTS_MAX).min(POINTS_MAX);
         let Some(kind) = asked.kind() else {
-            return Told { lines: vec![(&self.whole(points)).into()], busiest: Vec::new() };
+            return Told {
+                lines: vec![(&self.whole(points)).into()],
+                uptime: self.uptime(),
+                ..Told::default()
+            };
         };
         if asked.busiest {
             let busiest = self.busiest(kind, BUSIEST_MAX).into_iter();
@@ -144,11 +168,20 @@ impl Traffic {
                 name: name.to_string(),
                 rate: short(&[rate]).into_iter().sum(),
             });
-            return Told { lines: Vec::new(), busiest: busiest.collect() };
+            return Told { busiest: busiest.collect(), ..Told::default() };
         }
         let names = asked.names.get(..NAMES_MAX).unwrap_or(&asked.names);
-        let lines = self.series(kind, names, points);
-        Told { lines: lines.iter().map(Line::from).collect(), busiest: Vec::new() }
+        let lines = if kind == Kind::Server && !asked.service.is_empty() {
+            let names: Vec<_> = names.iter().map(|url| server_of(&asked.service, url)).collect();
+            self.series(Kind::ServerOfService, &names, points)
+        } else {
+            self.series(kind, names, points)
+        };
+        Told { lines: lines.iter().map(Line::from).collect(), ..Told::default() }
+    }
+
+    fn uptime(&self) -> u32 {
+        self.hours().now.saturating_add(1)
     }
 
     /// The answer to another peer's question; `None` to what is none.

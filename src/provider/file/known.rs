@@ -453,15 +453,7 @@ impl Known {
         {
             return text.clone();
         }
-        let mut hash = Sha256::new();
-        for (key, value) in &self.merged {
-            hash.update(key.as_bytes());
-            hash.update([0]);
-            hash.update(value);
-            hash.update([0]);
-        }
-        let hash = hash.finalize();
-        let text = pontoon_base::hex::lower(hash.get(..8).unwrap_or(&hash));
+        let text = crate::digest_of(self.merged.iter().map(|(key, value)| (&**key, &**value)));
         self.digest = Some((self.merged.clone(), text.clone()));
         text
     }

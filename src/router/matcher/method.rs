@@ -14,7 +14,7 @@ pub(super) fn build(arguments: Arguments<'_>) -> Result<Tree, MatcherError> {
 
 impl Method {
     /// As in a rule of v3.
-    pub(super) fn arguments(&self) -> Vec<String> {
+    pub(crate) fn arguments(&self) -> Vec<String> {
         vec![self.0.to_string()]
     }
 

@@ -3,7 +3,7 @@
 pub(super) mod client_ip;
 mod header;
 mod header_regexp;
-mod host;
+pub(crate) mod host;
 mod host_regexp;
 mod method;
 mod model;

@@ -2,6 +2,7 @@
 //!
 //! Traefik v3: HTTP routers, rules. Errors read as Traefik's do.
 
+mod doubts;
 mod lexer;
 mod parser;
 mod tree;
@@ -10,7 +11,7 @@ pub(super) use tree::Tree;
 
 use std::fmt;
 
-use pontoon_config::reason::{Kind, Reason};
+use pontoon_config::reason::{About, Kind, Reason};
 
 use super::Target;
 use super::matcher::{Definition, Matcher, MatcherError};
@@ -81,7 +82,33 @@ pub enum RuleError {
 impl RuleError {
     /// The words for the rule of an HTTP router.
     pub fn of_requests(&self) -> Reason {
-        self.reason(Kind::Matcher, self.to_string()).with_brief(self.brief())
+        let remedy = self.remedy().map(|remedy| format!("; {remedy}")).unwrap_or_default();
+        self.reason(Kind::Matcher, format!("{self}{remedy}")).with_brief(self.brief() + &remedy)
+    }
+
+    /// For the forms that users of other proxies write.
+    fn remedy(&self) -> Option<String> {
+        let Self::Parse { rule, .. } = self else { return None };
+        let is_bare = |c: char| c.is_alphanumeric() || "./:*_-".contains(c);
+        let text = rule.trim();
+        if text.contains(['.', '/']) && text.chars().all(is_bare) {
+            let text = text.rsplit("://").next().unwrap_or_default();
+            let (host, path) = text.split_at(text.find('/').unwrap_or(text.len()));
+            let host = host.split(':').next().filter(|host| !host.is_empty());
+            let path = Some(path)
+                .filter(|path| host.is_none() || *path != "/")
+                .filter(|path| !path.is_empty());
+            let matchers = [
+                host.map(|it| format!("Host(`{it}`)")),
+                path.map(|it| format!("PathPrefix(`{it}`)")),
+            ];
+            return Some(format!(
+                "write {}",
+                matchers.into_iter().flatten().collect::<Vec<_>>().join(" && ")
+            ));
+        }
+        (rule.contains("('") && !rule.contains('`'))
+            .then(|| format!("write {}", rule.replace('\'', "`")))
     }
 
     /// What Traefik says of the rule's names where its router has TLS: a mistake in its syntax.
@@ -125,10 +152,15 @@ impl RuleError {
     /// The error in the words of `text`. A matcher that does not exist would be of the kind `matcher`.
     fn reason(&self, matcher: Kind, text: String) -> Reason {
         match self {
-            Self::Parse { source: SyntaxError::UnsupportedFunction(name), .. } => {
+            Self::Parse { source: SyntaxError::UnsupportedFunction(name), rule }
+                if rule.contains('(') =>
+            {
                 Reason::missing(matcher, name, text)
             }
-            Self::Parse { .. } | Self::Matcher { .. } | Self::TooLong { .. } => text.into(),
+            Self::Parse { rule, .. } | Self::Matcher { rule, .. } => {
+                Reason::new(text, About::Value(rule.as_str().into()))
+            }
+            Self::TooLong { .. } => text.into(),
         }
     }
 }
@@ -187,6 +219,13 @@ impl Rule {
             }
         });
         hosts
+    }
+
+    /// What is valid, but most likely a mistake, each with its remedy.
+    pub fn doubts(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        doubts::find(&self.tree, &mut found);
+        found
     }
 
     pub(super) fn tree(&self) -> &Tree {

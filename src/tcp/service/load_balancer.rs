@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use pontoon_config::value;
+use pontoon_http::outcomes::{Outcomes, Subject};
+use pontoon_http::{Failure, FailureKind};
 use pontoon_service::balancer::{Balancer as _, Member, Phases, Wrr};
 use pontoon_service::cooldown::{Rest, SECOND_LOOK};
 use pontoon_service::health::{Checker, Health};
@@ -31,6 +33,7 @@ use crate::{Connection, Error, Handler, POSTGRES_ANSWER, POSTGRES_REQUEST, Trans
 const STARTTLS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct LoadBalancer {
+    name: Arc<str>,
     servers: Box<[Server]>,
     turns: Wrr,
     checker: Option<Arc<Checker>>,
@@ -46,6 +49,7 @@ struct Server {
     health: Arc<Health>,
     ruling: Ruling,
     rest: Rest,
+    outcomes: Outcomes,
 }
 
 impl LoadBalancer {
@@ -75,7 +79,14 @@ impl LoadBalancer {
             let health = known.entry(address.clone()).or_default().clone();
             members.push(Member::new(address.clone(), None, Arc::default()));
             let (ruling, rest) = (Ruling::default(), Rest::default());
-            servers.push(Server { address, upstream, health, ruling, rest });
+            servers.push(Server {
+                address,
+                upstream,
+                health,
+                ruling,
+                rest,
+                outcomes: Outcomes::default(),
+            });
         }
         let named = !options.servers_transport.is_empty();
         let header = match &options.proxy_protocol {
@@ -92,6 +103,7 @@ impl LoadBalancer {
         });
         let phases = previous.map_or_else(Phases::new, |previous| previous.turns.phases());
         Ok(Self {
+            name: name.into(),
             servers: servers.into(),
             turns: Wrr::new(&members, &phases),
             checker: checker.transpose()?,
@@ -124,16 +136,25 @@ impl LoadBalancer {
             Some((server, dial))
         };
         let lost = |server: &Server, error: Option<Error>| {
-            // Told once, and again when it has worked in between: clients must not fill the log.
+            let cause = error.as_ref().map_or_else(
+                || Failure::new(FailureKind::ConnectTimeout, "no response so far"),
+                Failure::from,
+            );
+            let subject = || Subject::TcpServer {
+                service: self.name.clone(),
+                address: server.address.clone(),
+            };
+            server.outcomes.failed(subject, &cause);
+            // Logged once, and again when it has worked in between: clients must not fill the log.
             if server.rest.begin() {
-                let error =
-                    error.as_ref().map_or("no response so far".to_owned(), Error::to_string);
-                error!(error, server = %server.address, "a server is unreachable");
+                let (reason, error) = (cause.kind.as_str(), &*cause.message);
+                error!(reason, error, server = %server.address, "a server is unreachable");
             }
             failure = failure.take().or(error);
         };
         if let Some((server, stream)) = race(next, lost).await {
             server.rest.end();
+            server.outcomes.succeeded();
             return Ok(stream);
         }
         match (&self.servers[..], failure) {

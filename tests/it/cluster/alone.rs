@@ -89,7 +89,7 @@ async fn a_peer_without_a_cluster_takes_writes_and_goes_back() {
     one.running.logged("are lost when this process exits: set `cluster.dataDir`").await;
     one.route("shop", &address).await;
     one.serves("/shop").await;
-    let before = one.get("/api/config/history").await[0]["revision"].clone();
+    let before = one.get("/api/config/history?source=cluster").await[0]["revision"].clone();
 
     let stale = [("If-Match", "\"1\"")];
     let path = "/api/config/http/routers/shop";
@@ -102,7 +102,7 @@ async fn a_peer_without_a_cluster_takes_writes_and_goes_back() {
     let answer = one.call("POST", &back, &[], "").await;
     assert_eq!(answer.status, 200, "{}", answer.text());
     one.serves("/shop").await;
-    let history = one.get("/api/config/history").await;
+    let history = one.get("/api/config/history?source=cluster").await;
     assert_eq!(history.as_array().map(Vec::len), Some(4), "{history}");
     assert_eq!(history[0]["author"], "ann");
 
@@ -117,7 +117,7 @@ async fn a_peer_keeps_what_was_written_and_others_join_it_later() {
     one.route("shop", &address).await;
     let one = one.restart("dataDir: data").await;
     one.serves("/shop").await;
-    let history = one.get("/api/config/history").await;
+    let history = one.get("/api/config/history?source=cluster").await;
     assert_eq!(history.as_array().map(Vec::len), Some(2), "{history}");
 
     let addresses = peer_addresses(3);

@@ -95,13 +95,39 @@ async fn the_leaders_file_is_in_force_everywhere_and_one_that_differs_is_shown()
     a_backup_comes_into_a_cluster_that_has_only_files(&peers).await;
 }
 
+#[tokio::test]
+async fn an_election_does_not_bring_back_a_replaced_file() {
+    let peers = Peers::start(FILES).await;
+    for peer in ALL {
+        write(&peers, peer, "/old");
+    }
+    let leader = peers.wait_leader(&ALL).await;
+    let stale = (leader + 1) % 3;
+    eventually("equal digests", || async {
+        let digests = digests(&peers, stale).await?;
+        let is_active = peers.proxied(stale, "/old").await == 200;
+        (is_active && digests.iter().all(|digest| *digest == digests[0])).then_some(())
+    })
+    .await;
+    write(&peers, leader, "/new");
+    write(&peers, 3 - leader - stale, "/new");
+    peers.wait_proxied(stale, "/new").await;
+    text(&peers.cli(stale, &["cluster", "transfer", &peers.all[stale].name]).await);
+    eventually("the problem", || async {
+        let problems = peers.call(stale, "GET", "/api/problems").await.text();
+        problems.contains("are older than the active configuration").then_some(())
+    })
+    .await;
+    assert_eq!(peers.proxied(leader, "/new").await, 200);
+    write(&peers, stale, "/newest");
+    peers.wait_proxied(leader, "/newest").await;
+}
+
 /// A host with a mistake in its file, or without it, took the routes of all peers away once it led.
 async fn what_a_new_leader_cannot_read_stays(peers: &mut Peers, bad: usize) {
     peers.kill(&[bad]).await;
     let folder = peers.home(bad).join("dynamic");
     fs::write(folder.join("app.yml"), "http: [").unwrap();
-    let other = "http: {routers: {other: {rule: 'PathPrefix(`/other`)', service: app@file}}}";
-    fs::write(folder.join("other.yml"), other).unwrap();
     peers.spawn(&[bad]).await;
     let name = peers.all[bad].name.clone();
     eventually("the lead of the one with a mistake", || async {
@@ -109,6 +135,12 @@ async fn what_a_new_leader_cannot_read_stays(peers: &mut Peers, bad: usize) {
         asked.status.success().then_some(())
     })
     .await;
+    eventually("the leader's message", || async {
+        peers.log(bad).contains("are older than the active configuration").then_some(())
+    })
+    .await;
+    let other = "http: {routers: {other: {rule: 'PathPrefix(`/other`)', service: app@file}}}";
+    fs::write(folder.join("other.yml"), other).unwrap();
     for peer in ALL {
         peers.wait_proxied(peer, "/other").await;
         assert_eq!(peers.proxied(peer, "/third").await, 200, "it stays as it was in force");

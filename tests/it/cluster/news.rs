@@ -177,7 +177,7 @@ async fn people_can_go_back_whatever_providers_do() {
         let answer = exchange(peers.api(leader), "PUT", path, &[], body.as_bytes()).await.unwrap();
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
-    let history = json(&peers.call(leader, "GET", "/api/config/history").await);
+    let history = json(&peers.call(leader, "GET", "/api/config/history?source=cluster").await);
     assert_eq!(history[1]["revision"], old["revision"], "{history}");
     let path = format!("/api/config/rollback?revision={}&wait=all", old["revision"]);
     let answer = peers.call(leader, "POST", &path).await;

@@ -102,7 +102,7 @@ async fn losing_the_leader_and_then_all_loses_nothing() {
 
     // Then all of them, at once.
     let document = json(&peers.call(one, "GET", "/api/config").await);
-    let history = json(&peers.call(one, "GET", "/api/config/history").await);
+    let history = json(&peers.call(one, "GET", "/api/config/history?source=cluster").await);
     peers.kill(&ALL).await;
     peers.spawn(&[leader]).await;
     assert_eq!(peers.proxied(leader, "/all").await, 200, "alone, from its store");
@@ -113,7 +113,10 @@ async fn losing_the_leader_and_then_all_loses_nothing() {
     for peer in ALL {
         let answer = peers.call(peer, "GET", "/api/config").await;
         assert_eq!((answer.status, json(&answer)), (200, document.clone()));
-        assert_eq!(json(&peers.call(peer, "GET", "/api/config/history").await), history);
+        assert_eq!(
+            json(&peers.call(peer, "GET", "/api/config/history?source=cluster").await),
+            history
+        );
         peers.wait_proxied(peer, "/after").await;
     }
 }

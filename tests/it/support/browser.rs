@@ -169,7 +169,7 @@ impl Page {
     pub(crate) async fn fill(&mut self, selector: &str, text: &str) {
         let (selector, text) = (quoted(selector), quoted(text));
         let typed = format!(
-            "(field => field && (field.value = {text}, field.dispatchEvent(new Event('input', {{bubbles: true}}))))\
+            "(field => field && (field.value = {text}, field.dispatchEvent(new Event(field.options ? 'change' : 'input', {{bubbles: true}}))))\
              (document.querySelector({selector}))"
         );
         self.until(&typed).await;

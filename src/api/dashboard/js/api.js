@@ -50,6 +50,16 @@ const ask = async (path, query, {headers, ...options} = {}) => {
 
 const read = async answer => answer.status === 204 ? null : answer.json().catch(() => null);
 
+/** Follows server-sent events until the peer or `signal` ends them. `EventSource` cannot send the token. */
+export const events = async (path, query, signal, receive) => {
+  const reader = (await ask(path, query, {signal})).body.pipeThrough(new TextDecoderStream()).getReader();
+  for (let rest = '', part; !(part = await reader.read()).done;) {
+    const blocks = (rest + part.value).split('\n\n');
+    rest = blocks.pop();
+    receive(blocks.map(block => block.match(/^event: (\w+)\ndata: (.*)$/s)).filter(Boolean).map(([, event, data]) => ({event, data: JSON.parse(data)})));
+  }
+};
+
 export const get = async (path, query) => read(await ask(path, query));
 /** How long a list is. An older peer does not tell: then it is counted. */
 const lengthOf = async (path, {page = 1, per_page: size = 100, ...query}, {headers}, body) => {
@@ -100,4 +110,4 @@ export const upload = (path, file, query) => write('POST', path, file, 'applicat
 /** Parts of a path, encoded. */
 export const path = (...parts) => parts.map(encodeURIComponent).join('/');
 /** The last hour of up to 100 things; of none where that is not told. @returns {Promise<Record<string, Series>>} */
-export const traffic = async (of, name, points = 30) => name.length ? orElse(get('traffic', {of, name, points}), {}) : {};
+export const traffic = async (of, name, points = 30, service) => name.length ? orElse(get('traffic', {of, name, points, service}), {}) : {};

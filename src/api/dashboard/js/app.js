@@ -8,6 +8,7 @@ import {bar, rail} from './shell.js';
 import {applyTheme} from './theme.js';
 import {signIn} from './token.js';
 import {duration, isolate} from './text.js';
+import {setFailing} from './failing.js';
 import {verdict} from './health.js';
 import * as certificate from './pages/certificate.js';
 import * as certificates from './pages/certificates.js';
@@ -23,6 +24,7 @@ import * as middlewares from './pages/middlewares.js';
 import * as overview from './pages/overview.js';
 import * as peers from './pages/peers.js';
 import * as problems from './pages/problems.js';
+import * as requests from './pages/requests.js';
 import * as router from './pages/router.js';
 import * as routers from './pages/routers.js';
 import * as service from './pages/service.js';
@@ -43,7 +45,7 @@ import * as write from './pages/write.js';
 const lost = {title: () => 'No such page', load: async () => null, view: () => [h('h1', {}, 'There is no such page'),
   h('p', {}, h('a', {href: '#/'}, 'Go to the overview'))]};
 /** @type {Record<string, Page[]>} By the first part of the address; with a name behind it, the second one. */
-const KNOWN = {'': [overview], problems: [problems], routers: [routers, router], services: [services, service], middlewares: [middlewares, middleware], firewall: [firewall, incident], ai: [ai],
+const KNOWN = {'': [overview], problems: [problems], requests: [requests], routers: [routers, router], services: [services, service], middlewares: [middlewares, middleware], firewall: [firewall, incident], ai: [ai],
   certificates: [certificates, certificate], entrypoints: [entryPoints], tls: [tls], peers: [peers], history: [history], explain: [explain], edit: [edit, edit], write: [lost, write]};
 /** How long a peer may be silent before the page says so, in ms. */
 const SILENCE = 1500;
@@ -75,7 +77,7 @@ const place = () => {
 };
 
 const refused = error => [h('h1', {}, isolate(title)), error.status === 401
-  ? h('div', {class: 'empty large'}, h('h2', {}, 'This needs a token'), h('p', {}, 'This page shows more than routes. Use any token in api.tokenFile.'), h('button', {class: 'main', onclick: signIn}, 'Sign in'))
+  ? h('div', {class: 'empty large'}, h('h2', {}, 'This needs a token'), h('p', {}, 'This page shows more than routes. Use any API token.'), h('button', {class: 'main', onclick: signIn}, 'Sign in'))
   : h('p', {class: 'notice'}, badge('bad', isolate(error.message)))];
 
 /** The health line and the rail. What was shown last stays, grey, while nothing is heard. */
@@ -132,6 +134,7 @@ const poll = async () => {
     const told = await get('summary').catch(error => { if (error instanceof Refusal) return unknown(error.message); throw error; });
     if (told.quorum) ledAt = Date.now();
     summary = {...told, leaderlessMs: Date.now() - ledAt};
+    setFailing(told.failing);
     answeredAt = Date.now();
     failed = false;
   } catch {

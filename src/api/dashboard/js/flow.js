@@ -1,5 +1,6 @@
 // The way of a request, drawn: entry point, router, middlewares, service, and what each server gets of it.
 import {DRAWN, h, s} from './element.js';
+import {isFailing} from './failing.js';
 import {icon, serverState} from './icons.js';
 import {howOf, kindAt, partsOf, serversOf} from './objects.js';
 import {days, isolate, link, name, shortName, plural, qualified, rate, rule} from './text.js';
@@ -26,13 +27,13 @@ const ends = (label, parts, rows, more) => h('li', {class: 'ends'}, fan(parts), 
   more > 0 && h('p', {class: 'hint'}, `and ${more} more`));
 
 const WORDS = {ok: 'ready', bad: 'fails', drain: 'drains', down: 'taken down'};
-const servers = (all, rates, omitted = 0) => {
+const servers = ({name: service, servers: all, omitted = 0}, rates) => {
   const shown = all.slice(0, SHOWN);
   const measured = rates && shown.some(one => rates[one.url]);
   const now = shown.map(one => measured ? rates[one.url]?.rate.at(-1) ?? 0 : one.up && one.state === 'ready' ? 1 : 0);
   const sum = now.reduce((one, other) => one + other, 0) || 1;
   return ends('Servers', now.map(one => one / sum), shown.map((one, at) => {
-    const state = serverState({...one, healthy: one.up});
+    const state = serverState({...one, healthy: one.up, requestsFail: isFailing('services', service, one.url)});
     return h('li', {}, icon(state, WORDS[state]), h('span', {}, isolate(bare(one.url))), measured && h('small', {}, `${rate(now[at])}/s`));
   }), all.length - shown.length + omitted);
 };
@@ -71,5 +72,5 @@ export const flowView = (flow, router, at, {rates, service, through = []} = {}) 
     stop('Router', h('p', {}, router.rule ? rule(router.rule) : 'everything'), h('p', {}, `priority ${router.priorityStr ?? router.priority ?? 0}`)), passes(flow, at),
     !end ? stop('Routers', h('p', {}, 'its child routers')) : stop('Service', end.type === 'internal' ? h('b', {}, name(end.name))
       : link(kindAt(at, 'services'), end.name, {}, shortName(end.name, provider)), h('p', {}, about(end))),
-    parts.length > 0 ? partsView(parts, {...at, provider}, end?.services) : end?.servers?.length > 0 && servers(end.servers, rates, end.omitted));
+    parts.length > 0 ? partsView(parts, {...at, provider}, end?.services) : end?.servers?.length > 0 && servers(end, rates));
 };

@@ -20,7 +20,7 @@ export const badge = (state, text) => h('span', {class: `badge ${state}`}, icon(
 
 /** Of a router, a service or a middleware. */
 export const objectState = object => ({enabled: 'ok', warning: 'warn', disabled: 'bad'}[object.status] ?? 'ok');
-export const serverState = server => server.state === 'ready' ? !server.healthy ? 'bad' : server.failingAt ? 'warn' : 'ok' : server.state;
+export const serverState = server => server.state === 'ready' ? !server.healthy || server.requestsFail ? 'bad' : server.failingAt ? 'warn' : 'ok' : server.state;
 
 /** The cluster as the bridge that it is: one float for each peer. Lost ones are hollow, the leader has a mast. */
 export const logo = ({peers, quorum}) => {

@@ -9,14 +9,25 @@ const draft = {name: '', advertise: '', member: ''};
 const field = (id, label, placeholder) => h('label', {class: 'field'}, label,
   h('input', {id, placeholder, value: draft[id], oninput: event => { draft[id] = event.target.value.trim(); refresh(); }, ...EXACT}));
 
-/** The startup configuration of a new machine. */
+const withPort = address => /:\d+$/.test(address) ? address : `${address}:7300`;
+
+let invitation = null;
+const invite = () => withToken(async () => {
+  invitation = await send('POST', 'cluster/token');
+  refresh();
+});
+
+/** The command for a new machine, and the section of its startup configuration for those who set it up by hand. */
 export const oneMore = ({peers}) => h('div', {class: 'halves edit'},
-  h('section', {}, h('h2', {}, 'Add a peer'), field('name', 'Its name', 'NAME'), field('advertise', 'Its address for other peers', 'HOST:7300'),
+  h('section', {}, h('h2', {}, 'Add a peer'),
+    h('p', {}, 'Run one command on the new machine. It fetches the secret, the startup configuration and the API tokens.'),
+    h('p', {}, h('button', {onclick: invite}, 'Create a join command')),
+    invitation && [h('pre', {class: 'whole command'}, `pontoon join ${invitation.token}`), h('p', {class: 'hint'}, `It works once, until ${new Date(invitation.expires).toLocaleTimeString()}.`)]),
+  h('section', {}, h('h2', {}, 'Or by hand'), field('name', 'Its name', 'NAME'), field('advertise', 'Its address for other peers', 'HOST:7300'),
     peers.some(one => one.name === draft.name) && h('p', {class: 'notice warn'}, 'A peer already has this name. Reuse it only to replace a lost peer.'),
-    h('p', {class: 'hint'}, 'Copy the secret and the startup configuration of this peer there, replace its section ', h('code', {}, 'cluster'),
-      ', and start it. It appears above, catches up, and then votes.')),
-  h('section', {}, h('h2', {}, 'In its startup configuration'), h('pre', {class: 'whole'}, written({cluster: {name: draft.name || 'NAME',
-    advertise: draft.advertise || 'HOST:7300', dataDir: '/var/lib/pontoon', secretFile: '/etc/pontoon/secret', join: peers.map(one => one.address)}}))));
+    h('p', {class: 'hint'}, 'Copy the secret, the token file and the startup configuration of this peer there, and replace this section:'),
+    h('pre', {class: 'whole'}, written({cluster: {name: draft.name || 'NAME', advertise: withPort(draft.advertise || 'HOST'),
+      dataDir: '/var/lib/pontoon', secretFile: '/etc/pontoon/secret', join: peers.map(one => one.address)}}))));
 
 const ask = event => {
   event.preventDefault();

@@ -1,7 +1,8 @@
 // What the API tells of routers, services and middlewares, as pages need it.
 import {get, path} from './api.js';
 import {h} from './element.js';
-import {badge, objectState, serverState} from './icons.js';
+import {isFailing} from './failing.js';
+import {badge, icon, objectState, serverState} from './icons.js';
 import {isolate, link, name, number, providerOf, qualified} from './text.js';
 
 /** What became of an object; all else is its options. */
@@ -10,9 +11,9 @@ export const optionsOf = object => Object.fromEntries(Object.entries(object).fil
 
 /** @typedef {{server: string, state: 'ready'|'drain'|'down', healthy: boolean}} Server */
 /** The servers of a service, as lists and details tell them. @returns {Server[]} */
-export const serversOf = ({loadBalancer, serverStatus = {}, serverState = {}}) => (loadBalancer?.servers ?? []).map(({url, address}) => {
+export const serversOf = ({name: service, loadBalancer, serverStatus = {}, serverState = {}}) => (loadBalancer?.servers ?? []).map(({url, address}) => {
   const server = url ?? address;
-  return {server, state: serverState[server] ?? 'ready', healthy: serverStatus[server] !== 'DOWN' || server in serverState};
+  return {server, state: serverState[server] ?? 'ready', healthy: serverStatus[server] !== 'DOWN' || server in serverState, requestsFail: isFailing('services', service, server)};
 });
 
 /** Some servers that fail are a warning, none that is left stops requests. */
@@ -21,6 +22,9 @@ export const serviceState = service => {
   if (!states.length || service.status === 'disabled') return objectState(service);
   return !states.some(one => one === 'ok' || one === 'drain') ? 'bad' : states.includes('bad') ? 'warn' : objectState(service);
 };
+
+/** The mark of a router or middleware. */
+export const stateIcon = (object, at, kind) => at.protocol === 'http' && isFailing(kind, object.name) ? icon('bad', 'its requests fail') : icon(objectState(object), object.status);
 
 const shares = services => {
   const sum = services.reduce((all, one) => all + (one.weight ?? 1), 0) || 1;
@@ -42,7 +46,7 @@ export const howOf = type => HOW[type] ?? type;
 /** `tcp/services`; HTTP goes without saying. */
 export const kindAt = ({protocol}, kind) => protocol === 'http' ? kind : `${protocol}/${kind}`;
 /** @param {import('./app.js').Place} at */
-export const load = (at, kind) => get(`${at.protocol}/${kind}/${path(at.name)}`);
+export const load = (at, kind) => get(`${at.protocol}/${kind}/${path(at.name)}`, {withSource: true});
 
 /** Beside the title of an object that the cluster keeps. */
 export const writable = (object, at, kind, remove) => object.provider === 'cluster' && [

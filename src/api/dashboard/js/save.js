@@ -11,7 +11,7 @@ export const stored = place => tagged(`config/${place}`).catch(error => { if (er
 
 const whoever = async place => {
   const path = place.split('/').map(decodeURIComponent).join('.');
-  const last = (await orElse(get('config/history', {limit: 100}), [])).find(one => one.objects.some(object => object.path === path));
+  const last = (await orElse(get('config/history', {limit: 100, source: 'cluster'}), [])).find(one => one.objects.some(object => object.path === path));
   return last ? [isolate(last.author || 'Another user'), ' changed it ', ago(last.time), '.'] : 'Another user has changed it.';
 };
 

@@ -8,7 +8,7 @@ import {holdsToken} from './api.js';
 import {signIn, signOut} from './token.js';
 import {nextTheme, theme} from './theme.js';
 
-export const PAGES = [['', 'Overview', 'o'], ['problems', 'Problems', 'p'], ['routers', 'Routers', 'r'], ['services', 'Services', 's'],
+export const PAGES = [['', 'Overview', 'o'], ['problems', 'Problems', 'p'], ['requests', 'Requests', 'q'], ['routers', 'Routers', 'r'], ['services', 'Services', 's'],
   ['middlewares', 'Middlewares', 'm'], ['firewall', 'Firewall', 'f'], ['ai', 'AI gateway', 'a'], ['certificates', 'Certificates', 'c'], ['entrypoints', 'Entry points', 'e'], ['peers', 'Peers', 'n'], ['history', 'History', 'h']];
 
 const ask = event => {

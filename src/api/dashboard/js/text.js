@@ -42,7 +42,7 @@ export const qualified = (text, provider) => text.includes('@') ? text : `${text
 export const shortName = (text, provider) => name(text.endsWith(`@${provider}`) ? text.slice(0, -provider.length - 1) : text);
 
 /** A rule, with what it asks for before what it is made of. */
-export const rule = text => h('code', {class: 'rule'}, text.split(/`([^`]*)`/).map((part, at) => at % 2 ? h('b', {}, isolate(part)) : part));
+export const rule = text => h('code', {class: 'rule'}, text.split(/`([^`]*)`/).map((part, at) => at % 2 ? ['`', h('b', {}, isolate(part)), '`'] : part));
 
 /** A sentence of the API, which puts names and commands in backticks. */
 export const sentence = text => text.split(/`([^`]*)`/).map((part, at) => at % 2 ? h('code', {}, isolate(part)) : isolate(part));

@@ -32,7 +32,7 @@ export const signIn = async () => {
     const answer = await dialog('Sign in', [
       h('label', {class: 'field'}, 'Token', field),
       wrong && h('p', {}, badge('bad', isolate(wrong))),
-      h('p', {id: 'token-hint', class: 'hint'}, 'Generate one with ', h('code', {}, 'pontoon token NAME --role write'),
+      h('p', {id: 'token-hint', class: 'hint'}, 'Create one with ', h('code', {}, 'pontoon token create NAME'),
         '. It stays in this tab and is forgotten when you close or reload it.'),
     ], [['', 'Cancel'], ['in', 'Sign in', 'main']]);
     if (answer !== 'in') return false;

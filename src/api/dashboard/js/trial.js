@@ -40,7 +40,7 @@ export const outcome = (tried, mistakes) => h('section', {'aria-label': 'What it
       : tried.errors ? mistakes
         : !tried.changes ? h('p', {}, badge('bad', tried.status === 412 ? 'This name is already in use.' : isolate(tried.message)))
           : !tried.changes.length ? h('p', {class: 'empty'}, 'No changes.')
-            : [h('p', {}, badge('ok', 'It would be accepted.')), (tried.warnings ?? []).map(one => h('p', {}, badge('warn', isolate(one)))), diff(tried.changes)]);
+            : [h('p', {}, badge('ok', 'It would be accepted.')), [...tried.warnings ?? [], ...tried.durable === false ? ['It is lost when this process exits: set cluster.dataDir to store it.'] : []].map(one => h('p', {}, badge('warn', isolate(one)))), diff(tried.changes)]);
 
 /** The button below a form. Without a token nothing could be tried: then it asks for one. */
 export const putButton = (tried, name, {quorum}) => [

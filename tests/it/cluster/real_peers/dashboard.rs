@@ -1,6 +1,7 @@
 //! The dashboard of three peers in a browser.
 
 mod accessibility;
+mod causes;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
@@ -293,6 +294,8 @@ async fn the_second_of_two_tabs_sees_both_changes_and_can_take_the_first() {
 #[tokio::test]
 async fn what_other_peers_see_is_shown() {
     let peers = Peers::serving(FILES).await;
+    // It has the rule of another router, which is a problem.
+    assert_eq!(peers.call(0, "DELETE", "/api/config/http/routers/next").await.status, 204);
     let mut page = open(&peers, 0).await;
     let write = |peer| {
         let options = "tls:\n  options:\n    strict: {minVersion: VersionTLS13}\n";

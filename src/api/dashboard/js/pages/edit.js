@@ -3,6 +3,7 @@ import {get, holdsToken, orElse, path, Refusal, send, tagOf} from '../api.js';
 import {EXACT, h} from '../element.js';
 import {badge} from '../icons.js';
 import {save, stored} from '../save.js';
+import {entryPointFor, hostOf, redirect, serverUrl} from '../site.js';
 import {isolate} from '../text.js';
 import {everywhere, withToken} from '../token.js';
 import {outcome, putButton, trial} from '../trial.js';
@@ -15,7 +16,7 @@ const own = name => name.replace(/@cluster$/, '');
 const empty = (url, entryPoints) => {
   const {hostname, protocol} = URL.parse(url ?? '') ?? {};
   const secure = protocol === 'https:';
-  const usual = entryPoints.filter(one => one.name === (secure ? 'websecure' : 'web'));
+  const usual = [entryPointFor(entryPoints, secure)].filter(Boolean);
   return {rule: hostname ? `Host(\`${hostname}\`)` : '', entryPoints: usual.map(one => one.name), tls: secure ? {} : undefined};
 };
 
@@ -24,23 +25,42 @@ let draft = null;
 let began = null;
 let about = null;
 let entryPoints = [];
+let resolvers = [];
 
 export const title = at => at.name ? `Edit ${at.name}` : 'New router';
 
 const begin = async at => {
   if (at.name && !holdsToken()) throw new Refusal({status: 401});
   entryPoints = (await orElse(get('entrypoints', {per_page: 1000}), [])).filter(one => !one.address.endsWith('/udp'));
+  resolvers = (await orElse(get('resolvers'), [])).map(one => one.name);
   began = at.name ? await stored(`http/routers/${path(own(at.name))}`) : {body: null, tag: '*'};
   if (at.name && !began.body) throw new Refusal({status: 404, detail: `${at.name} no longer exists.`});
   const {rule = '', service = '', middlewares = [], priority = '', tls, ...more} = began.body ?? empty(at.query.get('url'), entryPoints);
   draft = {name: own(at.name), rule, service, middlewares: middlewares.join(' '), entryPoints: (more.entryPoints ?? []).join(' '), priority: String(priority),
-    tls: Boolean(tls), certResolver: tls?.certResolver ?? ''};
+    tls: Boolean(tls), certResolver: (at.name ? tls?.certResolver : resolvers[0]) ?? '', domain: ''};
+  if (!at.name) setDomain(at.query.get('url') ?? '');
   about = location.hash;
   tries.forget();
 };
 
+/** The name and the rule follow the domain, until somebody changes them. */
+const setDomain = text => {
+  const derived = domain => [hostOf(domain).replace(/^\*\./, '').replaceAll('.', '-'), hostOf(domain) && `Host(\`${hostOf(domain)}\`)`];
+  const [before, after] = [draft.domain, text].map(derived);
+  ['name', 'rule'].forEach((name, at) => { if (draft[name] === before[at]) draft[name] = after[at]; });
+  draft.domain = text;
+};
+/** So do the entry points follow HTTPS. */
+const setTls = secure => {
+  const [before, after] = [!secure, secure].map(one => entryPointFor(entryPoints, one)?.name ?? '');
+  if (draft.entryPoints === before) draft.entryPoints = after;
+  draft.tls = secure;
+};
+/** A new site with HTTPS also redirects plain HTTP. */
+const redirection = () => !began.body && draft.tls ? redirect(draft.name || 'new', draft.rule, entryPoints) : undefined;
+
 /** Addresses of servers in the place of a service make a service of the same name. */
-const servers = () => draft.service.includes('://') ? words(draft.service).map(url => ({url})) : null;
+const servers = () => words(draft.service).some(serverUrl) ? words(draft.service).map(word => ({url: serverUrl(word) ?? word})) : null;
 /** Options that the form does not know stay as they are. */
 const router = () => {
   const {tls, ...rest} = began.body ?? {};
@@ -53,11 +73,13 @@ const place = () => `http/routers/${path(draft.name || 'new')}`;
 /** The merge patch (RFC 7396) that makes `after` of `before`: what is gone is taken out by `null`, at any depth. */
 const patch = (before, after) => [before, after].every(value => value?.constructor === Object)
   ? Object.fromEntries(Object.keys({...before, ...after}).map(key => [key, patch(before[key], after[key]) ?? null])) : after;
-/** A router with its service is one change: both or none. */
+/** A router with its service and its redirect is one change: all or none. */
+const isSeveral = () => servers() || redirection();
 const merge = () => ({http: {
-  routers: {[draft.name || 'new']: patch(began.body, router())},
-  services: {[draft.name || 'new']: {loadBalancer: {servers: servers()}}}}});
-const write = (query, tag) => servers() ? send('PATCH', 'config', merge(), query, tag === '*' ? undefined : tag) : send('PUT', `config/${place()}`, router(), query, tag);
+  routers: {[draft.name || 'new']: patch(began.body, router()), ...redirection()?.routers},
+  middlewares: redirection()?.middlewares,
+  services: servers() ? {[draft.name || 'new']: {loadBalancer: {servers: servers()}}} : undefined}});
+const write = (query, tag) => isSeveral() ? send('PATCH', 'config', merge(), query, tag === '*' ? undefined : tag) : send('PUT', `config/${place()}`, router(), query, tag);
 
 const tries = trial(query => write(query, began.body ? undefined : '*'));
 
@@ -67,11 +89,11 @@ export const load = async at => {
 };
 
 const take = (name, read) => event => {
-  draft[name] = read(event.target);
+  ({domain: setDomain, tls: setTls}[name] ?? (value => { draft[name] = value; }))(read(event.target));
   tries.soon();
 };
 /** Mistakes name the object; which field is meant stands in their words. */
-const FIELDS = [['entryPoints', /entry ?point/i], ['middlewares', /middleware/i], ['service', /service|server|url/i], ['certResolver', /resolver|tls/i], ['priority', /priority/i], ['rule', /./]];
+const FIELDS = [['entryPoints', /entry ?point/i], ['middlewares', /middleware/i], ['service', /service|server|url/i], ['priority', /priority/i], ['rule', /./]];
 const fieldOf = ({message}) => FIELDS.find(([, words]) => words.test(message))?.[0];
 const field = (name, label, hint, errors, more) => {
   const wrong = errors.filter(one => fieldOf(one) === name);
@@ -79,6 +101,12 @@ const field = (name, label, hint, errors, more) => {
     h('input', {id: name, value: draft[name], oninput: take(name, one => one.value), 'aria-invalid': wrong.length > 0 && 'true', 'aria-describedby': `${name}-hint`, ...EXACT, ...more}),
     h('p', {id: `${name}-hint`, class: 'hint'}, wrong.length ? wrong.map(one => badge('bad', [isolate(one.message), one.hint && ['; ', isolate(one.hint)]])) : hint));
 };
+
+const httpsHint = () => !entryPointFor(entryPoints, true) ? badge('warn', 'No entry point listens on port 443 or is named websecure: choose one below.')
+  : entryPointFor(entryPoints, false) ? 'Plain HTTP is redirected to it.' : '';
+const resolverField = () => h('div', {class: 'field'}, h('label', {for: 'certResolver'}, 'Certificate'),
+  h('select', {id: 'certResolver', onchange: take('certResolver', one => one.value)}, [...new Set([...resolvers, draft.certResolver, ''])].map(name =>
+    h('option', {value: name, selected: name === draft.certResolver}, name ? `Obtain one from ${name}` : 'Use an existing one'))));
 
 /** The document's own tag guards both objects; it is only taken where the router is still the one that the form began with. */
 const both = async tag => {
@@ -90,7 +118,7 @@ const both = async tag => {
 const put = event => {
   event.preventDefault();
   withToken(async () => {
-    const done = await save(place(), began, router(), servers() ? both : tag => write({wait: 'all'}, tag));
+    const done = await save(place(), began, router(), isSeveral() ? both : tag => write({wait: 'all'}, tag));
     if (!done) return;
     about = null;
     if (done === 'theirs') return void refresh();
@@ -103,13 +131,16 @@ export const view = (tried, at) => {
   const errors = tried?.errors ?? [];
   return [h('h1', {}, isolate(title(at))), h('div', {class: 'halves edit'},
     h('form', {onsubmit: put},
+      !at.name && field('domain', 'Domain', 'The name that visitors type: shop.example', errors),
+      field('service', 'Server', 'Its address, as 10.0.0.5:8080; several URLs; or the name of a service, with @provider unless it belongs to the cluster.', errors),
+      h('div', {class: 'field'}, h('label', {class: 'check'}, h('input', {type: 'checkbox', checked: draft.tls, onchange: take('tls', one => one.checked)}), ' HTTPS'),
+        draft.tls && !at.name && h('p', {class: 'hint'}, httpsHint())),
+      h('div', {}, draft.tls && resolverField()),
+      h('h2', {}, 'Details'),
       field('name', 'Name', 'It becomes NAME@cluster.', errors, {readonly: Boolean(at.name), required: true, pattern: '[^@]+'}),
       field('rule', 'Rule', 'Traefik’s rules: Host(`shop.example`) && PathPrefix(`/cart`)', errors),
-      field('service', 'Service or servers', 'A service, with @provider unless it belongs to the cluster; or server URLs: http://10.0.0.5:8080', errors),
       field('entryPoints', 'Entry points', `Empty means all. Available: ${entryPoints.map(one => one.name).join(' ')}`, errors),
       field('middlewares', 'Middlewares', 'Optional; run in this order.', errors),
-      h('div', {class: 'field'}, h('label', {class: 'check'}, h('input', {type: 'checkbox', checked: draft.tls, onchange: take('tls', one => one.checked)}), ' Serve over TLS')),
-      draft.tls && field('certResolver', 'Certificate resolver', 'Its name; leave empty to use existing certificates.', errors),
       field('priority', 'Priority', 'Higher is tried first; by default, the length of the rule.', errors, {inputmode: 'numeric', pattern: '-?[0-9]*'}),
       putButton(tried, draft.name, at.summary)),
     outcome(tried, h('p', {}, badge('bad', 'It would be rejected. See the errors at the fields.'))))];

@@ -36,17 +36,21 @@ const back = revision => withToken(async () => {
   refresh();
 });
 
+/** Only what was written through the API can be rolled back. */
+const isWritten = one => (one.source ?? 'cluster') === 'cluster';
+
 const SHOWN = 3;
-const what = objects => objects.slice(0, SHOWN).map(one => `${one.path.split('.').slice(2).join('.')} ${one.change}`).join(', ')
-  + (objects.length > SHOWN ? `, ${objects.length - SHOWN} more` : '');
+const OF_MEMBERS = {created: 'joined', changed: 'has a new role or address', deleted: 'left'};
+const what = (objects, omitted = 0) => objects.slice(0, SHOWN).map(one => `${one.path.split('.').slice(2).join('.')} ${one.path.startsWith('state.members.') ? OF_MEMBERS[one.change] : one.change}`).join(', ')
+  + (objects.length > SHOWN ? `, ${objects.length + omitted - SHOWN} more` : '');
 const entry = (one, chosen) => h('li', {}, h('a', {href: `#/history?revision=${one.revision}`, 'aria-current': one === chosen && 'true'},
-  h('b', {}, one.revision), h('span', {class: 'what'}, isolate(what(one.objects))), h('span', {class: 'who'}, isolate(one.author || 'an unknown user')), ago(one.time)));
+  h('b', {}, one.revision), h('span', {class: 'what'}, isolate(what(one.objects, one.omitted))), h('span', {class: 'who'}, isolate(one.author || 'an unknown user')), ago(one.time)));
 
 export const view = ({history, chosen, changes}) => !history.length
-  ? [h('h1', {}, 'History'), h('p', {class: 'empty'}, 'Nothing has been changed through the cluster yet. Changes of files and other providers are not kept here.')]
+  ? [h('h1', {}, 'History'), h('p', {class: 'empty'}, 'Nothing has been changed yet.')]
   : [h('h1', {}, 'History'),
     h('div', {class: 'history'},
       h('ol', {class: 'revisions'}, history.map(one => entry(one, chosen))),
       h('section', {}, h('div', {class: 'tools'}, h('h2', {}, `Revision ${chosen.revision}`), h('span', {class: 'hint'}, 'by ', isolate(chosen.author || 'an unknown user'), ', ', ago(chosen.time)),
-        chosen === history[0] ? h('span', {class: 'tag'}, 'active') : h('button', {onclick: () => back(chosen.revision)}, 'Roll back to this')),
+        !isWritten(chosen) ? h('span', {class: 'tag'}, isolate(chosen.source)) : chosen === history.find(isWritten) ? h('span', {class: 'tag'}, 'active') : h('button', {onclick: () => back(chosen.revision)}, 'Roll back to this')),
         diff(changes)))];

@@ -2,8 +2,7 @@
 import {get, orElse} from '../api.js';
 import {h} from '../element.js';
 import {figure} from '../figures.js';
-import {icon, objectState} from '../icons.js';
-import {faults, load as object, optionsOf, source, usedBy, writable} from '../objects.js';
+import {faults, load as object, optionsOf, source, usedBy, writable, stateIcon} from '../objects.js';
 import {name, number, written} from '../text.js';
 import {remove} from '../remove.js';
 
@@ -20,7 +19,7 @@ const usageOf = usage => h('section', {class: 'traffic', 'aria-label': 'The plug
   figure('Memory', (usage.memoryBytes / 2 ** 20).toFixed(1), 'MiB')));
 
 export const view = ({one, usage}, at) => [
-  h('div', {class: 'tools'}, h('h1', {}, icon(objectState(one), one.status), ' ', name(one.name), one.type && h('span', {class: 'tag'}, one.type)), writable(one, at, 'middlewares', remove)),
+  h('div', {class: 'tools'}, h('h1', {}, stateIcon(one, at, 'middlewares'), ' ', name(one.name), one.type && h('span', {class: 'tag'}, one.type)), writable(one, at, 'middlewares', remove)),
   ...faults(one, 'Routers that use it are disabled, too.'),
   ...usage ? [usageOf(usage)] : [],
   ...one.type === 'coraza' ? [h('p', {}, h('a', {class: 'button', href: '#/firewall'}, 'Firewall incidents'))] : [],

@@ -1,11 +1,10 @@
 // All middlewares.
 import {h} from '../element.js';
 import {listPage} from '../list-page.js';
-import {icon, objectState} from '../icons.js';
-import {kindAt, optionsOf} from '../objects.js';
+import {kindAt, optionsOf, stateIcon} from '../objects.js';
 import {isolate, link, number} from '../text.js';
 
-const first = at => one => [icon(objectState(one), one.status), link(kindAt(at, 'middlewares'), one.name, {title: one.name})];
+const first = at => one => [stateIcon(one, at, 'middlewares'), link(kindAt(at, 'middlewares'), one.name, {title: one.name})];
 /** Who may come in is nothing for a list. */
 const HIDDEN = ['users', 'usersFile'];
 const brief = value => Array.isArray(value) ? value.map(brief).join(' ')

@@ -7,7 +7,7 @@ import {figures} from '../figures.js';
 import {verdict} from '../health.js';
 import {icon} from '../icons.js';
 import {errorsOf, rateOf, tableHead} from '../columns.js';
-import {link, number} from '../text.js';
+import {link, number, sentence} from '../text.js';
 import * as first from './first.js';
 import {entry} from './problems.js';
 
@@ -30,7 +30,7 @@ const list = ({body, total}) => !total ? h('p', {class: 'empty'}, icon('well', '
   : h('ul', {class: 'problems short'}, body.slice(0, 5).map(one => entry(one, true)),
     total > 5 && h('li', {}, h('span'), h('a', {href: '#/problems'}, `${total - 5} more`)));
 
-const advice = ({level, remedy}) => remedy && h('p', {class: `notice ${level}`}, icon(level, ''), h('span', {}, remedy), h('a', {href: '#/peers'}, 'Go to Peers'));
+const advice = ({level, remedy}) => remedy && h('p', {class: `notice ${level}`}, icon(level, ''), h('span', {}, sentence(remedy)), h('a', {href: '#/peers'}, 'Go to Peers'));
 
 export const view = ({empty, all, wrong, busiest, rates}, at) => {
   const {summary} = at;

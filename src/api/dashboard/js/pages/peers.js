@@ -7,7 +7,7 @@ import {verdict} from '../health.js';
 import {badge, icon} from '../icons.js';
 import {joinForm, oneMore} from '../join.js';
 import {peerList} from '../peers.js';
-import {duration, isolate, number} from '../text.js';
+import {duration, isolate, number, sentence} from '../text.js';
 import {dialog, withToken} from '../token.js';
 import {refresh, toast} from '../ui.js';
 
@@ -61,7 +61,7 @@ const more = (cluster, {member}) => member === false ? joinForm() : !cluster || 
 export const view = (cluster, {summary}) => {
   const {level, remedy} = verdict(summary);
   return [h('div', {}, h('div', {class: 'tools'}, h('h1', {}, 'Peers'), cluster && [h('button', {onclick: saveBackup}, 'Download a backup'), h('button', {onclick: restoreBackup}, 'Restore a backup')]),
-    remedy && h('p', {class: `notice ${level}`}, icon(level, ''), h('span', {}, remedy)),
+    remedy && h('p', {class: `notice ${level}`}, icon(level, ''), h('span', {}, sentence(remedy))),
     ...peerList(summary),
     ...cluster ? [h('table', {class: 'server-table peer-table'}, tableHead({Peer: '', State: '', Address: '', Vote: 'number', Revision: 'number', Release: 'number'}, h('td')),
       h('tbody', {}, cluster.peers.map(one => row(one, cluster)))),

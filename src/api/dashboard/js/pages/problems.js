@@ -16,6 +16,7 @@ export const entry = (one, short) => h('li', {},
   icon(one.severity, one.severity === 'bad' ? 'stops requests' : 'needs attention'),
   h('div', {}, h('a', {href: address(one.object)}, isolate(one.title)), h('p', {}, isolate(one.detail)),
     !short && one.hint && h('p', {class: 'hint'}, sentence(one.hint)),
+    !short && one.object.kind === 'routers' && one.object.protocol === 'http' && h('p', {}, h('a', {class: 'hint', href: `#/requests?router=${encodeURIComponent(one.object.name)}`}, 'Its requests')),
     !short && one.source?.file && h('code', {class: 'source'}, isolate(one.source.file), one.source.line > 0 && `:${one.source.line}`)),
   ago(one.since));
 

@@ -2,8 +2,7 @@
 import {get, orElse, path, traffic} from '../api.js';
 import {h} from '../element.js';
 import {figures} from '../figures.js';
-import {icon, objectState} from '../icons.js';
-import {faults, load as object, optionsOf, source, writable} from '../objects.js';
+import {faults, load as object, optionsOf, source, writable, stateIcon} from '../objects.js';
 import {name, qualified, written} from '../text.js';
 import {flowOf, flowView} from '../flow.js';
 import {remove} from '../remove.js';
@@ -17,7 +16,7 @@ export const load = async at => {
     ? await orElse(get(`${at.protocol}/services/${path(qualified(router.service, router.provider))}`), null) : undefined;
   const flow = router.flow ?? flowOf(router, service);
   if (at.protocol !== 'http') return {router, flow, service, rates: {}};
-  const [all, rates] = await Promise.all([traffic('router', [router.name], 120), traffic('server', (flow.service?.servers ?? []).map(one => one.url).slice(0, 8))]);
+  const [all, rates] = await Promise.all([traffic('router', [router.name], 120), traffic('server', (flow.service?.servers ?? []).map(one => one.url).slice(0, 8), 30, flow.service?.name)]);
   return {router, flow, service, rates, series: all[router.name]};
 };
 
@@ -29,7 +28,7 @@ const open = ({rule = '', tls}) => {
 };
 
 export const view = ({router, flow, service, rates, series}, at) => [
-  h('div', {class: 'tools'}, h('h1', {}, icon(objectState(router), router.status), ' ', name(router.name)), at.protocol === 'http' && open(router), writable(router, at, 'routers', remove)),
+  h('div', {class: 'tools'}, h('h1', {}, stateIcon(router, at, 'routers'), ' ', name(router.name)), at.protocol === 'http' && open(router), writable(router, at, 'routers', remove)),
   faults(router, 'If it has a guard, it rejects its requests. Otherwise they go to the next matching router, or get 404.'),
   flowView(flow, router, at, {rates, service}),
   series && figures(series),

@@ -2,12 +2,11 @@
 import {traffic} from '../api.js';
 import {h} from '../element.js';
 import {listPage} from '../list-page.js';
-import {icon, objectState} from '../icons.js';
-import {kindAt} from '../objects.js';
+import {kindAt, stateIcon} from '../objects.js';
 import {TRAFFIC_COLUMNS} from '../columns.js';
 import {isolate, link, shortName, rule} from '../text.js';
 
-const first = at => router => [icon(objectState(router), router.status), link(kindAt(at, 'routers'), router.name, {title: router.name})];
+const first = at => router => [stateIcon(router, at, 'routers'), link(kindAt(at, 'routers'), router.name, {title: router.name})];
 const asks = router => router.error ? h('span', {class: 'badge bad'}, isolate(router.error[0])) : router.rule ? rule(router.rule) : `everything on ${(router.using ?? []).join(', ')}`;
 
 export const {title, load, view, open} = listPage({

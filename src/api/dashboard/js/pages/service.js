@@ -30,7 +30,7 @@ export const load = async at => {
   const [servers, trees] = await Promise.all([parts.length ? [] : orElse(get('servers', {service: service.name, per_page: SHOWN}), serversOf(service)),
     Promise.all(parts.slice(0, 8).map(one => tree(at, one)))]);
   if (at.protocol !== 'http') return {service, servers, parts, trees, rates: {}};
-  const [all, rates] = await Promise.all([traffic('service', [service.name], 120), traffic('server', servers.map(one => one.server))]);
+  const [all, rates] = await Promise.all([traffic('service', [service.name], 120), traffic('server', servers.map(one => one.server), 30, service.name)]);
   return {service, servers, parts, trees, rates, series: all[service.name]};
 };
 
@@ -55,7 +55,8 @@ const says = server => {
   if (server.configured === false) return 'not configured any more';
   if (state === 'drain') return server.sessions > 0 ? `no new sessions, ${number(server.sessions)} to go` : ['no new sessions', server.since && [', ', ago(server.since)]];
   if (state !== 'down' && server.failingAt) return ['at ', isolate(server.failingAt.join(', ')), server.healthy ? '; it responds to this peer' : server.check && [': ', isolate(server.check)]];
-  return state === 'down' ? ['by ', isolate(server.by ?? 'an unknown user'), ', ', ago(server.since)] : isolate(server.check ?? '');
+  if (state !== 'down' && server.requestsFail?.message) return isolate(server.requestsFail.message);
+  return state === 'down' ? ['by ', isolate(server.by ?? 'an unknown user'), ', ', ago(server.since)] : isolate(server.check ?? 'not checked');
 };
 
 const row = (service, server, series) => h('tr', {},

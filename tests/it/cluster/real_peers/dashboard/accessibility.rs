@@ -12,7 +12,7 @@ const ALL_RULES: &str = "['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa'
 const COLOUR_RULES: &str = "['color-contrast', 'link-in-text-block']";
 
 /// Each page, and a text that it has once it is whole and the one before it has not.
-const PAGES: [(&str, &str); 22] = [
+const PAGES: [(&str, &str); 24] = [
     ("problems", "Stops requests"),
     ("routers", "shop.example"),
     ("routers/shop%40cluster", "Source"),
@@ -30,6 +30,8 @@ const PAGES: [(&str, &str); 22] = [
     ("ai", "No model is served"),
     ("peers", "Add a peer"),
     ("history", "created"),
+    ("requests", "no router matches"),
+    ("edit", "Domain"),
     ("explain?url=http://shop.example/", "matches this URL"),
     ("edit/shop%40cluster", "Apply"),
     ("write/http/middlewares/mark", "YAML"),
@@ -111,6 +113,7 @@ async fn axe_finds_nothing_on_any_page() {
     found.extend(judge(&mut page, "signing in").await);
     sign_in(&mut page, &peers.admin).await;
     page.shows("#rail", "Sign out").await;
+    assert_eq!(peers.proxied(1, "/nowhere").await, 404);
     for (place, text) in PAGES {
         page.go(place).await;
         page.shows("main", text).await;

@@ -1,0 +1,93 @@
+//! `GET /api/config/history`: everything that has changed behavior, by source: the API, providers, drained servers, the membership.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use pontoon_cluster::{Change, Compacted, MEMBERS, PEOPLE, Revision, SERVER_STATES};
+use pontoon_control::members::FIRST_COPY;
+use pontoon_http::Response;
+use serde_json::Value;
+
+use super::changes::Changes;
+use super::parts::{Head, Inner, number};
+use super::problem::Problem;
+use super::{answer, watch};
+
+const LIMIT_DEFAULT: usize = 100;
+/// Objects that are listed for one change of a provider, which may have a hundred thousand.
+const OBJECTS_MAX: usize = 100;
+
+/// The name of a document in the API.
+pub(super) fn source_of(provider: &str) -> &str {
+    match provider {
+        SERVER_STATES => "servers",
+        MEMBERS => "members",
+        other => other,
+    }
+}
+
+impl Inner {
+    /// Newest first.
+    fn changes(&self, head: &Head) -> impl Iterator<Item = Arc<Change>> {
+        let source = head.query.get("source").map(str::to_owned);
+        self.replica().all_changes().into_iter().rev().filter(move |change| {
+            source.as_ref().is_none_or(|source| source == source_of(&change.provider))
+                && !(change.provider == MEMBERS && change.author == FIRST_COPY)
+        })
+    }
+
+    pub(super) fn history(&self, head: &Head) -> Result<Response, Problem> {
+        let limit = number(head, "limit")?.and_then(|limit| usize::try_from(limit).ok());
+        let changes = self.changes(head).take(limit.unwrap_or(LIMIT_DEFAULT));
+        Ok(answer(StatusCode::OK, &changes.map(|change| listed(&change)).collect::<Vec<_>>()))
+    }
+
+    /// One change, with each object before and after it. Blocks.
+    pub(super) fn change(&self, head: &Head, revision: &str) -> Result<Response, Problem> {
+        let revision = revision.parse().map(Revision);
+        let revision =
+            revision.map_err(|_error| Problem::bad_request("the revision must be a number"))?;
+        let replica = self.replica();
+        let before = Revision(revision.0.saturating_sub(1));
+        if replica.has_skipped(revision) || replica.has_skipped(before) {
+            return Err(Problem::not_found(format!("this cluster has no revision {revision}")));
+        }
+        let gone = |compacted: Compacted| watch::gone(compacted.floor);
+        // A restore changes several documents in one revision.
+        let changes = self.changes(head).filter(|change| change.revision == revision);
+        let Some(change) = changes.max_by_key(|change| change.provider == PEOPLE) else {
+            replica.changes_since(PEOPLE, before).map_err(gone)?;
+            return Err(Problem::not_found(format!(
+                "nothing was changed here at revision {revision}"
+            )));
+        };
+        let after = replica.document_at(&change.provider, revision).map_err(gone)?;
+        let mut shown = listed(&change);
+        if let Some(fields) = shown.as_object_mut() {
+            fields.insert("changes".to_owned(), Changes::of_change(&shortened(&change), &after));
+        }
+        Ok(answer(StatusCode::OK, &shown))
+    }
+}
+
+fn shortened(change: &Change) -> Change {
+    let limit = if change.provider == PEOPLE { usize::MAX } else { OBJECTS_MAX };
+    Change {
+        revision: change.revision,
+        stamp_ms: change.stamp_ms,
+        author: change.author.clone(),
+        provider: change.provider.clone(),
+        keys: change.keys.iter().take(limit).cloned().collect(),
+    }
+}
+
+fn listed(change: &Change) -> Value {
+    let short = shortened(change);
+    let mut shown = watch::shown(&short);
+    if let Some(fields) = shown.as_object_mut() {
+        fields.insert("source".to_owned(), source_of(&change.provider).into());
+        let omitted = change.keys.len() - short.keys.len();
+        fields.extend((omitted > 0).then(|| ("omitted".to_owned(), omitted.into())));
+    }
+    shown
+}

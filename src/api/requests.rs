@@ -1,0 +1,86 @@
+//! `GET /api/requests` and `/api/requests/watch`: the recent and the live requests of all peers.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::StatusCode;
+use pontoon_control::requests::{Polled, Selection, Served, Watch};
+use pontoon_http::Response;
+use serde_json::{Value, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::answer;
+use super::events::Events;
+use super::parts::{Asked, Head, Inner, number};
+use super::problem::Problem;
+
+const LIMIT_DEFAULT: usize = 100;
+const LIMIT_MAX: usize = 1000;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Inner {
+    pub(super) async fn requests(&self, head: &Head) -> Result<Response, Problem> {
+        let limit = number(head, "limit")?
+            .map_or(LIMIT_DEFAULT, |limit| usize::try_from(limit).unwrap_or(LIMIT_MAX));
+        let recent = self.parts.requests.recent(&selection(head)?, limit.min(LIMIT_MAX)).await;
+        Ok(answer(StatusCode::OK, &recent.iter().map(shown).collect::<Vec<_>>()))
+    }
+
+    pub(super) async fn watch_requests(
+        self: &Arc<Self>,
+        asked: Asked,
+    ) -> Result<Response, Problem> {
+        let Asked { head, permit, .. } = asked;
+        let watch = self.parts.requests.watch(selection(&head)?).await;
+        let watch = watch.ok_or_else(|| Problem::busy("watches"))?;
+        let (response, events) = Events::open(self, head.caller, head.headers);
+        drop(self.parts.control.spawn(async move {
+            feed(watch, events).await;
+            drop(permit);
+        }));
+        Ok(response)
+    }
+}
+
+fn selection(head: &Head) -> Result<Selection, Problem> {
+    let conditions = head.query.pairs().iter().filter(|(name, _)| name != "limit");
+    Selection::parse(conditions.cloned().collect())
+        .map_err(|error| Problem::bad_request(error.to_string()))
+}
+
+fn shown(served: &Served) -> Value {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(served.request.time_us) * 1000);
+    let mut shown = json!(served);
+    if let Some(fields) = shown.as_object_mut() {
+        fields.remove("timeUs");
+        fields.insert("time".to_owned(), json!(time.ok().and_then(|it| it.format(&Rfc3339).ok())));
+    }
+    shown
+}
+
+async fn feed(mut watch: Watch, mut events: Events) {
+    let mut known_peers = Vec::new();
+    while events.keep_alive().await {
+        let Polled { requests, dropped, peers } = watch.poll().await;
+        let mut text = String::new();
+        // Writing to a string cannot fail.
+        let mut add =
+            |event: &str, data: Value| _ = write!(text, "event: {event}\ndata: {data}\n\n");
+        if peers != known_peers {
+            add("peers", json!(peers));
+            known_peers = peers;
+        }
+        for served in &requests {
+            add("request", shown(served));
+        }
+        if dropped > 0 {
+            add("dropped", json!({ "count": dropped }));
+        }
+        if !text.is_empty() && !events.send(text.into()).await {
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

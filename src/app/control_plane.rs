@@ -1,0 +1,103 @@
+//! Starts what the API reads from and acts on. The other peers need some of it even if this one has no API.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Result;
+use pontoon_api::ControlPlane;
+use pontoon_api::ping::{Draining, Readiness};
+use pontoon_base::task::Group;
+use pontoon_cluster::Cluster;
+use pontoon_control as control;
+use pontoon_control::admission::Admission;
+use pontoon_control::documents::Store;
+use pontoon_control::follow::View;
+use pontoon_control::peer_problems::PeerProblems;
+use pontoon_control::requests::Requests;
+use pontoon_control::traffic::Everywhere;
+use pontoon_observe::Observers;
+use pontoon_provider::Providers;
+use pontoon_startup::{Origin, Startup};
+use tokio::sync::watch;
+
+use super::extensions::Extensions;
+use super::{services, startup_changes};
+
+pub(super) struct Inputs<'a> {
+    pub(super) startup: &'a Startup,
+    pub(super) origin: Origin,
+    pub(super) observers: &'a Observers,
+    pub(super) extensions: &'a Extensions,
+}
+
+pub(super) fn readiness(
+    startup: &Startup,
+    store: &Store,
+    draining: &Draining,
+    view: &View,
+) -> Readiness {
+    Readiness {
+        draining: draining.clone(),
+        view: view.clone(),
+        cluster: store.cluster().cloned(),
+        // `rest` publishes only when it receives a request.
+        has_providers: startup.providers.names().iter().any(|name| *name != "Rest"),
+    }
+}
+
+pub(super) async fn start(
+    Inputs { startup, origin, observers, extensions }: Inputs<'_>,
+    store: &Store,
+    readiness: Readiness,
+    tasks: &Group,
+) -> Result<ControlPlane> {
+    let cluster = store.cluster();
+    let traffic =
+        Arc::new(Everywhere::new(observers.traffic().unwrap_or_default(), cluster.cloned()));
+    if observers.traffic().is_some() && cluster.is_some() {
+        tasks.spawn(traffic.clone().keep_others(tasks.stop_token()));
+    }
+    let startup_file = if let Origin::File(path) = origin { Some(path) } else { None };
+    let (changes, pending_restart) = watch::channel(None);
+    if let Some(path) = startup_file.clone() {
+        tasks.spawn(startup_changes::follow(path, startup.clone(), changes, tasks.stop_token()));
+    }
+    Ok(ControlPlane {
+        store: store.clone(),
+        providers: Providers::default(),
+        readiness,
+        traffic,
+        plugins: extensions.start(startup, store, tasks).await?,
+        gateway: extensions.gateway.clone(),
+        requests: Requests::new(services::own_name(store), cluster.cloned()),
+        peer_problems: cluster.map(|cluster| peer_problems(startup, cluster, tasks)),
+        admission: admission(startup, startup_file, cluster)?,
+        pending_restart,
+    })
+}
+
+fn peer_problems(startup: &Startup, cluster: &Cluster, tasks: &Group) -> Arc<PeerProblems> {
+    control::failing::share(cluster);
+    let entry_points = startup.entry_points.keys().cloned().collect();
+    let problems = Arc::new(PeerProblems::new(cluster.clone(), entry_points));
+    tasks.spawn(problems.clone().run(tasks.stop_token()));
+    problems
+}
+
+/// Lets machines with a join token fetch this peer's setup.
+fn admission(
+    startup: &Startup,
+    startup_file: Option<PathBuf>,
+    cluster: Option<&Cluster>,
+) -> Result<Option<Arc<Admission>>> {
+    let (Some(cluster), Some(options)) = (cluster, &startup.cluster) else { return Ok(None) };
+    let token_file =
+        startup.api.as_ref().map(|api| &api.token_file).filter(|path| !path.is_empty());
+    let admission = Admission {
+        cluster: cluster.clone(),
+        secrets: control::cluster::secrets(options)?,
+        startup_file,
+        token_file: token_file.map(Into::into),
+    };
+    Ok(Some(admission.open()))
+}

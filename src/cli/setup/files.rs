@@ -1,0 +1,202 @@
+//! Where a peer's files go, and how they are written: readable by the service's user alone.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use pontoon_acme::storage;
+use pontoon_config::node::Format;
+use pontoon_startup::Startup;
+use serde_json::{Map, Value};
+
+use super::section;
+use crate::cli::{output, read_bounded};
+
+const SYSTEM_DIRECTORY: &str = "/etc/pontoon";
+const SYSTEM_DATA: &str = "/var/lib/pontoon";
+/// The user of the systemd unit.
+const USER: &str = "pontoon";
+
+/// Options of both commands.
+#[derive(Args)]
+pub(super) struct Options {
+    /// Name of this peer; default: the host name
+    #[arg(long)]
+    pub(super) name: Option<String>,
+    /// Directory for the configuration, the secret and the tokens; default: /etc/pontoon for root, else the current one
+    #[arg(long, value_name = "DIRECTORY")]
+    dir: Option<PathBuf>,
+    /// Directory for the cluster's data; default: /var/lib/pontoon beside /etc/pontoon, else `data` in --dir
+    #[arg(long, value_name = "DIRECTORY")]
+    data_dir: Option<PathBuf>,
+}
+
+/// The directories of a machine that is in no cluster yet.
+pub(super) struct Place {
+    directory: PathBuf,
+    data: PathBuf,
+    /// User and group id of the service.
+    owner: Option<(u32, u32)>,
+    /// The startup configuration that is there.
+    pub(super) existing: Option<Existing>,
+}
+
+pub(super) struct Existing {
+    pub(super) path: PathBuf,
+    pub(super) text: String,
+    pub(super) format: Format,
+    pub(super) startup: Startup,
+}
+
+impl Options {
+    pub(super) fn name(&self) -> anyhow::Result<String> {
+        let host = || {
+            fs::read_to_string("/proc/sys/kernel/hostname")
+                .context("reading the host name: use --name")
+        };
+        let name = self.name.clone().map_or_else(host, Ok)?.trim().to_owned();
+        ensure!(!name.is_empty() && !name.contains(char::is_whitespace), "--name must be one word");
+        Ok(name)
+    }
+
+    /// Checks all that could keep the files from being written, and changes nothing.
+    pub(super) fn place(&self) -> anyhow::Result<Place> {
+        let is_root = fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
+        let directory =
+            self.dir.clone().unwrap_or_else(|| if is_root { SYSTEM_DIRECTORY } else { "." }.into());
+        let directory = std::path::absolute(directory)?.components().collect::<PathBuf>();
+        let is_system = directory == Path::new(SYSTEM_DIRECTORY);
+        let data = self
+            .data_dir
+            .clone()
+            .unwrap_or_else(|| if is_system { SYSTEM_DATA.into() } else { directory.join("data") });
+        let data = std::path::absolute(data)?;
+        for path in [&directory, &data] {
+            let parent = path.ancestors().find(|path| path.exists()).unwrap_or(path);
+            tempfile::tempfile_in(parent).with_context(|| {
+                format!("cannot write to {}: run this as root, or use --dir", parent.display())
+            })?;
+        }
+        let stored = pontoon_cluster::stored_name(&data)?;
+        ensure!(
+            stored.is_none(),
+            "{} holds the data of a peer: use another --data-dir, or delete it",
+            data.display()
+        );
+        let existing = existing(&directory)?;
+        if let Some(Existing { path, startup, .. }) = &existing {
+            let remedy =
+                "remove it first; on a running peer, `pontoon cluster token` prints a join token";
+            ensure!(
+                startup.cluster.is_none(),
+                "{} already has a section `cluster`: {remedy}",
+                path.display()
+            );
+        }
+        Ok(Place {
+            directory,
+            data,
+            owner: (is_root && is_system).then(service_user).flatten(),
+            existing,
+        })
+    }
+}
+
+fn existing(directory: &Path) -> anyhow::Result<Option<Existing>> {
+    let mut paths = ["toml", "yaml", "yml", "json"]
+        .into_iter()
+        .map(|it| directory.join("pontoon").with_extension(it));
+    let Some(path) = paths.find(|path| path.exists()) else { return Ok(None) };
+    let reading = || format!("reading {}", path.display());
+    let (text, format) =
+        (read_bounded(&path).with_context(reading)?, Format::of(&path).with_context(reading)?);
+    let startup = section::parse(&text, format).with_context(reading)?;
+    Ok(Some(Existing { path, text, format, startup }))
+}
+
+fn service_user() -> Option<(u32, u32)> {
+    let users = fs::read_to_string("/etc/passwd").ok()?;
+    let line = users.lines().find(|line| line.split(':').next() == Some(USER))?;
+    let mut ids = line.split(':').skip(2).map(str::parse);
+    Some((ids.next()?.ok()?, ids.next()?.ok()?))
+}
+
+impl Place {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
+    }
+
+    /// The options of `cluster` that belong to this machine.
+    pub(super) fn cluster(&self, name: &str, advertise: &str) -> Map<String, Value> {
+        let (data, secret) =
+            (self.data.display().to_string(), self.path("secret").display().to_string());
+        let options =
+            [("name", name), ("advertise", advertise), ("dataDir", &data), ("secretFile", &secret)];
+        options.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect()
+    }
+
+    /// Writes files in their order. What was there is kept as `NAME.old`.
+    pub(super) fn write(&self, files: &[(PathBuf, String)]) -> anyhow::Result<()> {
+        for (path, mode) in [(&self.directory, 0o755), (&self.data, 0o700)] {
+            let made = DirBuilder::new().recursive(true).mode(mode).create(path);
+            made.with_context(|| format!("creating {}", path.display()))?;
+        }
+        self.hand_over(&self.data)?;
+        for (path, text) in files {
+            keep_old(path)?;
+            storage::replace(path, text.as_bytes())
+                .with_context(|| format!("writing {}", path.display()))?;
+            // The admin's own token is not for the service.
+            if path.extension().is_none_or(|extension| extension != "token") {
+                self.hand_over(path)?;
+            }
+            output::line(&format!("wrote {}", path.display()));
+        }
+        Ok(())
+    }
+
+    fn hand_over(&self, path: &Path) -> anyhow::Result<()> {
+        let Some((user, group)) = self.owner else { return Ok(()) };
+        chown(path, Some(user), Some(group))
+            .with_context(|| format!("giving {} to the user {USER}", path.display()))
+    }
+
+    /// The command that starts the peer whose startup configuration is at `path`.
+    pub(super) fn start_command(&self, path: &Path) -> String {
+        if self.owner.is_some() && path == Path::new(SYSTEM_DIRECTORY).join("pontoon.yml") {
+            return "systemctl enable pontoon && systemctl restart pontoon".to_owned();
+        }
+        format!("pontoon --configFile={}", output::quoted(&path.display().to_string()))
+    }
+}
+
+/// Moves a file out of the way, if it exists.
+pub(super) fn keep_old(path: &Path) -> anyhow::Result<()> {
+    if path.exists() {
+        let old = path.with_added_extension("old");
+        fs::rename(path, &old).with_context(|| format!("renaming {}", path.display()))?;
+        output::line(&format!("kept the previous file as {}", old.display()));
+    }
+    Ok(())
+}
+
+/// `host:port`, with `port` if `text` has none.
+pub(super) fn address(text: &str, port: u16) -> anyhow::Result<String> {
+    let has_port =
+        text.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
+    let address = match text.parse::<std::net::IpAddr>() {
+        Ok(ip) => std::net::SocketAddr::new(ip, port).to_string(),
+        Err(_) if has_port => text.to_owned(),
+        Err(_) => format!("{text}:{port}"),
+    };
+    let is_valid = address
+        .parse::<http::uri::Authority>()
+        .is_ok_and(|it| it.port_u16().is_some_and(|port| port > 0));
+    ensure!(
+        is_valid && pontoon_startup::Cluster::is_reachable(&address),
+        "--advertise must be an address at which the other peers reach this one, such as 10.0.0.1:{port}, not `{text}`"
+    );
+    Ok(address)
+}

@@ -1,0 +1,120 @@
+//! `pontoon cluster init`: writes the files of a cluster's first peer, and prints join tokens for the others.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use pontoon_config::node::Format;
+use pontoon_config::value::Duration;
+use pontoon_control::admission::{TTL_MAX, USES_MAX, invite};
+use serde_json::{Value, json};
+
+use super::files::{Options, address};
+use super::section::with_cluster;
+use crate::cli::output;
+
+const PORT: u16 = 7300;
+
+#[derive(Args)]
+pub(crate) struct Arguments {
+    /// Address at which the other peers reach this one; the port is 7300 by default
+    #[arg(long, value_name = "HOST[:PORT]")]
+    advertise: String,
+    /// Add the certificate resolver `letsencrypt`, with this contact address
+    #[arg(long)]
+    email: Option<String>,
+    /// Print this many join tokens, each for one machine
+    #[arg(long, value_name = "NUMBER", default_value_t = 2, value_parser = clap::value_parser!(u32).range(..=i64::from(USES_MAX)))]
+    tokens: u32,
+    /// How long the join tokens are valid
+    #[arg(long, value_name = "DURATION", default_value = "1h")]
+    ttl: Duration,
+    #[command(flatten)]
+    options: Options,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let (advertise, name) = (address(&arguments.advertise, PORT)?, arguments.options.name()?);
+    let ttl = arguments
+        .ttl
+        .positive()
+        .filter(|ttl| *ttl <= TTL_MAX)
+        .context("--ttl must be from 1s to 168h")?;
+    let place = arguments.options.place()?;
+    let secrets = [pontoon_cluster::new_secret()?];
+    let mut files = vec![(place.path("secret"), format!("{}\n", secrets.concat()))];
+    let (path, mut text, format) = match &place.existing {
+        Some(it) => (it.path.clone(), it.text.clone(), it.format),
+        None => (place.path("pontoon.yml"), ENTRY_POINTS.to_owned(), Format::Yaml),
+    };
+    let startup = place.existing.as_ref().map(|existing| &existing.startup);
+    let is_extensible = format == Format::Yaml && !text.trim_start().starts_with('{');
+    let adds_api = is_extensible && startup.is_none_or(|startup| startup.api.is_none());
+    if adds_api {
+        let (token, sha256) = pontoon_api::tokens::generate().context("no random numbers")?;
+        files.push((place.path("tokens"), format!("admin admin sha256:{sha256}\n")));
+        files.push((place.path("admin.token"), token + "\n"));
+        // An existing configuration has no entry point that keeps the API on loopback.
+        write!(text, "{}", api(&place.path("tokens"), startup.is_none()))?;
+    }
+    if let Some(email) = &arguments.email {
+        ensure!(
+            startup.is_none(),
+            "{} exists: add the certificate resolver there, in the place of --email",
+            path.display()
+        );
+        write!(
+            text,
+            "\ncertificatesResolvers:\n  letsencrypt:\n    acme:\n      email: {}\n      tlsChallenge: {{}}\n",
+            json!(email)
+        )?;
+    }
+    let mut cluster = place.cluster(&name, &advertise);
+    cluster.insert("initialPeers".to_owned(), json!({ name.as_str(): advertise }));
+    files.push((path.clone(), with_cluster(&text, format, &cluster)?.0));
+    let tokens = (0..arguments.tokens).map(|_| invite(&secrets, vec![advertise.clone()], ttl, 1));
+    let tokens = tokens.collect::<Result<Vec<_>, _>>()?;
+    place.write(&files)?;
+    output::line(&format!("\nStart this peer:\n  {}", place.start_command(&path)));
+    if !tokens.is_empty() {
+        output::line(&format!(
+            "\nThen run one of these on each further machine. Each works once, within {}:",
+            arguments.ttl
+        ));
+        for token in &tokens {
+            output::line(&format!("  pontoon join {token}"));
+        }
+    }
+    output::line("\n`pontoon cluster token` prints another join token.");
+    if adds_api {
+        let file = output::quoted(&place.path("admin.token").display().to_string());
+        output::line(&format!(
+            "Commands that change the configuration need `--token-file {file}`."
+        ));
+    } else if startup.is_none_or(|startup| startup.api.as_ref().is_none_or(|api| !api.writable)) {
+        output::line(
+            "To change routes through the API, set `api.writable: true` before the start, and run `pontoon token create NAME` after it.",
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+const ENTRY_POINTS: &str = r#"# The startup configuration. `pontoon check` validates it; a change needs a restart.
+entryPoints:
+  web:
+    address: ":80"
+  websecure:
+    address: ":443"
+  # The API, the dashboard and /ping, for this machine only.
+  traefik:
+    address: "127.0.0.1:8080"
+
+ping: {}
+"#;
+
+fn api(token_file: &Path, is_on_port: bool) -> String {
+    let token_file = Value::from(token_file.display().to_string());
+    format!("\napi:\n  insecure: {is_on_port}\n  writable: true\n  tokenFile: {token_file}\n")
+}

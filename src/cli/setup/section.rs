@@ -1,0 +1,109 @@
+//! Replaces the section `cluster` in the text of a startup configuration. The rest keeps its comments and order.
+
+use anyhow::{Context as _, ensure};
+use pontoon_config::node::{Document, Format};
+use pontoon_startup::{Inputs, Startup, load_document};
+use serde_json::{Map, Value};
+
+/// `text` with `options` as its section `cluster`, and what it then says.
+pub(super) fn with_cluster(
+    text: &str,
+    format: Format,
+    options: &Map<String, Value>,
+) -> anyhow::Result<(String, Startup)> {
+    let text = match (serde_json::from_str::<Map<String, Value>>(text), format) {
+        // JSON is valid in a YAML file too.
+        (Ok(mut root), Format::Json | Format::Yaml) => {
+            root.retain(|key, _| !key.eq_ignore_ascii_case("cluster"));
+            root.insert("cluster".to_owned(), options.clone().into());
+            format!("{:#}\n", Value::Object(root))
+        }
+        (_, Format::Toml) => {
+            let lines = options.iter().map(|(name, value)| format!("  {name} = {}\n", toml(value)));
+            format!("{}\n[cluster]\n{}", without(text, toml_table), lines.collect::<String>())
+        }
+        (_, Format::Json | Format::Yaml) => {
+            let lines = options.iter().map(|(name, value)| format!("  {name}: {value}\n"));
+            format!("{}\ncluster:\n{}", without(text, yaml_key), lines.collect::<String>())
+        }
+    };
+    let startup = parse(&text, format)
+        .context("the section `cluster` cannot be written into this configuration")?;
+    let name = startup.cluster.as_ref().map(|cluster| cluster.name.as_str());
+    ensure!(
+        name == options.get("name").and_then(Value::as_str),
+        "the section `cluster` cannot be replaced in this configuration"
+    );
+    Ok((text, startup))
+}
+
+pub(super) fn parse(text: &str, format: Format) -> anyhow::Result<Startup> {
+    let document = Document::parse("the startup configuration", text, format)?.handmade();
+    let inputs = Inputs { arguments: &[], environment: &[], read: &crate::cli::read_bounded };
+    Ok(load_document(&inputs, &document)?.startup)
+}
+
+/// `text` without the lines of `cluster`. `section_of` names the section that a line begins, if it begins one.
+fn without(text: &str, section_of: fn(&str) -> Option<&str>) -> String {
+    let mut is_inside = false;
+    let is_kept = |line: &&str| {
+        if let Some(name) = section_of(line) {
+            is_inside = name.trim().trim_matches(['"', '\'']).eq_ignore_ascii_case("cluster");
+        }
+        !is_inside || line.starts_with('#')
+    };
+    text.lines().filter(is_kept).collect::<Vec<_>>().join("\n").trim_end().to_owned() + "\n"
+}
+
+fn yaml_key(line: &str) -> Option<&str> {
+    line.split_once(':').filter(|_| !line.starts_with([' ', '\t', '#'])).map(|(key, _)| key)
+}
+
+fn toml_table(line: &str) -> Option<&str> {
+    line.trim_start().strip_prefix('[')?.trim_start_matches('[').split(['.', ']']).next()
+}
+
+/// Texts, numbers and lists are written as in JSON.
+fn toml(value: &Value) -> String {
+    let Value::Object(members) = value else { return value.to_string() };
+    let members =
+        members.iter().map(|(name, value)| format!("{} = {value}", Value::from(name.as_str())));
+    format!("{{ {} }}", members.collect::<Vec<_>>().join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_section_is_replaced_in_each_format() {
+        let options = json!({ "name": "b: \"2\"", "dataDir": "/d", "advertise": "b:1", "secretFile": "/s", "join": ["a:1"] });
+        for (format, text) in [
+            (
+                Format::Yaml,
+                "cluster:\r\n  name: a\r\n  initialPeers: {a: 'a:1'}\r\n# Ports\r\nentryPoints:\r\n  web: {address: ':1'}",
+            ),
+            (
+                Format::Yaml,
+                r#"{"cluster": {"name": "a"}, "entryPoints": {"web": {"address": ":1"}}}"#,
+            ),
+            (
+                Format::Toml,
+                "[cluster]\nname = 'a'\n  [cluster.initialPeers]\n  a = 'a:1'\n# Ports\n[entryPoints.web]\naddress = ':1'",
+            ),
+        ] {
+            let (written, startup) =
+                with_cluster(text, format, options.as_object().unwrap()).unwrap();
+            let cluster = startup.cluster.unwrap();
+            assert_eq!(
+                (cluster.name.as_str(), cluster.initial_peers.len()),
+                ("b: \"2\"", 0),
+                "{written}"
+            );
+            assert_eq!(startup.entry_points["web"].address, ":1");
+            assert_eq!(written.contains("# Ports"), text.contains("# Ports"));
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Issues join tokens, and gives a machine that shows one the cluster's setup. The document `.joins` counts their uses.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_base::clock;
+use pontoon_cluster::{
+    Cluster, Command, Document, Expected, Invitation, PatchDocument, Reply, Terms, TlsError, Visit,
+};
+use pontoon_config::value::read_text;
+use serde::{Deserialize, Serialize};
+use tracing::info;
+
+const DOCUMENT: &str = ".joins";
+/// Longest validity of a token.
+pub const TTL_MAX: Duration = Duration::from_hours(7 * 24);
+pub const TTL_DEFAULT: Duration = Duration::from_hours(1);
+/// Most machines that join with one token.
+pub const USES_MAX: u32 = 100;
+/// Peers that a token names.
+const ADDRESSES_MAX: usize = 3;
+const TRIES_MAX: usize = 8;
+/// A use is remembered this long after its token has expired, since the clocks of peers differ.
+const MARGIN_SECONDS: u64 = 3600;
+
+/// What a machine asks for.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Application {
+    pub name: String,
+    /// The name is only a proposal: a number may be added to it.
+    pub may_rename: bool,
+    /// The address at which it wants to be reached.
+    pub advertise: String,
+}
+
+/// What it gets.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Setup {
+    pub name: String,
+    pub advertise: String,
+    /// The peer ports of all members.
+    pub members: Vec<String>,
+    /// That of the peer that has responded.
+    pub advertised_there: String,
+    pub secrets: Vec<String>,
+    pub startup: SharedFile,
+    pub tokens: Option<SharedFile>,
+}
+
+/// A file of the peer that has responded.
+#[derive(Serialize, Deserialize)]
+pub struct SharedFile {
+    pub path: PathBuf,
+    pub text: String,
+}
+
+/// The uses of one token.
+#[derive(Default, Serialize, Deserialize)]
+struct Uses {
+    expires: u64,
+    /// Of the machines that have joined with it.
+    names: Vec<String>,
+}
+
+/// Lets machines join through this peer.
+pub struct Admission {
+    pub cluster: Cluster,
+    pub secrets: Vec<String>,
+    /// Absent where flags or variables configure this peer.
+    pub startup_file: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
+}
+
+/// A token for `uses` machines, which is valid for `ttl`.
+pub fn invite(
+    secrets: &[String],
+    addresses: Vec<String>,
+    ttl: Duration,
+    uses: u32,
+) -> Result<String, TlsError> {
+    let terms = Terms { id: rand::random(), expires: (clock::now() + ttl).as_secs(), uses };
+    Ok(Invitation::new(secrets, terms, addresses)?.to_token())
+}
+
+impl Admission {
+    /// From now on this peer accepts join tokens.
+    pub fn open(self) -> Arc<Self> {
+        let admission = Arc::new(self);
+        // The cluster keeps the closure, and must not keep itself alive through it.
+        let weak = Arc::downgrade(&admission);
+        admission.cluster.set_doorman(Arc::new(move |visit| {
+            let admission = weak.upgrade();
+            Box::pin(
+                async move { admission.ok_or("the peer is shutting down")?.admit(visit).await },
+            )
+        }));
+        admission
+    }
+
+    /// A token that names this peer and some others.
+    pub fn invite(&self, ttl: Duration, uses: u32) -> Result<String, String> {
+        let status = self.cluster.status();
+        let mut peers: Vec<_> = status.peers.into_iter().filter(|peer| peer.reachable).collect();
+        peers.sort_by_key(|peer| peer.name != status.name);
+        let addresses = peers.into_iter().map(|peer| peer.address).filter(|it| !it.ends_with(":0"));
+        let addresses: Vec<_> = addresses.take(ADDRESSES_MAX).collect();
+        if addresses.is_empty() {
+            return Err(
+                "this peer has no address for others: set `cluster.advertise`, and restart it"
+                    .to_owned(),
+            );
+        }
+        self.startup_file()?;
+        invite(&self.secrets, addresses, ttl, uses).map_err(|error| error.to_string())
+    }
+
+    fn startup_file(&self) -> Result<PathBuf, String> {
+        let reason = "this peer is configured by flags or variables, so it has no file to hand on: use `cluster.join` instead";
+        self.startup_file.clone().ok_or_else(|| reason.to_owned())
+    }
+
+    async fn admit(&self, Visit { terms, from, request }: Visit) -> Result<Vec<u8>, String> {
+        let application: Application =
+            serde_json::from_slice(&request).map_err(|error| error.to_string())?;
+        let (startup, tokens) = (self.startup_file()?, self.token_file.clone());
+        let read = move || Ok::<_, String>((shared(startup)?, tokens.map(shared).transpose()?));
+        let (startup, tokens) =
+            tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())??;
+        let name = self.use_token(&terms, &application).await?;
+        info!(name, %from, "a machine has received the setup for a join token");
+        let status = self.cluster.status();
+        let own = status.peers.iter().find(|peer| peer.name == status.name);
+        let setup = Setup {
+            name,
+            advertise: application.advertise,
+            advertised_there: own.map(|peer| peer.address.clone()).unwrap_or_default(),
+            members: status.peers.iter().map(|peer| peer.address.clone()).collect(),
+            secrets: self.secrets.clone(),
+            startup,
+            tokens,
+        };
+        serde_json::to_vec(&setup).map_err(|error| error.to_string())
+    }
+
+    /// Counts one use, and returns the name that the machine gets.
+    async fn use_token(&self, terms: &Terms, application: &Application) -> Result<String, String> {
+        let key = format!("{:016x}", terms.id);
+        for _ in 0..TRIES_MAX {
+            self.cluster
+                .linearizable()
+                .await
+                .map_err(|error| format!("{error}; the token was not used"))?;
+            let document = self
+                .cluster
+                .replica()
+                .documents()
+                .documents
+                .get(DOCUMENT)
+                .cloned()
+                .unwrap_or_default();
+            let mut uses = all_uses(&document)
+                .find(|(id, _)| *id == key)
+                .map(|(_, uses)| uses)
+                .unwrap_or_default();
+            let now = clock::now().as_secs();
+            check(terms, &uses, now)?;
+            let name = self.free_name(application, &document)?;
+            uses.expires = terms.expires;
+            uses.names.push(name.clone());
+            let over = all_uses(&document)
+                .filter(|(_, uses)| uses.expires.saturating_add(MARGIN_SECONDS) < now);
+            let patch = PatchDocument {
+                provider: DOCUMENT.to_owned(),
+                set: vec![(
+                    key.clone(),
+                    serde_json::to_vec(&uses).unwrap_or_default().into(),
+                    Expected::Any,
+                )],
+                delete: over.map(|(id, _)| (id.to_owned(), Expected::Any)).collect(),
+                expected_document: Expected::still(document.revision),
+                fence: None,
+            };
+            match self
+                .cluster
+                .propose(Command::patch(patch, "join"))
+                .await
+                .map_err(|error| error.to_string())?
+                .reply
+            {
+                Reply::Stored { .. } => return Ok(name),
+                Reply::Refused { reason, .. } => return Err(reason),
+                Reply::Conflict { .. } | Reply::Unchanged => {}
+            }
+        }
+        Err("too many machines are joining at once: try again".to_owned())
+    }
+
+    fn free_name(&self, application: &Application, document: &Document) -> Result<String, String> {
+        let Application { name, may_rename, advertise } = application;
+        let peers = self.cluster.status().peers;
+        if let Some(peer) = peers.iter().find(|peer| peer.reachable && peer.address == *advertise) {
+            return Err(format!(
+                "the peer {} has the address {advertise}: choose another with --advertise",
+                peer.name
+            ));
+        }
+        if !may_rename {
+            // The name of a lost peer makes the newcomer its replacement.
+            let is_taken = peers.iter().any(|peer| peer.reachable && peer.name == *name);
+            return if is_taken {
+                Err(format!("a running peer is called {name}: choose another --name"))
+            } else {
+                Ok(name.clone())
+            };
+        }
+        let mut taken: Vec<String> = peers.into_iter().map(|peer| peer.name).collect();
+        taken.extend(all_uses(document).flat_map(|(_, uses)| uses.names));
+        let numbered = (2..=taken.len() + 1).map(|number| format!("{name}-{number}"));
+        let free = std::iter::once(name.clone()).chain(numbered).find(|name| !taken.contains(name));
+        free.ok_or_else(|| "choose a --name".to_owned())
+    }
+}
+
+fn check(terms: &Terms, uses: &Uses, now: u64) -> Result<(), String> {
+    const REMEDY: &str = "`pontoon cluster token` on a peer prints a new one";
+    if uses.names.len() as u64 >= u64::from(terms.uses) {
+        return Err(format!(
+            "the token has already been used, by {}: {REMEDY}",
+            uses.names.join(", ")
+        ));
+    }
+    if now >= terms.expires {
+        return Err(format!("the token has expired ({} s ago): {REMEDY}", now - terms.expires));
+    }
+    Ok(())
+}
+
+/// By the id of the token.
+fn all_uses(document: &Document) -> impl Iterator<Item = (&str, Uses)> {
+    document
+        .entries
+        .iter()
+        .filter_map(|(id, entry)| Some((&**id, serde_json::from_slice(&entry.bytes).ok()?)))
+}
+
+fn shared(path: PathBuf) -> Result<SharedFile, String> {
+    let text = read_text(&path)
+        .map_err(|error| format!("the peer cannot read {}: {error}", path.display()))?;
+    Ok(SharedFile { path, text })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_valid_until_it_expires_or_is_used_up() {
+        let terms = Terms { id: 1, expires: 100, uses: 2 };
+        let after = |names: &[&str], now| {
+            let names = names.iter().map(|name| (*name).to_owned()).collect();
+            check(&terms, &Uses { expires: 100, names }, now)
+        };
+        assert_eq!(after(&["a"], 99), Ok(()));
+        assert!(after(&["a"], 100).unwrap_err().contains("has expired"));
+        assert!(after(&["a", "b"], 99).unwrap_err().contains("used, by a, b"));
+    }
+}

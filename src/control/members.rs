@@ -1,0 +1,70 @@
+//! Copies the membership into a document, so that its changes appear in the history with everything else.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use pontoon_cluster::{Command, Expected, MEMBERS, PutDocument};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::documents::Store;
+use super::leader::Duty;
+
+/// The author of the first copy, which is no change of the membership.
+pub const FIRST_COPY: &str = "first copy";
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The leader's duty.
+pub struct Members(pub Store);
+
+#[async_trait]
+impl Duty for Members {
+    fn name(&self) -> &'static str {
+        "membership history"
+    }
+
+    async fn run(&self, term: u64, stop: CancellationToken) {
+        let work = async {
+            while self.copy(term).await.is_some() {
+                tokio::time::sleep(INTERVAL).await;
+            }
+        };
+        stop.run_until_cancelled(work).await;
+    }
+}
+
+impl Members {
+    /// `None` without a cluster.
+    async fn copy(&self, term: u64) -> Option<()> {
+        let peers = self.0.cluster()?.status().peers.into_iter();
+        let wanted: BTreeMap<String, Vec<u8>> = peers
+            .map(|peer| {
+                (
+                    peer.name,
+                    json!({ "address": peer.address, "role": peer.role }).to_string().into(),
+                )
+            })
+            .collect();
+        let stored = self.0.document(MEMBERS);
+        let is_current = stored.as_ref().is_some_and(|stored| {
+            let stored = stored.entries.iter().map(|(name, entry)| (&**name, &*entry.bytes));
+            stored.eq(wanted.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())))
+        });
+        if !is_current {
+            let entries = wanted.into_iter().map(|(name, bytes)| (name, bytes.into())).collect();
+            let put = PutDocument {
+                provider: MEMBERS.to_owned(),
+                entries,
+                expected: Expected::Any,
+                fence: Some(term),
+            };
+            let author = if stored.is_some() { "leader" } else { FIRST_COPY };
+            if let Err(error) = self.0.replica().propose(Command::put(put, author)).await {
+                debug!(%error, "the membership is not in the history yet");
+            }
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,285 @@
+//! What is wrong with the cluster, judged once for the log, the metrics, `cluster status` and the list of problems.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pontoon_cluster::{Cluster, PeerStatus, Role, Standing, Status};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info};
+
+const TOPIC: &str = "setup";
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Between two questions for the setup of the other peers.
+const ASK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What peers are expected to have in common, apart from the replicated state.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Setup {
+    entry_points: BTreeSet<String>,
+    /// A digest of the token file, if there is one.
+    tokens: Option<String>,
+}
+
+/// A kind of problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    NotMember,
+    NoQuorum,
+    NoLeader,
+    Secret,
+    EntryPoints,
+    Plan,
+    Tokens,
+}
+
+impl Kind {
+    pub const ALL: [Self; 7] = [
+        Self::NotMember,
+        Self::NoQuorum,
+        Self::NoLeader,
+        Self::Secret,
+        Self::EntryPoints,
+        Self::Plan,
+        Self::Tokens,
+    ];
+
+    /// The name in metrics and the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::NotMember => "not_member",
+            Self::NoQuorum => "no_quorum",
+            Self::NoLeader => "no_leader",
+            Self::Secret => "secret",
+            Self::EntryPoints => "entry_points",
+            Self::Plan => "plan",
+            Self::Tokens => "tokens",
+        }
+    }
+
+    /// Nothing can be written through this peer.
+    pub fn stops_writes(self) -> bool {
+        matches!(self, Self::NotMember | Self::NoQuorum | Self::NoLeader)
+    }
+
+    /// For so long it is part of an ordinary start, election or rollout.
+    pub fn grace(self) -> Duration {
+        Duration::from_secs(match self {
+            Self::NoQuorum | Self::Secret | Self::EntryPoints => 0,
+            Self::NotMember | Self::NoLeader | Self::Plan | Self::Tokens => 3,
+        })
+    }
+}
+
+/// A problem of the cluster, as this peer sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerProblem {
+    pub kind: Kind,
+    /// The peer that it is about.
+    pub peer: String,
+    pub title: String,
+    pub detail: String,
+    pub hint: String,
+}
+
+/// Finds the problems of a cluster.
+pub struct PeerProblems {
+    cluster: Cluster,
+    own: Arc<Mutex<Setup>>,
+    others: Mutex<BTreeMap<String, Setup>>,
+}
+
+impl PeerProblems {
+    /// From now on the other peers can compare their setup with this one's.
+    pub fn new(cluster: Cluster, entry_points: BTreeSet<String>) -> Self {
+        let own = Arc::new(Mutex::new(Setup { entry_points, tokens: None }));
+        let shared = own.clone();
+        cluster.answer_others(TOPIC, Arc::new(move |_| serde_json::to_vec(&*shared.lock()).ok()));
+        Self { cluster, own, others: Mutex::default() }
+    }
+
+    pub fn set_token_digest(&self, digest: String) {
+        self.own.lock().tokens = Some(digest);
+    }
+
+    /// The problems at this moment, those within their [`Kind::grace`] included.
+    pub fn current(&self) -> Vec<PeerProblem> {
+        let (status, standing) = (self.cluster.status(), self.cluster.standing().borrow().clone());
+        let own = self.own.lock().clone();
+        find(&status, &standing, &own, &self.others.lock())
+    }
+
+    /// Keeps the setups of the others current, and logs each problem once, until `stop`.
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        stop.run_until_cancelled(async { tokio::join!(self.follow_others(), self.log()) }).await;
+    }
+
+    async fn follow_others(&self) {
+        loop {
+            let answers =
+                self.cluster.ask_others(TOPIC, Vec::new(), ASK_INTERVAL).await.into_iter();
+            let read = |(peer, bytes): (String, Vec<u8>)| {
+                Some((peer, serde_json::from_slice(&bytes).ok()?))
+            };
+            *self.others.lock() = answers.filter_map(read).collect();
+            sleep(ASK_INTERVAL).await;
+        }
+    }
+
+    async fn log(&self) {
+        // Since when each problem exists, and the detail that was logged last.
+        let mut known: BTreeMap<(Kind, String), (Instant, Option<String>)> = BTreeMap::new();
+        loop {
+            let mut before = std::mem::take(&mut known);
+            for PeerProblem { kind, peer, title, detail, hint } in self.current() {
+                let key = (kind, peer);
+                let (since, mut logged) = before.remove(&key).unwrap_or((Instant::now(), None));
+                // A peer that has just started has not heard of the others yet.
+                let is_settled = since.elapsed() >= kind.grace().max(2 * INTERVAL);
+                if is_settled && logged.as_ref() != Some(&detail) {
+                    error!(kind = kind.as_str(), peer = key.1, "{title}. {detail} {hint}");
+                    logged = Some(detail);
+                }
+                known.insert(key, (since, logged));
+            }
+            for ((kind, peer), _) in before.iter().filter(|(_, (_, logged))| logged.is_some()) {
+                info!(kind = kind.as_str(), peer, "a problem of the cluster has ended");
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+}
+
+fn problem(
+    kind: Kind,
+    peer: &str,
+    title: impl Into<String>,
+    detail: impl Into<String>,
+    hint: impl Into<String>,
+) -> PeerProblem {
+    let (title, detail, hint) = (title.into(), detail.into(), hint.into());
+    PeerProblem { kind, peer: peer.to_owned(), title, detail, hint }
+}
+
+fn find(
+    status: &Status,
+    standing: &Standing,
+    own: &Setup,
+    others: &BTreeMap<String, Setup>,
+) -> Vec<PeerProblem> {
+    let mut found: Vec<_> =
+        membership(status, standing).or_else(|| quorum(status)).into_iter().collect();
+    for peer in status.peers.iter().filter(|peer| peer.name != status.name) {
+        found.extend(secret(peer));
+        if peer.reachable {
+            let setup = others.get(&peer.name);
+            let entry_points = setup.and_then(|setup| entry_points(status, own, peer, setup));
+            found.extend(entry_points.or_else(|| plan(status, peer)));
+            found.extend(setup.and_then(|setup| tokens(status, own, peer, setup)));
+        }
+    }
+    found
+}
+
+fn membership(status: &Status, standing: &Standing) -> Option<PeerProblem> {
+    let (detail, hint) = match standing {
+        Standing::Member => return None,
+        Standing::Outside(reason) | Standing::Returning(reason) => {
+            (format!("It cannot join: {reason}."), "It keeps trying.")
+        }
+        Standing::Removed => (
+            "It was removed. It serves its last configuration and receives no updates.".to_owned(),
+            "Run `pontoon cluster join` to rejoin.",
+        ),
+    };
+    let title = format!("{} is not in the cluster", status.name);
+    Some(problem(Kind::NotMember, &status.name, title, detail, hint))
+}
+
+fn quorum(status: &Status) -> Option<PeerProblem> {
+    const EFFECT: &str = "Traffic continues; the configuration cannot be changed.";
+    if status.peers.is_empty() || (status.leader.is_some() && status.reaches_majority()) {
+        return None;
+    }
+    if status.reaches_majority() {
+        let detail = format!("The peers have not elected one yet. {EFFECT}");
+        let hint =
+            "Wait a moment; if it persists, check the clocks, disks and network of the peers.";
+        return Some(problem(
+            Kind::NoLeader,
+            &status.name,
+            "The cluster has no leader",
+            detail,
+            hint,
+        ));
+    }
+    let voters = || status.peers.iter().filter(|peer| peer.role == Role::Voter);
+    let gone: Vec<_> = voters().filter(|peer| !peer.reachable).map(|peer| &*peer.name).collect();
+    let all = voters().count();
+    let (reachable, needed) = (all - gone.len(), all / 2 + 1);
+    let detail =
+        format!("{reachable} of {all} voters are reachable, {needed} are needed. {EFFECT}");
+    let hint = format!("Bring {} back.", gone.join(" or "));
+    Some(problem(Kind::NoQuorum, &status.name, "The cluster has lost its quorum", detail, hint))
+}
+
+fn secret(peer: &PeerStatus) -> Option<PeerProblem> {
+    peer.untrusted.then(|| {
+        let title = format!("{} has a different cluster secret", peer.name);
+        let detail = format!("The handshake with {} fails.", peer.address);
+        let hint =
+            "Give all peers the same `cluster.secretFile`, and restart those that had another.";
+        problem(Kind::Secret, &peer.name, title, detail, hint)
+    })
+}
+
+fn entry_points(
+    status: &Status,
+    own: &Setup,
+    peer: &PeerStatus,
+    theirs: &Setup,
+) -> Option<PeerProblem> {
+    let lacks = |name: &str, has: &Setup, wanted: &Setup| {
+        let missing: Vec<_> = wanted.entry_points.difference(&has.entry_points).cloned().collect();
+        (!missing.is_empty()).then(|| format!("{name} lacks {}.", missing.join(", ")))
+    };
+    let differences = [lacks(&peer.name, theirs, own), lacks(&status.name, own, theirs)];
+    let detail = differences.into_iter().flatten().reduce(|one, other| format!("{one} {other}"))?;
+    let title = format!("{} has other entry points than {}", peer.name, status.name);
+    let hint = "Routers on a missing entry point are not served there. Give all peers the same `entryPoints`.";
+    Some(problem(Kind::EntryPoints, &peer.name, title, detail, hint))
+}
+
+/// Equal documents give equal plans, unless the peers differ. Digests of different releases cannot be compared.
+fn plan(status: &Status, peer: &PeerStatus) -> Option<PeerProblem> {
+    let own = status.peers.iter().find(|own| own.name == status.name)?;
+    let is_comparable = (peer.revision, &peer.release, peer.level)
+        == (own.revision, &own.release, own.level)
+        && !peer.plan_digest.is_empty()
+        && !own.plan_digest.is_empty();
+    (is_comparable && peer.plan_digest != own.plan_digest).then(|| {
+        let title = format!("{} routes differently than {}", peer.name, status.name);
+        let detail = "They make different plans of the same dynamic configuration.";
+        let hint =
+            format!("Compare their startup configurations, and see the problems of {}.", peer.name);
+        problem(Kind::Plan, &peer.name, title, detail, hint)
+    })
+}
+
+fn tokens(status: &Status, own: &Setup, peer: &PeerStatus, theirs: &Setup) -> Option<PeerProblem> {
+    (own.tokens.as_ref()? != theirs.tokens.as_ref()?).then(|| {
+        let title = format!("{} accepts other API tokens than {}", peer.name, status.name);
+        let detail = "A token that was removed on one peer is still valid on the other.";
+        problem(
+            Kind::Tokens,
+            &peer.name,
+            title,
+            detail,
+            "Deploy the same `api.tokenFile` to all peers.",
+        )
+    })
+}
