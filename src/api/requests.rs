@@ -12,7 +12,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::answer;
-use super::events::Events;
+use super::events::{CHECK_INTERVAL, Events};
 use super::parts::{Asked, Head, Inner, number};
 use super::problem::Problem;
 
@@ -78,9 +78,20 @@ async fn feed(mut watch: Watch, mut events: Events) {
         if dropped > 0 {
             add("dropped", json!({ "count": dropped }));
         }
-        if !text.is_empty() && !events.send(text.into()).await {
+        if !text.is_empty() && !send(&watch, &mut events, text).await {
             return;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// False if the stream has to end.
+async fn send(watch: &Watch, events: &mut Events, text: String) -> bool {
+    let mut sending = std::pin::pin!(events.send(text.into()));
+    loop {
+        if let Ok(is_sent) = tokio::time::timeout(CHECK_INTERVAL, &mut sending).await {
+            return is_sent;
+        }
+        watch.renew().await;
     }
 }

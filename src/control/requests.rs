@@ -139,6 +139,12 @@ pub struct Polled {
 }
 
 impl Watch {
+    /// Keeps the watch from expiring while its reader takes nothing, so that the peers go on counting what they drop.
+    pub async fn renew(&self) {
+        requests::poll(self.id, &self.selection.filter, 0);
+        self.requests.ask(&self.selection, 0, Some(self.id)).await;
+    }
+
     pub async fn poll(&mut self) -> Polled {
         let mut batches = self.requests.ask(&self.selection, POLLED_MAX, Some(self.id)).await;
         let own = requests::poll(self.id, &self.selection.filter, POLLED_HERE_MAX);

@@ -251,6 +251,8 @@ async fn requests_do_not_wait_for_a_tail_that_reads_nothing() {
     tokio::time::timeout(4 * PATIENCE, both).await.unwrap().1.unwrap();
     assert_eq!(received.matches("HTTP/1.1 404").count(), REQUESTS);
 
+    // Longer than a watch lasts without a poll.
+    tokio::time::sleep(std::time::Duration::from_secs(7)).await;
     let (mut shown, mut dropped) = (0, 0);
     while shown + dropped < REQUESTS {
         tokio::select! {
