@@ -100,11 +100,6 @@ impl Replica {
         self.shared().applied()
     }
 
-    /// The newest changes of one provider's document, newest first.
-    pub fn history(&self, provider: &str, limit: usize) -> Vec<Arc<Change>> {
-        self.shared().read().state.history.newest(provider).take(limit).cloned().collect()
-    }
-
     /// The remembered changes of all documents, oldest first.
     pub fn all_changes(&self) -> Vec<Arc<Change>> {
         self.shared().read().state.history.changes().into_iter().cloned().collect()
@@ -201,8 +196,8 @@ mod tests {
         assert_eq!(second.reply, Reply::Conflict { key: Some("key".into()), current: Revision(1) });
         propose(patch(PEOPLE, "3", Expected::At(Revision(1)))).await;
         propose(patch("file", "1", Expected::Any)).await;
-        assert_eq!(replica.history(PEOPLE, 9).len(), 2);
-        assert_eq!(replica.history("file", 9).len(), 1);
+        assert_eq!(replica.changes_since(PEOPLE, Revision(0)).unwrap().len(), 2);
+        assert_eq!(replica.all_changes().len(), 3);
         let before = replica.document_at(PEOPLE, first.revision).unwrap();
         assert_eq!(&*before.get("key").unwrap().bytes, b"1");
         assert_eq!(*replica.watch().borrow(), Revision(4));

@@ -74,7 +74,7 @@ impl Calls {
             diagnosis: Diagnosis::default(),
         });
         diagnosis::start(&inner);
-        super::failing::start(&inner.parts);
+        super::unhealthy_servers::start(&inner.parts);
         drop(inner.parts.control.spawn(share_token_digest(Arc::downgrade(&inner))));
         Ok(Self(inner))
     }
@@ -106,9 +106,7 @@ impl Calls {
             if is_free {
                 return Ok((String::new(), Caller::Owner));
             }
-            let author = inner.authorise(call.callers, &headers)?;
-            let caller = inner.role(&headers).map_or(Caller::Anonymous, |_| Caller::Token);
-            Ok::<_, Problem>((author, caller))
+            inner.authorise(call.callers, &headers)
         });
         let (author, caller) = identified.await.map_err(|_error| broken())??;
         let announced = body.size_hint().exact().and_then(|size| usize::try_from(size).ok());

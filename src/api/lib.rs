@@ -14,7 +14,6 @@ mod document;
 mod elements;
 mod events;
 pub mod explain;
-mod failing;
 pub mod flow;
 mod history;
 mod idempotency;
@@ -40,6 +39,7 @@ pub mod support;
 mod tls_options;
 pub mod tokens;
 mod traffic;
+mod unhealthy_servers;
 mod watch;
 mod write;
 

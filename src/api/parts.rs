@@ -188,19 +188,23 @@ impl Inner {
         &self,
         callers: Callers,
         headers: &HeaderMap,
-    ) -> Result<String, Problem> {
+    ) -> Result<(String, Caller), Problem> {
         if callers.write() && !self.parts.writable {
             let detail = "this peer does not accept writes: `api.writable` is false";
             return Err(Problem::new(StatusCode::FORBIDDEN, detail));
         }
-        let Some(role) = callers.role() else { return Ok(String::new()) };
-        match self.all_tokens() {
-            Some(all) => tokens::check(&all, headers, role).map(|token| token.name.to_string()),
-            None if callers.always_have_token() => {
+        match (self.all_tokens(), callers.role()) {
+            (Some(all), Some(role)) => {
+                Ok((tokens::check(&all, headers, role)?.name.to_string(), Caller::Token))
+            }
+            (Some(all), None) if tokens::check(&all, headers, Role::Read).is_ok() => {
+                Ok((String::new(), Caller::Token))
+            }
+            (None, _) if callers.always_have_token() => {
                 let detail = "this endpoint requires tokens: set `api.tokenFile`, or run `pontoon token create`";
                 Err(Problem::new(StatusCode::FORBIDDEN, detail))
             }
-            None => Ok(String::new()),
+            _ => Ok((String::new(), Caller::Anonymous)),
         }
     }
 

@@ -17,9 +17,9 @@ use pontoon_service::{ServerStatus, State};
 use serde_json::{Value, json};
 
 use super::condition::{Condition, check, etag};
-use super::failing::{self, Failing};
 use super::parts::{Head, Inner};
 use super::problem::Problem;
+use super::unhealthy_servers::{self, Unhealthy};
 use super::{answer, certificates, decoded, list, mask};
 
 /// Most servers that are drained or down at once; entries of servers that are gone count, too.
@@ -247,8 +247,8 @@ impl Inner {
     pub(super) async fn servers(&self, head: &Head) -> Response {
         let checks = async {
             match head.query.get("service") {
-                Some(service) => failing::everywhere(&self.parts, service).await,
-                None => Failing::new(),
+                Some(service) => unhealthy_servers::everywhere(&self.parts, service).await,
+                None => Unhealthy::new(),
             }
         };
         let requests = control::failing::everywhere(&self.parts.name, self.parts.store.cluster());

@@ -101,6 +101,7 @@ fn of_cluster(status: &Status, by_peer: &[(String, Series)], lag: &mut Lag) -> V
         let known = if peer.name == status.name { "" } else { &peer.name };
         peers.push(json!({
             "name": peer.name,
+            "address": peer.address,
             "role": peer.role,
             "leader": peer.leader,
             "reachable": peer.reachable,

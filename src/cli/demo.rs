@@ -78,6 +78,7 @@ async fn demo(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     };
     output::line(&demo.links(arguments.ai));
     if arguments.ai {
+        demo.tasks.spawn(ai::send_traffic(demo.site.clone(), demo.tasks.stop_token()));
         output::line(&ai::to_try(
             &demo.peers.all().iter().map(|peer| peer.web.as_str()).collect::<Vec<_>>(),
         ));
@@ -190,8 +191,9 @@ impl Demo {
 
     /// What to open in a browser.
     fn links(&self, is_ai: bool) -> String {
+        let ai_page = format!("#/ai?token={}", self.peers.token());
         let (page, what, host, path) =
-            if is_ai { ("#/ai", "For SDKs", "127.0.0.1", "v1") } else { ("", "Site", HOST, "") };
+            if is_ai { (&*ai_page, "For SDKs", "127.0.0.1", "v1") } else { ("", "Site", HOST, "") };
         format!(
             "
 Dashboard  http://{}/dashboard/{page}

@@ -1,10 +1,12 @@
 //! One compilation: its steps in order, and what the next one keeps of it.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 
 use pontoon_plan::Plan;
 use pontoon_service::health::Checker;
 
+use super::advice::Advice;
 use super::report::{self, Report};
 use super::settings::Settings;
 use super::source::{self, Sources};
@@ -40,9 +42,15 @@ pub(super) struct Memory {
     pub(super) streams: Arc<Streams>,
     tables: tables::Kept,
     digest: digest::Sum,
+    advice: OnceLock<BTreeSet<Advice>>,
 }
 
 impl Compiled {
+    /// [`Self::advice`], computed once for all callers. `settings` are those of the compilation.
+    pub fn cached_advice(&self, settings: &Settings) -> &BTreeSet<Advice> {
+        self.memory.advice.get_or_init(|| self.advice(Some(settings)))
+    }
+
     /// False where a plugin or a rule set has been loaded since.
     pub fn has_plugins_of(&self, settings: &Settings) -> bool {
         self.memory.plugins == settings.plugins.generation()
@@ -131,6 +139,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
             streams,
             tables,
             digest,
+            advice: OnceLock::new(),
         }),
     }
 }

@@ -177,7 +177,8 @@ impl Tls {
                         {
                             Ok(pair) => (options.clone(), Some(Arc::new(pair)), None),
                             Err(error) => {
-                                let problem = format!("certificate {key}: {error}");
+                                let label = file_name(options.cert_file.as_str()).unwrap_or(&key);
+                                let problem = format!("certificate {label}: {error}");
                                 (options.clone(), None, Some(problem))
                             }
                         }
@@ -353,4 +354,10 @@ impl Tls {
             name => name.to_owned(),
         }
     }
+}
+
+/// A provider leaves the name of a file that it cannot read in place of its content.
+fn file_name(text: &str) -> Option<&str> {
+    let is_name = (1..256).contains(&text.len()) && text.contains('.') && !text.contains('\n');
+    is_name.then_some(text)
 }

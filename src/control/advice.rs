@@ -31,7 +31,7 @@ async fn follow(view: View, settings: Arc<Settings>) {
         if now.plans != plans {
             plans = now.plans;
             let (started, settings) = (Instant::now(), settings.clone());
-            let advise = move || now.compiled.advice(Some(&settings));
+            let advise = move || now.compiled.cached_advice(&settings).clone();
             let Ok(found) = tokio::task::spawn_blocking(advise).await else { return };
             found.difference(&logged).for_each(write);
             logged = found;

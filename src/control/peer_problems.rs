@@ -283,3 +283,6 @@ fn tokens(status: &Status, own: &Setup, peer: &PeerStatus, theirs: &Setup) -> Op
         )
     })
 }
+
+#[cfg(test)]
+mod tests;

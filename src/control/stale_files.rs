@@ -1,4 +1,4 @@
-//! Keeps a new leader from putting its files in force if they are older than what is active.
+//! Keeps a new leader from activating its files if they are older than what is active.
 //!
 //! Clocks and times of change cannot be compared between machines, so a peer goes by what it has seen: its files were
 //! active once and were replaced, or it has started with files that differ from those of the others.

@@ -134,7 +134,7 @@ impl Failure {
         Self::new(kind, format!("the server responded with {status}"))
     }
 
-    /// The body of a response has broken off after its headers were sent.
+    /// The body of a response was interrupted after its headers were sent.
     #[cold]
     pub fn of_body(error: &BodyError) -> Self {
         Self::new(FailureKind::ConnectionLost, format!("the response is incomplete: {error}"))

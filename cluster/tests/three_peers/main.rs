@@ -271,8 +271,6 @@ async fn large_documents_and_backups_go_round() {
     assert_eq!(value(&clusters[0], "large"), None);
     clusters[0].restore(&backup, false, "admin", None).await.unwrap();
     assert_eq!(value(&clusters[0], "large"), Some(large));
-    let history = clusters[0].replica().history("cluster", 10);
-    assert_eq!(history.len(), 3);
     assert_eq!(clusters[0].replica().changes_since("cluster", Revision(0)).unwrap().len(), 3);
     for cluster in clusters {
         cluster.shutdown().await;

@@ -54,7 +54,7 @@ pub(super) fn look(compiled: &Compiled, sources: &Sources) -> Findings {
 /// Adds what `pontoon check` reports beside the errors of objects.
 pub(super) fn add_advice(compiled: &Compiled, settings: &Settings, findings: &mut Findings) {
     let title = |name: &str| format!("{name} protects less than it appears to");
-    for one in compiled.advice(Some(settings)) {
+    for one in compiled.cached_advice(settings) {
         let (of, name) = (kind_of(one.kind), &*one.name);
         let kind = of.map_or(one.kind, Kind::plural);
         let (severity, what, title) = match one.severity {

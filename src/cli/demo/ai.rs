@@ -1,11 +1,17 @@
 //! `pontoon demo --ai`: the gateway before two sample providers, of which the first is always overloaded.
 
+use std::time::Duration;
+
 use pontoon_ai_formats::{Answer, Call, Failure, Format, Stop};
 use pontoon_base::clock;
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::peers;
 
 /// Enough for two of the printed questions.
 const TOKENS: u32 = 90;
+const TRAFFIC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `urls` are those of the sample servers.
 pub(super) fn document(urls: &[String]) -> Value {
@@ -51,12 +57,28 @@ pub(super) fn answer(path: &str, body: Vec<u8>) -> Option<(u16, &'static str, Ve
     ))
 }
 
+fn question(model: &str) -> Value {
+    json!({"model": model, "messages": [{"role": "user", "content": "Hi"}]})
+}
+
+/// Keeps asking the model without a limit, so that the dashboard has something to show.
+pub(super) async fn send_traffic(address: String, stop: CancellationToken) {
+    let send = async {
+        loop {
+            // A peer that somebody has killed fails a request or two.
+            drop(peers::post(&address, "/v1/chat/completions", &question("chat")).await);
+            tokio::time::sleep(TRAFFIC_INTERVAL).await;
+        }
+    };
+    stop.run_until_cancelled(send).await;
+}
+
 /// `peers` are the addresses of their proxies.
 pub(super) fn to_try(peers: &[&str]) -> String {
     let ask = |model: &str, count: usize, header: &str| {
         let urls: Vec<_> =
             peers.iter().take(count).map(|peer| format!("{peer}/v1/chat/completions")).collect();
-        let body = json!({"model": model, "messages": [{"role": "user", "content": "Hi"}]});
+        let body = question(model);
         format!(
             "curl -si {} -d '{body}' -w '\\n' | grep -iE '^(HTTP|{header}|[{{])'",
             urls.join(" ")

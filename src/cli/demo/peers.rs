@@ -360,6 +360,16 @@ fn remove(folder: &Path) {
 }
 
 /// Status and body.
+/// Sends JSON as a client of the proxy does.
+pub(super) async fn post(
+    address: &str,
+    path: &str,
+    body: &serde_json::Value,
+) -> anyhow::Result<(u16, String)> {
+    let call = Call { body: body.to_string().into(), ..Call::new("POST", path) };
+    asked(Client::plain(address, ANSWER_MAX)?, call).await
+}
+
 async fn asked(client: Client, call: Call<'static>) -> anyhow::Result<(u16, String)> {
     let asking = tokio::task::spawn_blocking(move || {
         let answer = client.send(&call)?;

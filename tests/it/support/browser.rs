@@ -149,6 +149,13 @@ impl Page {
         self.until(&format!("{all}.some(one => one.textContent.includes({text}))")).await;
     }
 
+    /// Returns once the old page is gone.
+    pub(crate) async fn reload(&mut self) {
+        self.look("window.isOld = true").await;
+        self.call("Page.reload", json!({})).await;
+        self.until("!window.isOld").await;
+    }
+
     /// Goes to what follows `#/`.
     pub(crate) async fn go(&mut self, place: &str) {
         self.look(&format!("location.hash = {}", quoted(&format!("#/{place}")))).await;

@@ -20,6 +20,13 @@ let token = '';
 export const holdsToken = () => token !== '';
 export const setToken = value => { token = value; };
 
+// A reload passes the token on in the history entry: `sessionStorage` would show it to every application on this origin.
+// `pontoon demo --ai` prints a link that ends in `?token=`.
+const [address, linked] = location.href.split(/(?<=#.*)\?token=(?=\w+$)/);
+token = linked ?? history.state?.token ?? '';
+history.replaceState(null, '', address);
+addEventListener('beforeunload', () => history.replaceState(token ? {token} : null, ''));
+
 export class Refusal extends Error {
   /** @param {{status: number, detail?: string, errors?: object[], revision?: number}} answer */
   constructor(answer) {

@@ -22,6 +22,15 @@ const urlBox = () => h('form', {class: 'ask', role: 'search', onsubmit: ask},
   h('input', {name: 'url', 'aria-label': 'Paste a URL to see which router matches', placeholder: 'Paste a URL to test routing', ...EXACT}),
   h('kbd', {'aria-hidden': 'true'}, 'u'));
 
+/** Links to this page at the other peers. Their API is assumed to be on the same port, if this page was opened at a peer's own host. */
+const elsewhere = ({name, peers}) => {
+  const host = ({address = ''}) => address.replace(/:\d+$/, '');
+  const own = peers.some(peer => peer.name === name && host(peer) === location.hostname);
+  const others = own ? peers.filter(peer => ![location.hostname, ''].includes(host(peer))) : [];
+  const link = peer => h('a', {href: Object.assign(new URL(location.href), {hostname: host(peer)}).href}, isolate(peer.name));
+  return others.length ? others.map((peer, place) => [place > 0 && ' or ', link(peer)]) : 'another peer';
+};
+
 const fact = (value, unit, kind = '') => h('span', {class: `fact ${kind}`}, h('b', {}, value), ' ', unit);
 
 /** @param {import('./api.js').Summary} summary @param {string} silence How long nothing was answered; empty while all is well. */
@@ -32,7 +41,7 @@ export const bar = (summary, silence) => {
   return [
     h('p', {class: 'verdict'}, silence ? icon('gone', 'no response') : icon(level === 'ok' ? 'well' : level),
       h('strong', {}, silence ? `${summary.name || 'This peer'} does not respond` : text), ' ',
-      h('span', {class: 'more'}, silence ? `Last seen ${silence} ago. Open this page on another peer.` : more)),
+      h('span', {class: 'more'}, silence ? [`Last seen ${silence} ago. Open this page on `, elsewhere(summary), '.'] : more)),
     traffic && h('p', {class: 'facts'}, fact(rate(traffic.rate), 'req/s'), fact(percent(traffic.errors, traffic.rate), 'errors'),
       fact(number(traffic.p99), 'ms p99', 'wide')),
     urlBox(),

@@ -33,7 +33,7 @@ export const signIn = async () => {
       h('label', {class: 'field'}, 'Token', field),
       wrong && h('p', {}, badge('bad', isolate(wrong))),
       h('p', {id: 'token-hint', class: 'hint'}, 'Create one with ', h('code', {}, 'pontoon token create NAME'),
-        '. It stays in this tab and is forgotten when you close or reload it.'),
+        '. It stays in this tab until you sign out or close it.'),
     ], [['', 'Cancel'], ['in', 'Sign in', 'main']]);
     if (answer !== 'in') return false;
     setToken(field.value.trim());

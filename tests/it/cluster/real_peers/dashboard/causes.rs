@@ -103,6 +103,22 @@ async fn the_peers_page_creates_a_join_command() {
 }
 
 #[tokio::test]
+async fn a_token_survives_a_reload_and_is_in_no_storage_of_the_origin() {
+    let peers = Peers::serving("").await;
+    let mut page = open(&peers, 0).await;
+    page.go("requests").await;
+    page.press("main button", "Sign in").await;
+    sign_in(&mut page, &peers.read).await;
+    page.shows("main", "No requests yet").await;
+    page.reload().await;
+    page.shows("main", "No requests yet").await;
+    assert_eq!(page.look("sessionStorage.length + localStorage.length").await, 0);
+    page.press("#rail button", "Sign out").await;
+    page.reload().await;
+    page.shows("main", "This needs a token").await;
+}
+
+#[tokio::test]
 async fn live_requests_of_other_peers_stay_text() {
     let peers = Peers::serving("").await;
     let mut page = open(&peers, 0).await;

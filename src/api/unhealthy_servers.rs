@@ -1,4 +1,4 @@
-//! Which peers see the servers of a service fail. Each checks for itself, so a broken way from one of them shows only there.
+//! On which peers the servers of a service fail their health checks. Each peer checks for itself, so their results can differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use super::parts::Parts;
 /// Of questions to other peers: the name of a service there, a JSON list of its failing servers back.
 const TOPIC: &str = "failing-servers";
 /// Longest wait for another peer. Without its answer it is left out, as is one whose release does not know the topic.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Names of peers, by server.
-pub(super) type Failing = BTreeMap<String, BTreeSet<String>>;
+pub(super) type Unhealthy = BTreeMap<String, BTreeSet<String>>;
 
 /// From now on other peers are told what fails here.
 pub(super) fn start(parts: &Parts) {
@@ -29,14 +29,14 @@ pub(super) fn start(parts: &Parts) {
 }
 
 /// Asks all peers.
-pub(super) async fn everywhere(parts: &Parts, service: &str) -> Failing {
+pub(super) async fn everywhere(parts: &Parts, service: &str) -> Unhealthy {
     let mut told = vec![(parts.name.clone(), here(&parts.readiness.view, service))];
     if let Some(cluster) = parts.store.cluster() {
-        for (peer, answer) in cluster.ask_others(TOPIC, service.into(), PATIENCE).await {
+        for (peer, answer) in cluster.ask_others(TOPIC, service.into(), TIMEOUT).await {
             told.push((peer, serde_json::from_slice(&answer).unwrap_or_default()));
         }
     }
-    let mut failing = Failing::new();
+    let mut failing = Unhealthy::new();
     for (peer, servers) in told {
         for server in servers {
             failing.entry(server).or_default().insert(peer.clone());

@@ -1,0 +1,98 @@
+use pontoon_cluster::Revision;
+
+use super::*;
+
+fn peer(name: &str) -> PeerStatus {
+    PeerStatus {
+        name: name.into(),
+        address: format!("{name}:7300"),
+        role: Role::Voter,
+        leader: name == "a",
+        reachable: true,
+        untrusted: false,
+        last_contact_ms: Some(0),
+        revision: Revision(7),
+        plan_digest: "plan".into(),
+        release: "1.0.0".into(),
+        level: 4,
+        ready: true,
+        files: BTreeMap::new(),
+        providers: BTreeSet::new(),
+        trouble: None,
+        round_trip: None,
+        sync: None,
+        election_timeout: None,
+        timing_warning: None,
+        clock_offset_ms: None,
+        clock_skew_ms: None,
+    }
+}
+
+fn setup(entry_points: &[&str], tokens: Option<&str>) -> Setup {
+    let entry_points = entry_points.iter().map(|name| (*name).to_owned()).collect();
+    Setup { entry_points, tokens: tokens.map(str::to_owned) }
+}
+
+/// What `a` finds in a healthy cluster of three after `change`, where `b` has the setup `of_b`.
+fn found(change: impl FnOnce(&mut Status), of_b: Setup) -> Vec<(Kind, String)> {
+    let mut status = Status {
+        id: None,
+        hash: None,
+        name: "a".into(),
+        leader: Some("a".into()),
+        term: 1,
+        level: 4,
+        revision: Revision(7),
+        committed: Revision(7),
+        plan_digest: "plan".into(),
+        ready: true,
+        peers: ["a", "b", "c"].map(peer).into(),
+    };
+    change(&mut status);
+    let problems = find(&status, &Standing::Member, &same(), &[("b".to_owned(), of_b)].into());
+    problems.into_iter().map(|problem| (problem.kind, problem.peer)).collect()
+}
+
+fn same() -> Setup {
+    setup(&["web"], Some("tokens"))
+}
+
+#[test]
+fn one_unreachable_voter_of_three_is_no_problem_and_two_are() {
+    assert_eq!(found(|status| status.peers[1].reachable = false, same()), []);
+    let two =
+        |status: &mut Status| status.peers[1..].iter_mut().for_each(|it| it.reachable = false);
+    assert_eq!(found(two, same()), [(Kind::NoQuorum, "a".into())]);
+    assert_eq!(found(|status| status.leader = None, same()), [(Kind::NoLeader, "a".into())]);
+}
+
+#[test]
+fn plans_are_compared_only_at_the_same_revision_and_release() {
+    let differs = |status: &mut Status| status.peers[1].plan_digest = "other".into();
+    assert_eq!(found(differs, same()), [(Kind::Plan, "b".into())]);
+    let excuses: [fn(&mut PeerStatus); 3] = [
+        |peer| peer.revision = Revision(6),
+        |peer| peer.release = "1.1.0".into(),
+        |peer| peer.reachable = false,
+    ];
+    for excuse in excuses {
+        let change = |status: &mut Status| {
+            differs(status);
+            excuse(&mut status.peers[1]);
+        };
+        assert_eq!(found(change, same()), []);
+    }
+}
+
+#[test]
+fn different_entry_points_are_reported_instead_of_the_plan_that_they_cause() {
+    let differs = |status: &mut Status| status.peers[1].plan_digest = "other".into();
+    let of_b = setup(&["web", "admin"], Some("tokens"));
+    assert_eq!(found(differs, of_b), [(Kind::EntryPoints, "b".into())]);
+}
+
+#[test]
+fn tokens_are_compared_only_where_both_peers_have_a_file() {
+    assert_eq!(found(|_| (), setup(&["web"], Some("other"))), [(Kind::Tokens, "b".into())]);
+    assert_eq!(found(|_| (), setup(&["web"], None)), []);
+}
