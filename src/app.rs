@@ -144,7 +144,7 @@ async fn serve(
     let store = store(&startup, routes.as_ref()).await?;
     let limits = shared_limits(&startup, &store, &tasks)?;
     let (shown, view) = follow::view();
-    let resolvers = resolvers(&startup, &store, &view, &tasks).await;
+    let resolvers = resolvers(&startup, &store, &view, &tasks).await?;
     let readiness = control_plane::readiness(&startup, &store, &draining, &view);
     let settled = SettledLater::default();
     let leaving = CancellationToken::new();
@@ -163,7 +163,8 @@ async fn serve(
     services.extend(rest(&startup, &store, &view).map(|it| ("rest@internal".to_owned(), it)));
     let challenges = challenges(&startup, &mut services);
     let settings = settings::settings_with(&startup, services, &extensions)?;
-    let settings = Arc::new(Settings { limits, ..settings });
+    let issued = Some(control::acme::served(&store, resolvers.as_deref()));
+    let settings = Arc::new(Settings { limits, issued, ..settings });
     connect(&observers, &plane, &settings, resolvers.as_ref());
     start_observers(&observers, log, &view, &tasks);
     settled.get_or_init(|| Arc::downgrade(&settings));
@@ -185,7 +186,7 @@ async fn serve(
     // What the store holds is served before a leader is known.
     follower.first().await;
     tasks.spawn(follower.run());
-    staple(&startup, &view, &tasks)?;
+    staple(&startup, &store, &view, &tasks)?;
     let providers = start_providers(&startup, plane, resolvers, &tasks);
     if startup.cluster.as_ref().is_none_or(startup::Cluster::is_alone) {
         wait_for_providers(&store, &view, &providers).await;
@@ -282,11 +283,11 @@ fn follow_identity(startup: &Startup, settings: &Settings, tasks: &Group) {
 }
 
 /// With `ocsp`: keeps certificates stapled.
-fn staple(startup: &Startup, view: &follow::View, tasks: &Group) -> Result<()> {
+fn staple(startup: &Startup, store: &Store, view: &follow::View, tasks: &Group) -> Result<()> {
     if let Some(ocsp) = &startup.ocsp {
         let transport = Transport::build(&upstream::Options::default()).context("ocsp")?;
         let stapler = Stapler::new(ocsp.responder_overrides.clone(), transport);
-        tasks.spawn(stapler.run(view.clone(), tasks.stop_token()));
+        tasks.spawn(stapler.run(store.clone(), view.clone(), tasks.stop_token()));
     }
     Ok(())
 }
@@ -353,18 +354,18 @@ async fn resolvers(
     store: &Store,
     view: &follow::View,
     tasks: &Group,
-) -> Option<Arc<Resolvers>> {
+) -> Result<Option<Arc<Resolvers>>> {
     let options = &startup.certificates_resolvers;
     if options.values().all(|resolver| resolver.acme.is_none()) {
-        return None;
+        return Ok(None);
     }
-    let resolvers = Arc::new(Resolvers::new(options, store.clone(), view.clone()));
+    let resolvers = Arc::new(Resolvers::new(options, store.clone(), view.clone(), tasks)?);
     if store.cluster().is_none() {
         // What the last run has got is served from the first connection on.
         resolvers.restore().await;
         tasks.spawn(resolvers.clone().keep(tasks.stop_token()));
     }
-    Some(resolvers)
+    Ok(Some(resolvers))
 }
 
 /// What is answered to authorities that look for names.
@@ -517,7 +518,7 @@ fn connect(
         peer_problems: plane.peer_problems.clone(),
         families: Box::new(move || gateway.statistics.families()),
         sessions: settings.sessions.clone(),
-        orders: resolvers.map(|resolvers| resolvers.counts.clone()),
+        resolvers: resolvers.cloned(),
         dropped_lines: observers.dropped_lines(),
     }));
     let listening = settings.entry_points.iter().filter(|(_, model)| !model.udp);

@@ -1,5 +1,6 @@
 //! Commands, Raft's values and the state, to protobuf and back.
 
+pub(crate) mod records;
 mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use pontoon_state::command::{
     PutDocument, Refusal, Reply, Restore, Revision,
 };
 use pontoon_state::level;
+use pontoon_state::records::Records;
 use pontoon_state::value::Value;
 use pontoon_state::{
     Answers, Change, ChangeKind, Document, Entry, History, KeyChange, Lineage, PeerAnswers,
@@ -121,6 +123,9 @@ fn operation_to(operation: &Operation) -> proto::command::Operation {
         Operation::Learn(learn) => {
             proto::command::Operation::LearnSessions(sessions::learn_to(learn))
         }
+        Operation::Records(command) => {
+            proto::command::Operation::WriteRecords(records::command_to(command))
+        }
     }
 }
 
@@ -134,6 +139,7 @@ pub(crate) fn restore_to(restore: &Restore) -> proto::Restore {
         documents: restore.documents.iter().map(document).collect(),
         force: restore.force,
         revision: restore.revision.0,
+        stale_records: restore.stale_records.map(|revision| revision.0),
     }
 }
 
@@ -143,6 +149,7 @@ pub(crate) fn restore_of(restore: proto::Restore) -> Restore {
         documents: documents.map(|put| (put.provider, put.entries)).collect(),
         force: restore.force,
         revision: Revision(restore.revision),
+        stale_records: restore.stale_records.map(Revision),
     }
 }
 
@@ -168,6 +175,7 @@ fn operation_of(operation: proto::command::Operation) -> Result<Operation, Error
         proto::command::Operation::Restore(restore) => Operation::Restore(restore_of(restore)),
         proto::command::Operation::RaiseLevel(raise) => Operation::RaiseLevel(raise.level),
         proto::command::Operation::LearnSessions(learn) => sessions::learn_of(learn)?,
+        proto::command::Operation::WriteRecords(command) => records::command_of(command)?,
     })
 }
 
@@ -462,6 +470,7 @@ fn lineage_of(message: proto::Lineage) -> Lineage {
     Lineage { cluster, former_cluster, generation, offset, gaps, skip_id }
 }
 
+/// Without the records: see [`records::batches`].
 pub(crate) fn state_to(state: &State) -> proto::State {
     let document = |(provider, document): (&String, &Arc<Document>)| proto::StoredDocument {
         provider: provider.clone(),
@@ -489,7 +498,7 @@ pub(crate) fn state_to(state: &State) -> proto::State {
     }
 }
 
-pub(crate) fn state_of(message: proto::State) -> Result<State, Error> {
+pub(crate) fn state_of(message: proto::State, records: Records) -> Result<State, Error> {
     check_level(message.level)?;
     let document = |document: proto::StoredDocument| {
         let entries = document.entries.into_iter().map(stored_entry_of).collect();
@@ -507,5 +516,6 @@ pub(crate) fn state_of(message: proto::State) -> Result<State, Error> {
         level: message.level,
         lineage: message.lineage.map(lineage_of).unwrap_or_default(),
         sessions: message.sessions.map(sessions::sessions_of).transpose()?.unwrap_or_default(),
+        records,
     })
 }

@@ -14,6 +14,7 @@ mod clock;
 mod codec;
 mod compaction;
 mod contacts;
+mod frames;
 mod health;
 mod histories;
 mod invitation;
@@ -34,6 +35,7 @@ mod recovery;
 mod replica;
 mod reports;
 mod restarts;
+mod restore;
 mod rounds;
 mod secret;
 mod start;
@@ -60,13 +62,13 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use self::backup::Error as BackupError;
+pub use self::backup::{Error as BackupError, Pieces as BackupPieces};
 
 pub use pontoon_state::command::{
     COMMAND_BYTES_MAX, Command, Expected, Idempotency, LearnScope, LearnSessions, NewSession,
-    Operation, PatchDocument, PutDocument, Refusal, Reply, Restore, Revision,
+    Operation, PatchDocument, PutDocument, Refusal, Reply, Restore, Revision, WriteRecords,
 };
-pub use pontoon_state::known_fault;
+pub use pontoon_state::{known_fault, records};
 
 pub use pontoon_state::map::{Difference, Iter, Map};
 
@@ -96,6 +98,8 @@ pub use self::reads::ReadError;
 pub use self::recovery::{Error as RecoveryError, Survivor};
 
 pub use self::replica::Replica;
+
+pub use self::restore::Error as RestoreError;
 
 use self::secret::Keyring;
 
@@ -154,20 +158,6 @@ pub struct Options {
     pub snapshot_threshold: u64,
     /// Shown to the other peers.
     pub release: String,
-}
-
-/// Why a backup was not restored.
-#[derive(Debug, thiserror::Error)]
-pub enum RestoreError {
-    /// It cannot be read.
-    #[error(transparent)]
-    Backup(#[from] BackupError),
-    /// The cluster did not take it.
-    #[error(transparent)]
-    Propose(#[from] ProposeError),
-    /// The state machine refused it.
-    #[error("not restored: {0}")]
-    Refused(String),
 }
 
 struct Inner {
@@ -408,37 +398,20 @@ impl Cluster {
         self.0.core.metrics()
     }
 
-    /// All documents, sealed, with a checksum.
-    pub fn backup(&self) -> Result<Vec<u8>, BackupError> {
-        let (documents, revision) = {
+    /// All documents and records, encrypted. Blocks.
+    pub fn backup(&self) -> BackupPieces {
+        let (documents, records, revision) = {
             let replicated = self.0.core.base.shared.read();
-            (pontoon_state::exported(&replicated.state.store), replicated.revision())
+            let state = &replicated.state;
+            (pontoon_state::exported(&state.store), state.records.clone(), replicated.revision())
         };
-        backup::encode(&self.0.keyring, &Restore { documents, force: false, revision })
+        let documents = Restore { documents, revision, ..Restore::default() };
+        backup::write(Arc::clone(&self.0.keyring), &documents, &records)
     }
 
-    /// Replaces all documents with those of a backup; without `force` only if there are none.
-    pub async fn restore(
-        &self,
-        bytes: &[u8],
-        force: bool,
-        author: &str,
-        idempotency: Option<Idempotency>,
-    ) -> Result<Applied, RestoreError> {
-        let restore = Restore { force, ..backup::decode(&self.0.keyring, bytes)? };
-        let command = Command {
-            operation: Operation::Restore(restore),
-            author: author.to_owned(),
-            idempotency,
-        };
-        let applied = self.propose(command).await?;
-        match applied.reply {
-            Reply::Stored { .. } | Reply::Unchanged => Ok(applied),
-            Reply::Refused { reason, .. } => Err(RestoreError::Refused(reason)),
-            Reply::Conflict { current, .. } => {
-                Err(RestoreError::Refused(format!("conflict with revision {current}")))
-            }
-        }
+    /// Where this peer stores its data.
+    pub fn data_dir(&self) -> &Path {
+        &self.0.core.base.options.data_dir
     }
 
     /// Hands leadership over, stops the peer, and lets go of its port and files. Every later call says so.

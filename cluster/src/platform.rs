@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
 pub use crate::store::memory::Memory;
-pub use crate::store::{Backend, Record, Step};
+pub use crate::store::{Backend, Batches, Record, Step};
 
 /// What a blocking job waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pontoon_state::command::{Command, Idempotency, Outcome, Proposal, Proposer, Reply, Revision};
 use pontoon_state::map::Map;
-use pontoon_state::{Change, Compacted, Documents, Entry, Position, Sessions, State};
+use pontoon_state::records::Records;
+use pontoon_state::{Change, Compacted, Documents, Entry, Position, Sessions, State, level};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -88,6 +89,17 @@ impl Replica {
     /// All documents, as this peer has applied them.
     pub fn documents(&self) -> Arc<Documents> {
         self.shared().documents()
+    }
+
+    /// All records, as this peer has applied them: no older than [`Self::documents`] was before. To follow them, compare two
+    /// copies with [`Table::changes`](pontoon_state::records::Table::changes) whenever [`Self::watch`] changes.
+    pub fn records(&self) -> Arc<Records> {
+        self.shared().records()
+    }
+
+    /// False until all members run a release that has records.
+    pub fn has_records(&self) -> bool {
+        self.shared().level() >= level::RECORDS
     }
 
     /// All learned sessions, as this peer has applied them.

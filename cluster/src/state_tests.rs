@@ -2,8 +2,9 @@
 
 use pontoon_state::command::{
     Command, Expected, Idempotency, Operation, PatchDocument, Proposal, Proposer, PutDocument,
-    Reply, Restore,
+    Reply, Restore, WriteRecords,
 };
+use pontoon_state::records::{Kind, Records, Write};
 use pontoon_state::*;
 use proptest::prelude::*;
 
@@ -82,6 +83,17 @@ fn a_patch_changes_all_or_nothing() {
     assert!(matches!(run(&mut state, [Command::patch(patch, "t")]), Reply::Stored { .. }));
     let keys: Vec<&str> = state.store.documents["p"].entries.keys().map(|key| &**key).collect();
     assert_eq!(keys, ["b"]);
+}
+
+#[test]
+fn a_former_leader_writes_no_records() {
+    let mut state = State::default();
+    let write = |term| {
+        let writes = vec![Write::put(Kind::Orders, "a", "1")];
+        Command::from(WriteRecords { writes, fence: Some(("p".to_owned(), term)) })
+    };
+    assert!(matches!(run(&mut state, [write(2)]), Reply::Stored { .. }));
+    assert!(matches!(run(&mut state, [write(1)]), Reply::Refused { .. }));
 }
 
 #[test]
@@ -204,7 +216,7 @@ fn restoring_over_documents_needs_force() {
         operation: Operation::Restore(Restore {
             documents: vec![("q".into(), entries(&[("x", "1")]))],
             force,
-            revision: Revision(0),
+            ..Restore::default()
         }),
         author: "admin".into(),
         idempotency: None,
@@ -225,7 +237,7 @@ fn internal_documents_have_no_history_and_do_not_stand_in_the_way_of_a_backup() 
     assert_eq!(&*state.store.documents[".keys"].entries["a"].bytes, b"new");
     assert!(state.history.changes().is_empty());
     let documents = vec![("p".into(), entries(&[("a", "1")]))];
-    let operation = Operation::Restore(Restore { documents, force: false, revision: Revision(0) });
+    let operation = Operation::Restore(Restore { documents, ..Restore::default() });
     let restore = Command { operation, author: "t".into(), idempotency: None };
     assert!(matches!(run(&mut state, [restore]), Reply::Stored { .. }));
 }
@@ -258,8 +270,7 @@ fn providers_push_nothing_out_that_people_wrote() {
         assert_eq!(state.history.newest(PEOPLE).count(), kept, "level {level}");
         let then = state.document_at(PEOPLE, Revision(1));
         assert_eq!(then.is_ok_and(|then| *then["a"].bytes == *b"old"), kept > 0);
-        let restored = codec::state_of(codec::state_to(&state)).unwrap();
-        assert_eq!(restored, state);
+        assert_eq!(through_codec(&state), state);
     }
 }
 
@@ -305,7 +316,15 @@ fn operation() -> impl Strategy<Value = Operation> {
         Operation::Patch(patch)
     });
     let restore = prop::collection::vec((provider(), Just(entries(&[("a", "r")]))), 0..3).prop_map(
-        |documents| Operation::Restore(Restore { documents, force: true, revision: Revision(0) }),
+        |documents| {
+            let stale_records = Some(Revision(9));
+            Operation::Restore(Restore {
+                documents,
+                force: true,
+                stale_records,
+                ..Restore::default()
+            })
+        },
     );
     let session = (0..6_u128, 1..4_u64, 0..4_u64);
     let session =
@@ -319,7 +338,16 @@ fn operation() -> impl Strategy<Value = Operation> {
     });
     let learn = prop::collection::vec(scope, 0..3)
         .prop_map(|scopes| Operation::Learn(LearnSessions { scopes }));
-    prop_oneof![4 => put, 4 => patch, 1 => restore, 3 => learn]
+    let write = (any::<bool>(), "[a-d]", prop::option::of(value()), expected(), 0..3000_u64);
+    let write = write.prop_map(|(is_order, key, value, expected, ttl_ms)| {
+        let kind = if is_order { Kind::Orders } else { Kind::Chains };
+        Write { kind, key, value, expected, ttl_ms }
+    });
+    let records = (prop::collection::vec(write, 0..3), prop::option::of(0..3_u64));
+    let records = records.prop_map(|(writes, term)| {
+        Operation::Records(WriteRecords { writes, fence: term.map(|term| ("p".to_owned(), term)) })
+    });
+    prop_oneof![4 => put, 4 => patch, 1 => restore, 3 => learn, 4 => records]
 }
 
 fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
@@ -341,7 +369,11 @@ fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
 }
 
 fn through_codec(state: &State) -> State {
-    codec::state_of(codec::state_to(state)).unwrap()
+    let mut records = Records::default();
+    for batch in codec::records::batches(&state.records) {
+        codec::records::load(&mut records, batch.into()).unwrap();
+    }
+    codec::state_of(codec::state_to(state), records).unwrap()
 }
 
 proptest! {

@@ -1,27 +1,30 @@
-//! What the leader does beside its proposals: it finishes what another leader has begun, and raises the cluster's level.
+//! What the leader does beside its proposals: it finishes what another leader has begun, raises the cluster's level, and
+//! expires records.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_state::command::{Command, Operation};
+use pontoon_state::command::{Command, Operation, WriteRecords};
 use pontoon_state::level;
 use tokio::time::{sleep, timeout};
 
 use crate::base::Base;
 use crate::lead::Lead;
 use crate::members::Changes;
+use crate::peer_clocks::PeerClocks;
 use crate::proposals::Proposals;
 use crate::raft::replicated::Shared;
 use crate::reports::Reports;
 
 /// How often the leader looks whether there is something to finish.
 const LOOK: Duration = Duration::from_secs(1);
-/// Wait after a try to raise the level.
+/// Wait after a try to raise the level or to expire records.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Upkeep {
     shared: Arc<Shared>,
     lead: Arc<Lead>,
+    clocks: Arc<PeerClocks>,
     reports: Arc<Reports>,
     proposals: Arc<Proposals>,
     changes: Arc<Changes>,
@@ -39,7 +42,7 @@ impl Upkeep {
         changes: Arc<Changes>,
     ) -> Self {
         let (shared, lead) = (Arc::clone(&base.shared), Arc::clone(&base.lead));
-        Self { shared, lead, reports, proposals, changes }
+        Self { shared, lead, clocks: Arc::clone(&base.clocks), reports, proposals, changes }
     }
 
     pub(crate) async fn run(self) {
@@ -50,6 +53,7 @@ impl Upkeep {
                 self.skip_revisions().await;
                 self.changes.finish().await;
                 self.raise_level().await;
+                self.expire_records().await;
             }
             let news = async {
                 tokio::select! {
@@ -73,6 +77,18 @@ impl Upkeep {
             {
                 tracing::debug!(%error, "cannot skip revisions");
             }
+        }
+    }
+
+    /// Any write deletes the records that have expired; this one is for when there is no other.
+    async fn expire_records(&self) {
+        let next = self.shared.records().next_expiry_ms();
+        let now_ms = || self.clocks.times().stamp_ms.max(self.shared.read().state.stamp_ms);
+        if next.is_some_and(|next| next <= now_ms()) {
+            if let Err(error) = self.proposals.carry(WriteRecords::default().into()).await {
+                tracing::debug!(%error, "cannot expire records");
+            }
+            sleep(PAUSE).await;
         }
     }
 

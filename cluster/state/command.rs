@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::records::Write;
 use super::value::Value;
 
 /// Largest command, encoded.
@@ -91,6 +92,16 @@ pub struct Restore {
     pub force: bool,
     /// The revision at which the backup was taken. Revisions continue above it.
     pub revision: Revision,
+    /// The records of the backup are written first, after this revision. Older ones are deleted by this command.
+    pub stale_records: Option<Revision>,
+}
+
+/// Writes records: all of them, or none. Without writes it only deletes those that have expired.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WriteRecords {
+    pub writes: Vec<Write>,
+    /// A name and a term, as provider and fence of a [`PutDocument`].
+    pub fence: Option<(String, u64)>,
 }
 
 /// Reports new sessions, and that known ones were used.
@@ -138,6 +149,8 @@ pub enum Operation {
     RaiseLevel(u32),
     /// Reports learned sessions.
     Learn(LearnSessions),
+    /// Writes records.
+    Records(WriteRecords),
 }
 
 /// By which a request that is sent again is known.
@@ -180,6 +193,13 @@ impl From<LearnSessions> for Command {
     }
 }
 
+impl From<WriteRecords> for Command {
+    /// Records have no history, and so no author.
+    fn from(write: WriteRecords) -> Self {
+        Self { operation: Operation::Records(write), author: String::new(), idempotency: None }
+    }
+}
+
 /// The state machine's answer to a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
@@ -217,7 +237,7 @@ pub enum Refusal {
     Other,
     /// The idempotency key is none, or belongs to another request.
     Key,
-    /// All documents together would be larger than they may be.
+    /// All documents, or all records of a kind, would exceed their limit.
     TooLarge,
 }
 

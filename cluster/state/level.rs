@@ -13,7 +13,7 @@ use super::command::Operation;
 /// | 1 | 0.1 | documents |
 /// | 2 | format 1 | levels, joining and leaving, learned sessions |
 /// | 3 | format 2 | what people wrote has a history of its own, with the time of the wall clock; idempotency keys outlast a leap of that clock |
-/// | 4 | format 3 | the cluster id, the running hash, revisions that differ between histories; a history of drained servers and of the membership |
+/// | 4 | format 3 | the cluster id, the running hash, revisions that differ between histories; a history of drained servers and of the membership; records |
 ///
 /// What a release adds has one level, however many things it is; name them here.
 pub const OWN: u32 = 4;
@@ -34,10 +34,14 @@ pub(crate) const OPERATIONS: u32 = 4;
 /// A peer whose release understands this level serves pre-votes, leadership transfers and paced streams.
 pub const STREAMS: u32 = 4;
 
+/// From this level on there are [`crate::records`].
+pub const RECORDS: u32 = 4;
+
 /// The level from which on an operation may be proposed.
 pub fn needed(operation: &Operation) -> u32 {
     match operation {
         Operation::Put(_) | Operation::Patch(_) | Operation::Restore(_) => 1,
         Operation::RaiseLevel(_) | Operation::Learn(_) => 2,
+        Operation::Records(_) => RECORDS,
     }
 }

@@ -10,6 +10,7 @@ pub mod known_fault;
 pub mod level;
 mod lineage;
 pub mod map;
+pub mod records;
 mod sessions;
 pub mod value;
 
@@ -45,6 +46,7 @@ use crate::command::{
 pub use crate::command::{LearnScope, LearnSessions, NewSession, Revision};
 use crate::known_fault::KnownFault;
 pub use crate::map::Map;
+use crate::records::Records;
 pub use crate::value::Value;
 
 /// Longest idempotency key and author.
@@ -72,6 +74,7 @@ pub struct State {
     /// The feature level that all members have reached; 0 as 1. See [`crate::level`].
     pub level: u32,
     pub sessions: Sessions,
+    pub records: Records,
     pub lineage: Lineage,
 }
 
@@ -198,6 +201,14 @@ impl State {
             }
             Operation::RaiseLevel(_) => return Reply::Unchanged,
             Operation::Learn(learn) => return self.sessions.learn(learn, self.stamp_ms),
+            Operation::Records(command) => {
+                if let Some((name, term)) = &command.fence
+                    && let Err(reply) = self.pass_fence(name, Some(*term))
+                {
+                    return reply;
+                }
+                return self.records.write(&command.writes, revision, self.stamp_ms);
+            }
         };
         let level = self.level();
         if let Some(change) = change.filter(|change| has_history(&change.provider, level)) {
@@ -222,12 +233,15 @@ impl State {
         Ok(())
     }
 
+    /// Whether a document that is not internal has entries.
+    pub fn has_configuration(&self) -> bool {
+        let mut documents = self.store.documents.iter();
+        documents.any(|(name, document)| !is_internal(name) && !document.entries.is_empty())
+    }
+
     /// Works on a copy, so that all documents are restored or none.
     fn restore(&mut self, restore: &Restore, context: Context<'_>) -> Reply {
-        let mut documents = self.store.documents.iter();
-        let holds =
-            documents.any(|(name, document)| !is_internal(name) && !document.entries.is_empty());
-        if holds && !restore.force {
+        if self.has_configuration() && !restore.force {
             let reason = "the cluster holds documents; restore with force replaces them";
             return Reply::refused(reason);
         }
@@ -250,6 +264,9 @@ impl State {
         }
         let created = self.store.documents.is_empty();
         self.store = store;
+        if let Some(stale) = restore.stale_records {
+            self.records.delete_stale(stale);
+        }
         let level = self.level();
         for change in changes.into_iter().filter(|change| has_history(&change.provider, level)) {
             self.history.push(change, self.level() >= level::APART);

@@ -114,6 +114,19 @@ impl<K: Ord, V> Map<K, V> {
         chunk.get(place).map(|(known, value)| (known, value))
     }
 
+    /// The entries from `key` on, by rising keys.
+    pub fn iter_from<Q: Ord + ?Sized>(&self, key: &Q) -> Iter<'_, K, V>
+    where
+        K: Borrow<Q>,
+    {
+        let Some((place, chunk)) = self.chunk(key) else { return self.iter() };
+        let at = chunk.partition_point(|(known, _)| known.borrow() < key);
+        Iter {
+            chunks: self.chunks.get(place + 1..).unwrap_or_default().iter(),
+            entries: chunk.get(at..).unwrap_or_default().iter(),
+        }
+    }
+
     /// True if something stands under a key.
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where

@@ -7,14 +7,15 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::book::{Book, Changes};
+use super::book::{Batch, Book};
 use super::error::Error;
 use super::http_client::Wire;
+use super::key_change;
 use super::list::List;
 use super::order::Failure;
 use super::resolver::Resolver;
 use super::session::Session;
-use super::state::{Account, DOCUMENT, Key, Place, State, encoded};
+use super::state::{Account, Key, Place, encoded};
 
 /// Authorities by resolver and directory.
 #[derive(Default)]
@@ -39,10 +40,7 @@ impl Accounts {
         directory: &str,
     ) -> Result<Session, Failure> {
         let asked = Instant::now();
-        let authority = {
-            let mut all = self.0.lock();
-            all.entry((resolver.name.clone(), directory.to_owned())).or_default().clone()
-        };
+        let authority = self.authority(resolver, directory);
         // Whoever comes second waits for the first: two accounts would be one too many. If it is down, all have waited.
         let mut authority = authority.lock().await;
         if let Some((since, error)) = &authority.failed
@@ -60,24 +58,93 @@ impl Accounts {
         }
     }
 
-    /// The authority does not know the account any more: the next session makes another.
+    fn authority(
+        &self,
+        resolver: &Resolver,
+        directory: &str,
+    ) -> Arc<tokio::sync::Mutex<Authority>> {
+        self.0.lock().entry((resolver.name.clone(), directory.to_owned())).or_default().clone()
+    }
+
+    /// The CA no longer accepts the account `url`: the next session registers another, unless one already has.
     pub(crate) async fn forget(
         &self,
         book: &Arc<dyn Book>,
         resolver: &Resolver,
         directory: &str,
+        url: &str,
     ) -> Result<(), Failure> {
-        warn!(
-            resolver = resolver.name,
-            directory, "the CA does not know the stored account; registering a new one"
-        );
-        let delete = vec![Key::Account { resolver: &resolver.name, directory }.to_string()];
-        book.store(DOCUMENT, Changes { delete, ..Changes::default() }).await?;
+        let authority = self.authority(resolver, directory);
+        let _no_registration = authority.lock().await;
+        if stored(book, resolver, directory).is_some_and(|account| account.url == url) {
+            warn!(
+                resolver = resolver.name,
+                directory,
+                "the CA does not know the stored account, or has deactivated it; registering a new one"
+            );
+            book.commit(Batch::of_entry(
+                Key::Account { resolver: &resolver.name, directory },
+                None,
+            ))
+            .await?;
+        }
         Ok(())
+    }
+
+    /// Replaces the key of each of the resolver's accounts.
+    pub(crate) async fn roll_keys(
+        &self,
+        book: &Arc<dyn Book>,
+        resolver: &Resolver,
+    ) -> Result<(), Failure> {
+        let mut result = Err(Failure::NoAccount);
+        for directory in resolver.options.directories() {
+            let authority = self.authority(resolver, directory);
+            let mut authority = authority.lock().await;
+            let Some(mut account) = stored(book, resolver, directory) else { continue };
+            if account.next_key.is_none() {
+                account.next_key = Some(key_change::new_key()?);
+                store(book, resolver, &account).await?;
+            }
+            let wire = authority.wire(resolver, directory)?;
+            finish_rollover(book, resolver, &wire, account).await?;
+            result = Ok(());
+        }
+        result
     }
 }
 
+/// Completes a key rollover, if one has begun. It is given up only if the CA rejects it for good.
+async fn finish_rollover(
+    book: &Arc<dyn Book>,
+    resolver: &Resolver,
+    wire: &Wire,
+    mut account: Account,
+) -> Result<Account, Failure> {
+    let Some(next) = account.next_key.take() else { return Ok(account) };
+    let result = key_change::change(wire, &account, &next).await;
+    match &result {
+        Ok(()) => {
+            info!(resolver = resolver.name, directory = account.directory, "account key replaced");
+            account.key = next;
+            store(book, resolver, &account).await?;
+        }
+        Err(error) if !error.leaves_order() => store(book, resolver, &account).await?,
+        Err(_) => {}
+    }
+    Ok(result.map(|()| account)?)
+}
+
 impl Authority {
+    fn wire(&mut self, resolver: &Resolver, directory: &str) -> Result<Arc<Wire>, Error> {
+        match &self.wire {
+            Some(wire) => Ok(wire.clone()),
+            None => {
+                Ok(self.wire.insert(Arc::new(Wire::new(directory, &resolver.options)?)).clone())
+            }
+        }
+    }
+
     async fn session(
         &mut self,
         book: &Arc<dyn Book>,
@@ -85,12 +152,10 @@ impl Authority {
         directory: &str,
     ) -> Result<Session, Failure> {
         let options = &resolver.options;
-        let wire = match &self.wire {
-            Some(wire) => wire.clone(),
-            None => self.wire.insert(Arc::new(Wire::new(directory, options)?)).clone(),
-        };
+        let wire = self.wire(resolver, directory)?;
         let stored = stored(book, resolver, directory).filter(|account| !account.url.is_empty());
         if let Some(account) = stored {
+            let account = finish_rollover(book, resolver, &wire, account).await?;
             match Session::restore(wire.clone(), self.list.clone(), &account).await {
                 Ok(session) => {
                     self.update(book, resolver, account, &session).await?;
@@ -103,8 +168,7 @@ impl Authority {
                 Err(error) => return Err(error.into()),
             }
         }
-        // Only the first authority is the one that the binding is for.
-        let eab = options.eab.as_ref().filter(|_| directory == options.ca_server);
+        let eab = options.eab_of(directory);
         let (session, account) =
             Session::register(wire, self.list.clone(), directory, options, eab).await?;
         info!(resolver = resolver.name, directory, account = account.url, "account registered");
@@ -138,11 +202,7 @@ impl Authority {
 }
 
 fn stored(book: &Arc<dyn Book>, resolver: &Resolver, directory: &str) -> Option<Account> {
-    let accounts = State::of(&book.documents()).accounts;
-    let mine = |((of, _), account): &(&Place, &Account)| {
-        *of == resolver.name && account.directory == directory
-    };
-    accounts.iter().find(mine).map(|(_, account)| account.clone())
+    book.inventory().state().account(&resolver.name, directory).cloned()
 }
 
 async fn store(
@@ -151,7 +211,6 @@ async fn store(
     account: &Account,
 ) -> Result<(), Failure> {
     let key = Key::Account { resolver: &resolver.name, directory: &account.directory };
-    let set = vec![(key.to_string(), encoded(account))];
-    book.store(DOCUMENT, Changes { set, ..Changes::default() }).await?;
+    book.commit(Batch::of_entry(key, Some(encoded(account)))).await?;
     Ok(())
 }

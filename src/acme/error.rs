@@ -41,6 +41,8 @@ pub(crate) enum Error {
     Before(Arc<Error>),
     #[error("option `profile`: the CA does not offer `{profile}`, only `{offered}`")]
     Profile { profile: String, offered: String },
+    #[error("the CA does not support account key rollover")]
+    NoKeyChange,
     #[error(transparent)]
     Key(#[from] KeyError),
     #[error("request to the CA failed: {0}")]
@@ -64,6 +66,7 @@ impl Error {
             | Self::Unexpected { .. }
             | Self::Late(_)
             | Self::Profile { .. }
+            | Self::NoKeyChange
             | Self::Key(_)
             | Self::Client(_) => None,
         }
@@ -75,6 +78,22 @@ impl Error {
             Self::Fetch { .. } => true,
             Self::Status { status, .. } => status.is_server_error(),
             Self::Before(error) => error.is_silence(),
+            _ => false,
+        }
+    }
+
+    /// The account is unknown or deactivated (RFC 8555, 7.3.6). No problem type says the latter.
+    pub(crate) fn is_account_gone(&self) -> bool {
+        let is_deactivated = |why: &Refusal| {
+            let text = why.text.to_ascii_lowercase();
+            let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
+            why.kind == "unauthorized"
+                && says(&["account"])
+                && says(&["deactivated", "revoked", "not valid", "not active"])
+        };
+        match self {
+            Self::Refused { why, .. } => why.kind == "accountDoesNotExist" || is_deactivated(why),
+            Self::Before(error) => error.is_account_gone(),
             _ => false,
         }
     }
@@ -95,7 +114,7 @@ impl Error {
     pub(crate) fn leaves_order(&self) -> bool {
         match self {
             Self::Refused { why, .. } => why.is_passing(),
-            Self::GivenUp(_) | Self::Profile { .. } | Self::Key(_) => false,
+            Self::GivenUp(_) | Self::Profile { .. } | Self::NoKeyChange | Self::Key(_) => false,
             Self::Before(error) => error.leaves_order(),
             Self::Url { .. }
             | Self::Fetch { .. }
@@ -124,6 +143,7 @@ impl Error {
             | Self::Unexpected { .. }
             | Self::GivenUp(_)
             | Self::Profile { .. }
+            | Self::NoKeyChange
             | Self::Key(_)
             | Self::Client(_) => None,
         }
@@ -168,7 +188,7 @@ impl Refusal {
     }
 
     /// Later it may say yes.
-    fn is_passing(&self) -> bool {
+    pub(crate) fn is_passing(&self) -> bool {
         matches!(self.kind.as_str(), "badNonce" | "rateLimited" | "serverInternal")
     }
 }

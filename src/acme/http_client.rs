@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{HeaderMap, HeaderValue, LINK, RETRY_AFTER, USER_AGENT};
-use http::{Method, Request, Response, Uri};
+use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, LINK, RETRY_AFTER, USER_AGENT};
+use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use parking_lot::{Mutex, MutexGuard};
@@ -21,7 +21,9 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::error::{Error, Refusal};
+use super::nonces::Nonces;
 use super::options::Acme;
+use super::pacer::Pacer;
 use super::rsa::RsaKey;
 
 /// Largest answer: a chain of certificates has some kilobytes.
@@ -33,6 +35,11 @@ const DIRECTORY_AGE_MAX: Duration = Duration::from_hours(1);
 /// Longest time that an authority may ask for: dates far away must not end a name for ever, nor overflow.
 const AFTER_MAX: Duration = Duration::from_hours(7 * 24);
 
+const REPLAY_NONCE: &str = "replay-nonce";
+/// A 503 with a `Retry-After` up to this is waited out, and no failure.
+const BUSY_MAX: Duration = Duration::from_secs(10);
+const BUSY_RETRIES: usize = 3;
+
 /// Connections to an authority.
 pub(crate) struct Wire {
     /// Its directory.
@@ -42,13 +49,17 @@ pub(crate) struct Wire {
     servers: Mutex<HashMap<String, Arc<Server>>>,
     /// The directory itself, and since when it is known: every order begins with it.
     known: Mutex<Option<(Instant, Response<Bytes>)>>,
+    nonces: Nonces,
+    /// For new nonces, and for all other requests.
+    pacers: Mutex<(Pacer, Pacer)>,
 }
 
 /// The URLs that the crate uses without a look at them.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Directory {
+pub(crate) struct Directory {
     new_nonce: String,
+    pub key_change: Option<String>,
 }
 
 impl Wire {
@@ -64,6 +75,12 @@ impl Wire {
             timeout: options.client_timeout.into(),
             servers: Mutex::default(),
             known: Mutex::default(),
+            nonces: Nonces::default(),
+            // Let's Encrypt allows an address 20 nonces a second with a burst of 10, and 250 other requests with 125.
+            pacers: Mutex::new((
+                Pacer::new(Duration::from_millis(60), 8),
+                Pacer::new(Duration::from_millis(5), 50),
+            )),
         })
     }
 
@@ -81,11 +98,7 @@ impl Wire {
         {
             return Ok(answer.clone());
         }
-        let server = self.server(request.uri());
-        let server = server.map_err(|reason| Error::Url { url: url.clone(), reason })?;
-        let answer = server.fetch(asked(request), false, self.timeout, ANSWER_BYTES_MAX).await;
-        let answer = answer.map_err(|source| Error::Fetch { url: url.clone(), source })?;
-        let answer = checked(&url, answer)?;
+        let answer = self.exchange(&url, request).await?;
         if is_directory {
             let unexpected = |reason| Error::Unexpected { url: url.clone(), reason };
             let directory: Directory = serde_json::from_slice(answer.body())
@@ -94,6 +107,89 @@ impl Wire {
             *self.known() = Some((Instant::now(), answer.clone()));
         }
         Ok(answer)
+    }
+
+    /// Paces a request, and repeats it while the CA is busy for a moment.
+    async fn exchange(&self, url: &str, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
+        let server = self.server(request.uri());
+        let server = server.map_err(|reason| Error::Url { url: url.to_owned(), reason })?;
+        let (is_for_nonce, request) = (request.method() == Method::HEAD, asked(request));
+        let mut retries = 0..BUSY_RETRIES;
+        loop {
+            if is_for_nonce && let Some(nonce) = self.nonces.take() {
+                let mut answer = Response::<Bytes>::default();
+                answer.headers_mut().insert(REPLAY_NONCE, nonce);
+                return Ok(answer);
+            }
+            let delay = match &mut *self.pacers.lock() {
+                (nonces, _) if is_for_nonce => nonces.reserve(Instant::now()),
+                (_, others) => others.reserve(Instant::now()),
+            };
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            let answer = server.fetch(request.clone(), false, self.timeout, ANSWER_BYTES_MAX).await;
+            let mut answer =
+                answer.map_err(|source| Error::Fetch { url: url.to_owned(), source })?;
+            let is_busy = answer.status() == StatusCode::SERVICE_UNAVAILABLE;
+            let wait = retry_after(answer.headers()).filter(|wait| is_busy && *wait <= BUSY_MAX);
+            if let Some(wait) = wait.filter(|_| retries.next().is_some()) {
+                tokio::time::sleep(wait).await;
+                continue;
+            }
+            // It is taken out of the response, so that the crate does not use it, too.
+            if !is_for_nonce
+                && answer.status().is_success()
+                && let Some(nonce) = answer.headers_mut().remove(REPLAY_NONCE)
+            {
+                self.nonces.put(nonce);
+            }
+            return checked(url, answer);
+        }
+    }
+
+    async fn call(
+        &self,
+        request: http::request::Builder,
+        url: &str,
+        body: String,
+    ) -> Result<Response<Bytes>, Error> {
+        let request = request.uri(url).body(body.into());
+        self.send(
+            request
+                .map_err(|error| Error::Url { url: url.to_owned(), reason: error.to_string() })?,
+        )
+        .await
+    }
+
+    pub(crate) async fn directory(&self) -> Result<Directory, Error> {
+        let url = self.directory.to_string();
+        let answer = self.call(Request::builder(), &url, String::new()).await?;
+        serde_json::from_slice(answer.body())
+            .map_err(|error| Error::Unexpected { url, reason: error.to_string() })
+    }
+
+    pub(crate) async fn nonce(&self) -> Result<String, Error> {
+        let url = self.directory().await?.new_nonce;
+        let answer =
+            self.call(Request::builder().method(Method::HEAD), &url, String::new()).await?;
+        let nonce = answer.headers().get(REPLAY_NONCE).and_then(|nonce| nonce.to_str().ok());
+        nonce
+            .map(str::to_owned)
+            .ok_or(Error::Unexpected { url, reason: "it has no nonce".to_owned() })
+    }
+
+    /// Sends a signed message.
+    pub(crate) async fn post(&self, url: &str, message: String) -> Result<(), Error> {
+        let request =
+            Request::builder().method(Method::POST).header(CONTENT_TYPE, "application/jose+json");
+        let answer = self.call(request, url, message).await?;
+        match serde_json::from_slice::<Problem>(answer.body()) {
+            Ok(problem) if !answer.status().is_success() => {
+                Err(Error::Refused { why: Refusal::from(&problem), after: None })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The server of a URL, whose connections are kept.

@@ -1,27 +1,35 @@
-//! Certificates from an ACME authority (RFC 8555): one peer orders, the leader, and all of them serve.
+//! Certificates from an ACME CA (RFC 8555). Only the leader orders them; every peer serves them.
 //!
-//! - [`state`]: what is kept, and how it stands in the documents: issued certificates are ordinary configuration, in the
-//!   document `RESOLVER.acme`; accounts, orders, failures and answers to challenges are in `.acme`. The API reads it with
-//!   [`state::State::of`], and asks for a renewal with [`state::renewal_wanted`].
-//! - [`challenge`]: the trait of what answers a challenge. DNS-01 implements [`challenge::Solver`].
-//! - [`dns`]: DNS-01 through the providers that Traefik knows.
-//! - [`storage`] reads and writes Traefik's `acme.json`: [`storage::read`] gives, and [`storage::write`] takes,
-//!   [`state::Stored`] by resolver. Both block; a file that is not there is empty.
-//!
-//! The leader runs [`worker`]: [`decide`] says what is due, [`order`] carries an order out, [`session`] speaks with the
-//! authority, by instant-acme over our own connections ([`wire`]). What it stores goes through [`book`].
+//! - [`state`] and [`packed`] are the stored formats, [`inventory`] is every peer's index of them, and [`book`] writes them.
+//! - [`worker`] runs on the leader: `agenda` selects what needs a look, `schedule` decides what is due, `lanes` what starts
+//!   next, `order` carries an order out, and `session` talks to the CA.
+//! - [`on_demand`] runs on every peer, and requests certificates during handshakes.
+//! - [`storage`] reads and writes Traefik's `acme.json`.
 
 mod accounts;
+mod agenda;
 pub mod book;
 pub(crate) mod challenge;
 pub(crate) mod dns;
 mod error;
 mod http_client;
+pub mod inventory;
+mod key_change;
 mod keys;
+mod lanes;
 mod leaf;
 mod list;
+mod migration;
+mod nonces;
+pub mod on_demand;
+pub mod operations;
 pub mod options;
 mod order;
+mod outcome;
+mod pacer;
+pub mod packed;
+mod permission;
+mod renewal_info;
 pub mod resolver;
 mod rsa;
 mod schedule;

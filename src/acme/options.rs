@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 pub struct Resolver {
     /// Obtains certificates from an ACME CA, such as Let's Encrypt.
     pub acme: Option<Acme>,
+    /// Traefik Hub's spelling of `acme`, whose certificates are always shared by the cluster.
+    pub distributed_acme: Option<DistributedAcme>,
     /// Certificates for `*.ts.net` from the local Tailscale daemon. Not supported.
     pub tailscale: Option<Tailscale>,
 }
@@ -39,6 +41,11 @@ pub struct Acme {
     /// never served: names are validated there first, so that errors do not count against the
     /// production CA's limits. Default: none.
     pub(crate) ca_servers: Vec<String>,
+    /// Fallback CAs with their own external account binding or profile. They are tried after
+    /// `caServers`. Default: none.
+    pub(crate) fallbacks: Vec<Fallback>,
+    /// Orders a certificate during the first handshake for a name that is allowed.
+    pub on_demand: Option<OnDemand>,
     /// Common name of the preferred root certificate. Default: the CA's choice.
     pub(crate) preferred_chain: String,
     /// Certificate profile to request. Default: the CA's choice.
@@ -89,6 +96,134 @@ pub struct Acme {
     pub(crate) dns_challenge: Option<DnsChallenge>,
 }
 
+impl Acme {
+    /// The directory URLs of all CAs, in order, each once.
+    pub(crate) fn directories(&self) -> Vec<&str> {
+        let fallbacks = self.fallbacks.iter().map(|fallback| &fallback.ca_server);
+        let mut all = Vec::new();
+        for url in std::iter::once(&self.ca_server).chain(&self.ca_servers).chain(fallbacks) {
+            if !all.contains(&url.as_str()) {
+                all.push(url.as_str());
+            }
+        }
+        all
+    }
+
+    fn fallback(&self, directory: &str) -> Option<&Fallback> {
+        self.fallbacks.iter().find(|it| it.ca_server == directory && directory != self.ca_server)
+    }
+
+    pub(crate) fn eab_of(&self, directory: &str) -> Option<&Eab> {
+        if directory == self.ca_server {
+            self.eab.as_ref()
+        } else {
+            self.fallback(directory)?.eab.as_ref()
+        }
+    }
+
+    pub(crate) fn profile_of(&self, directory: &str) -> &str {
+        self.fallback(directory).map_or(&self.profile, |fallback| &fallback.profile)
+    }
+
+    /// Whether DNS-01 is answered by the cluster's own DNS responder.
+    pub fn uses_own_dns(&self) -> bool {
+        self.dns_challenge.as_ref().is_some_and(|dns| dns.provider == "pontoon")
+    }
+
+    /// Whether an entry of `fallbacks` names no CA.
+    pub fn has_empty_fallback(&self) -> bool {
+        self.fallbacks.iter().any(|fallback| fallback.ca_server.is_empty())
+    }
+}
+
+/// An entry of `acme.fallbacks`.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "AcmeFallback")]
+pub struct Fallback {
+    /// Directory URL of the CA. Required.
+    pub(crate) ca_server: String,
+    /// External account binding for this CA.
+    pub(crate) eab: Option<Eab>,
+    /// Certificate profile to request from this CA. Default: the CA's choice.
+    pub(crate) profile: String,
+}
+
+/// `acme.onDemand`. It needs `ask` or `allowList`; with both, either can allow a name.
+#[options]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OnDemand {
+    /// URL that is requested with `?domain=NAME`; a 2xx status allows the name. Default: none.
+    pub(crate) ask: String,
+    /// Allows the names added with `pontoon certificate allow`. Default: false.
+    pub allow_list: bool,
+    /// New on-demand orders in three hours. Default: 250.
+    #[default(250)]
+    pub(crate) max_orders: u32,
+}
+
+/// `distributedAcme` of a resolver.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DistributedAcme {
+    /// See `acme.email`.
+    email: String,
+    /// See `acme.caServer`.
+    ca_server: Option<String>,
+    /// See `acme.preferredChain`.
+    preferred_chain: String,
+    /// See `acme.profile`.
+    profile: String,
+    /// See `acme.keyType`.
+    key_type: Option<String>,
+    /// See `acme.certificatesDuration`.
+    certificates_duration: Option<i64>,
+    /// See `acme.caCertificates`.
+    ca_certificates: Vec<FileOrContent>,
+    /// See `acme.caSystemCertPool`.
+    ca_system_cert_pool: bool,
+    /// See `acme.caServerName`.
+    ca_server_name: String,
+    /// See `acme.eab`.
+    eab: Option<Eab>,
+    /// See `acme.httpChallenge`.
+    http_challenge: Option<HttpChallenge>,
+    /// See `acme.tlsChallenge`.
+    tls_challenge: Option<TlsChallenge>,
+    /// See `acme.dnsChallenge`.
+    dns_challenge: Option<DnsChallenge>,
+    /// Ignored: the cluster stores the certificates.
+    #[serde(skip_serializing)]
+    storage: Option<serde_json::Value>,
+}
+
+impl From<DistributedAcme> for Acme {
+    fn from(hub: DistributedAcme) -> Self {
+        let default = Self::default();
+        Self {
+            email: hub.email,
+            ca_server: hub.ca_server.unwrap_or(default.ca_server),
+            preferred_chain: hub.preferred_chain,
+            profile: hub.profile,
+            key_type: hub.key_type.unwrap_or(default.key_type),
+            certificates_duration: hub
+                .certificates_duration
+                .unwrap_or(default.certificates_duration),
+            ca_certificates: hub.ca_certificates,
+            ca_system_cert_pool: hub.ca_system_cert_pool,
+            ca_server_name: hub.ca_server_name,
+            eab: hub.eab,
+            http_challenge: hub.http_challenge,
+            tls_challenge: hub.tls_challenge,
+            dns_challenge: hub.dns_challenge,
+            ..default
+        }
+    }
+}
+
 /// `acme.eab`: external account binding.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
@@ -125,7 +260,8 @@ pub struct TlsChallenge {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DnsChallenge {
-    /// Code of the DNS provider; credentials come from environment variables. Required.
+    /// Code of the DNS provider, whose credentials come from environment variables, or `pontoon`
+    /// for the responder of `cluster.dns`. Required.
     pub provider: String,
     /// DNS resolvers, as `host:port`. Default: those in `/etc/resolv.conf`.
     pub resolvers: Vec<String>,

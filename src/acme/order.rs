@@ -8,19 +8,23 @@ use futures_util::future::{join_all, try_join_all};
 use instant_acme::{AuthorizationStatus, ChallengeStatus, Order as Placed, OrderStatus};
 use pontoon_base::clock;
 use pontoon_tls::Pair;
+use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, warn};
 
 use super::accounts::Accounts;
-use super::book::{Book, BookError, Changes};
+use super::book::{Batch, Book, BookError};
 use super::challenge::{Challenge, SolveError};
 use super::error::{Error, Refusal};
 use super::keys::{KeyError, certificate_key, signing_request};
-use super::leaf::root_of;
+use super::lanes::Cause;
+use super::leaf::{Leaf, root_of};
 use super::options::Acme;
+use super::packed::Packed;
+use super::permission::AskError;
 use super::resolver::{self, Authority, Resolver, Way};
 use super::session::{Session, looks, patiently};
-use super::state::{self, DOCUMENT, Issued, Key, Order, Record, encoded};
+use super::state::{Issued, Order, Record};
 
 /// Longest wait for an authority to look at the answers.
 const VALIDATION_MAX: Duration = Duration::from_mins(5);
@@ -50,27 +54,18 @@ pub(crate) enum Failure {
     Unusable(String),
     #[error(transparent)]
     Key(#[from] KeyError),
+    #[error("`onDemand` no longer allows the name")]
+    NotAllowed,
+    #[error(transparent)]
+    Ask(#[from] AskError),
+    #[error("the resolver has no account yet")]
+    NoAccount,
     /// Nothing is wrong with the order.
     #[error("not stored: {0}")]
     Book(#[from] BookError),
 }
 
 impl Failure {
-    /// The last part of the type of the authority's problem, if it has told one.
-    pub(crate) fn kind(&self) -> &str {
-        match self {
-            Self::Authority(error) => error.kind(),
-            Self::Unproved { why, .. } => &why.kind,
-            Self::NoWay { .. }
-            | Self::Wildcard(_)
-            | Self::Solve { .. }
-            | Self::Late { .. }
-            | Self::Unusable(_)
-            | Self::Key(_)
-            | Self::Book(_) => "",
-        }
-    }
-
     /// How long the authority wants to be left alone.
     pub(crate) fn after(&self) -> Option<Duration> {
         match self {
@@ -81,6 +76,9 @@ impl Failure {
             | Self::Wildcard(_)
             | Self::Solve { .. }
             | Self::Unusable(_)
+            | Self::NotAllowed
+            | Self::Ask(_)
+            | Self::NoAccount
             | Self::Key(_)
             | Self::Book(_) => None,
         }
@@ -117,6 +115,9 @@ impl Failure {
             | Self::NoWay { .. }
             | Self::Wildcard(_)
             | Self::Unusable(_)
+            | Self::NotAllowed
+            | Self::Ask(_)
+            | Self::NoAccount
             | Self::Key(_) => false,
         }
     }
@@ -144,14 +145,23 @@ pub(crate) struct Job {
     pub id: String,
     /// With the names, and an order that is on its way.
     pub record: Record,
-    /// How the authority calls the certificate that it follows; empty where there is none.
-    pub(crate) replaces: String,
+    /// The certificate that it renews.
+    pub replaces: Option<Leaf>,
+    pub cause: Cause,
+    /// An operator has asked for it.
+    pub is_requested: bool,
+    /// No router wants it, so `onDemand` must still allow it.
+    pub needs_permission: bool,
+    /// The URL of the account that was used last.
+    pub account: String,
 }
 
 /// What jobs need.
 pub(crate) struct Desk {
     pub book: Arc<dyn Book>,
     pub accounts: Accounts,
+    /// Held for reading while account keys are in use, and for writing during a rollover.
+    pub account_keys: RwLock<()>,
 }
 
 /// A challenge that is answered, or was by another leader.
@@ -163,19 +173,47 @@ struct Proof {
 }
 
 impl Desk {
+    pub(crate) fn new(book: Arc<dyn Book>) -> Self {
+        Self { book, accounts: Accounts::default(), account_keys: RwLock::default() }
+    }
+
+    /// Whether `onDemand`, if the resolver has it, allows any name of the job.
+    async fn is_allowed(&self, job: &Job) -> Result<bool, AskError> {
+        let Some(permission) = &job.resolver.permission else { return Ok(true) };
+        for name in &job.record.names {
+            if permission.is_listed(&self.book.inventory(), name) || permission.ask(name).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Gets the certificate and puts it in force.
     pub(crate) async fn carry_out(&self, job: &mut Job) -> Result<Outcome, Failure> {
+        if job.needs_permission && !self.is_allowed(job).await? {
+            return Err(Failure::NotAllowed);
+        }
+        let _keys = self.account_keys.read().await;
         let resolver = job.resolver.clone();
         let wildcard = job.record.names.iter().find(|name| name.starts_with("*."));
         if let Some(name) = wildcard.filter(|_| !resolver.proves_wildcards()) {
             return Err(Failure::Wildcard(name.clone()));
         }
         let mut authorities = resolver.authorities(job.record.failures, job.record.rehearsed);
+        // An order that a fallback CA has is resumed there, or its certificate would be issued twice.
+        if let Some(order) =
+            job.record.order.as_ref().filter(|_| !resolver::is_next_turn(job.record.failures))
+        {
+            authorities.sort_by_key(|authority| authority.directory != order.directory);
+        }
         let last = authorities.pop();
         for authority in authorities {
             match self.ask(job, &authority).await {
                 // Nothing has begun there.
-                Err(error) if error.is_silence() && job.record.order.is_none() => {
+                Err(error)
+                    if error.is_silence()
+                        && job.record.order.iter().all(|it| it.url.is_empty()) =>
+                {
                     let directory = authority.directory;
                     warn!(%error, directory, "the CA does not respond; trying the next one");
                 }
@@ -191,11 +229,11 @@ impl Desk {
         let order = job.record.order.take();
         job.record.order = order.filter(|order| order.directory == authority.directory);
         let result = self.follow(job, authority).await;
-        if let Err(failure) = &result
-            && failure.kind() == "accountDoesNotExist"
+        if let Err(Failure::Authority(error)) = &result
+            && error.is_account_gone()
         {
             let resolver = job.resolver.clone();
-            self.accounts.forget(&self.book, &resolver, authority.directory).await?;
+            self.accounts.forget(&self.book, &resolver, authority.directory, &job.account).await?;
             job.record.order = None;
             return self.follow(job, authority).await;
         }
@@ -205,19 +243,23 @@ impl Desk {
     async fn follow(&self, job: &mut Job, authority: &Authority<'_>) -> Result<Outcome, Failure> {
         let resolver = job.resolver.clone();
         let session = self.accounts.session(&self.book, &resolver, authority.directory).await?;
+        session.account().clone_into(&mut job.account);
         let taken_over = job.record.order.is_some();
         let mut order = self.placed(&session, job, authority.directory).await?;
         if order.state().status == OrderStatus::Pending || taken_over {
-            prove(&session, &resolver, taken_over, &mut order).await?;
+            prove(&session, job, taken_over, &mut order).await?;
         }
         if authority.rehearsal {
             return Ok(Outcome::Rehearsed);
         }
         let issued = issued(&session, job, &mut order).await?;
-        let entry = (state::certificate_key(&job.id), state::certificate_value(&issued));
-        let changes = Changes { set: vec![entry], ..Changes::default() };
-        self.book.store(&state::document_of(&job.resolver.name), changes).await?;
+        let packed = Packed::new(&issued).map_err(|error| Failure::Unusable(error.to_string()))?;
+        let mut batch = Batch::default();
+        batch.certificate((resolver.name.clone(), job.id.clone()), issued, packed);
+        // In the same write, so that no leader asks another CA about it.
         authority.directory.clone_into(&mut job.record.directory);
+        batch.order(&resolver.name, &job.id, Some(job.record.clone()));
+        self.book.commit(batch).await?;
         Ok(Outcome::Issued)
     }
 
@@ -246,8 +288,8 @@ impl Desk {
             job.record.order = Some(Order { directory, url: String::new(), key, since });
         }
         self.note(job, |order| order.url.clear()).await?;
-        let profile = &job.resolver.options.profile;
-        let replaces = Some(job.replaces.as_str()).filter(|replaces| !replaces.is_empty());
+        let profile = job.resolver.options.profile_of(directory);
+        let replaces = job.replaces.as_ref().map(|leaf| leaf.identifier.as_str());
         let placed = session.order(&names, profile, replaces).await?;
         self.note(job, |order| placed.url().clone_into(&mut order.url)).await?;
         Ok(placed)
@@ -258,9 +300,9 @@ impl Desk {
         if let Some(order) = &mut job.record.order {
             change(order);
         }
-        let key = Key::Certificate { resolver: &job.resolver.name, id: &job.id }.to_string();
-        let changes = Changes { set: vec![(key, encoded(&job.record))], ..Changes::default() };
-        self.book.store(DOCUMENT, changes).await?;
+        let mut batch = Batch::default();
+        batch.order(&job.resolver.name, &job.id, Some(job.record.clone()));
+        self.book.commit(batch).await?;
         Ok(())
     }
 }
@@ -287,15 +329,15 @@ async fn taken_up(session: &Session, names: &[String], url: &str) -> Result<Opti
 /// that another leader may have given. Where only one answer can be there, the names are proved one after another.
 async fn prove(
     session: &Session,
-    resolver: &Resolver,
+    job: &Job,
     taken_over: bool,
     order: &mut Placed,
 ) -> Result<(), Failure> {
     read(order).await?;
-    let rounds = rounds(proofs(session, resolver, taken_over, order).await?);
+    let rounds = rounds(proofs(session, job, taken_over, order).await?);
     let last = rounds.len().saturating_sub(1);
     for (number, round) in rounds.into_iter().enumerate() {
-        let proved = answered(resolver, order, &round, number == last).await;
+        let proved = answered(job, order, &round, number == last).await;
         clean_up(&round).await;
         proved?;
     }
@@ -305,7 +347,7 @@ async fn prove(
 /// What there is to prove.
 async fn proofs(
     session: &Session,
-    resolver: &Resolver,
+    job: &Job,
     taken_over: bool,
     order: &mut Placed,
 ) -> Result<Vec<Proof>, Failure> {
@@ -315,7 +357,7 @@ async fn proofs(
         let mut found = found.map_err(Error::from)?;
         let open = found.status == AuthorizationStatus::Pending;
         let name = found.identifier().identifier.authorized(false).to_string().to_ascii_lowercase();
-        let Some((way, kind)) = resolver.way(&found.challenges) else {
+        let Some((way, kind)) = job.resolver.way(&found.challenges, job.record.failures) else {
             if !open {
                 continue;
             }
@@ -343,7 +385,7 @@ fn rounds(proofs: Vec<Proof>) -> Vec<Vec<Proof>> {
 /// Gives the answers of one round, and waits for the authority's verdict. How long an answer takes to be seen is the
 /// solver's matter: only the authority's look has a limit here.
 async fn answered(
-    resolver: &Resolver,
+    job: &Job,
     order: &mut Placed,
     round: &[Proof],
     is_last: bool,
@@ -359,7 +401,7 @@ async fn answered(
     }
     let delay = open().map(|proof| proof.way.delay).max().unwrap_or_default();
     sleep(delay).await;
-    let validated = timeout(VALIDATION_MAX, validated(resolver, order, round, is_last)).await;
+    let validated = timeout(VALIDATION_MAX, validated(job, order, round, is_last)).await;
     match validated.unwrap_or(Err(Error::Late(None))) {
         Ok(OrderStatus::Invalid) => Err(unproved(order, Refusal::default()).await),
         Err(Error::GivenUp(why)) => Err(unproved(order, why).await),
@@ -381,7 +423,7 @@ async fn read(order: &mut Placed) -> Result<(), Error> {
 
 /// Has the authority look at the answers of a round, and waits for its verdict.
 async fn validated(
-    resolver: &Resolver,
+    job: &Job,
     order: &mut Placed,
     round: &[Proof],
     is_last: bool,
@@ -390,7 +432,7 @@ async fn validated(
     let mut all = order.authorizations();
     while let Some(found) = all.next().await {
         let mut found = found?;
-        let way = resolver.way(&found.challenges);
+        let way = job.resolver.way(&found.challenges, job.record.failures);
         let Some((_, kind)) = way.filter(|_| found.status == AuthorizationStatus::Pending) else {
             continue;
         };

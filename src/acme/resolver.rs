@@ -9,9 +9,10 @@ use super::book::Book;
 use super::challenge::Solver;
 use super::dns::{self, Dns};
 use super::options::Acme;
-use super::shared::{HTTP_01, Shared, TLS_ALPN_01};
+use super::permission::Permission;
+use super::schedule::Policy;
+use super::shared::{DNS_01, HTTP_01, Shared, TLS_ALPN_01};
 
-const DNS_01: &str = "dns-01";
 const NO_CHALLENGE: &str = "it needs `httpChallenge`, `tlsChallenge` or `dnsChallenge`";
 /// After so many failures in a row the next authority is asked.
 const TRIES: u32 = 3;
@@ -20,7 +21,10 @@ const TRIES: u32 = 3;
 pub struct Resolver {
     pub name: String,
     pub options: Acme,
+    /// In Traefik's order of preference.
     solvers: Vec<Way>,
+    /// Present with `onDemand`.
+    pub(crate) permission: Option<Permission>,
 }
 
 /// A way to prove a name.
@@ -44,27 +48,48 @@ impl Resolver {
     /// What is wrong with the options, if they cannot work at all.
     pub fn new(name: &str, options: &Acme, book: &Arc<dyn Book>) -> Result<Self, String> {
         let mut solvers: Vec<Way> = Vec::new();
-        if let Some(http) = &options.http_challenge {
-            let solver = Arc::new(Shared::new(HTTP_01, book.clone()));
-            solvers.push(Way { solver, delay: http.delay.into() });
-        }
+        let mut share = |kind, delay| {
+            solvers.push(Way { solver: Arc::new(Shared::new(kind, book.clone())), delay });
+        };
         if let Some(tls) = &options.tls_challenge {
-            let solver = Arc::new(Shared::new(TLS_ALPN_01, book.clone()));
-            solvers.push(Way { solver, delay: tls.delay.into() });
+            share(TLS_ALPN_01, tls.delay.into());
         }
-        if let Some(dns) = &options.dns_challenge {
+        if let Some(http) = &options.http_challenge {
+            share(HTTP_01, http.delay.into());
+        }
+        if options.uses_own_dns() {
+            share(DNS_01, Duration::ZERO);
+        } else if let Some(dns) = &options.dns_challenge {
             let solver = Dns::new(dns).map_err(|error| format!("`dnsChallenge`: {error}"))?;
             solvers.push(Way { solver: Arc::new(solver), delay: Duration::ZERO });
         }
         if solvers.is_empty() {
             return Err(NO_CHALLENGE.to_owned());
         }
-        Ok(Self { name: name.to_owned(), options: options.clone(), solvers })
+        let permission = options.on_demand.as_ref().map(|options| Permission::new(name, options));
+        let permission = permission.transpose().map_err(|error| error.to_string())?;
+        Ok(Self { name: name.to_owned(), options: options.clone(), solvers, permission })
+    }
+
+    pub(crate) fn policy(&self) -> Policy {
+        let hours = u64::try_from(self.options.certificates_duration).unwrap_or(1);
+        Policy {
+            keep_unused: Duration::from(self.options.keep_unused).as_secs(),
+            lifetime_max: hours.saturating_mul(3600),
+            proves_wildcards: self.proves_wildcards(),
+            is_on_demand: self.permission.is_some(),
+        }
+    }
+
+    /// The directory of the CA that issued a certificate; an imported one has none `recorded`.
+    pub(crate) fn issuer<'a>(&'a self, recorded: &'a str) -> &'a str {
+        if recorded.is_empty() { &self.options.ca_server } else { recorded }
     }
 
     /// What a start would say of the options. Variables that are missing here may be there: they are secrets.
     pub fn check(options: &Acme) -> Result<(), String> {
         match &options.dns_challenge {
+            Some(_) if options.uses_own_dns() => Ok(()),
             Some(dns) => match Dns::new(dns) {
                 Ok(_) | Err(dns::Error::Missing { .. } | dns::Error::File { .. }) => Ok(()),
                 Err(error) => Err(error.to_string()),
@@ -81,33 +106,38 @@ impl Resolver {
         self.solvers.iter().any(|way| way.solver.kind() == DNS_01)
     }
 
-    /// The first way whose kind is among those that an authority offers.
-    pub fn way(&self, offered: &[Challenge]) -> Option<(&Way, ChallengeType)> {
-        self.solvers.iter().find_map(|way| {
+    /// One of the ways that the CA offers: the first, and after each failure the next.
+    pub fn way(&self, offered: &[Challenge], failures: u32) -> Option<(&Way, ChallengeType)> {
+        let ways = self.solvers.iter().filter_map(|way| {
             let one = offered.iter().find(|one| kind(&one.r#type) == way.solver.kind())?;
             Some((way, one.r#type.clone()))
-        })
+        });
+        let turn = usize::try_from(failures).ok()?.checked_rem(ways.clone().count())?;
+        ways.clone().nth(turn)
     }
 
     /// Whom to ask after so many `failures`; the next one at once where one does not answer. Each of `caServer` and
     /// `caServers` gets some tries. Where one of `caServers` is for tests (its URL says `staging`), the names are proved
     /// there first, so that what is wrong with them does not use up what the others allow.
     pub fn authorities(&self, failures: u32, rehearsed: bool) -> Vec<Authority<'_>> {
-        let staging = |url: &&String| url.contains("staging");
-        let others = &self.options.ca_servers;
-        let real = std::iter::once(&self.options.ca_server)
-            .chain(others.iter().filter(|url| !staging(url) && **url != self.options.ca_server));
+        let is_staging = |url: &&str| url.contains("staging") && *url != self.options.ca_server;
+        let (staging, real): (Vec<_>, Vec<_>) =
+            self.options.directories().into_iter().partition(is_staging);
         let mut all: Vec<_> =
-            real.map(|directory| Authority { directory, rehearsal: false }).collect();
+            real.into_iter().map(|directory| Authority { directory, rehearsal: false }).collect();
         let round = usize::try_from(failures / TRIES).unwrap_or_default();
         let first = round % all.len();
         all.rotate_left(first);
-        let rehearsal = others.iter().find(staging).filter(|url| **url != self.options.ca_server);
-        if let Some(directory) = rehearsal.filter(|_| failures >= TRIES && !rehearsed) {
+        if let Some(directory) = staging.first().filter(|_| failures >= TRIES && !rehearsed) {
             all.insert(0, Authority { directory, rehearsal: true });
         }
         all
     }
+}
+
+/// Whether a CA has just had its tries.
+pub(crate) fn is_next_turn(failures: u32) -> bool {
+    failures > 0 && failures.is_multiple_of(TRIES)
 }
 
 /// As authorities call it.
@@ -123,34 +153,9 @@ pub fn kind(of: &ChallengeType) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use async_trait::async_trait;
-    use pontoon_state::{Documents, Revision};
-    use tokio::sync::watch;
-
-    use super::super::book::{Asked, BookError, Changes};
-    use super::super::options::{HttpChallenge, TlsChallenge};
+    use super::super::book::testing::Memory;
+    use super::super::options::{Eab, Fallback, HttpChallenge, TlsChallenge};
     use super::*;
-
-    struct Nowhere;
-
-    #[async_trait]
-    impl Book for Nowhere {
-        fn documents(&self) -> Arc<Documents> {
-            Arc::default()
-        }
-        fn asked(&self) -> Arc<Asked> {
-            Arc::default()
-        }
-        fn watch(&self) -> watch::Receiver<Revision> {
-            watch::channel(Revision(0)).1
-        }
-        async fn store(&self, _: &str, _: Changes) -> Result<Revision, BookError> {
-            Err(BookError(String::new()))
-        }
-        async fn everywhere(&self, _: Revision) -> Result<(), BookError> {
-            Ok(())
-        }
-    }
 
     fn resolver(others: &[&str]) -> Resolver {
         let options = Acme {
@@ -159,7 +164,7 @@ mod tests {
             tls_challenge: Some(TlsChallenge::default()),
             ..Acme::default()
         };
-        let book: Arc<dyn Book> = Arc::new(Nowhere);
+        let book: Arc<dyn Book> = Arc::new(Memory::new());
         Resolver::new("le", &options, &book).unwrap()
     }
 
@@ -177,13 +182,34 @@ mod tests {
             tls_challenge: Some(TlsChallenge { delay }),
             ..Acme::default()
         };
-        let book: Arc<dyn Book> = Arc::new(Nowhere);
+        let book: Arc<dyn Book> = Arc::new(Memory::new());
         let resolver = Resolver::new("le", &options, &book).unwrap();
         for kind in [HTTP_01, TLS_ALPN_01] {
-            let way = resolver.way(&[offered(kind)]).unwrap().0;
+            let way = resolver.way(&[offered(kind)], 1).unwrap().0;
             assert_eq!((way.solver.kind(), way.delay), (kind, Duration::from_secs(3)));
         }
-        assert!(resolver.way(&[offered("dns-01"), offered("later-02")]).is_none());
+        assert!(resolver.way(&[offered("dns-01"), offered("later-02")], 0).is_none());
+        let all = [HTTP_01, DNS_01, TLS_ALPN_01].map(offered);
+        let tried = [0, 1, 2].map(|failures| resolver.way(&all, failures).unwrap().0.solver.kind());
+        assert_eq!(tried, [TLS_ALPN_01, HTTP_01, TLS_ALPN_01]);
+    }
+
+    #[test]
+    fn each_ca_has_its_own_binding_and_profile() {
+        let eab = |kid: &str| Some(Eab { kid: kid.to_owned(), ..Eab::default() });
+        let fallback =
+            Fallback { ca_server: "c".to_owned(), eab: eab("of c"), profile: String::new() };
+        let options = Acme {
+            ca_server: "a".to_owned(),
+            ca_servers: vec!["b".to_owned()],
+            fallbacks: vec![fallback],
+            eab: eab("of a"),
+            profile: "short".to_owned(),
+            ..Acme::default()
+        };
+        let of = |url| (options.eab_of(url).map(|eab| &*eab.kid), options.profile_of(url));
+        let all: Vec<_> = options.directories().into_iter().map(of).collect();
+        assert_eq!(all, [(Some("of a"), "short"), (None, "short"), (Some("of c"), "")]);
     }
 
     #[test]

@@ -36,6 +36,8 @@ struct Message {
 /// The key of such an account.
 pub(crate) struct RsaKey {
     pair: KeyPair,
+    /// The public key, in the canonical form of RFC 7638.
+    jwk: String,
     thumbprint: String,
 }
 
@@ -48,8 +50,23 @@ impl RsaKey {
         let (n, e) = (number(public.modulus), number(public.exponent));
         // RFC 7638 §3: these members, in this order.
         let canonical = format!(r#"{{"e":"{e}","kty":"RSA","n":"{n}"}}"#);
-        let thumbprint = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(canonical));
-        Some(Self { pair, thumbprint })
+        let thumbprint = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(&canonical));
+        Some(Self { pair, jwk: canonical, thumbprint })
+    }
+
+    pub(crate) fn jwk(&self) -> Value {
+        serde_json::from_str(&self.jwk).unwrap_or_default()
+    }
+
+    pub(crate) fn sign(&self, text: &str) -> Result<Vec<u8>, KeyError> {
+        let mut signature = vec![0; self.pair.public_modulus_len()];
+        let signed = self.pair.sign(
+            &RSA_PKCS1_SHA256,
+            &SystemRandom::new(),
+            text.as_bytes(),
+            &mut signature,
+        );
+        signed.map(|()| signature).map_err(|_error| KeyError::Account)
     }
 
     /// What answers a challenge with this token (RFC 8555 §8.1).
@@ -67,12 +84,7 @@ impl RsaKey {
         header.insert("alg".to_owned(), "RS256".into());
         message.protected = BASE64_URL_SAFE_NO_PAD.encode(Value::from(header).to_string());
         let text = format!("{}.{}", message.protected, message.payload);
-        let mut signature = vec![0; self.pair.public_modulus_len()];
-        let random = SystemRandom::new();
-        self.pair
-            .sign(&RSA_PKCS1_SHA256, &random, text.as_bytes(), &mut signature)
-            .map_err(|_error| KeyError::Account)?;
-        message.signature = BASE64_URL_SAFE_NO_PAD.encode(signature);
+        message.signature = BASE64_URL_SAFE_NO_PAD.encode(self.sign(&text)?);
         serde_json::to_vec(&message).map(Bytes::from).map_err(broken)
     }
 }

@@ -11,19 +11,20 @@ use http::Response;
 use http::header::LOCATION;
 use instant_acme::{
     Account, CertificateIdentifier, ChallengeHandle, ExternalAccountKey, Identifier, NewAccount,
-    NewOrder, Order, OrderStatus, RetryPolicy,
+    NewOrder, Order, OrderStatus, RetryPolicy, RevocationReason, RevocationRequest,
 };
 use pontoon_config::value::Secret;
-use rustls_pki_types::PrivatePkcs8KeyDer;
+use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use time::OffsetDateTime;
 
-use super::error::Error;
+use super::error::{Error, Refusal};
 use super::http_client::{Line, Wire, links};
 use super::keys::KeyError;
 use super::list::{List, Open};
 use super::options::{Acme, Eab};
+use super::renewal_info;
 use super::rsa::RsaKey;
 use super::state;
 
@@ -112,6 +113,7 @@ impl Session {
             url: account.id().to_owned(),
             email: options.email.clone(),
             key: key.into(),
+            next_key: None,
         };
         Ok((Self { account, line, list, rsa: None }, stored))
     }
@@ -241,20 +243,44 @@ impl Session {
         Ok(chain)
     }
 
-    /// When the authority wants a certificate renewed (RFC 9773): from and until, in seconds since 1970, and how long to
-    /// wait before the next look. `None` where it does not say.
-    pub(crate) async fn renewal(
-        &self,
-        identifier: &str,
-    ) -> Result<Option<((u64, u64), Duration)>, Error> {
-        let Some(identifier) = certificate(identifier) else { return Ok(None) };
-        let (info, after) = match self.account.renewal_info(&identifier).await {
-            Err(instant_acme::Error::Unsupported(_)) => return Ok(None),
-            said => said?,
-        };
+    /// Asks when the CA wants a certificate renewed (RFC 9773).
+    pub(crate) async fn renewal(&self, identifier: &str) -> renewal_info::Response {
+        use renewal_info::Response::{LongTermError, TemporaryError, Unsupported, Window};
+        let Some(identifier) = certificate(identifier) else { return Unsupported };
         let at = |time: OffsetDateTime| u64::try_from(time.unix_timestamp()).unwrap_or_default();
-        let (start, end) = (at(info.suggested_window.start), at(info.suggested_window.end));
-        Ok((start <= end).then_some(((start, end), after)))
+        match self.account.renewal_info(&identifier).await.map_err(Error::from) {
+            Ok((info, retry_after)) => Window {
+                start: at(info.suggested_window.start),
+                end: at(info.suggested_window.end),
+                explanation_url: info.explanation_url.unwrap_or_default(),
+                retry_after,
+            },
+            Err(Error::Client(instant_acme::Error::Unsupported(_))) => Unsupported,
+            Err(error)
+                if error.is_silence() || error.refusal().is_some_and(Refusal::is_passing) =>
+            {
+                TemporaryError
+            }
+            Err(_) => LongTermError,
+        }
+    }
+
+    /// Revokes a certificate (RFC 8555, 7.6); one that is already revoked is no error.
+    pub(crate) async fn revoke(
+        &self,
+        certificate: &CertificateDer<'_>,
+        reason: Option<RevocationReason>,
+    ) -> Result<(), Error> {
+        let request = RevocationRequest { certificate, reason };
+        match patiently!(self.account.revoke(&request)) {
+            Err(error) if error.kind() == "alreadyRevoked" => Ok(()),
+            result => result,
+        }
+    }
+
+    /// The URL of the account.
+    pub(crate) fn account(&self) -> &str {
+        self.account.id()
     }
 }
 

@@ -1,14 +1,15 @@
-//! HTTP-01 and TLS-ALPN-01 (RFC 8555 §8.3, RFC 8737): the answer is replicated, and whichever peer is asked gives it.
+//! HTTP-01, TLS-ALPN-01 (RFC 8555 §8.3, RFC 8737), and DNS-01 through `cluster.dns`: the answer is replicated, and whichever peer is asked gives it.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::book::{Book, BookError, Changes};
+use super::book::{Batch, Book, BookError};
 use super::challenge::{Challenge, SolveError, Solver};
-use super::state::{Answer, DOCUMENT, Key, encoded};
+use super::state::{Answer, Key, encoded};
 
 pub const HTTP_01: &str = "http-01";
+pub const DNS_01: &str = "dns-01";
 pub const TLS_ALPN_01: &str = "tls-alpn-01";
 
 /// Gives the answer to all peers, and waits until they have it.
@@ -23,7 +24,7 @@ impl Shared {
     }
 
     fn key(&self, challenge: &Challenge) -> String {
-        let of = if self.kind == HTTP_01 { &challenge.token } else { &challenge.name };
+        let of = if self.kind == TLS_ALPN_01 { &challenge.name } else { &challenge.token };
         Key::Answer { kind: self.kind, of }.to_string()
     }
 }
@@ -43,14 +44,13 @@ impl Solver for Shared {
             name: challenge.name.clone(),
             key_authorization: challenge.key_authorization.clone(),
         };
-        let set = vec![(self.key(challenge), encoded(&answer))];
-        let changes = Changes { set, ..Changes::default() };
-        let revision = self.book.store(DOCUMENT, changes).await.map_err(|error| failed(&error))?;
+        let batch = Batch::of_entry(self.key(challenge), Some(encoded(&answer)));
+        let revision = self.book.commit(batch).await.map_err(|error| failed(&error))?;
         self.book.everywhere(revision).await.map_err(|error| failed(&error))
     }
 
     async fn clean_up(&self, challenge: &Challenge) -> Result<(), SolveError> {
-        let changes = Changes { delete: vec![self.key(challenge)], ..Changes::default() };
-        self.book.store(DOCUMENT, changes).await.map(drop).map_err(|error| failed(&error))
+        let batch = Batch::of_entry(self.key(challenge), None);
+        self.book.commit(batch).await.map(drop).map_err(|error| failed(&error))
     }
 }

@@ -1,25 +1,29 @@
-//! What is kept of ACME, and how it stands in the documents.
+//! The stored state of ACME.
 //!
-//! An issued certificate is an entry `tls/certificates/ID` of the document `RESOLVER.acme`, as Traefik's provider of that
-//! name has it: certificate and key in one value, compiled and served as any other. All else is in the document `.acme`,
-//! which is no configuration:
+//! Certificates ([`crate::packed`]) and their [`Record`]s are replicated records, by [`key_of`]. The rest is in the document
+//! `.acme`:
 //!
 //! | key | value | written by |
 //! |---|---|---|
-//! | `accounts/RESOLVER/DIGEST` | [`Account`], by a digest of its authority's directory | the leader |
-//! | `certificates/RESOLVER/ID` | [`Record`] | the leader |
-//! | `answers/http-01/TOKEN`, `answers/tls-alpn-01/NAME` | [`Answer`] | the leader |
-//! | `term` | that of the leader, so that earlier ones are shut out | the leader |
-//! | `renewals/RESOLVER/ID` | when it was asked for, in seconds since 1970 | the API |
+//! | `accounts/RESOLVER/DIGEST` | [`Account`], by a digest of its CA's directory | the leader |
+//! | `answers/http-01/TOKEN`, `answers/dns-01/TOKEN`, `answers/tls-alpn-01/NAME` | [`Answer`] | the leader |
+//! | `imported/RESOLVER` | `true` once the resolver has had certificates; `false` while its file is imported | whoever stores one |
+//! | `term` | the leader's, which fences off earlier leaders | the leader |
+//! | `renewals/RESOLVER/ID` | when a renewal was requested, in seconds since 1970 | the API |
+//!
+//! Below feature level 4 there are no records: a certificate is the entry `tls/certificates/ID` of the document
+//! `RESOLVER.acme`, and its [`Record`] the entry `certificates/RESOLVER/ID` of `.acme`.
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use pontoon_base::hex;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::value::{FileOrContent, Secret, is_default};
-use pontoon_state::{Documents, Entry};
+use pontoon_state::Document;
 use pontoon_tls::certificate::names_of;
 use pontoon_tls::options::CertificateOptions;
 use rustls_pki_types::CertificateDer;
@@ -41,6 +45,22 @@ pub fn document_of(resolver: &str) -> String {
     format!("{resolver}{SUFFIX}")
 }
 
+/// The resolver whose certificates a document holds.
+pub(crate) fn resolver_of(document: &str) -> Option<&str> {
+    document.strip_suffix(SUFFIX).filter(|resolver| !resolver.is_empty())
+}
+
+/// The key of a resolver's record about `id`.
+pub fn key_of(resolver: &str, id: &str) -> String {
+    format!("{}/{id}", resolver.replace('%', "%25").replace('/', "%2F"))
+}
+
+/// The inverse of [`key_of`].
+pub fn place_of(key: &str) -> Place {
+    let (resolver, id) = key.split_once('/').unwrap_or((key, ""));
+    (percent_decode_str(resolver).decode_utf8_lossy().into_owned(), id.to_owned())
+}
+
 /// An account at an authority.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -54,6 +74,9 @@ pub struct Account {
     pub email: String,
     /// In base64: PKCS#8 of a P-256 key, or PKCS#1 of an RSA key that Traefik has made.
     pub key: Secret,
+    /// During a key rollover: the key that the CA may already have switched to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_key: Option<Secret>,
 }
 
 /// A certificate with its key.
@@ -114,6 +137,28 @@ pub struct Record {
     /// Since when no router has asked for it; 0: one does.
     #[serde(skip_serializing_if = "is_default")]
     pub unused_since: u64,
+    /// The certificate replaced one that had just been issued.
+    #[serde(skip_serializing_if = "is_default")]
+    pub was_early: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub renewal_info: Option<RenewalInfo>,
+}
+
+/// The result of asking the CA when to renew (RFC 9773). Times are in seconds since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RenewalInfo {
+    /// Tells the certificate that it is about from its successor.
+    pub certificate: u64,
+    /// Start and end of the suggested window.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub window: Option<(u64, u64)>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub explanation_url: String,
+    pub next_query: u64,
+    /// Queries in a row that failed temporarily.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failures: u32,
 }
 
 impl Record {
@@ -153,6 +198,11 @@ impl Answer {
     pub fn digest(&self) -> [u8; 32] {
         Sha256::digest(&self.key_authorization).into()
     }
+
+    /// The value of the TXT record for DNS-01.
+    pub fn txt(&self) -> String {
+        BASE64_URL_SAFE_NO_PAD.encode(self.digest())
+    }
 }
 
 /// Names a certificate in its resolver: the main name, and, where there are others, a digest of all. The order of the
@@ -169,12 +219,7 @@ pub fn id(names: &[String]) -> String {
     format!("{main}+{}", digest.get(..8).unwrap_or_default())
 }
 
-/// Key and value of the entry that serves a certificate which is new here.
-pub fn certificate_entry(issued: &Issued) -> (String, Bytes) {
-    (certificate_key(&id(&issued.names)), certificate_value(issued))
-}
-
-/// The value alone, for a certificate that follows another.
+/// A certificate as an entry of its resolver's document.
 pub(crate) fn certificate_value(issued: &Issued) -> Bytes {
     let options = CertificateOptions {
         cert_file: FileOrContent(issued.chain.clone()),
@@ -189,18 +234,15 @@ pub(crate) fn certificate_key(id: &str) -> String {
     entry_key(CERTIFICATES, id)
 }
 
+/// The inverse of [`certificate_key`].
+pub(crate) fn certificate_id(key: &str) -> Option<String> {
+    let id = key.strip_prefix(CERTIFICATES)?.strip_prefix('/')?;
+    Some(percent_decode_str(id).decode_utf8().ok()?.into_owned())
+}
+
 /// The entry of `.acme` that asks the leader to renew a certificate now.
 pub fn renewal_wanted(resolver: &str, id: &str, now: u64) -> (String, Bytes) {
     (Key::Renewal { resolver, id }.to_string(), encoded(&now))
-}
-
-/// Whether a renewal was requested after the certificate was stored, so that this certificate does not satisfy the request.
-pub(crate) fn has_open_request(documents: &Documents, resolver: &str, id: &str) -> bool {
-    let revision = |document: &str, key: String| {
-        Some(documents.documents.get(document)?.entries.get(&*key)?.revision)
-    };
-    revision(DOCUMENT, Key::Renewal { resolver, id }.to_string())
-        > revision(&document_of(resolver), certificate_key(id))
 }
 
 /// JSON, equal for equal values.
@@ -228,6 +270,10 @@ pub enum Key<'a> {
         resolver: &'a str,
         id: &'a str,
     },
+    Imported {
+        resolver: &'a str,
+    },
+    Term,
 }
 
 impl std::fmt::Display for Key<'_> {
@@ -241,6 +287,8 @@ impl std::fmt::Display for Key<'_> {
             Self::Certificate { resolver, id } => ("certificates", resolver, id),
             Self::Answer { kind, of } => ("answers", kind, of),
             Self::Renewal { resolver, id } => ("renewals", resolver, id),
+            Self::Imported { resolver } => return f.write_str(&entry_key("imported", resolver)),
+            Self::Term => return f.write_str("term"),
         };
         f.write_str(&joined(kind, within, name))
     }
@@ -255,8 +303,8 @@ fn joined(kind: &str, within: &str, name: &str) -> String {
 pub struct State {
     /// By resolver and digest of the directory.
     pub accounts: BTreeMap<Place, Account>,
-    /// By resolver and id.
-    pub records: BTreeMap<Place, Record>,
+    /// By resolver and id; only those written below feature level 4.
+    pub(crate) records: BTreeMap<Place, Record>,
     /// By kind and what they are found by.
     pub answers: BTreeMap<Place, Answer>,
     /// Renewals that were asked for, by resolver and id, with the time of that.
@@ -267,10 +315,9 @@ pub struct State {
 pub type Place = (String, String);
 
 impl State {
-    /// Reads it from all documents.
-    pub fn of(documents: &Documents) -> Self {
+    /// Reads the document `.acme`.
+    pub fn of(document: &Document) -> Self {
         let mut state = Self::default();
-        let Some(document) = documents.documents.get(DOCUMENT) else { return state };
         for (key, entry) in &document.entries {
             let mut parts = key.split('/').map(|part| percent_decode_str(part).decode_utf8_lossy());
             let (Some(kind), Some(one), Some(other)) = (parts.next(), parts.next(), parts.next())
@@ -288,32 +335,17 @@ impl State {
         }
         state
     }
+
+    /// A resolver's account at the CA with this directory.
+    pub fn account(&self, resolver: &str, directory: &str) -> Option<&Account> {
+        let mut all = self.accounts.iter();
+        let found = all.find(|((of, _), account)| of == resolver && account.directory == directory);
+        found.map(|(_, account)| account)
+    }
 }
 
 fn put<T: DeserializeOwned>(map: &mut BTreeMap<Place, T>, place: Place, bytes: &[u8]) {
     map.extend(serde_json::from_slice(bytes).ok().map(|value| (place, value)));
-}
-
-/// What a resolver has got, as it is stored: id, revision and value of each.
-pub fn entries<'a>(
-    documents: &'a Documents,
-    resolver: &str,
-) -> impl Iterator<Item = (String, &'a Entry)> {
-    let document = documents.documents.get(&document_of(resolver));
-    let entries = document.into_iter().flat_map(|document| &document.entries);
-    entries.filter_map(|(key, entry)| {
-        let id = key.strip_prefix(CERTIFICATES)?.strip_prefix('/')?;
-        Some((percent_decode_str(id).decode_utf8().ok()?.into_owned(), entry))
-    })
-}
-
-/// The certificates that a resolver has got, by id.
-pub fn issued(documents: &Documents, resolver: &str) -> BTreeMap<String, Issued> {
-    let one = |(id, entry): (String, &Entry)| {
-        let issued = Issued::read(&id, &entry.bytes)?;
-        Some((id, issued))
-    };
-    entries(documents, resolver).filter_map(one).collect()
 }
 
 impl Issued {
@@ -321,31 +353,34 @@ impl Issued {
     pub fn read(id: &str, value: &[u8]) -> Option<Self> {
         let options: CertificateOptions = serde_json::from_slice(value).ok()?;
         let leaf = CertificateDer::from_pem_slice(options.cert_file.as_str().as_bytes()).ok()?;
-        let mut names = names_of(&leaf)?;
-        let main = id.split('+').next().unwrap_or_default();
-        if let Some(at) = names.iter().position(|name| name == main) {
-            names.swap(0, at);
-        }
+        let names = main_first(names_of(&leaf)?, id.split('+').next().unwrap_or_default());
         Some(Self { names, chain: options.cert_file.0, key: options.key_file.0.into() })
     }
+}
+
+/// A certificate does not say which of its names is the main one.
+pub(crate) fn main_first(mut names: Vec<String>, main: &str) -> Vec<String> {
+    if let Some(at) = names.iter().position(|name| name == main) {
+        names.swap(0, at);
+    }
+    names
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use pontoon_state::{Document, Map, Revision};
+    use pontoon_state::{Entry, Map, Revision};
 
     use super::*;
 
-    fn documents(name: &str, entries: &[(String, Bytes)]) -> Documents {
+    fn document(entries: &[(String, Bytes)]) -> Document {
         let revision = Revision(1);
         let entry = |(key, bytes): &(String, Bytes)| {
             (Arc::from(key.as_str()), Entry { revision, bytes: (&**bytes).into() })
         };
         let entries: Map<Arc<str>, Entry> = entries.iter().map(entry).collect();
-        let document = Arc::new(Document { revision, entries });
-        Documents { revision, documents: BTreeMap::from([(name.to_owned(), document)]) }
+        Document { revision, entries }
     }
 
     #[test]
@@ -358,7 +393,7 @@ mod tests {
             renewal_wanted("le/1", "*.a.test", 7),
             ("of/a/newer/release".to_owned(), "{}".into()),
         ];
-        let state = State::of(&documents(DOCUMENT, &entries));
+        let state = State::of(&document(&entries));
         let place = ("le/1".to_owned(), "*.a.test".to_owned());
         assert_eq!(state.records, BTreeMap::from([(place.clone(), record)]));
         assert_eq!(state.renewals, BTreeMap::from([(place, 7)]));
@@ -367,15 +402,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_later_certificate_satisfies_a_request() {
-        let mut all = documents(DOCUMENT, &[renewal_wanted("le", "a.test", 7)]);
-        assert!(has_open_request(&all, "le", "a.test"), "there is no certificate");
-        assert!(!has_open_request(&all, "le", "b.test"));
-        for (revision, is_open) in [(Revision(0), true), (Revision(2), false)] {
-            let entry = Entry { revision, bytes: "{}".into() };
-            let entries = [(Arc::from(certificate_key("a.test")), entry)].into_iter().collect();
-            all.documents.insert(document_of("le"), Arc::new(Document { revision, entries }));
-            assert_eq!(has_open_request(&all, "le", "a.test"), is_open);
+    fn a_key_gives_its_place_back() {
+        for resolver in ["le", "a/b", "100%2F"] {
+            assert_eq!(
+                place_of(&key_of(resolver, "*.a.test")),
+                (resolver.into(), "*.a.test".into())
+            );
         }
     }
 
@@ -395,8 +427,8 @@ mod tests {
         let certificate = rcgen::CertificateParams::new(names.clone()).unwrap();
         let chain = certificate.self_signed(&key).unwrap().pem();
         let issued = Issued { names, chain, key: key.serialize_pem().into() };
-        let documents = documents(&document_of("le"), &[certificate_entry(&issued)]);
-        let found = super::issued(&documents, "le");
-        assert_eq!(found.into_values().collect::<Vec<_>>(), [issued]);
+        let id = id(&issued.names);
+        assert_eq!(certificate_id(&certificate_key(&id)).as_ref(), Some(&id));
+        assert_eq!(Issued::read(&id, &certificate_value(&issued)), Some(issued));
     }
 }

@@ -14,16 +14,18 @@ use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Map, Value, json};
 
+use super::inventory::{Certificate, Inventory};
 use super::session::is_ours;
 use super::state::{Account, Issued, Stored, id};
 
 /// Larger than any that is meant.
-const BYTES_MAX: u64 = 64 << 20;
+const BYTES_MAX: u64 = 1 << 30;
 /// The store that certificates belong to.
 const STORE: &str = "default";
 /// Where an account says what it is called at its authority.
@@ -105,13 +107,57 @@ pub fn write(path: &Path, resolvers: &Resolvers) -> Result<(), Error> {
     written.map_err(|source| Error::Write { path: path.to_owned(), source })
 }
 
-/// A file with these resolvers and nothing else.
-pub fn to_bytes(resolvers: &Resolvers) -> Vec<u8> {
-    let mut content = Content::default();
-    for (name, stored) in resolvers {
-        content.put(name, stored);
+/// A file with all certificates of the inventory, in pieces, so that it is never in memory as a whole. `directories` names
+/// the CA of each configured resolver, whose account is included.
+pub fn pieces(
+    inventory: &Inventory,
+    directories: &BTreeMap<String, String>,
+) -> impl Iterator<Item = Vec<u8>> + Send + use<> {
+    let resolvers = inventory.resolvers().into_iter().enumerate().map(|(number, name)| {
+        let mut accounts = inventory.state().accounts.iter().filter(|((of, _), _)| *of == name);
+        let directory = directories.get(&name);
+        let mut account = Value::Null;
+        if let Some((_, own)) =
+            accounts.find(|(_, it)| directory.is_none_or(|url| *url == it.directory))
+        {
+            put_account(&mut account, own);
+        }
+        let certificates: Vec<Arc<Certificate>> = inventory.of_resolver(&name).cloned().collect();
+        let head = format!(
+            "{}\n  {}: {{\n    \"Account\": {account},\n    \"Certificates\": [",
+            comma(number),
+            Value::from(name)
+        );
+        let lines = certificates.into_iter().enumerate().map(|(number, certificate)| {
+            let issued = certificate.issued();
+            let mut one = new(&issued.names);
+            fill(&mut one, &issued);
+            format!("{}\n      {one}", comma(number))
+        });
+        std::iter::once(head).chain(lines).chain(["\n    ]\n  }".to_owned()])
+    });
+    let resolvers: Vec<_> = resolvers.collect();
+    let all = std::iter::once("{".to_owned()).chain(resolvers.into_iter().flatten());
+    all.chain(["\n}\n".to_owned()]).map(String::into_bytes)
+}
+
+fn comma(number: usize) -> &'static str {
+    if number == 0 { "" } else { "," }
+}
+
+/// Splits a file into files with at most `count` certificates.
+pub fn split(bytes: &[u8], count: usize) -> Result<Vec<Vec<u8>>, serde_json::Error> {
+    let mut files = Vec::new();
+    for (name, stored) in Content::parse(bytes)?.0 {
+        let certificates: Vec<&Value> = listed(&stored).collect();
+        let parts = certificates.chunks(count).chain(certificates.is_empty().then_some(&[][..]));
+        for part in parts {
+            files.push(serde_json::to_vec(
+                &json!({ &name: { "Account": stored.get("Account"), "Certificates": part } }),
+            )?);
+        }
     }
-    content.to_bytes()
+    Ok(files)
 }
 
 /// The file as it is, also what we do not know of.
@@ -174,10 +220,12 @@ impl Content {
             Some(account) => put_account(&mut old["Account"], account),
             None => old["Account"] = Value::Null,
         }
-        let known: Vec<Value> = old["Certificates"].as_array().cloned().unwrap_or_default();
+        let known = listed(old).filter(|one| one.is_object());
+        let known: BTreeMap<String, &Value> = known.map(|one| (id(&names(one)), one)).collect();
         let put = |issued: &Issued| {
-            let same = |one: &&Value| one.is_object() && id(&names(one)) == id(&issued.names);
-            let mut one = known.iter().find(same).cloned().unwrap_or_else(|| new(&issued.names));
+            let mut one = known
+                .get(&id(&issued.names))
+                .map_or_else(|| new(&issued.names), |one| (*one).clone());
             fill(&mut one, issued);
             one
         };
@@ -196,14 +244,19 @@ fn is_full(error: &std::io::Error) -> bool {
 
 /// Puts a file in place of the one at `path`, whole or not at all; its owner alone may read it. Blocks until it is on the disk.
 pub fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    replace_from(path, bytes).map(drop)
+}
+
+/// As [`replace`], from a stream. Returns the number of bytes.
+pub fn replace_from(path: &Path, mut source: impl std::io::Read) -> std::io::Result<u64> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     let folder = folder.unwrap_or(Path::new("."));
     // Mode 0600 from the start.
     let mut file = tempfile::Builder::new().prefix(".pontoon").tempfile_in(folder)?;
-    file.write_all(bytes)?;
+    let bytes = std::io::copy(&mut source, &mut file)?;
     file.as_file().sync_all()?;
     file.persist(path).map_err(|error| error.error)?;
-    File::open(folder)?.sync_all()
+    File::open(folder)?.sync_all().map(|()| bytes)
 }
 
 fn in_place(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
@@ -223,6 +276,7 @@ fn account(account: &Value) -> Option<Account> {
         url: account.pointer(URL)?.as_str()?.to_owned(),
         email: email.or(contact).unwrap_or_default().to_owned(),
         key: key.to_owned().into(),
+        next_key: None,
     })
 }
 
@@ -299,6 +353,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::book::Book as _;
+    use crate::book::testing::{self, Memory};
 
     /// As Traefik 3 writes it, with a key that no release has yet.
     const FILE: &str = r#"{
@@ -354,6 +410,7 @@ mod tests {
             url: "https://acme.test/acct/2".to_owned(),
             email: email.to_owned(),
             key: BASE64_STANDARD.encode(key.secret_pkcs8_der()).into(),
+            next_key: None,
         };
         let mut content = Content::parse(FILE.as_bytes()).unwrap();
         for email in ["b@example.com", "c@example.com", ""] {
@@ -378,6 +435,22 @@ mod tests {
         assert_eq!(std::fs::read_to_string(&path).unwrap(), FILE);
         let lost = create(&folder.path().join("missing/acme.json")).unwrap_err();
         assert!(lost.to_string().starts_with("writing `"), "{lost}");
+    }
+
+    #[tokio::test]
+    async fn an_export_can_be_split_and_imported() {
+        let book = Memory::new();
+        let all = [("a", "1.test"), ("a", "2.test"), ("a", "3.test"), ("b\"", "4.test")];
+        let all = all.map(|(resolver, name)| (resolver.to_owned(), testing::issued(&[name], 2080)));
+        for (resolver, one) in &all {
+            book.add(resolver, &one.names[0], one).await;
+        }
+        let file: Vec<u8> = pieces(&book.inventory(), &BTreeMap::new()).flatten().collect();
+        let files = split(&file, 2).unwrap();
+        let resolvers = files.iter().flat_map(|file| parse(file).unwrap().0);
+        let read = resolvers
+            .flat_map(|(name, it)| it.certificates.into_iter().map(move |one| (name.clone(), one)));
+        assert_eq!((files.len(), read.collect::<Vec<_>>()), (3, all.to_vec()));
     }
 
     #[test]
@@ -455,7 +528,7 @@ mod tests {
             certificates in vec(some_issued(), 0..5),
         ) {
             let url = "https://acme.test/acct/2".to_owned();
-            let account = Some(Account { directory: String::new(), url, email, key: key.into() });
+            let account = Some(Account { next_key: None, directory: String::new(), url, email, key: key.into() });
             let stored = Stored { account, certificates };
             let mut content = Content::parse(FILE.as_bytes()).unwrap();
             content.put(&resolver, &stored);

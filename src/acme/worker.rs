@@ -1,53 +1,41 @@
-//! The leader's work: looks at what is asked for, has it ordered, and notes what came of it.
+//! The leader's loop: decides what is due, starts orders, queries and operations, and stores their results.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use pontoon_base::clock;
-use pontoon_state::{Document, Documents, Revision};
-use tokio::time::Instant;
+use pontoon_base::{clock, log_throttle};
+use pontoon_state::records::{Kind, Write};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
-use super::accounts::Accounts;
-use super::book::{Asked, Book, Changes};
-use super::leaf::Leaf;
+use super::agenda::Agenda;
+use super::book::{Batch, Book, BookError};
+use super::lanes::{Cause, Lanes, Wait};
 use super::order::{Desk, Failure, Job, Outcome};
+pub use super::outcome::Counts;
+use super::renewal_info::{self, Response};
 use super::resolver::Resolver;
-use super::schedule::{Decision, Facts, decide, pause, share};
-use super::state::{self, DOCUMENT, Issued, Key, Place, Record, State, encoded};
+use super::schedule::Decision;
+use super::state::{self, Key, Place, Record, RenewalInfo, key_of};
+use super::{migration, operations, outcome};
 
-/// Orders at the same time.
-const JOBS_MAX: usize = 20;
+/// Queries for renewal information at the same time.
+const QUERIES_MAX: usize = 8;
+/// Their results are collected this long, to be stored together.
+const QUERIES_BATCH: Duration = Duration::from_secs(1);
 /// Longest sleep: the wall clock may be set.
 const SLEEP_MAX: Duration = Duration::from_secs(30);
-/// All is looked through so often, whatever happens.
-const LOOK: Duration = Duration::from_hours(24);
+/// Everything is reviewed this often, whatever happens.
+const REVIEW: Duration = Duration::from_hours(24);
 /// A clock that is off by more has been set.
 const JUMP: Duration = Duration::from_secs(5);
 /// After something could not be stored.
-const AGAIN: Duration = Duration::from_secs(2);
-/// How long a resolver orders nothing after its authority has called it too busy, where that names no time.
-const PAUSE: Duration = Duration::from_mins(1);
-/// The longest: one order in an hour does no harm, and tells whether the limit is over.
-const PAUSE_MAX: Duration = Duration::from_hours(1);
-/// Between two questions when to renew, where the authority names no time (RFC 9773 §4.3.2).
-const ADVICE: Duration = Duration::from_hours(6);
-const ADVICE_MAX: Duration = Duration::from_hours(24);
-
-/// Orders that have ended, by result.
-#[derive(Debug, Default)]
-pub struct Counts {
-    pub issued: AtomicU64,
-    pub renewed: AtomicU64,
-    pub failed: AtomicU64,
-}
+const RETRY: Duration = Duration::from_secs(2);
 
 /// Orders and renews.
 pub struct Worker {
@@ -55,28 +43,17 @@ pub struct Worker {
     book: Arc<dyn Book>,
     desk: Desk,
     counts: Arc<Counts>,
-    keep_unused: BTreeMap<String, u64>,
-    /// Those that can prove them.
-    wildcards: BTreeSet<String>,
-    lifetimes: BTreeMap<String, u64>,
 }
 
-/// What this leader knows beside the documents.
-#[derive(Default)]
-struct Memory {
-    /// Certificates that resolvers have got, and the entries that they were read from.
-    held: BTreeMap<Place, Leaf>,
-    read: BTreeMap<Place, Revision>,
-    /// When authorities want them renewed, and when they are asked again.
-    advised: BTreeMap<Place, u64>,
-    ask_again: BTreeMap<Place, Instant>,
-    /// Those whose authority has answered, or cannot be asked.
-    answered: BTreeSet<Place>,
-    running: BTreeMap<Place, Vec<String>>,
-    /// Until when authorities want no orders, by resolver.
-    paused: BTreeMap<String, Instant>,
-    /// Orders at the same time, of resolvers whose authority has limited the account: a slow start, which each success doubles.
-    room: BTreeMap<String, usize>,
+/// What this leader knows beside the replicated state.
+struct Memory<'a> {
+    agenda: Agenda,
+    lanes: Lanes,
+    tasks: FuturesUnordered<BoxFuture<'a, Done>>,
+    querying: BTreeSet<Place>,
+    operating: BTreeSet<Arc<str>>,
+    /// When the next decision is due even if nothing changes.
+    wake: Instant,
 }
 
 /// Tells when the wall clock has been set: what was decided by it does not count any more.
@@ -100,38 +77,18 @@ impl Wall {
 
 /// What has ended.
 enum Done {
-    Order {
-        job: Box<Job>,
-        renewal: bool,
-        result: Result<Outcome, Failure>,
-    },
-    /// From and until when to renew, and when to ask again.
-    Advice {
-        place: Place,
-        window: Option<(u64, u64)>,
-        after: Duration,
-    },
-    /// What came of an order is stored, and another may begin.
-    Noted(Place),
+    Order(Box<Job>, Result<Outcome, Failure>),
+    /// The result of an order is stored, and another may start.
+    Stored(Place),
+    Query(Place, RenewalInfo),
+    Operation(Arc<str>),
 }
-
-type Task<'a> = Pin<Box<dyn Future<Output = Done> + Send + 'a>>;
 
 impl Worker {
     pub fn new(resolvers: Vec<Resolver>, book: Arc<dyn Book>, counts: Arc<Counts>) -> Self {
-        let of = |value: fn(&Resolver) -> u64| {
-            resolvers.iter().map(|one| (one.name.clone(), value(one))).collect()
-        };
-        let able = resolvers.iter().filter(|one| one.proves_wildcards());
-        let wildcards = able.map(|one| one.name.clone()).collect();
-        let keep_unused = of(|one| Duration::from(one.options.keep_unused).as_secs());
-        let hours = |one: &Resolver| u64::try_from(one.options.certificates_duration).unwrap_or(1);
         Self {
-            keep_unused,
-            wildcards,
-            lifetimes: of(hours).into_iter().map(|(name, hours)| (name, hours * 3600)).collect(),
             resolvers: resolvers.into_iter().map(|one| (one.name.clone(), Arc::new(one))).collect(),
-            desk: Desk { book: book.clone(), accounts: Accounts::default() },
+            desk: Desk::new(book.clone()),
             book,
             counts,
         }
@@ -139,370 +96,283 @@ impl Worker {
 
     /// Works until `stop`; what is on its way then is left to the next leader.
     pub async fn run(&self, stop: CancellationToken) {
-        stop.run_until_cancelled(self.work()).await;
+        stop.run_until_cancelled(async { tokio::join!(self.work(), self.migrate()) }).await;
+    }
+
+    async fn migrate(&self) {
+        let mut watch = self.book.watch();
+        loop {
+            watch.borrow_and_update();
+            let batch = migration::next(&self.book.inventory());
+            if batch.is_empty() {
+                if watch.changed().await.is_err() {
+                    return;
+                }
+            } else if let Err(error) = self.book.commit(batch).await {
+                warn!(%error, "moving certificates to records failed; retrying");
+                sleep(RETRY).await;
+            }
+        }
     }
 
     async fn work(&self) {
-        let mut watch = self.book.watch();
-        let mut tasks: FuturesUnordered<Task<'_>> = FuturesUnordered::new();
-        let mut memory = Memory::default();
-        let mut seen: Option<Seen> = None;
-        let mut wake = Instant::now();
-        let mut wall = Wall::new();
+        let policies = self.resolvers.iter().map(|(name, one)| (name.clone(), one.policy()));
+        let mut memory = Memory {
+            agenda: Agenda::new(policies.collect()),
+            lanes: Lanes::default(),
+            tasks: FuturesUnordered::new(),
+            querying: BTreeSet::new(),
+            operating: BTreeSet::new(),
+            wake: Instant::now(),
+        };
+        for (name, resolver) in &self.resolvers {
+            if let Some(on_demand) = &resolver.options.on_demand {
+                memory.lanes.set_quota(name, on_demand.max_orders);
+            }
+        }
+        let (mut watch, mut wall) = (self.book.watch(), Wall::new());
+        let (mut reviewed, mut rest_until) = (Instant::now(), Instant::now());
         loop {
             watch.borrow_and_update();
-            let documents = self.book.documents();
-            let now = clock::now().as_secs();
-            let new = Seen::of(&documents, self.book.asked());
-            // Most revisions are not about certificates.
-            if wall.was_set() || Instant::now() >= wake || seen.as_ref() != Some(&new) {
-                let state = State::of(&documents);
-                memory.read(&documents, &self.resolvers);
-                let decision = self.decide(&state, &new.asked, &memory, now);
-                if !self.note(&state, &decision, memory.running.is_empty()).await {
-                    tokio::time::sleep(AGAIN).await;
-                    continue;
-                }
-                let next = decision.next.map(|next| Duration::from_secs(next.saturating_sub(now)));
-                wake = Instant::now() + next.unwrap_or(LOOK).min(LOOK);
-                self.begin(&state, decision, &mut memory, &tasks);
-                let asked = self.ask(&state, &mut memory, &tasks);
-                let others = memory.paused.values().copied().chain(asked);
-                wake = others.fold(wake, Instant::min);
-                seen = Some(new);
+            let start = Instant::now();
+            let is_changed = memory.agenda.follow(self.book.inventory(), self.book.asked());
+            if wall.was_set() || reviewed.elapsed() >= REVIEW {
+                memory.agenda.review_all();
+                (reviewed, memory.wake) = (start, start);
+                // A conflict means that the chain is in use again.
+                drop(self.store(migration::unused_chains(&memory.agenda.inventory)).await);
             }
-            let sleep = wake.saturating_duration_since(Instant::now()).clamp(AGAIN / 2, SLEEP_MAX);
+            if is_changed {
+                memory.wake = memory.wake.min(start);
+            }
+            if start >= memory.wake.max(rest_until) {
+                rest_until = self.decide(&mut memory).await;
+            }
+            self.start_queries(&mut memory);
+            let wake = memory.wake.max(rest_until).min(Instant::now() + SLEEP_MAX);
             tokio::select! {
-                Some(done) = tasks.next(), if !tasks.is_empty() => {
-                    self.settle(done, &mut memory, &tasks);
-                    seen = None;
-                }
+                Some(done) = memory.tasks.next() => self.settle(done, &mut memory),
                 changed = watch.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(sleep) => {}
+                () = tokio::time::sleep_until(wake) => {}
             }
         }
     }
 
-    fn decide(&self, state: &State, asked: &Asked, memory: &Memory, now: u64) -> Decision {
-        let unadvised = memory.held.iter().filter(|(place, leaf)| {
-            !leaf.identifier.is_empty()
-                && !memory.answered.contains(*place)
-                && self.resolvers.contains_key(&place.0)
+    /// Makes one decision and acts on it. Returns the earliest time for the next, so that deciding takes at most half a core.
+    async fn decide<'a>(&'a self, memory: &mut Memory<'a>) -> Instant {
+        let (start, now) = (Instant::now(), clock::now());
+        let decision = memory.agenda.decide(&memory.lanes.running, now.as_secs());
+        let rest_until = Instant::now() + start.elapsed();
+        if let Err(error) = self.store_decision(&decision, memory).await {
+            if log_throttle::due("acme", "decision").is_some() {
+                warn!(%error, "the state of certificates was not stored; retrying");
+            }
+            decision.records.keys().for_each(|place| memory.agenda.review(place));
+            return Instant::now() + RETRY;
+        }
+        let next =
+            memory.agenda.next_time().map(|next| Duration::from_secs(next).saturating_sub(now));
+        let next =
+            if memory.agenda.has_changes() { Duration::ZERO } else { next.unwrap_or(REVIEW) };
+        memory.wake = start + next.min(REVIEW);
+        self.start_orders(decision, memory);
+        self.start_operations(memory);
+        if memory.lanes.running.is_empty() && memory.agenda.has_renewals() {
+            // No order will end and cause the next decision.
+            memory.wake = start;
+        }
+        rest_until
+    }
+
+    async fn store(&self, batch: Batch) -> Result<(), BookError> {
+        if batch.is_empty() { Ok(()) } else { self.book.commit(batch).await.map(drop) }
+    }
+
+    async fn store_decision(
+        &self,
+        decision: &Decision,
+        memory: &mut Memory<'_>,
+    ) -> Result<(), BookError> {
+        let mut batch = Batch::default();
+        for (place @ (resolver, id), record) in &decision.records {
+            if decision.ended.contains(place) {
+                info!(
+                    resolver,
+                    certificate = id,
+                    "certificate removed: it has expired and is unused"
+                );
+                batch.delete_certificate(resolver, id);
+            } else {
+                batch.order(resolver, id, record.clone());
+            }
+            if batch.is_full() {
+                self.store(std::mem::take(&mut batch)).await?;
+            }
+        }
+        if memory.lanes.running.is_empty() && decision.due.is_empty() {
+            // Left behind by a leader that stopped, or about certificates that are not renewed.
+            let state = memory.agenda.inventory.state();
+            for (kind, of) in state.answers.keys() {
+                batch.entry(Key::Answer { kind, of }, None);
+            }
+            for (resolver, id) in state.renewals.keys() {
+                batch.entry(Key::Renewal { resolver, id }, None);
+            }
+        }
+        self.store(batch).await
+    }
+
+    /// Starts what is due, as far as there is room: renewals, then what handshakes wait for, then the rest.
+    fn start_orders<'a>(&'a self, decision: Decision, memory: &mut Memory<'a>) {
+        let inventory = memory.agenda.inventory.clone();
+        let due = decision.due.into_iter().map(|(place, names)| {
+            let held = inventory.certificates().get(key_of(&place.0, &place.1).as_str());
+            let is_configured = memory.agenda.asked.any(&place.0, &names);
+            let cause = match held {
+                Some(_) => Cause::Renewal,
+                None if is_configured => Cause::Configured,
+                None => Cause::OnDemand,
+            };
+            (cause, place, names, held, is_configured)
         });
-        decide(&Facts {
-            wanted: &asked.wanted,
-            held: &memory.held,
-            others: &asked.others,
-            state,
-            advised: &memory.advised,
-            unadvised: &unadvised.map(|(place, _)| place.clone()).collect(),
-            running: &memory.running,
-            keep_unused: &self.keep_unused,
-            wildcards: &self.wildcards,
-            lifetimes: &self.lifetimes,
-            now,
-        })
-    }
-
-    /// Stores what has been decided; false if that was not possible.
-    async fn note(&self, state: &State, decision: &Decision, idle: bool) -> bool {
-        let mut changes = Changes::default();
-        for ((resolver, id), record) in &decision.records {
-            let key = Key::Certificate { resolver, id }.to_string();
-            match record {
-                Some(record) => changes.set.push((key, encoded(record))),
-                None => changes.delete.push(key),
-            }
-        }
-        if idle && decision.due.is_empty() {
-            // Answers whose leader has ended before it could take them away.
-            let answers = state.answers.keys().map(|(kind, of)| Key::Answer { kind, of });
-            changes.delete.extend(answers.map(|key| key.to_string()));
-            let renewals =
-                state.renewals.keys().map(|(resolver, id)| Key::Renewal { resolver, id });
-            changes.delete.extend(renewals.map(|key| key.to_string()));
-        }
-        if !changes.is_empty() && self.book.store(DOCUMENT, changes).await.is_err() {
-            return false;
-        }
-        let mut ended: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (resolver, id) in &decision.ended {
-            info!(resolver, certificate = id, "certificate removed: it has expired and is unused");
-            let document = state::document_of(resolver);
-            ended.entry(document).or_default().push(state::certificate_key(id));
-        }
-        for (document, delete) in ended {
-            let changes = Changes { delete, ..Changes::default() };
-            if self.book.store(&document, changes).await.is_err() {
-                return false;
-            }
-        }
-        true
-    }
-
-    /// Starts what is due, as far as there is room.
-    fn begin<'a>(
-        &'a self,
-        state: &State,
-        decision: Decision,
-        memory: &mut Memory,
-        tasks: &FuturesUnordered<Task<'a>>,
-    ) {
-        let now = Instant::now();
-        memory.paused.retain(|_, until| *until > now);
-        for (place, names) in decision.due {
-            if memory.running.len() >= JOBS_MAX {
-                return;
-            }
+        let mut due: Vec<_> = due.collect();
+        due.sort_by_key(|(cause, ..)| *cause == Cause::Configured);
+        for (cause, place, names, held, is_configured) in due {
             let Some(resolver) = self.resolvers.get(&place.0) else { continue };
-            let running = memory.running.keys().filter(|(resolver, _)| *resolver == place.0);
-            let room = memory.room.get(&place.0).copied().unwrap_or(JOBS_MAX);
-            if memory.paused.contains_key(&place.0) || running.count() >= room {
+            if let Err(wait) = memory.lanes.start(&place, &names, cause) {
+                memory.delay(&place, &wait);
                 continue;
             }
-            let mut known = state.records.get(&place).cloned().unwrap_or_default();
+            let mut known = inventory.order(&key_of(&place.0, &place.1)).unwrap_or_default();
             if state::id(&known.names) != state::id(&names) {
                 // It is for other names.
                 known.order = None;
             }
-            let held = memory.held.get(&place);
+            info!(resolver = place.0, ?names, renewal = held.is_some(), "certificate ordered");
             let mut job = Box::new(Job {
                 resolver: resolver.clone(),
-                id: place.1.clone(),
-                record: Record { names: names.clone(), ..known },
-                replaces: held.map(|leaf| leaf.identifier.clone()).unwrap_or_default(),
+                is_requested: known.requested || inventory.state().renewals.contains_key(&place),
+                id: place.1,
+                record: Record { names, ..known },
+                replaces: held.map(|certificate| certificate.leaf()),
+                cause,
+                needs_permission: held.is_some() && !is_configured,
+                account: String::new(),
             });
-            let renewal = held.is_some();
-            info!(resolver = place.0, ?names, renewal, "certificate ordered");
-            memory.running.insert(place, names);
-            tasks.push(Box::pin(async move {
+            memory.tasks.push(Box::pin(async move {
                 let result = self.desk.carry_out(&mut job).await;
-                Done::Order { job, renewal, result }
+                Done::Order(job, result)
             }));
         }
     }
 
-    /// Notes what came of an order, or of a question.
-    fn settle<'a>(&'a self, done: Done, memory: &mut Memory, tasks: &FuturesUnordered<Task<'a>>) {
-        let (job, renewal, result) = match done {
-            Done::Order { job, renewal, result } => (job, renewal, result),
-            Done::Noted(place) => {
-                memory.running.remove(&place);
-                return;
+    fn start_queries<'a>(&'a self, memory: &mut Memory<'a>) {
+        while memory.querying.len() < QUERIES_MAX
+            && let Some(place) = memory.agenda.next_query()
+        {
+            let (inventory, key) = (&memory.agenda.inventory, key_of(&place.0, &place.1));
+            let Some(resolver) = self.resolvers.get(&place.0) else { continue };
+            let Some(certificate) = inventory.certificates().get(key.as_str()) else { continue };
+            if memory.agenda.has_answer(&place) || !memory.querying.insert(place.clone()) {
+                continue;
             }
-            Done::Advice { place, window, after } => {
-                memory.ask_again.insert(place.clone(), Instant::now() + after);
-                memory.answered.insert(place.clone());
-                if let Some((start, end)) = window {
-                    memory.advised.insert(place.clone(), start + share(&place.1, end - start));
-                }
-                return;
-            }
-        };
-        let Job { resolver, id, record, .. } = *job;
-        let place = (resolver.name.clone(), id);
-        let record = match result {
-            Ok(Outcome::Rehearsed) => {
-                Record { order: None, rehearsed: true, next_try: 0, ..record }
-            }
-            Ok(Outcome::Issued) => {
-                memory.advised.remove(&place);
-                memory.ask_again.remove(&place);
-                memory.widen(&place.0);
-                let count = if renewal { &self.counts.renewed } else { &self.counts.issued };
-                count.fetch_add(1, Ordering::Relaxed);
-                let told = if renewal { "certificate renewed" } else { "certificate issued" };
-                info!(resolver = resolver.name, names = ?record.names, "{told}");
-                let Record { names, directory, .. } = record;
-                let issued_at = clock::now().as_secs();
-                Record { names, directory, issued_at, ..Record::default() }
-            }
-            Err(Failure::Book(error)) => {
-                // The order is where it was, and is taken up as by another leader.
-                warn!(%error, names = ?record.names, "certificate order interrupted");
-                tasks.push(Box::pin(async move {
-                    tokio::time::sleep(AGAIN).await;
-                    Done::Noted(place)
-                }));
-                return;
-            }
-            Err(failure) if failure.is_about_account(&record.names) => {
-                limited(&resolver.name, record, &failure, memory)
-            }
-            Err(failure) => self.failed(&place, record, &failure, memory),
-        };
-        tasks.push(Box::pin(self.noted(place, record)));
+            let (identifier, record) =
+                (certificate.leaf().identifier, inventory.order(&key).unwrap_or_default());
+            memory.tasks.push(Box::pin(async move {
+                let directory = resolver.issuer(&record.directory);
+                let response =
+                    match self.desk.accounts.session(&self.book, resolver, directory).await {
+                        Ok(session) => session.renewal(&identifier).await,
+                        Err(_) => Response::TemporaryError,
+                    };
+                let now = clock::now().as_secs();
+                Done::Query(
+                    place,
+                    renewal_info::updated(record.renewal_info, &identifier, response, now),
+                )
+            }));
+        }
     }
 
-    /// Stores what came of an order, however long that takes: without it, it would be ordered again at once.
-    async fn noted(&self, place: Place, mut record: Record) -> Done {
-        let (resolver, id) = (&*place.0, &*place.1);
+    fn start_operations<'a>(&'a self, memory: &mut Memory<'a>) {
+        for (key, operation) in operations::open(&memory.agenda.inventory) {
+            if memory.operating.len() < QUERIES_MAX && memory.operating.insert(key.clone()) {
+                memory.tasks.push(Box::pin(async move {
+                    let resolver = self.resolvers.get(&operation.resolver);
+                    operations::carry_out(&self.desk, resolver, &key, operation).await;
+                    Done::Operation(key)
+                }));
+            }
+        }
+    }
+
+    fn settle<'a>(&'a self, done: Done, memory: &mut Memory<'a>) {
+        let mut wake = Instant::now();
+        match done {
+            Done::Order(job, result) => {
+                let place = (job.resolver.name.clone(), job.id.clone());
+                let record = outcome::record(*job, result, &mut memory.lanes, &self.counts);
+                return memory.tasks.push(Box::pin(self.store_outcome(place, record)));
+            }
+            Done::Stored(place) => {
+                memory.lanes.end(&place);
+                memory.agenda.review(&place);
+            }
+            Done::Query(place, info) => {
+                memory.querying.remove(&place);
+                memory.agenda.answer(place, info);
+                if !memory.querying.is_empty() || memory.agenda.has_queries() {
+                    wake += QUERIES_BATCH;
+                }
+            }
+            Done::Operation(key) => drop(memory.operating.remove(&key)),
+        }
+        memory.wake = memory.wake.min(wake);
+    }
+
+    /// Stores the result of an order, however long that takes: without it, it would be ordered again at once.
+    async fn store_outcome(&self, place: Place, record: Option<Record>) -> Done {
+        let Some(mut record) = record else {
+            sleep(RETRY).await;
+            return Done::Stored(place);
+        };
+        let (resolver, id, key) = (&*place.0, &*place.1, key_of(&place.0, &place.1));
         loop {
+            let (inventory, mut batch) = (self.book.inventory(), Batch::default());
             // The entry of a request overrides the backoff, so the record takes over one that this order has not satisfied.
-            record.requested |= state::has_open_request(&self.book.documents(), resolver, id);
-            let changes = Changes {
-                set: vec![(Key::Certificate { resolver, id }.to_string(), encoded(&record))],
-                delete: vec![Key::Renewal { resolver, id }.to_string()],
-            };
-            match self.book.store(DOCUMENT, changes).await {
-                Ok(_) => return Done::Noted(place),
+            record.requested |= inventory.has_open_request(resolver, id);
+            batch.order(resolver, id, Some(record.clone()));
+            if inventory.state().renewals.contains_key(&place) {
+                batch.entry(Key::Renewal { resolver, id }, None);
+            }
+            if !record.rehearsed && inventory.records().of(Kind::RequestedNames).get(&key).is_some()
+            {
+                batch.record(Write::delete(Kind::RequestedNames, &*key));
+            }
+            match self.book.commit(batch).await {
+                Ok(_) => return Done::Stored(place),
                 Err(error) => {
                     warn!(%error, names = ?record.names, "certificate order not recorded");
                 }
             }
-            tokio::time::sleep(AGAIN).await;
+            sleep(RETRY).await;
         }
-    }
-
-    /// The record after a failure.
-    fn failed(
-        &self,
-        place: &Place,
-        record: Record,
-        failure: &Failure,
-        memory: &mut Memory,
-    ) -> Record {
-        let now = clock::now().as_secs();
-        self.counts.failed.fetch_add(1, Ordering::Relaxed);
-        let failures = record.failures.saturating_add(1);
-        let after = failure.after().map(|after| after.as_secs());
-        let held = memory.held.get(place);
-        let life = held.map(|leaf| leaf.not_after.saturating_sub(leaf.not_before));
-        let wait = pause(failures, after, life);
-        // As in Traefik: whoever has not set a level must see it, too.
-        error!(
-            error = %failure,
-            resolver = place.0,
-            names = ?record.names,
-            failures,
-            next_try_seconds = wait,
-            "certificate not issued"
-        );
-        Record {
-            order: record.order.filter(|order| failure.leaves_order() && !order.url.is_empty()),
-            failures,
-            rehearsed: false,
-            next_try: now.saturating_add(wait),
-            failed_at: now,
-            last_error: failure.to_string(),
-            ..record
-        }
-    }
-
-    /// Asks authorities when they want certificates renewed. When to do so again.
-    fn ask<'a>(
-        &'a self,
-        state: &State,
-        memory: &mut Memory,
-        tasks: &FuturesUnordered<Task<'a>>,
-    ) -> Option<Instant> {
-        let now = Instant::now();
-        let mut next: Option<Instant> = None;
-        let mut free = JOBS_MAX.saturating_sub(tasks.len());
-        for (place, leaf) in &memory.held {
-            let Some(resolver) = self.resolvers.get(&place.0) else { continue };
-            if leaf.identifier.is_empty() {
-                continue;
-            }
-            let at = memory.ask_again.get(place).copied().unwrap_or(now);
-            if at > now || free == 0 {
-                next = Some(next.map_or(at, |next| next.min(at)));
-                continue;
-            }
-            free -= 1;
-            // Until there is an answer.
-            memory.ask_again.insert(place.clone(), now + ADVICE);
-            let directory = state.records.get(place).map(|record| record.directory.clone());
-            let directory = directory.filter(|directory| !directory.is_empty());
-            let directory = directory.unwrap_or_else(|| resolver.options.ca_server.clone());
-            let (place, identifier) = (place.clone(), leaf.identifier.clone());
-            tasks.push(Box::pin(async move {
-                let session = self.desk.accounts.session(&self.book, resolver, &directory).await;
-                let said = match session {
-                    Ok(session) => session.renewal(&identifier).await.ok().flatten(),
-                    Err(_) => None,
-                };
-                let after = said.map_or(ADVICE, |(_, after)| after);
-                let window = said.map(|(window, _)| window);
-                let after = after.clamp(Duration::from_mins(1), ADVICE_MAX);
-                Done::Advice { place, window, after }
-            }));
-        }
-        next
     }
 }
 
-/// The record of an order that the authority has refused for the sake of the account: nothing is wrong with its names.
-/// All orders of the resolver wait, and begin again one by one.
-fn limited(resolver: &str, record: Record, failure: &Failure, memory: &mut Memory) -> Record {
-    let wait = failure.after().unwrap_or(PAUSE).clamp(Duration::from_secs(1), PAUSE_MAX);
-    memory.paused.insert(resolver.to_owned(), Instant::now() + wait);
-    memory.room.insert(resolver.to_owned(), 1);
-    warn!(
-        error = %failure,
-        resolver,
-        next_try_seconds = wait.as_secs(),
-        "the CA is rate limiting the account; all orders are delayed"
-    );
-    let now = clock::now().as_secs();
-    Record {
-        order: record.order.filter(|order| failure.leaves_order() && !order.url.is_empty()),
-        next_try: now.saturating_add(wait.as_secs()),
-        failed_at: now,
-        last_error: failure.to_string(),
-        ..record
-    }
-}
-
-/// What a decision went by, to see whether it is still good.
-#[derive(PartialEq)]
-struct Seen {
-    documents: Vec<(String, Revision)>,
-    asked: Arc<Asked>,
-}
-
-impl Seen {
-    fn of(documents: &Documents, asked: Arc<Asked>) -> Self {
-        let mine = documents.documents.iter().filter(|(name, _)| name.ends_with(DOCUMENT));
-        let revision =
-            |(name, document): (&String, &Arc<Document>)| (name.clone(), document.revision);
-        Self { documents: mine.map(revision).collect(), asked }
-    }
-}
-
-impl Memory {
-    /// After a success: the authority has room again.
-    fn widen(&mut self, resolver: &str) {
-        if let Some(room) = self.room.get_mut(resolver) {
-            *room = room.saturating_mul(2);
-            if *room >= JOBS_MAX {
-                self.room.remove(resolver);
-            }
+impl Memory<'_> {
+    /// Notes when an order that cannot start is tried again.
+    fn delay(&mut self, place: &Place, wait: &Wait) {
+        let (Wait::Paused(delay) | Wait::Quota(delay)) = *wait else { return };
+        if matches!(wait, Wait::Quota(_))
+            && log_throttle::due(&place.0, "onDemand.maxOrders").is_some()
+        {
+            warn!(
+                resolver = place.0,
+                "on-demand certificates are delayed: `onDemand.maxOrders` is used up"
+            );
         }
-    }
-
-    /// Reads the certificates that are new.
-    fn read(&mut self, documents: &Documents, resolvers: &BTreeMap<String, Arc<Resolver>>) {
-        let mut there = BTreeSet::new();
-        for resolver in resolvers.keys() {
-            for (id, entry) in state::entries(documents, resolver) {
-                let place = (resolver.clone(), id);
-                if self.read.get(&place) != Some(&entry.revision)
-                    && let Some(issued) = Issued::read(&place.1, &entry.bytes)
-                    && let Some(leaf) = Leaf::of(&issued.chain)
-                {
-                    // Those of the leaf have no main name.
-                    let leaf = Leaf { names: issued.names, ..leaf };
-                    self.held.insert(place.clone(), leaf);
-                    self.read.insert(place.clone(), entry.revision);
-                }
-                there.insert(place);
-            }
-        }
-        self.held.retain(|place, _| there.contains(place));
-        self.read.retain(|place, _| there.contains(place));
-        self.advised.retain(|place, _| there.contains(place));
-        self.ask_again.retain(|place, _| there.contains(place));
-        self.answered.retain(|place| there.contains(place));
+        self.agenda.postpone(place, (clock::now() + delay).as_secs());
+        self.wake = self.wake.min(Instant::now() + delay);
     }
 }

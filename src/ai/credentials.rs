@@ -72,7 +72,7 @@ pub fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut Value)) 
         ("ai", options) => walk(options, false, visit),
         ("plugin", Value::Object(plugins)) => {
             for (_, options) in
-                plugins.iter_mut().filter(|(name, _)| hub_names::find(name).is_some())
+                plugins.iter_mut().filter(|(name, _)| hub_names::has_credentials(name))
             {
                 // A line `token:sk-1`, without a blank, is a text in the place of all options.
                 let is_secret = json::text(options).contains([':', '=']);

@@ -14,6 +14,7 @@ use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::diagnosis::{self, cache::Diagnosis};
+use super::large_bodies::spool;
 use super::list::Query;
 use super::parts::{Asked, Caller, Head, Inner, Parts, broken};
 use super::problem::Problem;
@@ -112,12 +113,17 @@ impl Calls {
         let announced = body.size_hint().exact().and_then(|size| usize::try_from(size).ok());
         let permit = permit(&self.0, call, announced)?;
         // A body that is announced and does not come would hold the place of a call that needs none.
-        let body = match parts.method {
-            Method::GET | Method::HEAD => Bytes::new(),
-            _ => gather(body, call.body_bytes_max).await?,
+        let (body, spooled) = match parts.method {
+            Method::GET | Method::HEAD => (Bytes::new(), None),
+            _ if call.is_spooled => {
+                let directory = self.0.cluster()?.data_dir().to_owned();
+                let (file, digest) = spool(body, call.body_bytes_max, directory, control).await?;
+                (digest, Some(file))
+            }
+            _ => (gather(body, call.body_bytes_max).await?, None),
         };
         let head = Head { headers: parts.headers, query, author, caller };
-        let work = (call.work)(self.0.clone(), Asked { head, body, values, permit });
+        let work = (call.work)(self.0.clone(), Asked { head, body, spooled, values, permit });
         control.spawn(work).await.map_err(|_error| broken())?
     }
 }
@@ -203,6 +209,7 @@ fn permit(
     let bytes = announced.unwrap_or(call.body_bytes_max).min(call.body_bytes_max);
     let (semaphore, units, what) = match call {
         _ if call.is_watch => (&inner.watches, 1, "watches"),
+        _ if call.is_spooled => (&inner.writes, WRITE_UNITS / 2, "writes"),
         _ if call.callers.write() => (&inner.writes, bytes.div_ceil(WRITE_UNIT).max(1), "writes"),
         _ => (&inner.reads, 1, "calls"),
     };

@@ -1,19 +1,20 @@
 //! Certificates as the API shows them. Never a private key.
 //!
 //! Beside Traefik's fields, those that a resolver orders have `resolver`, `id`, `state` (`issued`, `ordering`, `waiting` or
-//! `failing`), `renewAt`, `nextTry` and `lastError`. One that is not there yet is shown, too.
+//! `failing`), `renewAt`, `explanationURL`, `nextTry` and `lastError`. One that is not there yet is shown, too.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pontoon_acme::state::{Place, Record, State};
+use pontoon_acme::inventory::Inventory;
+use pontoon_acme::state::{Record, key_of, place_of};
 use pontoon_base::hex;
 use pontoon_tls::Pair;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
+use x509_parser::nom::Parser as _;
+use x509_parser::prelude::{FromDer, X509Certificate, X509CertificateParser, X509Name};
 use x509_parser::public_key::PublicKey;
 
 /// Less than this many seconds before its end a certificate is a warning: 30 days. Of one that lives shorter than four times
@@ -30,13 +31,8 @@ pub(super) fn status(not_before: i64, not_after: i64, now: i64) -> &'static str 
 }
 
 /// How much of its life a certificate has left, in thousandths; least of all one that is not there yet.
-pub(super) fn life_left(one: &Value) -> i64 {
-    let time = |field: &str| {
-        let time = OffsetDateTime::parse(one[field].as_str()?, &Rfc3339).ok()?;
-        Some(time.unix_timestamp())
-    };
-    let (Some(start), Some(end)) = (time("notBefore"), time("notAfter")) else { return i64::MIN };
-    (end - now()).saturating_mul(1000) / (end - start).max(1)
+pub(super) fn life_left(life: Option<(i64, i64)>, now: i64) -> i64 {
+    life.map_or(i64::MIN, |(start, end)| (end - now).saturating_mul(1000) / (end - start).max(1))
 }
 
 /// Seconds since 1970.
@@ -44,75 +40,132 @@ pub(super) fn now() -> i64 {
     i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or(i64::MAX)
 }
 
-pub(super) fn all(pairs: &[Arc<Pair>]) -> Vec<Value> {
-    pairs.iter().filter_map(|pair| one(pair)).collect()
+/// What a list is filtered and sorted by. Only the rows of one page are turned into JSON.
+#[derive(Default)]
+pub(super) struct Row<'a> {
+    /// `None` for one that is only on order.
+    pair: Option<&'a Pair>,
+    /// Of one from a resolver.
+    key: Option<&'a str>,
+    /// The names of one that is only on order.
+    ordered: Vec<String>,
+    /// The fingerprint, or `ID@RESOLVER`.
+    pub(super) name: String,
+    pub(super) common_name: String,
+    pub(super) issuer: String,
+    organization: String,
+    pub(super) life: Option<(i64, i64)>,
 }
 
-/// Certificates with what is known of their orders, and those that are only on order.
-pub(super) fn with_orders(pairs: &[Arc<Pair>], state: &State) -> Vec<Value> {
-    let mut orders: BTreeMap<Vec<String>, (&Place, &Record)> = BTreeMap::new();
-    for (place, record) in &state.records {
-        orders.insert(sorted(&record.names), (place, record));
+impl<'a> Row<'a> {
+    fn of(pair: &'a Pair, key: Option<&'a str>) -> Option<Self> {
+        let leaf = pair.leaf()?;
+        let (_, parsed) =
+            X509CertificateParser::new().with_deep_parse_extensions(false).parse(&leaf).ok()?;
+        Some(Self {
+            pair: Some(pair),
+            key,
+            ordered: Vec::new(),
+            name: hex::lower(&Sha256::digest(&leaf)),
+            common_name: first(parsed.subject().iter_common_name()),
+            issuer: first(parsed.issuer().iter_common_name()),
+            organization: organization(parsed.issuer()),
+            life: Some((parsed.validity().not_before.timestamp(), pair.not_after)),
+        })
     }
-    // There may be an older one for the same names, as from a file: the order is not about that.
-    let mut newest: BTreeMap<&[String], i64> = BTreeMap::new();
-    for pair in pairs {
-        let end = newest.entry(&pair.names).or_insert(pair.not_after);
-        *end = pair.not_after.max(*end);
+
+    fn names(&self) -> &[String] {
+        self.pair.map_or(&self.ordered, |pair| &pair.names)
     }
-    let served = pairs.iter().filter_map(|pair| {
-        let mut one = one(pair)?;
-        let is_newest = newest.get(&*pair.names) == Some(&pair.not_after);
-        if is_newest && let Some((place, record)) = orders.remove(&pair.names) {
-            add_order(&mut one, place, record, true);
-        }
-        Some(one)
-    });
-    let mut all: Vec<Value> = served.collect();
-    all.extend(orders.into_values().map(|(place, record)| {
-        let (resolver, id) = place;
-        let mut one = json!({
-            "name": format!("{id}@{resolver}"),
-            "sans": record.names,
-            "commonName": record.names.first(),
-            "status": "warning",
+
+    pub(super) fn status(&self, now: i64) -> &'static str {
+        self.life.map_or("warning", |(start, end)| status(start, end, now))
+    }
+
+    /// Whether it has each of these words in lower case.
+    pub(super) fn has_all(&self, words: &[String]) -> bool {
+        let fields = [&self.name, &self.common_name, &self.issuer, &self.organization];
+        let texts: Vec<String> =
+            fields.into_iter().chain(self.names()).map(|it| it.to_lowercase()).collect();
+        words.iter().all(|word| texts.iter().any(|text| text.contains(word.as_str())))
+    }
+
+    pub(super) fn to_json(&self, inventory: &Inventory) -> Value {
+        let mut shown = self.pair.and_then(one).unwrap_or_else(|| {
+            json!({ "name": self.name, "sans": self.ordered, "commonName": self.common_name, "status": "warning" })
         });
-        add_order(&mut one, place, record, false);
-        one
-    }));
-    all
+        if let Some(key) = self.key {
+            let (resolver, id) = place_of(key);
+            set(&mut shown, "resolver", json!(resolver));
+            set(&mut shown, "id", json!(id));
+            add_order(&mut shown, &inventory.order(key).unwrap_or_default(), self.pair.is_some());
+        }
+        shown
+    }
+}
+
+/// The configured certificates, the stored ones, and those that are only on order.
+pub(super) fn rows<'a>(
+    inventory: &'a Inventory,
+    configured: &'a [Arc<Pair>],
+) -> impl Iterator<Item = Row<'a>> {
+    let configured = configured.iter().filter_map(|pair| Row::of(pair, None));
+    let stored =
+        inventory.certificates().values().filter_map(|it| Row::of(&it.pair, Some(&it.key)));
+    configured.chain(stored).chain(on_order(inventory))
+}
+
+fn on_order(inventory: &Inventory) -> impl Iterator<Item = Row<'_>> {
+    let all = inventory.unsettled().filter(|(key, _)| !inventory.certificates().contains_key(*key));
+    all.map(|(key, record)| {
+        let (resolver, id) = place_of(key);
+        let common_name = record.names.first().cloned().unwrap_or_default();
+        Row {
+            key: Some(key),
+            ordered: record.names,
+            name: format!("{id}@{resolver}"),
+            common_name,
+            ..Row::default()
+        }
+    })
 }
 
 /// The one with this fingerprint, or with this `ID`, `ID@RESOLVER` or name of a host.
-pub(super) fn find(mut all: Vec<Value>, name: &str) -> Option<Value> {
+pub(super) fn find(inventory: &Inventory, configured: &[Arc<Pair>], name: &str) -> Option<Value> {
     let (id, resolver) = name.rsplit_once('@').unwrap_or((name, ""));
-    let tests: [&dyn Fn(&Value) -> bool; 3] = [
-        &|one| one["name"] == name,
-        &|one| one["id"] == id && (resolver.is_empty() || one["resolver"] == resolver),
-        &|one| one["sans"].as_array().is_some_and(|names| names.iter().any(|one| one == name)),
-    ];
-    let at = tests.iter().find_map(|test| all.iter().position(test))?;
-    Some(all.swap_remove(at))
+    let resolvers =
+        if resolver.is_empty() { inventory.resolvers() } else { vec![resolver.to_owned()] };
+    let by_id =
+        resolvers.iter().filter_map(|it| inventory.certificates().get(key_of(it, id).as_str()));
+    let is_fingerprint = name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let scanned = inventory.certificates().values().take_while(|_| is_fingerprint);
+    let by_fingerprint = scanned.filter(|one| fingerprint(&one.pair).is_some_and(|it| it == name));
+    let stored = by_fingerprint.chain(by_id).chain(inventory.listing(name));
+    let stored = stored.filter_map(|one| Row::of(&one.pair, Some(&one.key)));
+    let configured = configured.iter().filter_map(|pair| Row::of(pair, None));
+    let all: Vec<_> = configured.chain(stored).chain(on_order(inventory)).collect();
+    let has_id = |key: &str| matches!(place_of(key), (of, own) if own == id && (resolver.is_empty() || of == resolver));
+    let tests: [&dyn Fn(&Row<'_>) -> bool; 3] =
+        [&|row| row.name == name, &|row| row.key.is_some_and(has_id), &|row| {
+            row.names().iter().any(|own| own == name)
+        }];
+    tests.iter().find_map(|test| all.iter().find(|row| test(row))).map(|row| row.to_json(inventory))
 }
 
-pub(super) fn sorted(names: &[String]) -> Vec<String> {
-    let mut names = names.to_vec();
-    names.sort_unstable();
-    names.dedup();
-    names
+pub(super) fn set(object: &mut Value, field: &str, value: Value) {
+    object[field] = value;
 }
 
-fn add_order(one: &mut Value, place: &Place, record: &Record, served: bool) {
-    let (resolver, id) = place;
-    let state = match record {
+pub(super) fn add_order(one: &mut Value, record: &Record, served: bool) {
+    one["state"] = json!(match record {
         Record { order: Some(_), .. } => "ordering",
         Record { failures: 1.., .. } => "failing",
         _ if served => "issued",
         _ => "waiting",
-    };
-    one["resolver"] = json!(resolver);
-    one["id"] = json!(id);
-    one["state"] = json!(state);
+    });
+    if let Some(info) = record.renewal_info.as_ref().filter(|it| !it.explanation_url.is_empty()) {
+        one["explanationURL"] = json!(info.explanation_url);
+    }
     for (name, time) in [("renewAt", record.renew_at), ("nextTry", record.next_try)] {
         if time > 0 {
             one[name] = json!(instant(i64::try_from(time).unwrap_or(i64::MAX)));
@@ -199,20 +252,45 @@ fn signature(id: &str) -> &str {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use pontoon_acme::book::Batch;
+    use pontoon_acme::packed::Packed;
+    use pontoon_acme::state::Issued;
+    use pontoon_control::documents::Store;
+
     use super::*;
 
-    fn pair(names: &[&str]) -> Arc<Pair> {
-        pair_until(names, 4000)
-    }
-
-    fn pair_until(names: &[&str], year: i32) -> Arc<Pair> {
+    pub(crate) fn issued(names: &[&str], year: i32) -> Issued {
         let key = rcgen::KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-        let mut params = rcgen::CertificateParams::new(names).unwrap();
+        let mut params = rcgen::CertificateParams::new(names.clone()).unwrap();
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
-        let certificate = params.self_signed(&key).unwrap();
-        Arc::new(Pair::from_pem(&certificate.pem(), &key.serialize_pem()).unwrap())
+        Issued {
+            names,
+            chain: params.self_signed(&key).unwrap().pem(),
+            key: key.serialize_pem().into(),
+        }
+    }
+
+    /// What resolver `le` has after `batch`, with these certificates by id.
+    pub(crate) async fn inventory(
+        mut batch: Batch,
+        certificates: Vec<(&str, Issued)>,
+    ) -> Arc<Inventory> {
+        let store = Store::alone();
+        for (id, issued) in certificates {
+            let packed = Packed::new(&issued).unwrap();
+            batch.certificate(("le".to_owned(), id.to_owned()), issued, packed);
+        }
+        pontoon_control::acme::propose(&store, batch.operations(&store.inventory(), None), "")
+            .await
+            .unwrap();
+        store.inventory()
+    }
+
+    fn pair(names: &[&str], year: i32) -> Arc<Pair> {
+        let one = issued(names, year);
+        Arc::new(Pair::from_pem(&one.chain, one.key.expose()).unwrap())
     }
 
     /// A certificate for five days was a warning from its first hour.
@@ -231,50 +309,37 @@ mod tests {
         ] {
             assert_eq!(status(0, life * day, (life - left) * day), expected, "{left} of {life}");
         }
-        let one = |start: i64, end: i64| {
-            let (start, end) = (instant(now() + start * day), instant(now() + end * day));
-            life_left(&json!({"notBefore": start, "notAfter": end}))
-        };
+        let one = |start: i64, end: i64| life_left(Some((start * day, end * day)), 0);
         assert!(one(-9, 1) < one(-300, 60) && one(-300, 60) < one(-1, 4));
-        assert!(life_left(&json!({})) < one(-9, -1));
+        assert!(life_left(None, 0) < one(-9, -1));
     }
 
-    /// An old one from a file was shown as that of the resolver, and the new one as that of nobody.
-    #[test]
-    fn an_order_is_shown_with_the_newest_certificate_for_its_names() {
-        let record = Record { names: vec!["a.test".to_owned()], ..Record::default() };
-        let place = ("le".to_owned(), "a.test".to_owned());
-        let state = State { records: [(place, record)].into(), ..State::default() };
-        let all = with_orders(&[pair_until(&["a.test"], 2001), pair(&["a.test"])], &state);
-        assert_eq!((&all[0]["resolver"], &all[1]["resolver"]), (&Value::Null, &json!("le")));
-    }
-
-    #[test]
-    fn orders_are_shown_with_their_certificates_or_alone() {
-        let record = |names: &[&str], failures, last_error: &str| Record {
-            names: names.iter().map(|&name| name.to_owned()).collect(),
-            failures,
-            last_error: last_error.to_owned(),
-            next_try: u64::from(failures) * 60,
-            ..Record::default()
-        };
-        let place = |id: &str| ("le".to_owned(), id.to_owned());
-        let records = [
-            (place("b.test+1"), record(&["b.test", "a.test"], 0, "")),
-            (place("c.test"), record(&["c.test"], 1, "no address")),
-        ];
-        let state = State { records: records.into(), ..State::default() };
-        let all = with_orders(&[pair(&["a.test", "b.test"]), pair(&["file.test"])], &state);
-        assert_eq!((&all[0]["state"], &all[0]["id"]), (&json!("issued"), &json!("b.test+1")));
-        assert_eq!(all[1]["resolver"], Value::Null);
-        assert_eq!(all[2]["state"], "failing");
-        assert_eq!(all[2]["lastError"], "no address");
-        assert_eq!(all[2]["nextTry"], "1970-01-01T00:01:00Z");
-        let found = |name: &str| find(all.clone(), name).map(|one| one["sans"][0].clone());
-        let fingerprint = all[1]["name"].as_str().unwrap();
-        assert_eq!(found(fingerprint), Some(json!("file.test")));
-        assert_eq!(found("b.test+1@le"), Some(json!("a.test")));
-        assert_eq!(found("a.test"), Some(json!("a.test")));
+    #[tokio::test]
+    async fn orders_are_shown_with_their_certificates_or_alone() {
+        let (names, last_error) = (vec!["c.test".to_owned()], "no address".to_owned());
+        let mut batch = Batch::default();
+        batch.order(
+            "le",
+            "c.test",
+            Some(Record { names, failures: 1, last_error, next_try: 60, ..Record::default() }),
+        );
+        let inventory =
+            inventory(batch, vec![("b.test+1", issued(&["b.test", "a.test"], 4000))]).await;
+        let configured = [pair(&["file.test"], 4000), pair(&["a.test", "b.test"], 2001)];
+        let all: Vec<_> =
+            rows(&inventory, &configured).map(|row| row.to_json(&inventory)).collect();
+        assert_eq!((&all[0]["resolver"], &all[1]["resolver"]), (&Value::Null, &Value::Null));
+        assert_eq!((&all[2]["state"], &all[2]["id"]), (&json!("issued"), &json!("b.test+1")));
+        assert_eq!(all[3]["state"], "failing");
+        assert_eq!(all[3]["lastError"], "no address");
+        assert_eq!(all[3]["nextTry"], "1970-01-01T00:01:00Z");
+        let found = |name: &str| find(&inventory, &configured[..1], name);
+        for one in [&all[0], &all[2], &all[3]] {
+            assert_eq!(found(one["name"].as_str().unwrap()).as_ref(), Some(one));
+        }
+        for name in ["b.test+1@le", "b.test+1", "a.test"] {
+            assert_eq!(found(name).as_ref(), Some(&all[2]), "{name}");
+        }
         assert_eq!(found("c.test@other"), None);
     }
 }

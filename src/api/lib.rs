@@ -4,6 +4,7 @@
 
 mod ai;
 pub mod calls;
+mod certificate_actions;
 mod certificates;
 mod changes;
 mod condition;
@@ -19,9 +20,11 @@ mod history;
 mod idempotency;
 mod index;
 mod items;
+mod large_bodies;
 mod list;
 mod mask;
 mod members;
+mod on_demand;
 mod overview;
 pub mod parts;
 pub mod ping;
@@ -56,7 +59,6 @@ use tokio::sync::Semaphore;
 
 pub use document::OBJECT_KINDS;
 
-use pontoon_acme::state::State;
 use pontoon_ai::gateway::Gateway;
 use pontoon_base::task::run_blocking;
 use pontoon_compile::Report;
@@ -215,7 +217,7 @@ impl Handler for Api {
         }
         let segments: Vec<&str> = inside.split('/').collect();
         if let Some(more) = &self.more
-            && is_ours(&segments)
+            && is_ours(request.method(), &segments)
         {
             return more.handle(request).await;
         }
@@ -246,30 +248,31 @@ impl Handler for Api {
 }
 
 /// True for the calls that Traefik does not have.
-fn is_ours(segments: &[&str]) -> bool {
-    matches!(
-        segments,
-        [
-            "api",
-            "config"
-                | "cluster"
-                | "servers"
-                | "explain"
-                | "check"
-                | "ready"
-                | "plugins"
-                | "waf"
-                | "ai"
-                | "problems"
-                | "requests"
-                | "resolvers"
-                | "summary"
-                | "tokens"
-                | "traffic",
-            ..
-        ] | ["api", "certificates", "import" | "export"]
-            | ["api", "certificates", _, "renew"]
-    )
+fn is_ours(method: &Method, segments: &[&str]) -> bool {
+    (method == Method::DELETE && matches!(segments, ["api", "certificates", _]))
+        || matches!(
+            segments,
+            [
+                "api",
+                "config"
+                    | "cluster"
+                    | "servers"
+                    | "explain"
+                    | "check"
+                    | "ready"
+                    | "plugins"
+                    | "waf"
+                    | "ai"
+                    | "problems"
+                    | "requests"
+                    | "resolvers"
+                    | "summary"
+                    | "tokens"
+                    | "traffic",
+                ..
+            ] | ["api", "certificates", "import" | "export"]
+                | ["api", "certificates", _, "renew" | "revoke"]
+        )
 }
 
 impl Reads {
@@ -294,7 +297,9 @@ impl Reads {
             }
             ["api", "support-dump"] => Ok(self.dump(report)),
             ["api", "rawdata"] => Ok(answer(StatusCode::OK, &rawdata(report, is_trusted))),
-            ["api", "overview"] => Ok(answer(StatusCode::OK, &overview::of(now, &self.facts))),
+            ["api", "overview"] => {
+                Ok(answer(StatusCode::OK, &overview::of(now, &self.store.inventory(), &self.facts)))
+            }
             ["api", "entrypoints"] => {
                 let all =
                     self.facts.entry_points.iter().map(|(name, options)| named(options, name));
@@ -311,15 +316,11 @@ impl Reads {
             ["api", "tls", "options"] => {
                 Ok(list::page(tls_options::all(now, &self.providers), query))
             }
-            ["api", "certificates"] => Ok(list::certificates(self.certificates(now), query)),
-            ["api", "certificates", id] => {
-                let id = decoded(id);
-                let found = certificates::find(self.certificates(now), &id);
-                Ok(found.map_or_else(
-                    || missing("certificate", &id),
-                    |one| answer(StatusCode::OK, &one),
-                ))
+            ["api", "certificates"] => {
+                let inventory = self.store.inventory();
+                Ok(list::certificates(&inventory, &now.compiled.listed_certificates, query))
             }
+            ["api", "certificates", id] => Ok(self.certificate(now, &decoded(id))),
             [
                 "api",
                 protocol @ ("http" | "tcp" | "udp"),
@@ -352,9 +353,10 @@ impl Reads {
         }
     }
 
-    fn certificates(&self, now: &InForce) -> Vec<Value> {
-        let state = State::of(&self.store.documents());
-        certificates::with_orders(&now.compiled.listed_certificates, &state)
+    fn certificate(&self, now: &InForce, name: &str) -> Response {
+        let found =
+            certificates::find(&self.store.inventory(), &now.compiled.listed_certificates, name);
+        found.map_or_else(|| missing("certificate", name), |one| answer(StatusCode::OK, &one))
     }
 
     fn dump(&self, report: &Report) -> Response {

@@ -4,12 +4,15 @@ use std::num::IntErrorKind;
 
 use http::{HeaderValue, StatusCode};
 use percent_encoding::percent_decode_str;
+use pontoon_acme::inventory::Inventory;
 use pontoon_compile::Report;
 use pontoon_control::traffic::Rates;
 use pontoon_http::Response;
+use pontoon_tls::Pair;
 use serde_json::Value;
+use std::sync::Arc;
 
-use super::certificates::life_left;
+use super::certificates::{self, Row, life_left};
 use super::index::{By, Prepared};
 use super::items::{Item, Kind};
 use super::{answer, refusal};
@@ -74,10 +77,6 @@ impl Query {
 
 fn bad(message: &str) -> Response {
     refusal(StatusCode::BAD_REQUEST, message)
-}
-
-fn text<'a>(element: &'a Value, field: &str) -> &'a str {
-    element[field].as_str().unwrap_or_default()
 }
 
 /// One page of `all`.
@@ -192,36 +191,35 @@ impl<'a> Filters<'a> {
 }
 
 /// A list of certificates.
-pub(super) fn certificates(mut all: Vec<Value>, query: &Query) -> Response {
-    let words = words(query);
-    if !words.is_empty() {
-        all.retain(|one| {
-            let fields = ["name", "commonName", "issuerCN", "issuerOrg"].map(|by| text(one, by));
-            let names = one["sans"].as_array().into_iter().flatten().filter_map(Value::as_str);
-            let texts = fields.into_iter().chain(names);
-            let texts = texts.map(str::to_lowercase).collect::<Vec<_>>().join("\n");
-            words.iter().all(|word| texts.contains(word.as_str()))
-        });
-    }
-    if let Some(status) = query.get("status") {
-        all.retain(|one| text(one, "status").eq_ignore_ascii_case(status));
-    }
-    let by = match query.get("sortBy") {
-        Some("status") => "status",
-        Some("issuer") => "issuerCN",
-        Some("validUntil") => "notAfter",
-        _ => "commonName",
+pub(super) fn certificates(
+    inventory: &Inventory,
+    configured: &[Arc<Pair>],
+    query: &Query,
+) -> Response {
+    let (words, now) = (words(query), certificates::now());
+    let wanted = |row: &Row<'_>| {
+        let has_status =
+            query.get("status").is_none_or(|it| row.status(now).eq_ignore_ascii_case(it));
+        has_status && (words.is_empty() || row.has_all(&words))
     };
+    let mut all: Vec<_> = certificates::rows(inventory, configured).filter(wanted).collect();
     all.sort_by(|a, b| {
-        text(a, by).cmp(text(b, by)).then_with(|| text(a, "name").cmp(text(b, "name")))
+        let by_name = || a.common_name.cmp(&b.common_name);
+        let order = match query.get("sortBy") {
+            Some("status") => a.status(now).cmp(b.status(now)),
+            Some("issuer") => a.issuer.cmp(&b.issuer),
+            Some("validUntil") => a.life.map(|(_, end)| end).cmp(&b.life.map(|(_, end)| end)),
+            Some("urgency") => {
+                life_left(a.life, now).cmp(&life_left(b.life, now)).then_with(by_name)
+            }
+            _ => by_name(),
+        };
+        order.then_with(|| a.name.cmp(&b.name))
     });
-    if query.get("sortBy") == Some("urgency") {
-        all.sort_by_cached_key(life_left);
-    }
     if query.is_descending() {
         all.reverse();
     }
-    page(all, query)
+    page_of(all, query, |row| row.to_json(inventory))
 }
 
 #[cfg(test)]

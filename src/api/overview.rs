@@ -1,5 +1,6 @@
 //! `/api/overview`: counters.
 
+use pontoon_acme::inventory::Inventory;
 use pontoon_compile::{Status, Streams};
 use pontoon_control::follow::InForce;
 use serde_json::{Value, json};
@@ -19,15 +20,21 @@ fn count(statuses: impl Iterator<Item = Status>) -> Value {
     json!({ "total": total, "warnings": warnings, "errors": errors })
 }
 
-pub(super) fn of(now: &InForce, facts: &Facts) -> Value {
+pub(super) fn of(now: &InForce, inventory: &Inventory, facts: &Facts) -> Value {
     let report = &now.compiled.report;
     let Streams { tcp, udp, .. } = &*report.streams;
-    let certificates = certificates::all(&now.compiled.listed_certificates);
-    let certificates = count(certificates.iter().map(|one| match one["status"].as_str() {
-        Some("warning") => Status::Warning,
-        Some("expired") => Status::Disabled,
-        _ => Status::Enabled,
-    }));
+    let time = certificates::now();
+    let configured =
+        now.compiled.listed_certificates.iter().filter_map(|pair| certificates::life(pair));
+    let stored = inventory.certificates().values().map(|one| (one.not_before, one.pair.not_after));
+    let certificates =
+        count(configured.chain(stored).map(|(start, end)| {
+            match certificates::status(start, end, time) {
+                "warning" => Status::Warning,
+                "expired" => Status::Disabled,
+                _ => Status::Enabled,
+            }
+        }));
     let mut overview = json!({
         "http": {
             "routers": count(report.routers.iter().map(|(_, one)| one.status)),

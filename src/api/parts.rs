@@ -66,6 +66,8 @@ pub struct Parts {
     pub timeout: Duration,
     /// Certificate resolvers, with the directory of their authority.
     pub resolvers: BTreeMap<String, String>,
+    /// Those with `onDemand.allowList`.
+    pub allow_lists: Vec<String>,
     /// Has this peer drain, leave the cluster, and end.
     pub leave: CancellationToken,
     pub providers: Providers,
@@ -161,7 +163,9 @@ impl Head {
 /// A call as it came, once its caller may make it.
 pub(super) struct Asked {
     pub(super) head: Head,
+    /// Of a body that is in `spooled`: its digest.
     pub(super) body: Bytes,
+    pub(super) spooled: Option<std::fs::File>,
     pub(super) values: Values,
     /// The place of this call among those that are made at once.
     pub(super) permit: OwnedSemaphorePermit,

@@ -9,15 +9,15 @@ use bytes::Bytes;
 use http::{StatusCode, header};
 use pontoon_cluster::{Cluster, Documents, Revision};
 use pontoon_control::peer_problems::PeerProblem;
-use pontoon_http::{Body, Response};
+use pontoon_http::Response;
 use serde_json::{Value, json};
 
 use super::condition::etag;
 use super::document::{self, Object, Stored};
 use super::events::Events;
 use super::explain::Asked as Explained;
-use super::parts::{Asked, Head, Inner, broken, mistakes, number};
-use super::problem::{Problem, with_causes};
+use super::parts::{Asked, Head, Inner, mistakes, number};
+use super::problem::Problem;
 use super::tokens::Role;
 use super::watch::{self, PROVIDER};
 use super::{answer, credentials};
@@ -151,17 +151,12 @@ impl Inner {
         Ok(checked(&json!(mistakes(&verdict)), &verdict.warnings))
     }
 
-    pub(super) async fn backup(&self) -> Result<Response, Problem> {
-        let cluster = self.cluster()?.clone();
-        let backup = tokio::task::spawn_blocking(move || cluster.backup()).await;
-        let backup = backup.map_err(|_error| broken())?;
-        let backup = backup.map_err(|error| {
-            Problem::new(StatusCode::INTERNAL_SERVER_ERROR, with_causes(&error))
-        })?;
-        let mut response = Response::new(Body::from(Bytes::from(backup)));
-        let kind = http::HeaderValue::from_static("application/octet-stream");
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
-        Ok(response)
+    pub(super) fn backup(
+        &self,
+        permit: tokio::sync::OwnedSemaphorePermit,
+    ) -> Result<Response, Problem> {
+        let pieces = self.cluster()?.backup().map(|piece| piece.map_err(Into::into));
+        Ok(super::large_bodies::stream("application/octet-stream", pieces, permit))
     }
 }
 

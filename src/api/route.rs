@@ -19,8 +19,10 @@ use super::tokens::Role;
 const CHECKED_BYTES_MAX: usize = 8 << 20;
 /// Largest document: what all of them together may have, so that whatever came to be can be put back.
 const DOCUMENT_BYTES_MAX: usize = 64 << 20;
-/// Largest backup: all documents, sealed.
-const BACKUP_BYTES_MAX: usize = 96 << 20;
+/// Largest backup: all documents and records.
+const BACKUP_BYTES_MAX: usize = 2 << 30;
+/// Largest `acme.json`; `pontoon certificate import` splits larger ones.
+const IMPORT_BYTES_MAX: usize = 96 << 20;
 /// Largest object.
 const OBJECT_BYTES_MAX: usize = 1 << 20;
 
@@ -33,6 +35,8 @@ pub(super) struct Row {
     path: &'static str,
     pub(super) callers: Callers,
     pub(super) body_bytes_max: usize,
+    /// Its body goes to a file.
+    pub(super) is_spooled: bool,
     /// What a write knows beside `dryRun` and `wait`; others are refused.
     pub(super) parameters: &'static [&'static str],
     /// It can be tried without effect. Of calls that only read this says nothing.
@@ -55,6 +59,7 @@ const fn row(method: &'static str, path: &'static str, callers: Callers, work: W
             Callers::Writers(_) => OBJECT_BYTES_MAX,
             _ => CHECKED_BYTES_MAX,
         },
+        is_spooled: false,
         parameters: &[],
         knows_dry_run: true,
         is_watch: false,
@@ -71,7 +76,7 @@ const WRITE: Callers = Callers::Writers(Role::Write);
 const ADMIN: Callers = Callers::Writers(Role::Admin);
 
 /// All calls. Of two paths that fit, the first one counts.
-static ROWS: [Row; 49] = [
+static ROWS: [Row; 57] = [
     row("GET", "/api/config", SECRETS, |inner, asked| {
         Box::pin(async move { inner.read_document(&asked.head).await })
     }),
@@ -125,12 +130,13 @@ static ROWS: [Row; 49] = [
         Box::pin(async move { inner.check(&asked.head, &asked.body).await })
     }),
     row("GET", "/api/cluster", ANY, |inner, _| Box::pin(async move { inner.status() })),
-    row("GET", "/api/cluster/backup", Callers::Trusted(Role::Admin), |inner, _| {
-        Box::pin(async move { inner.backup().await })
+    row("GET", "/api/cluster/backup", Callers::Trusted(Role::Admin), |inner, asked| {
+        Box::pin(async move { inner.backup(asked.permit) })
     }),
     Row {
         parameters: &["force"],
         body_bytes_max: BACKUP_BYTES_MAX,
+        is_spooled: true,
         ..row("POST", "/api/cluster/restore", ADMIN, |inner, asked| {
             Box::pin(async move { inner.write(&Write::Restore, &asked).await })
         })
@@ -255,13 +261,13 @@ static ROWS: [Row; 49] = [
     }),
     Row {
         knows_dry_run: false,
-        body_bytes_max: BACKUP_BYTES_MAX,
+        body_bytes_max: IMPORT_BYTES_MAX,
         ..row("POST", "/api/certificates/import", WRITE, |inner, asked| {
-            Box::pin(async move { inner.import(&asked.head, &asked.body).await })
+            Box::pin(async move { inner.import(&asked.head, asked.body.clone()).await })
         })
     },
-    row("GET", "/api/certificates/export", Callers::Trusted(Role::Admin), |inner, _| {
-        Box::pin(async move { Ok(inner.export()) })
+    row("GET", "/api/certificates/export", Callers::Trusted(Role::Admin), |inner, asked| {
+        Box::pin(async move { Ok(inner.export(asked.permit)) })
     }),
     Row {
         knows_dry_run: false,
@@ -269,7 +275,39 @@ static ROWS: [Row; 49] = [
             Box::pin(async move { inner.renew(&asked.head, &asked.values.text(0)).await })
         })
     },
+    Row {
+        parameters: &["reason"],
+        ..action("POST", "/api/certificates/{name}/revoke", ADMIN, |inner, asked| {
+            Box::pin(async move { inner.revoke(&asked.head, &asked.values.text(0)).await })
+        })
+    },
+    action("DELETE", "/api/certificates/{name}", WRITE, |inner, asked| {
+        Box::pin(async move { inner.delete_certificate(&asked.head, &asked.values.text(0)).await })
+    }),
+    action("POST", "/api/resolvers/{resolver}/rollover", ADMIN, |inner, asked| {
+        Box::pin(async move { inner.roll_key(&asked.head, &asked.values.text(0)).await })
+    }),
+    row("GET", "/api/resolvers/{resolver}/names", READ, |inner, asked| {
+        Box::pin(blocking(move || inner.allowed_names(&asked.head, &asked.values.text(0))))
+    }),
+    action("PATCH", "/api/resolvers/{resolver}/names", WRITE, |inner, asked| {
+        Box::pin(async move { inner.edit_names(&asked).await })
+    }),
+    row("GET", "/api/resolvers/{resolver}/names/{name}", READ, |inner, asked| {
+        Box::pin(async move { inner.name_state(&asked.values) })
+    }),
+    action("PUT", "/api/resolvers/{resolver}/names/{name}", WRITE, |inner, asked| {
+        Box::pin(async move { inner.set_name(&asked, true).await })
+    }),
+    action("DELETE", "/api/resolvers/{resolver}/names/{name}", WRITE, |inner, asked| {
+        Box::pin(async move { inner.set_name(&asked, false).await })
+    }),
 ];
+
+/// A write without a dry run.
+const fn action(method: &'static str, path: &'static str, callers: Callers, work: Work) -> Row {
+    Row { knows_dry_run: false, ..row(method, path, callers, work) }
+}
 
 /// Work that reads a file, or looks at many objects.
 async fn blocking(

@@ -58,8 +58,12 @@ impl Inner {
         }
         last.by_peer = self.parts.traffic.by_peer(2).await;
         let now = self.parts.readiness.view.load();
-        if last.counted != Some(now.plans) {
-            last.counts = counts(&now.compiled.report, now.compiled.listed_certificates.len());
+        let certificates = now.compiled.listed_certificates.len()
+            + self.parts.store.inventory().certificates().len();
+        if last.counted != Some(now.plans)
+            || last.counts.get("certificates") != Some(&json!(certificates))
+        {
+            last.counts = counts(&now.compiled.report, certificates);
             last.counted = Some(now.plans);
         }
         last.made = Some(Instant::now());

@@ -1,6 +1,8 @@
 //! The calls that change the document: condition, validation, proposal, answer.
 
 use std::collections::HashSet;
+use std::fs::File;
+use std::io::Seek as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,6 +52,7 @@ enum Strict<'a> {
 struct Asked<'a> {
     head: &'a Head,
     body: &'a Bytes,
+    spooled: Option<&'a File>,
     condition: Condition,
     idempotency: Option<Idempotency>,
     /// What is there now.
@@ -94,7 +97,7 @@ impl Inner {
     pub(super) async fn write(
         &self,
         write: &Write,
-        parts::Asked { head, body, .. }: &parts::Asked,
+        parts::Asked { head, body, spooled, .. }: &parts::Asked,
     ) -> Result<Response, Problem> {
         let idempotency = idempotency::of(write, head, body)?;
         let condition = Condition::of(&head.headers)?;
@@ -111,8 +114,15 @@ impl Inner {
         let ended = if let Some(applied) = before {
             Ended::Done(self.again(accepted(applied)?))
         } else {
-            let asked =
-                Asked { head, body, condition, idempotency, now, expected_document: Expected::Any };
+            let asked = Asked {
+                head,
+                body,
+                spooled: spooled.as_ref(),
+                condition,
+                idempotency,
+                now,
+                expected_document: Expected::Any,
+            };
             self.carry_out(write, &asked).await?
         };
         match ended {
@@ -141,7 +151,15 @@ impl Inner {
         let Ok(_only) = self.optimistic_write.try_acquire() else { return Ok(None) };
         let (now, condition) = (self.local().await, Condition::of(&head.headers)?);
         let expected_document = Expected::still(now.revision);
-        let asked = Asked { head, body, condition, idempotency: None, now, expected_document };
+        let asked = Asked {
+            head,
+            body,
+            spooled: None,
+            condition,
+            idempotency: None,
+            now,
+            expected_document,
+        };
         match self.carry_out(write, &asked).await {
             // A patch that changes nothing in this copy is not proposed at all.
             Ok(Ended::Done(done)) => {
@@ -337,13 +355,21 @@ impl Inner {
         let force =
             asked.head.query.get("force") == Some("true") || self.has_only_provided().await?;
         let (author, key) = (&asked.head.author, asked.idempotency.clone());
-        let restored = self.cluster()?.restore(asked.body, force, author, key).await;
-        let applied = restored.map_err(|error| {
+        let file = asked.spooled.ok_or_else(parts::broken)?;
+        let open = || {
+            let mut file = file.try_clone()?;
+            file.rewind().map(|()| file)
+        };
+        let applied = self.cluster()?.restore(open, force, author, key).await.map_err(|error| {
             let detail = with_causes(&error);
             match error {
                 RestoreError::Backup(_) => Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail),
+                RestoreError::Read(error) => error.into(),
                 RestoreError::Propose(error) => error.into(),
                 RestoreError::Refused(_) => Problem::new(StatusCode::CONFLICT, detail),
+                RestoreError::Interrupted(_) => {
+                    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, detail)
+                }
             }
         })?;
         Ok(Ended::Done(self.again(applied)))
@@ -355,8 +381,10 @@ impl Inner {
         let documents = self.replica().documents();
         let mut told =
             documents.documents.iter().filter(|(_, document)| !document.entries.is_empty());
-        Ok(told
-            .all(|(name, _)| is_internal(name) || orphaned_documents::provider_of(name).is_some()))
+        Ok(self.parts.store.inventory().certificates().is_empty()
+            && told.all(|(name, _)| {
+                is_internal(name) || orphaned_documents::provider_of(name).is_some()
+            }))
     }
 
     /// The document as it is now, anywhere.

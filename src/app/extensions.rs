@@ -9,6 +9,7 @@ use pontoon_ai::service::Services;
 use pontoon_base::task::Group;
 use pontoon_control::documents::Store;
 use pontoon_middleware::plugin::Registry;
+use pontoon_middleware::plugin::distributed_rate_limit::DistributedRateLimit;
 use pontoon_plugins::{self as plugins, Loader, Plugins};
 use pontoon_router::ModelReader;
 use pontoon_service::ai::Builder as AiBuilder;
@@ -26,7 +27,10 @@ impl Extensions {
     /// Knows all names, which is enough to check a configuration. Loads no plugin.
     pub(super) fn new(startup: &Startup) -> Self {
         let gateway = Arc::<Gateway>::default();
-        let plugins = Plugins::new(startup, vec![Arc::new(Middlewares(gateway.clone()))]);
+        let plugins = Plugins::new(
+            startup,
+            vec![Arc::new(Middlewares(gateway.clone())), Arc::new(DistributedRateLimit)],
+        );
         Self { gateway, plugins }
     }
 

@@ -175,6 +175,14 @@ pub(super) fn calls(
             .iter()
             .filter_map(|(name, options)| Some((name.clone(), options.acme.clone()?.ca_server)))
             .collect(),
+        allow_lists: startup
+            .certificates_resolvers
+            .iter()
+            .filter(|(_, it)| {
+                it.acme.iter().flat_map(|acme| &acme.on_demand).any(|it| it.allow_list)
+            })
+            .map(|(name, _)| name.clone())
+            .collect(),
         leave,
         providers: plane.providers.clone(),
         addresses: addresses(startup),

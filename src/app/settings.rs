@@ -69,6 +69,7 @@ pub(super) fn settings_with(
         ai: Some(extensions.ai_services()),
         model_reader: Extensions::MODEL_READER,
         resolvers: startup.certificates_resolvers.keys().cloned().collect(),
+        issued: None,
         sessions: Sessions::default(),
         default_transport: Transport::of_services(
             "default@internal",

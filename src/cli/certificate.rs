@@ -1,6 +1,8 @@
 //! `pontoon certificate`: what is served, what is on order, and Traefik's `acme.json` in and out.
 
-use std::path::PathBuf;
+mod on_demand;
+
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
@@ -12,14 +14,23 @@ use super::client::{Api, escape, print};
 use super::http::Call;
 use super::output;
 
+const REASONS: [&str; 4] = ["unspecified", "keyCompromise", "superseded", "cessationOfOperation"];
+/// A larger file is imported in parts.
+const IMPORT_BYTES_MAX: usize = 16 << 20;
+/// Certificates in one part.
+const IMPORT_PART: usize = 2000;
+
 const EXAMPLES: &str = "Examples:
   pontoon certificate list                   served and ordered certificates
   pontoon certificate show www.example.com   details, with the last error
   pontoon certificate renew www.example.com  renew now
   pontoon certificate import acme.json       import from Traefik
   pontoon certificate export acme.json       export in Traefik's format
+  pontoon certificate revoke a.example.com   revoke it and order a new one
+  pontoon certificate allow le shop.example  allow an on-demand certificate
+  pontoon certificate status le shop.example
 
-`renew` and `import` require a token with the role write, `export` one with the role admin. Pass it with --token, \
+`export`, `revoke` and `rollover` require a token with the role admin, other changes one with the role write. Pass it with --token, \
 --token-file or PONTOON_TOKEN; `pontoon token NAME --role write` generates one.";
 
 #[derive(Args)]
@@ -52,6 +63,34 @@ enum Command {
         #[command(flatten)]
         api: Api,
     },
+    /// Revoke a certificate at its CA, and replace it with one that has a new key
+    Revoke {
+        /// Host name, id or fingerprint
+        name: String,
+        #[arg(long, default_value = "unspecified", value_parser = REASONS)]
+        reason: String,
+        #[command(flatten)]
+        api: Api,
+    },
+    /// Delete a certificate without revoking it; it is ordered again if it is still needed
+    Delete {
+        /// Host name, id or fingerprint
+        name: String,
+        #[command(flatten)]
+        api: Api,
+    },
+    /// Replace the keys of a resolver's ACME accounts
+    Rollover {
+        resolver: String,
+        #[command(flatten)]
+        api: Api,
+    },
+    /// Add names to a resolver's allow list for on-demand certificates
+    Allow(on_demand::Names),
+    /// Remove names from the allow list; their certificates are no longer renewed
+    Disallow(on_demand::Names),
+    /// Show the state of an on-demand name, or of all names on the allow list
+    Status(on_demand::Status),
     /// Import Traefik's accounts and certificates; existing certificates that expire later are kept
     Import {
         /// Traefik's `acme.json`
@@ -90,22 +129,79 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 "{id} is renewed by `{resolver}` now; `pontoon certificate show {name}` shows the progress"
             ));
         }
-        Command::Import { file, json, api } => {
-            let mut call = Call::new("POST", "/api/certificates/import");
-            call.body =
-                std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
-            call.headers.push(("Content-Type", "application/json".to_owned()));
-            let answer = api.json(&call)?;
-            show(*json, &answer, imported);
+        Command::Revoke { name, reason, api } => {
+            let path = format!("/api/certificates/{}/revoke?reason={reason}", escape(name));
+            let answer = api.json(&Call::new("POST", path))?;
+            return Ok(done(
+                &answer,
+                &format!("{} is revoked, and is being replaced", text(&answer, "id")),
+            ));
         }
+        Command::Delete { name, api } => {
+            let answer =
+                api.json(&Call::new("DELETE", format!("/api/certificates/{}", escape(name))))?;
+            output::line(&format!("{} is deleted", text(&answer, "id")));
+        }
+        Command::Rollover { resolver, api } => {
+            let answer = api.json(&Call::new(
+                "POST",
+                format!("/api/resolvers/{}/rollover", escape(resolver)),
+            ))?;
+            return Ok(done(&answer, &format!("the accounts of `{resolver}` have new keys")));
+        }
+        Command::Allow(names) => names.change("add", "allowed")?,
+        Command::Disallow(names) => names.change("remove", "no longer allowed")?,
+        Command::Status(status) => status.show()?,
+        Command::Import { file, json, api } => show(*json, &import(file, api)?, imported),
         Command::Export { file, api } => {
-            let bytes = api.call(&Call::new("GET", "/api/certificates/export"))?.bytes()?;
-            storage::replace(file, &bytes)
+            let export = api.call(&Call::new("GET", "/api/certificates/export"))?.reader();
+            let bytes = storage::replace_from(file, export)
                 .with_context(|| format!("writing {}", file.display()))?;
-            output::line(&format!("{} bytes in {}", bytes.len(), file.display()));
+            output::line(&format!("{bytes} bytes in {}", file.display()));
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn done(answer: &Value, message: &str) -> ExitCode {
+    if answer["done"] == true {
+        output::line(message);
+        return ExitCode::SUCCESS;
+    }
+    output::line("not finished yet: the leader continues, and logs the result");
+    ExitCode::FAILURE
+}
+
+/// Returns the responses to all parts as one.
+fn import(file: &Path, api: &Api) -> anyhow::Result<Value> {
+    let reading = || format!("reading {}", file.display());
+    let bytes = std::fs::read(file).with_context(reading)?;
+    let is_large = bytes.len() > IMPORT_BYTES_MAX;
+    let parts = if is_large {
+        storage::split(&bytes, IMPORT_PART).with_context(reading)?
+    } else {
+        vec![bytes]
+    };
+    let (count, mut all) = (parts.len(), serde_json::Map::new());
+    for (number, body) in (1..).zip(parts) {
+        if is_large {
+            output::note(&format!("importing part {number} of {count}"));
+        }
+        let mut call = Call { body, ..Call::new("POST", "/api/certificates/import") };
+        call.headers.push(("Content-Type", "application/json".to_owned()));
+        let Value::Object(answer) = api.json(&call)? else { continue };
+        for (field, value) in answer {
+            match (all.entry(&field).or_insert(Value::Null), value) {
+                (Value::Array(known), Value::Array(more)) if field == "warnings" => {
+                    known.extend(more);
+                    known.dedup();
+                }
+                (Value::Array(known), Value::Array(more)) => known.extend(more),
+                (known, value) => *known = value,
+            }
+        }
+    }
+    Ok(all.into())
 }
 
 fn show(json: bool, value: &Value, lines: fn(&Value) -> Vec<String>) {
@@ -113,7 +209,7 @@ fn show(json: bool, value: &Value, lines: fn(&Value) -> Vec<String>) {
         print(value);
     } else {
         for line in lines(value) {
-            output::line(&line);
+            output::line(&output::one_line(&line));
         }
     }
 }
@@ -172,6 +268,7 @@ fn details(one: &Value) -> Vec<String> {
         ("key", "keyType"),
         ("fingerprint", "certFingerprint"),
         ("renewal", "renewAt"),
+        ("explanation", "explanationURL"),
         ("next retry", "nextTry"),
         ("last error", "lastError"),
     ];

@@ -134,10 +134,10 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             Ok(if has_quorum { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
         Command::Backup { file, api } => {
-            let backup = api.call(&Call::new("GET", "/api/cluster/backup"))?.bytes()?;
-            storage::replace(file, &backup)
+            let backup = api.call(&Call::new("GET", "/api/cluster/backup"))?.reader();
+            let bytes = storage::replace_from(file, backup)
                 .with_context(|| format!("writing {}", file.display()))?;
-            output::line(&format!("{} bytes in {}", backup.len(), file.display()));
+            output::line(&format!("{bytes} bytes in {}", file.display()));
             Ok(ExitCode::SUCCESS)
         }
         Command::Restore { file, force, api } => {

@@ -293,6 +293,10 @@ impl Answer {
         Ok(bytes)
     }
 
+    pub(super) fn reader(self) -> impl Read {
+        self.body
+    }
+
     /// The body as it comes, line by line.
     pub(super) fn lines(self) -> impl Iterator<Item = std::io::Result<String>> {
         BufReader::new(self.body).lines()

@@ -70,6 +70,11 @@ pub(super) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// A line of progress, which stays out of what scripts read.
+pub(super) fn note(text: &str) {
+    drop(writeln!(std::io::stderr(), "{text}"));
+}
+
 /// A line about what went wrong.
 pub(crate) fn error(text: &str) {
     drop(writeln!(std::io::stderr(), "pontoon: {text}"));

@@ -21,7 +21,7 @@ pub(super) fn no_certificate(
 }
 
 /// A name as certificates have it: in lower case, and in ASCII (RFC 5890) whatever its letters are.
-pub(super) fn ascii(name: &str) -> String {
+pub fn ascii(name: &str) -> String {
     let name = name.trim().trim_end_matches('.');
     idna::domain_to_ascii(name).unwrap_or_else(|_error| name.to_ascii_lowercase())
 }

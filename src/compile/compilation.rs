@@ -22,7 +22,7 @@ pub struct Compiled {
     pub digest: Arc<str>,
     /// Health checks that must run while this plan is in force.
     pub checkers: Vec<Arc<Checker>>,
-    /// Certificates that are served.
+    /// The configured certificates, with the default one.
     pub certificates: Arc<[Arc<pontoon_tls::Pair>]>,
     /// Those of them that metrics and the API tell of.
     pub listed_certificates: Arc<[Arc<pontoon_tls::Pair>]>,
@@ -61,13 +61,9 @@ impl Compiled {
         &self.memory.tls.problems
     }
 
-    /// The certificates of providers that `wanted` says yes to, by the provider's name.
-    pub fn certificates_of(
-        &self,
-        wanted: impl Fn(&str) -> bool,
-    ) -> impl Iterator<Item = &Arc<pontoon_tls::Pair>> {
-        let named = self.memory.tls.named();
-        named.filter(move |(name, _)| wanted(source::split(name).1)).map(|(_, pair)| pair)
+    /// The certificates of all providers, without the default one.
+    pub fn configured_certificates(&self) -> impl Iterator<Item = &Arc<pontoon_tls::Pair>> {
+        self.memory.tls.named()
     }
 }
 
@@ -82,7 +78,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
         changes.add_plugins(&sources);
     }
     let tls = if changes.tls || memory.sources.is_empty() {
-        Arc::new(tls::Tls::compile(&sources, &memory.tls))
+        Arc::new(tls::Tls::compile(&sources, settings, &memory.tls))
     } else {
         memory.tls.clone()
     };

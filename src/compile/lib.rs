@@ -12,7 +12,7 @@
 //! takes 120 ms before anything is built, which is too slow for each change.
 
 mod advice;
-mod certificate_names;
+pub mod certificate_names;
 mod change;
 mod compilation;
 mod conflicts;

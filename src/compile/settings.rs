@@ -52,6 +52,8 @@ pub struct Settings {
     pub model_reader: router::ModelReader,
     /// Names of the certificate resolvers that can order.
     pub resolvers: BTreeSet<String>,
+    /// The certificates of resolvers; none where a configuration is only checked.
+    pub issued: Option<Arc<dyn pontoon_tls::issued::Issued>>,
     /// Learned sessions, which outlive plans.
     pub sessions: Sessions,
 }

@@ -48,6 +48,7 @@ pub fn settings() -> Settings {
         traced: false,
         limits: Limits::alone(),
         resolvers: ["le".to_owned()].into(),
+        issued: None,
         sessions: Sessions::default(),
     }
 }

@@ -116,54 +116,22 @@ fn an_entry_point_asks_for_certificates_of_its_routers() {
     assert_eq!(wanted, [["m.test", "s.test"]]);
 }
 
-/// `defaultGeneratedCert`: served as the default one as soon as the resolver has got it.
+/// `defaultGeneratedCert`: a certificate for its names in ASCII is the default one, as soon as there is one.
 #[test]
 fn a_store_gets_its_default_certificate_from_a_resolver() {
-    let domain = json!({"main": "Default.test", "sans": ["b.test"]});
-    let stores = json!({"default": {"defaultGeneratedCert": {"resolver": "le", "domain": domain}}});
-    let mut sources = sources(&json!({"tls": {"stores": stores}}));
-    let default = |sources: &Sources| {
-        let compiled = compile(sources, &settings(), &Compiled::default());
-        compiled.certificates.last().unwrap().names.clone()
-    };
-    assert_ne!(default(&sources), ["b.test", "default.test"]);
-    let made = rcgen::generate_simple_self_signed(["default.test".to_owned(), "b.test".to_owned()]);
-    let made = made.unwrap();
-    let pair = json!({"certFile": made.cert.pem(), "keyFile": made.signing_key.serialize_pem()});
-    let got = json!({"tls": {"certificates": [pair]}});
-    sources.insert("le.acme".into(), Arc::new(source(&got)));
-    assert_eq!(default(&sources), ["b.test", "default.test"]);
-}
-
-/// It stayed the self-signed one for ever where a router had got a certificate for one of its names before.
-#[test]
-fn a_default_certificate_needs_no_order_for_names_that_are_covered() {
-    let domain = json!({"main": "a.test", "sans": ["b.test"]});
-    let stores = json!({"default": {"defaultGeneratedCert": {"resolver": "le", "domain": domain}}});
-    let pair = |name: &str| {
-        let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-        json!({"certFile": made.cert.pem(), "keyFile": made.signing_key.serialize_pem()})
-    };
-    let mut sources = sources(&json!({"tls": {"stores": stores}}));
-    let got = json!({"tls": {"certificates": [pair("b.test"), pair("a.test")]}});
-    sources.insert("le.acme".into(), Arc::new(source(&got)));
-    let compiled = compile(&sources, &settings(), &Compiled::default());
-    assert_eq!(compiled.certificates.last().unwrap().names, ["a.test"]);
-}
-
-/// It was ordered by its name in ASCII, looked for by the other one, and never served.
-#[test]
-fn a_default_certificate_may_have_a_name_in_any_letters() {
-    let generated = json!({"resolver": "le", "domain": {"main": "Bücher.test"}});
-    let stores = json!({"default": {"defaultGeneratedCert": generated}});
-    let mut sources = sources(&json!({"tls": {"stores": stores}}));
     let name = "xn--bcher-kva.test";
     let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
     let pair = json!({"certFile": made.cert.pem(), "keyFile": made.signing_key.serialize_pem()});
-    let got = json!({"tls": {"certificates": [pair]}});
-    sources.insert("le.acme".into(), Arc::new(source(&got)));
-    let compiled = compile(&sources, &settings(), &Compiled::default());
-    assert_eq!(compiled.certificates.last().unwrap().names, [name]);
+    let generated = json!({"resolver": "le", "domain": {"main": "Bücher.test"}});
+    let mut compiled = Compiled::default();
+    for (store, is_default) in
+        [(json!({}), false), (json!({"defaultGeneratedCert": generated}), true)]
+    {
+        let tls = json!({"tls": {"certificates": [pair], "stores": {"default": store}}});
+        compiled = compile(&sources(&tls), &settings(), &compiled);
+        let shown = compiled.plan.entry_points["websecure"].tls.certificate("other.test").unwrap();
+        assert_eq!(shown.names == [name], is_default);
+    }
 }
 
 /// One that is the default one, too, was told twice, which Prometheus does not take.

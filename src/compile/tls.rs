@@ -2,17 +2,17 @@
 //!
 //! Traefik: TLS. The options and the store named `default` belong to no provider.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use pontoon_config::text::Text;
 use pontoon_plan::Proving;
 use pontoon_tls::certificate::{GENERATED, generated_default};
-use pontoon_tls::options::{CertificateOptions, GeneratedCert, Options, StoreOptions};
+use pontoon_tls::options::{CertificateOptions, Options, StoreOptions};
 use pontoon_tls::{Acceptance, Certificates, Demand, Pair, Resumption, build};
 
 use super::certificate_names::ascii;
+use super::settings::Settings;
 use super::source::{Source, Sources, split};
 
 /// The name of the options that routers get without asking.
@@ -75,6 +75,8 @@ pub(crate) struct Tls {
     certificates: Option<Arc<Certificates>>,
     pairs: BTreeMap<String, Read>,
     default_pair: Option<Arc<Pair>>,
+    /// Of `defaultGeneratedCert`, the main one first.
+    default_names: Vec<String>,
     built: HashMap<Arc<str>, Made>,
     resumptions: HashMap<Arc<str>, Resumption>,
     /// By options that ask for client certificates: all under which clients have shown them.
@@ -84,7 +86,7 @@ pub(crate) struct Tls {
 
 impl Tls {
     /// Builds what `sources` say, keeping what has not changed.
-    pub(crate) fn compile(sources: &Sources, previous: &Self) -> Self {
+    pub(crate) fn compile(sources: &Sources, settings: &Settings, previous: &Self) -> Self {
         let mut next = Self { built_in: previous.built_in.clone(), ..Self::default() };
         next.read_pairs(sources, previous);
         let same_pairs = previous.certificates.is_some() && next.same_pairs(previous);
@@ -93,27 +95,20 @@ impl Tls {
             (Some(new), Some(old)) => Arc::ptr_eq(new, old),
             (None, None) => true,
             _ => false,
-        };
+        } && next.default_names == previous.default_names;
         next.default_pair.clone_from(&default);
         next.certificates = if same_pairs && same_default {
             previous.certificates.clone()
         } else {
-            default.map(|default| Arc::new(Certificates::new(&next.ranked(), default)))
+            let pairs: Vec<_> = next.named().cloned().collect();
+            let (issued, names) = (settings.issued.clone(), next.default_names.clone());
+            default.map(|default| {
+                Arc::new(Certificates::new(&pairs, default).with_issued(issued, names))
+            })
         };
         let keep = same_pairs && same_default;
         next.read_options(sources, previous, keep);
         next
-    }
-
-    /// Certificates of all providers, the one to be served for a name before others for it: those that are given before
-    /// those of resolvers, and of these the one that lasts longest. A resolver may have taken over from another.
-    fn ranked(&self) -> Vec<Arc<Pair>> {
-        let mut pairs: Vec<_> = self.named().collect();
-        pairs.sort_by_key(|(name, pair)| {
-            let got = split(name).1.strip_suffix(".acme").is_some();
-            (got, Reverse(if got { pair.not_after } else { 0 }))
-        });
-        pairs.into_iter().map(|(_, pair)| pair.clone()).collect()
     }
 
     /// True if routers get the same from both.
@@ -126,42 +121,25 @@ impl Tls {
 
     /// Certificates of all providers, and the default one.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = &Arc<Pair>> {
-        self.pairs.values().filter_map(|(_, pair, _)| pair.as_ref()).chain(&self.default_pair)
+        self.named().chain(&self.default_pair)
     }
 
     /// Certificates for the API and for metrics: each once, and without the one that is made here, as Traefik tells them.
     pub(crate) fn listed(&self) -> impl Iterator<Item = &Arc<Pair>> {
         let default = self.default_pair.iter().filter(|pair| pair.common_name() != GENERATED);
         let mut known = HashSet::new();
-        let all = self.named().map(|(_, pair)| pair).chain(default);
+        let all = self.named().chain(default);
         all.filter(move |pair| known.insert(pair.leaf()))
     }
 
-    /// Certificates by qualified name, without the default one.
-    pub(crate) fn named(&self) -> impl Iterator<Item = (&str, &Arc<Pair>)> {
-        self.pairs.iter().filter_map(|(name, (_, pair, _))| Some((&**name, pair.as_ref()?)))
-    }
-
-    /// What a resolver has got for a store that asks for it; `None` until it has. Names that other certificates cover are not
-    /// ordered: then no certificate has them all, and one with the main name does.
-    fn generated(&self, asked: &GeneratedCert) -> Option<Arc<Pair>> {
-        let domain = asked.domain.as_ref()?;
-        let provider = format!("{}.acme", asked.resolver);
-        let main_name = ascii(&domain.main);
-        let others: Vec<String> = domain.sans.iter().map(|name| ascii(name)).collect();
-        let mut mine = self.named().filter(|(name, _)| split(name).1 == provider);
-        let whole = mine.find(|(_, pair)| {
-            pair.covers(&main_name) && others.iter().all(|name| pair.covers(name))
-        });
-        let main = || {
-            let some = self.named().filter(|(_, pair)| pair.covers(&main_name));
-            some.max_by_key(|(_, pair)| pair.not_after)
-        };
-        whole.or_else(main).map(|(_, pair)| pair.clone())
+    /// Certificates of all providers, without the default one.
+    pub(crate) fn named(&self) -> impl Iterator<Item = &Arc<Pair>> {
+        self.pairs.values().filter_map(|(_, pair, _)| pair.as_ref())
     }
 
     fn read_pairs(&mut self, sources: &Sources, previous: &Self) {
-        for (provider, source) in sources {
+        // Below feature level 4, resolvers keep theirs in documents. Those are served as `Settings::issued`, too.
+        for (provider, source) in sources.iter().filter(|(name, _)| !name.ends_with(".acme")) {
             for (name, options) in &source.tls_certificates {
                 // Certificates for other stores than the default one are never served.
                 if !options.stores.is_empty()
@@ -211,8 +189,9 @@ impl Tls {
             [(_, store)] => {
                 let generated = store.default_generated_cert.as_ref();
                 let generated = generated.filter(|_| store.default_certificate.is_none());
-                if let Some(pair) = generated.and_then(|generated| self.generated(generated)) {
-                    return Some(pair);
+                if let Some(domain) = generated.and_then(|generated| generated.domain.as_ref()) {
+                    let names = std::iter::once(&domain.main).chain(&domain.sans);
+                    self.default_names = names.map(|name| ascii(name)).collect();
                 }
                 store.default_certificate.as_ref()
             }

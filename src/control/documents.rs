@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pontoon_acme::inventory::Inventory;
 use pontoon_cluster::known_fault::{self, KnownFault};
 use pontoon_cluster::{
     Applied, Cluster, Command, Document, Documents, Expected, PatchDocument, ProposeError,
@@ -10,9 +11,11 @@ use pontoon_cluster::{
 use pontoon_provider::Entries;
 use tokio::sync::watch;
 
+use super::acme::index::Index;
+
 /// Where documents are kept. Clones share it.
 #[derive(Clone)]
-pub struct Store(Replica);
+pub struct Store(Replica, Arc<Index>);
 
 /// Why a provider's document was not published.
 #[derive(Debug, thiserror::Error)]
@@ -25,13 +28,13 @@ pub enum PublishError {
 
 impl From<Cluster> for Store {
     fn from(cluster: Cluster) -> Self {
-        Self(cluster.into())
+        Self(cluster.into(), Arc::default())
     }
 }
 
 impl Store {
     pub fn alone() -> Self {
-        Self(Replica::alone())
+        Self(Replica::alone(), Arc::default())
     }
 
     /// The peers that share the documents; none where no cluster is configured.
@@ -46,6 +49,15 @@ impl Store {
     /// What has been applied here.
     pub fn documents(&self) -> Arc<Documents> {
         self.0.documents()
+    }
+
+    /// The certificates of resolvers and their orders, as applied here.
+    pub fn inventory(&self) -> Arc<Inventory> {
+        self.1.update(&self.0)
+    }
+
+    pub(crate) fn index(&self) -> &Arc<Index> {
+        &self.1
     }
 
     /// Changes with each revision that is applied here.

@@ -18,6 +18,7 @@ use tracing::{error, info};
 
 use super::acme::Answers;
 use super::documents::Store;
+use super::record_limits;
 use super::servers::Obeyed;
 
 /// Longest wait for requests to end that began under an older plan; those that take longer pay for it themselves.
@@ -92,6 +93,7 @@ pub struct Follower {
     tasks: Group,
     documents: Arc<Documents>,
     obeyed: Obeyed,
+    full_records: record_limits::Warnings,
     checkers: HashMap<usize, (Arc<Checker>, CancellationToken)>,
     /// Lines that were logged last, so that each is logged once.
     told: HashSet<Reason>,
@@ -109,6 +111,7 @@ impl Follower {
             tasks,
             documents: Arc::default(),
             obeyed: Obeyed::default(),
+            full_records: record_limits::Warnings::default(),
             checkers: HashMap::new(),
             told: HashSet::new(),
         }
@@ -137,7 +140,12 @@ impl Follower {
     async fn apply(&mut self) {
         let documents = self.store.documents();
         // Before the revision is told: whoever waits for it wants these to be there.
-        self.answers.follow(&documents);
+        if !self.store.index().is_current(self.store.replica()) {
+            let store = self.store.clone();
+            drop(tokio::task::spawn_blocking(move || store.inventory()).await);
+        }
+        self.answers.follow(self.store.inventory().state());
+        self.full_records.follow(&self.store.replica().records());
         let before = self.shown.now.load_full();
         if before.plans > 0
             && same(&documents, &self.documents)

@@ -17,6 +17,7 @@ pub mod ocsp;
 pub mod orphaned_documents;
 pub mod peer_problems;
 pub(crate) mod publish;
+pub mod record_limits;
 pub mod requests;
 pub mod servers;
 pub mod sessions;

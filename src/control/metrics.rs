@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use pontoon_acme::worker::Counts;
+use pontoon_cluster::records::{Kind as RecordKind, Records};
 use pontoon_cluster::{Cluster, Histogram, Status};
 use pontoon_observe::family::Family;
 use pontoon_observe::{Certificate, Kind, Number, ServerUp, Source, errors};
@@ -12,9 +12,13 @@ use pontoon_replica::sessions::Sessions;
 use pontoon_service::LoadBalancer;
 use pontoon_tls::Pair;
 
+use super::acme::Resolvers;
 use super::documents::Store;
 use super::follow::View;
 use super::peer_problems::{self, PeerProblems};
+
+/// Stored certificates that have series of their own: those that expire first.
+const CERTIFICATES_MAX: usize = 15_000;
 
 /// Reads from what is in force.
 pub struct Numbers {
@@ -25,18 +29,31 @@ pub struct Numbers {
     pub peer_problems: Option<Arc<PeerProblems>>,
     /// Metrics of features outside the core, such as the AI gateway.
     pub families: Box<dyn Fn() -> Vec<Family> + Send + Sync>,
-    /// Certificate orders, where there are resolvers.
-    pub orders: Option<Arc<Counts>>,
+    pub resolvers: Option<Arc<Resolvers>>,
     pub sessions: Sessions,
     /// Lines that the access log has dropped, where there is one.
     pub dropped_lines: Option<Arc<AtomicU64>>,
 }
 
+impl Numbers {
+    /// Each certificate once.
+    fn pairs(&self) -> Vec<Arc<Pair>> {
+        let inventory = self.store.inventory();
+        let mut stored: Vec<_> = inventory.certificates().values().map(|one| &one.pair).collect();
+        if stored.len() > CERTIFICATES_MAX {
+            stored.select_nth_unstable_by_key(CERTIFICATES_MAX, |pair| pair.not_after);
+            stored.truncate(CERTIFICATES_MAX);
+        }
+        let (now, mut seen) = (self.view.load(), std::collections::HashSet::new());
+        let all = now.compiled.listed_certificates.iter().chain(stored);
+        all.filter(|pair| seen.insert(pair.leaf())).cloned().collect()
+    }
+}
+
 impl Source for Numbers {
     fn certificates(&self) -> Vec<Certificate> {
-        let now = self.view.load();
-        let pairs = now.compiled.listed_certificates.iter();
-        pairs
+        self.pairs()
+            .iter()
             .map(|pair| Certificate {
                 common_name: pair.common_name(),
                 serial: pair.serial(),
@@ -108,7 +125,7 @@ impl Source for Numbers {
             ));
         }
         of_limits(&self.limits, &mut numbers);
-        for pair in now.compiled.listed_certificates.iter() {
+        for pair in &self.pairs() {
             let name = called(pair);
             numbers.push(Number {
                 labels: vec![("name", name), ("serial", pair.serial())],
@@ -119,9 +136,10 @@ impl Source for Numbers {
                 )
             });
         }
-        if let Some(orders) = &self.orders {
-            of_orders(orders, &mut numbers);
+        if let Some(resolvers) = &self.resolvers {
+            of_orders(resolvers, &mut numbers);
         }
+        of_records(&self.store.replica().records(), &mut numbers);
         of_sessions(&self.sessions, &mut numbers);
         if let Some(cluster) = self.store.cluster() {
             of_cluster(cluster, &mut numbers);
@@ -165,7 +183,43 @@ fn of_limits(limits: &Limits, numbers: &mut Vec<Number>) {
     }
 }
 
-fn of_orders(orders: &Counts, numbers: &mut Vec<Number>) {
+/// Nothing for a kind without records.
+fn of_records(records: &Records, numbers: &mut Vec<Number>) {
+    for kind in RecordKind::ALL.into_iter().filter(|kind| records.of(*kind).bytes() > 0) {
+        let table = records.of(kind);
+        for number in [
+            gauge("pontoon_records", "Replicated records, by kind.", table.records().len() as f64),
+            gauge(
+                "pontoon_records_bytes",
+                "Size of the replicated records, by kind.",
+                table.bytes() as f64,
+            ),
+            gauge(
+                "pontoon_records_limit_bytes",
+                "Size limit of the replicated records, by kind.",
+                kind.bytes_max() as f64,
+            ),
+        ] {
+            numbers.push(Number { labels: vec![("kind", kind.as_str().to_owned())], ..number });
+        }
+    }
+}
+
+fn of_orders(resolvers: &Resolvers, numbers: &mut Vec<Number>) {
+    if let Some(counts) = resolvers.gate.as_ref().map(|gate| &gate.counts) {
+        for (result, count) in [
+            ("allowed", &counts.allowed),
+            ("refused", &counts.refused),
+            ("failed", &counts.failed),
+            ("overloaded", &counts.overloaded),
+        ] {
+            let help = "Names without a certificate that handshakes asked for, by result.";
+            let number =
+                counter("pontoon_acme_on_demand_total", help, count.load(Ordering::Relaxed) as f64);
+            numbers.push(Number { labels: vec![("result", result.to_owned())], ..number });
+        }
+    }
+    let orders = &resolvers.counts;
     for (result, count) in
         [("issued", &orders.issued), ("renewed", &orders.renewed), ("failed", &orders.failed)]
     {

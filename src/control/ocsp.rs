@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
+use super::documents::Store;
 use super::follow::View;
 
 /// Responders that are asked at the same time.
@@ -84,11 +85,20 @@ impl Stapler {
     }
 
     /// Runs until told to stop.
-    pub async fn run(mut self, view: View, stop: CancellationToken) {
+    pub async fn run(mut self, store: Store, view: View, stop: CancellationToken) {
         let mut changed = view.changed();
+        let (mut plans, mut stored) = (None, pontoon_cluster::Map::new());
         loop {
             changed.borrow_and_update();
-            self.follow(&view.load().compiled.certificates, Instant::now());
+            let (now, inventory) = (view.load(), store.inventory());
+            if plans != Some(now.plans) || !inventory.certificates().is_copy_of(&stored) {
+                (plans, stored) = (Some(now.plans), inventory.certificates().clone());
+                let issued =
+                    stored.values().filter(|one| one.has_ocsp_responder).map(|one| &one.pair);
+                let all: Vec<_> = now.compiled.certificates.iter().chain(issued).cloned().collect();
+                self.follow(&all, Instant::now());
+            }
+            drop((now, inventory));
             self.forget_expired(clock::now());
             let round = self.round(Instant::now());
             if !round.is_empty() {

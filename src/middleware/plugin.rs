@@ -4,6 +4,7 @@
 //! that use it, and they answer 503.
 
 pub mod config;
+pub mod distributed_rate_limit;
 pub mod hub_names;
 mod on_failure;
 

@@ -307,6 +307,21 @@ fn resolvers(startup: &Startup, problems: &mut Vec<String>) {
         if resolver.acme.as_ref().is_some_and(|acme| acme.storage.is_empty()) {
             problems.push(format!("{path}.acme.storage: cannot be empty"));
         }
+        let Some(acme) = &resolver.acme else { continue };
+        if resolver.distributed_acme.is_some() {
+            problems.push(format!("{path}: `acme` and `distributedAcme` are mutually exclusive"));
+        }
+        if acme.has_empty_fallback() {
+            problems.push(format!("{path}.acme.fallbacks: each entry needs `caServer`"));
+        }
+        if let Some(Err(error)) = acme.on_demand.as_ref().map(pontoon_acme::on_demand::check) {
+            problems.push(format!("{path}.acme: {error}"));
+        }
+        if acme.on_demand.as_ref().is_some_and(|it| it.allow_list) && startup.cluster.is_none() {
+            problems.push(format!(
+                "{path}.acme.onDemand.allowList: needs `cluster.dataDir`, where the list is stored"
+            ));
+        }
     }
 }
 

@@ -118,6 +118,9 @@ impl Startup {
             }
         }
         for resolver in self.certificates_resolvers.values_mut() {
+            if resolver.acme.is_none() {
+                resolver.acme = resolver.distributed_acme.take().map(Into::into);
+            }
             if let Some(acme) = &mut resolver.acme {
                 let host = match acme.ca_server.as_str() {
                     "https://acme-v01.api.letsencrypt.org/directory" => "acme-v02",

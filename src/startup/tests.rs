@@ -256,6 +256,13 @@ fn values_that_cannot_work_are_refused() {
             "are mutually exclusive",
         ),
         ("certificatesResolvers: {a: {acme: {storage: ''}}}", "acme.storage: cannot be empty"),
+        ("certificatesResolvers: {a: {acme: {onDemand: {}}}}", "needs `ask` or `allowList: true`"),
+        ("certificatesResolvers: {a: {acme: {onDemand: {allowList: true}}}}", "`cluster.dataDir`"),
+        ("certificatesResolvers: {a: {acme: {fallbacks: [{profile: p}]}}}", "needs `caServer`"),
+        (
+            "certificatesResolvers: {a: {acme: {email: a}, distributedAcme: {email: a}}}",
+            "are mutually exclusive",
+        ),
         ("providers: {knative: {}}", "needs `experimental.knative`"),
         ("log: {otlp: {}}", "log.otlp: needs `experimental.otlpLogs`"),
         ("accessLog: {otlp: {}}", "accessLog.otlp: needs `experimental.otlpLogs`"),
@@ -528,6 +535,26 @@ fn old_addresses_of_lets_encrypt_are_replaced() {
     let startup = yaml(text).unwrap().startup;
     let acme = startup.certificates_resolvers["a"].acme.as_ref().unwrap();
     assert_eq!(acme.ca_server, "https://acme-v02.api.letsencrypt.org/directory");
+}
+
+#[test]
+fn distributed_acme_means_the_same_as_acme() {
+    let all = "email: a@b.test, caServer: 'https://ca.test/', preferredChain: c, profile: p, keyType: EC256,
+      certificatesDuration: 9, caCertificates: [ca.pem], caSystemCertPool: true, caServerName: n,
+      eab: {kid: k, hmacEncoded: a2V5}, httpChallenge: {entryPoint: http, delay: 1s}, tlsChallenge: {delay: 2s},
+      dnsChallenge: {provider: exec, resolvers: [r], delayBeforeCheck: 3s, disablePropagationCheck: true,
+        propagation: {disableChecks: true, disableANSChecks: true, requireAllRNS: true, delayBeforeChecks: 4s}}";
+    let resolvers = |text: String| {
+        yaml(&format!("certificatesResolvers: {{a: {{{text}}}}}"))
+            .unwrap()
+            .startup
+            .certificates_resolvers
+    };
+    for options in [all, "tlsChallenge: {}"] {
+        let hub =
+            resolvers(format!("distributedAcme: {{{options}, storage: {{vault: {{url: u}}}}}}"));
+        assert_eq!(hub, resolvers(format!("acme: {{{options}}}")));
+    }
 }
 
 #[test]

@@ -12,7 +12,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 use super::config::Acceptance;
-use super::proof::{Proofs, asked};
+use super::proof::{ACME_PROTOCOL, Proofs, asked};
 use super::tables::{Choice, Tables};
 
 /// Why there is no TLS connection. The client has its alert by then, or a closed connection.
@@ -88,6 +88,10 @@ where
             return Err(AcceptError::Refused(server_name.as_deref().unwrap_or("").to_owned()));
         }
     };
+    let pending = wanted_name(&start.client_hello()).and_then(|name| tables.demand(name));
+    if let Some(pending) = pending {
+        Box::pin(pending.wait()).await;
+    }
     let stream = shake(start, config).await?;
     let connection = stream.get_ref().1;
     let http2 = connection.alpn_protocol() == Some(b"h2");
@@ -114,7 +118,17 @@ where
         LazyConfigAcceptor::new(Acceptor::default(), io).await.map_err(AcceptError::Hello)?;
     let config = acceptance.config_for(start.client_hello().server_name(), local);
     let config = config.ok_or_else(|| AcceptError::Unusable(acceptance.options.clone()))?;
+    let pending = wanted_name(&start.client_hello()).and_then(|name| acceptance.demand(name));
+    if let Some(pending) = pending {
+        Box::pin(pending.wait()).await;
+    }
     shake(start, config).await
+}
+
+/// The name for which a client needs a certificate. A CA that validates it must not wait for one.
+fn wanted_name<'a>(hello: &'a ClientHello<'_>) -> Option<&'a str> {
+    let is_validation = hello.alpn().is_some_and(|mut all| all.any(|name| name == ACME_PROTOCOL));
+    hello.server_name().filter(|_| !is_validation)
 }
 
 /// With `sniStrict` there is no certificate for some names: rustls would say `access_denied`, Traefik says why.
@@ -171,7 +185,6 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     use super::*;
-    use crate::proof::ACME_PROTOCOL;
     use crate::{Acceptance, Certificates, Pair, Resumption, build};
 
     /// Tables where `other.test` has options that do not work, and what trusts their certificate.

@@ -8,12 +8,16 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+use super::issued::{Issued, Pending};
+use super::lazy::Lazy;
 
 /// Why a certificate cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,10 +37,32 @@ pub enum CertificateError {
 pub struct Pair {
     /// DNS names and IP addresses of the leaf in lower case, sorted; its common name if there are none.
     pub names: Vec<String>,
-    /// What rustls presents. Only its OCSP response is ever exchanged.
-    key: ArcSwap<CertifiedKey>,
+    key: Key,
     /// Unix time in seconds when the leaf ends.
     pub not_after: i64,
+}
+
+/// What rustls presents. Only its OCSP response is ever exchanged.
+#[derive(Debug)]
+enum Key {
+    Parsed(ArcSwap<CertifiedKey>),
+    Lazy(Arc<Lazy>),
+}
+
+/// A certificate in DER that [`Pair::from_pem`] has accepted before it was stored.
+pub struct Stored {
+    pub names: Vec<String>,
+    pub not_after: i64,
+    pub leaf: Bytes,
+    pub key: Bytes,
+    pub issuers: Arc<[CertificateDer<'static>]>,
+}
+
+impl From<Stored> for Pair {
+    fn from(Stored { mut names, not_after, leaf, key, issuers }: Stored) -> Self {
+        names.sort_unstable();
+        Self { names, key: Key::Lazy(Arc::new(Lazy::new(leaf, key, issuers))), not_after }
+    }
 }
 
 impl Pair {
@@ -58,7 +84,7 @@ impl Pair {
             return Err(misfit("the key belongs to another certificate"));
         }
         let certified = CertifiedKey::new(chain_der, key);
-        Ok(Self { names, key: ArcSwap::from_pointee(certified), not_after })
+        Ok(Self { names, key: Key::Parsed(ArcSwap::from_pointee(certified)), not_after })
     }
 
     /// A pair with the chain and the key of another, and nothing stapled.
@@ -68,7 +94,8 @@ impl Pair {
     ) -> Result<Self, CertificateError> {
         let leaf = chain.first().ok_or(CertificateError::NoCertificate { hint: "" })?;
         let (names, not_after) = describe(leaf)?;
-        Ok(Self { names, key: ArcSwap::from_pointee(CertifiedKey::new(chain, key)), not_after })
+        let key = Key::Parsed(ArcSwap::from_pointee(CertifiedKey::new(chain, key)));
+        Ok(Self { names, key, not_after })
     }
 
     /// True if it is for `name`, in lower case, by itself or by a wildcard.
@@ -79,14 +106,23 @@ impl Pair {
 
     /// What rustls presents.
     pub fn key(&self) -> Arc<CertifiedKey> {
-        self.key.load_full()
+        match &self.key {
+            Key::Parsed(key) => key.load_full(),
+            Key::Lazy(lazy) => Arc::new(lazy.certified()),
+        }
     }
 
     /// Presents `response` with the chain from the next handshake on; `None`: nothing.
     pub fn staple(&self, response: Option<Vec<u8>>) {
-        let key = self.key();
-        let (cert, key) = (key.cert.clone(), key.key.clone());
-        self.key.store(Arc::new(CertifiedKey { cert, key, ocsp: response }));
+        match &self.key {
+            Key::Parsed(key) => {
+                key.store(Arc::new(CertifiedKey {
+                    ocsp: response,
+                    ..CertifiedKey::clone(&key.load())
+                }));
+            }
+            Key::Lazy(lazy) => lazy.staple.store(response.map(Arc::new)),
+        }
     }
 
     /// The leaf's common name; empty where it has none.
@@ -120,12 +156,15 @@ impl Pair {
 
     /// The leaf.
     pub fn leaf(&self) -> Option<CertificateDer<'static>> {
-        self.key.load().cert.first().cloned()
+        match &self.key {
+            Key::Parsed(key) => key.load().cert.first().cloned(),
+            Key::Lazy(lazy) => Some(lazy.leaf()),
+        }
     }
 }
 
 /// The first private key in a PEM text. As in Go, its format is told from its bytes, whatever its label says.
-fn private_key(text: &str) -> Option<PrivateKeyDer<'static>> {
+pub fn private_key(text: &str) -> Option<PrivateKeyDer<'static>> {
     let mut lines = text.lines().map(str::trim);
     lines.find(|line| line.starts_with("-----BEGIN ") && line.ends_with(" PRIVATE KEY-----"))?;
     let body: Vec<&str> = lines.take_while(|line| !line.starts_with("-----")).collect();
@@ -209,6 +248,9 @@ pub struct Certificates {
     common: ByName,
     /// Presented where no name matches.
     default: Arc<Pair>,
+    issued: Option<Arc<dyn Issued>>,
+    /// The names of `defaultGeneratedCert`, the main one first: once a certificate for them exists, it is the default.
+    default_names: Vec<String>,
 }
 
 impl Certificates {
@@ -228,25 +270,71 @@ impl Certificates {
                 names.entry(key.to_owned()).or_default().push(pair.clone());
             }
         }
-        Self { exact, wildcard, common, default }
+        Self { exact, wildcard, common, default, issued: None, default_names: Vec::new() }
+    }
+
+    /// Adds the certificates of resolvers. Each serves a name only if no configured one does as well.
+    #[must_use]
+    pub fn with_issued(self, issued: Option<Arc<dyn Issued>>, default_names: Vec<String>) -> Self {
+        Self { issued, default_names, ..self }
     }
 
     /// The certificate for `name` (lower case, no trailing dot): exact, else one-label wildcard. One that has ended
     /// serves only names that no other is for.
-    pub fn find(&self, name: &str) -> Option<&Arc<Pair>> {
+    pub fn find(&self, name: &str) -> Option<Arc<Pair>> {
         self.find_at(name, i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or(i64::MAX))
     }
 
     /// The certificate for `name`, or the one for names that have none.
-    pub(super) fn shown(&self, name: &str) -> &Arc<Pair> {
-        self.find(name).unwrap_or(&self.default)
+    pub fn shown(&self, name: &str) -> Arc<Pair> {
+        self.find(name).unwrap_or_else(|| self.default())
     }
 
-    fn find_at(&self, name: &str, now: i64) -> Option<&Arc<Pair>> {
-        let wildcard = name.split_once('.').and_then(|(_, parent)| self.wildcard.get(parent));
-        let common = self.common.get(name);
-        let all = || self.exact.get(name).into_iter().chain(wildcard).chain(common).flatten();
-        all().find(|pair| pair.not_after > now).or_else(|| all().next())
+    /// Requests an on-demand certificate if `name` has none. `None` if there is nothing to wait for.
+    pub(super) fn demand(&self, name: &str) -> Option<Pending> {
+        let issued = self.issued.as_ref().filter(|issued| issued.is_on_demand())?;
+        self.find(name).is_none().then(|| issued.demand(name))?
+    }
+
+    pub(super) fn is_on_demand(&self) -> bool {
+        self.issued.as_ref().is_some_and(|issued| issued.is_on_demand())
+    }
+
+    /// Names that other certificates cover are not ordered: then no certificate has them all, and one for the main name does.
+    fn default(&self) -> Arc<Pair> {
+        let Some(main) = self.default_names.first() else { return self.default.clone() };
+        let rank = |pair: &Arc<Pair>| {
+            (self.default_names.iter().all(|name| pair.covers(name)), pair.not_after)
+        };
+        self.candidates(main).max_by_key(rank).unwrap_or_else(|| self.default.clone())
+    }
+
+    fn find_at(&self, name: &str, now: i64) -> Option<Arc<Pair>> {
+        let mut expired = None;
+        for pair in self.candidates(name) {
+            if pair.not_after > now {
+                return Some(pair);
+            }
+            expired.get_or_insert(pair);
+        }
+        expired
+    }
+
+    /// All certificates for `name`, the preferred one first. Later ones are looked up only if they are asked for.
+    fn candidates<'a>(&'a self, name: &'a str) -> impl Iterator<Item = Arc<Pair>> {
+        let parent = name.split_once('.').map(|(_, parent)| parent);
+        let configured = |names: &'a ByName, name: &'a str| {
+            std::iter::once(name).filter_map(|name| names.get(name)).flatten().cloned()
+        };
+        let issued = self.issued.iter().flat_map(|issued| issued.listing(name));
+        let wildcards = parent.into_iter().flat_map(move |parent| {
+            let issued = self.issued.iter().flat_map(move |it| it.listing(&format!("*.{parent}")));
+            configured(&self.wildcard, parent).chain(issued)
+        });
+        configured(&self.exact, name)
+            .chain(issued)
+            .chain(wildcards)
+            .chain(configured(&self.common, name))
     }
 }
 
@@ -264,7 +352,7 @@ impl ResolvesServerCert for Resolver {
         match found {
             Some(pair) => Some(pair.key()),
             None if self.strict => None,
-            None => Some(self.certificates.default.key()),
+            None => Some(self.certificates.default().key()),
         }
     }
 }
@@ -322,9 +410,9 @@ mod tests {
         let (exact, wild) = (pair(&["a.example.test"]), pair(&["*.example.test", "127.0.0.1"]));
         let default = generated_default().unwrap();
         let all = Certificates::new(&[wild.clone(), exact.clone()], default);
-        assert!(Arc::ptr_eq(all.find("a.example.test").unwrap(), &exact));
-        assert!(Arc::ptr_eq(all.find("b.example.test").unwrap(), &wild));
-        assert!(Arc::ptr_eq(all.find("127.0.0.1").unwrap(), &wild));
+        assert!(Arc::ptr_eq(&all.find("a.example.test").unwrap(), &exact));
+        assert!(Arc::ptr_eq(&all.find("b.example.test").unwrap(), &wild));
+        assert!(Arc::ptr_eq(&all.find("127.0.0.1").unwrap(), &wild));
         assert!(all.find("x.b.example.test").is_none());
         assert!(all.find("example.test").is_none());
     }
@@ -343,9 +431,9 @@ mod tests {
         let common = ["A.test", "x.b.test", "c.test"].map(named);
         let all: Vec<_> = common.iter().chain([&exact, &wild]).cloned().collect();
         let all = Certificates::new(&all, generated_default().unwrap());
-        assert!(Arc::ptr_eq(all.find("a.test").unwrap(), &exact));
-        assert!(Arc::ptr_eq(all.find("x.b.test").unwrap(), &wild));
-        assert!(Arc::ptr_eq(all.find("c.test").unwrap(), &common[2]));
+        assert!(Arc::ptr_eq(&all.find("a.test").unwrap(), &exact));
+        assert!(Arc::ptr_eq(&all.find("x.b.test").unwrap(), &wild));
+        assert!(Arc::ptr_eq(&all.find("c.test").unwrap(), &common[2]));
     }
 
     /// A file whose certificate had ended was served on, though a resolver had got a new one for its name.
@@ -363,14 +451,58 @@ mod tests {
         let ended = ["a.test", "x.b.test", "c.test"].map(|name| until(name, 2001));
         let all: Vec<_> = ended.iter().chain([&exact, &wild]).cloned().collect();
         let all = Certificates::new(&all, generated_default().unwrap());
-        assert!(Arc::ptr_eq(all.find("a.test").unwrap(), &exact));
-        assert!(Arc::ptr_eq(all.find("x.b.test").unwrap(), &wild));
-        assert!(Arc::ptr_eq(all.find("c.test").unwrap(), &ended[2]), "it says what is wrong");
+        assert!(Arc::ptr_eq(&all.find("a.test").unwrap(), &exact));
+        assert!(Arc::ptr_eq(&all.find("x.b.test").unwrap(), &wild));
+        assert!(Arc::ptr_eq(&all.find("c.test").unwrap(), &ended[2]), "it says what is wrong");
         // One that ended while this ran was served until some certificate changed.
         let (first, next) = (until("a.test", 3000), until("a.test", 3001));
         let all = Certificates::new(&[first.clone(), next.clone()], generated_default().unwrap());
-        assert!(Arc::ptr_eq(all.find("a.test").unwrap(), &first));
-        assert!(Arc::ptr_eq(all.find_at("a.test", first.not_after).unwrap(), &next));
+        assert!(Arc::ptr_eq(&all.find("a.test").unwrap(), &first));
+        assert!(Arc::ptr_eq(&all.find_at("a.test", first.not_after).unwrap(), &next));
+    }
+
+    #[derive(Debug)]
+    struct Listed(Vec<Arc<Pair>>);
+
+    impl Issued for Listed {
+        fn listing(&self, name: &str) -> Vec<Arc<Pair>> {
+            self.0.iter().filter(|pair| pair.names.iter().any(|own| own == name)).cloned().collect()
+        }
+        fn is_on_demand(&self) -> bool {
+            false
+        }
+        fn demand(&self, _: &str) -> Option<Pending> {
+            None
+        }
+    }
+
+    #[test]
+    fn an_issued_certificate_yields_only_to_a_configured_one_that_fits_as_well() {
+        let configured = [pair(&["a.test"]), pair(&["*.test"])];
+        let issued = [pair(&["a.test"]), pair(&["b.test"]), pair(&["*.test", "*.c.test"])];
+        let all = Certificates::new(&configured, generated_default().unwrap());
+        let all = all.with_issued(Some(Arc::new(Listed(issued.to_vec()))), Vec::new());
+        for (name, expected) in [
+            ("a.test", &configured[0]),
+            ("b.test", &issued[1]),
+            ("c.test", &configured[1]),
+            ("x.c.test", &issued[2]),
+        ] {
+            assert!(Arc::ptr_eq(&all.shown(name), expected), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_default_certificate_is_the_issued_one_with_all_its_names_or_the_main_one() {
+        let default = |issued: &[&[&str]]| {
+            let issued = Listed(issued.iter().map(|names| pair(names)).collect());
+            let names = vec!["a.test".to_owned(), "b.test".to_owned()];
+            let all = Certificates::new(&[], pair(&["generated.test"]));
+            all.with_issued(Some(Arc::new(issued)), names).shown("other.test").names.join(" ")
+        };
+        assert_eq!(default(&[&["b.test"]]), "generated.test");
+        assert_eq!(default(&[&["b.test"], &["a.test"]]), "a.test");
+        assert_eq!(default(&[&["a.test", "b.test"], &["a.test"]]), "a.test b.test");
     }
 
     #[test]

@@ -16,6 +16,7 @@ use rustls::{NamedGroup, ServerConfig, SupportedProtocolVersion, version};
 
 use super::certificate::{Certificates, Resolver, provider};
 use super::client_auth;
+use super::issued::Pending;
 use super::options::Options;
 use super::tickets::Ticketer;
 
@@ -61,6 +62,12 @@ pub struct Acceptance {
 }
 
 impl Acceptance {
+    /// Requests an on-demand certificate if `server_name` (lower case) has none. `None` if there is nothing to wait for.
+    pub(super) fn demand(&self, server_name: &str) -> Option<Pending> {
+        self.config.as_ref()?;
+        self.certificates.as_ref()?.demand(server_name)
+    }
+
     /// The configuration for a client that names this server. To one that names none, a certificate for `local`, the
     /// address that it has connected to, is shown before the default one, as by Traefik.
     pub(super) fn config_for(

@@ -5,6 +5,8 @@ pub mod certificate;
 mod client_auth;
 mod config;
 pub mod hello;
+pub mod issued;
+mod lazy;
 pub mod ocsp;
 pub mod options;
 pub mod proof;

@@ -2,6 +2,9 @@
 //!
 //! QUIC wants to know its configuration before the client has said a word. So a session of ours stands in for the one
 //! of rustls until the `ClientHello` is there.
+//!
+//! quinn cannot be woken when an on-demand certificate arrives. A client keeps sending probes until it gets a `ServerHello`
+//! (RFC 9002, 6.2.2.1), so the session begins with the first packet after that.
 
 use std::any::Any;
 use std::net::IpAddr;
@@ -24,6 +27,7 @@ use super::certificate::provider;
 pub use super::config::Error;
 
 use super::hello::{HANDSHAKE_RECORD, HELLO_BYTES_MAX};
+use super::issued::Pending;
 use super::tables::{Choice, Tables};
 
 /// What a TLS record may hold.
@@ -89,9 +93,12 @@ struct Lazy<T> {
 
 enum State {
     Waiting(Box<Waiting>),
+    /// The hello is whole, and its certificate is being ordered.
+    Deferred(Box<Waiting>, Pending),
     Begun(Begun),
 }
 
+#[derive(Clone)]
 struct Waiting {
     version: u32,
     parameters: TransportParameters,
@@ -128,6 +135,14 @@ pub fn settled(data: Option<Box<dyn Any>>, identity: Option<Box<dyn Any>>) -> Op
 }
 
 impl<T: Fn() -> Arc<Tables>> Handshake<T> {
+    fn demand(&self, waiting: &Waiting) -> Result<Option<Pending>, TransportError> {
+        let tables = (self.tables)();
+        if !tables.is_on_demand() {
+            return Ok(None);
+        }
+        Ok(server_name(&waiting.hello)?.and_then(|name| tables.demand(&name)))
+    }
+
     /// The session that `hello` asks for.
     fn begin(&self, waiting: &Waiting) -> Result<Begun, TransportError> {
         let server_name = server_name(&waiting.hello)?;
@@ -203,7 +218,7 @@ fn suite(hello: &[u8]) -> Option<CipherSuite> {
 impl<T: Fn() -> Arc<Tables> + Send + Sync + 'static> Lazy<T> {
     fn session(&self) -> Option<&dyn QuicSession> {
         match &self.state {
-            State::Waiting(_) => None,
+            State::Waiting(_) | State::Deferred(..) => None,
             State::Begun(begun) => Some(&*begun.session),
         }
     }
@@ -212,7 +227,7 @@ impl<T: Fn() -> Arc<Tables> + Send + Sync + 'static> Lazy<T> {
 impl<T: Fn() -> Arc<Tables> + Send + Sync + 'static> QuicSession for Lazy<T> {
     fn initial_keys(&self, id: &ConnectionId, _: Side) -> Keys {
         match &self.state {
-            State::Waiting(waiting) => {
+            State::Waiting(waiting) | State::Deferred(waiting, _) => {
                 let keys = self.handshake.common.0.initial_keys(waiting.version, id);
                 keys.expect("no session begins with a version that is not supported")
             }
@@ -246,9 +261,16 @@ impl<T: Fn() -> Arc<Tables> + Send + Sync + 'static> QuicSession for Lazy<T> {
     fn read_handshake(&mut self, bytes: &[u8]) -> Result<bool, TransportError> {
         match &mut self.state {
             State::Begun(begun) => begun.session.read_handshake(bytes),
+            State::Deferred(..) => {
+                Err(alert(AlertDescription::UnexpectedMessage, "data after the ClientHello"))
+            }
             State::Waiting(waiting) => {
                 waiting.hello.extend_from_slice(bytes);
                 if !is_whole(&waiting.hello)? {
+                    return Ok(false);
+                }
+                if let Some(pending) = self.handshake.demand(waiting)? {
+                    self.state = State::Deferred(waiting.clone(), pending);
                     return Ok(false);
                 }
                 let mut begun = self.handshake.begin(waiting)?;
@@ -264,6 +286,14 @@ impl<T: Fn() -> Arc<Tables> + Send + Sync + 'static> QuicSession for Lazy<T> {
     }
 
     fn write_handshake(&mut self, bytes: &mut Vec<u8>) -> Option<Keys> {
+        if let State::Deferred(waiting, pending) = &self.state
+            && pending.is_over()
+        {
+            // No alert can be sent from here: a handshake that fails now times out.
+            let mut begun = self.handshake.begin(waiting).ok()?;
+            begun.session.read_handshake(&waiting.hello).ok()?;
+            self.state = State::Begun(begun);
+        }
         let State::Begun(begun) = &mut self.state else { return None };
         let before = bytes.len();
         let keys = begun.session.write_handshake(bytes);
@@ -275,7 +305,7 @@ impl<T: Fn() -> Arc<Tables> + Send + Sync + 'static> QuicSession for Lazy<T> {
 
     fn next_1rtt_keys(&mut self) -> Option<KeyPair<Box<dyn PacketKey>>> {
         match &mut self.state {
-            State::Waiting(_) => None,
+            State::Waiting(_) | State::Deferred(..) => None,
             State::Begun(begun) => begun.session.next_1rtt_keys(),
         }
     }

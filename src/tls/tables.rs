@@ -11,6 +11,7 @@ use rustls::ServerConfig;
 
 use super::certificate::Pair;
 use super::config::Acceptance;
+use super::issued::Pending;
 
 /// How to go on with a handshake.
 pub enum Choice {
@@ -77,10 +78,21 @@ impl Tables {
     }
 
     /// The certificate that who asks for `host` (lower case, no port) is shown; `None` where the handshake fails.
-    pub fn certificate(&self, host: &str) -> Option<&Arc<Pair>> {
+    pub fn certificate(&self, host: &str) -> Option<Arc<Pair>> {
         let acceptance = self.find(host)?;
         acceptance.config.as_ref()?;
         acceptance.certificates.as_ref().map(|all| all.shown(host))
+    }
+
+    /// Whether a handshake may wait for an on-demand certificate.
+    pub fn is_on_demand(&self) -> bool {
+        let certificates = self.default.as_ref().and_then(|default| default.certificates.as_ref());
+        certificates.is_some_and(|all| all.is_on_demand())
+    }
+
+    /// See [`Acceptance::demand`].
+    pub(super) fn demand(&self, server_name: &str) -> Option<Pending> {
+        self.is_on_demand().then(|| self.find(server_name)?.demand(server_name))?
     }
 
     /// The nearest name wins: itself, then `*.`, then `**.` with the longest parent.

@@ -177,10 +177,10 @@ impl Chaos<'_> {
     fn restore(&mut self, through: usize) {
         let author = format!("restore-{}", self.dice.number());
         self.operators.extend(self.world.spawn(through, async move |client| {
-            let Ok(backup) = client.cluster.backup() else { return };
+            let Ok(backup) = crate::clients::backup(&client.cluster) else { return };
             tokio::time::sleep(seconds(1)).await;
             let floor = client.ledger.lock().floor;
-            let result = client.cluster.restore(&backup, true, &author, None).await;
+            let result = client.restore(&backup, &author).await;
             tracing::info!(?result, "operator has restored a backup");
             if let Ok(Reply::Stored { revision, .. }) = result.map(|applied| applied.reply) {
                 let mut ledger = client.ledger.lock();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pontoon_cluster::{
     Applied, Cluster, Command, Expected, Leadership, LearnScope, LearnSessions, NewSession, PEOPLE,
-    PatchDocument, ProposeError, Reply, Revision,
+    PatchDocument, ProposeError, Reply, RestoreError, Revision,
 };
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -38,7 +38,22 @@ pub(crate) struct Client {
     pub(crate) dice: Dice,
 }
 
+pub(crate) fn backup(cluster: &Cluster) -> Verdict<Vec<u8>> {
+    let pieces: Result<Vec<_>, _> = cluster.backup().collect();
+    Ok(pieces.map_err(|error| Failure::new("restore", error.to_string()))?.concat())
+}
+
 impl Client {
+    pub(crate) async fn restore(
+        &self,
+        backup: &[u8],
+        author: &str,
+    ) -> Result<Applied, RestoreError> {
+        self.ledger.lock().records.begin_restore();
+        let open = || Ok(std::io::Cursor::new(backup.to_vec()));
+        self.cluster.restore(open, true, author, None).await
+    }
+
     pub(crate) async fn run(self) {
         tokio::join!(self.observe_state(), self.observe_leadership(), self.operate());
     }
@@ -83,7 +98,10 @@ impl Client {
                     0..4 => client.write(key, 0, Expected::Any).await,
                     4..6 => client.write(key, 0, Expected::still(client.revision_of(key))).await,
                     6..9 => client.read().await,
-                    _ => client.use_session().await,
+                    _ => {
+                        client.use_session().await;
+                        crate::records::write(&client, key).await;
+                    }
                 }
             });
         }

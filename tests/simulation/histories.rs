@@ -82,7 +82,8 @@ fn values(documents: &Documents) -> Vec<(Arc<str>, Value)> {
 pub(crate) fn restore(world: &mut World) -> Verdict {
     let old = running(world, leader(world)?)?;
     let (old_id, saved) = (old.status().id, old.replica().documents());
-    let backup = old.backup().map_err(|error| Failure::new("restore", error.to_string()))?;
+    let saved_records = old.replica().records();
+    let backup = crate::clients::backup(&old)?;
     world.advance(seconds(3))?;
     let lost = world.ledger.lock().floor;
     for peer in world.all() {
@@ -93,14 +94,18 @@ pub(crate) fn restore(world: &mut World) -> Verdict {
     converge(world)?;
 
     let through = world.dice.pick(&world.all());
-    let restored = world.call(through, seconds(11), async move |client| {
-        client.cluster.restore(&backup, true, "restore", None).await
-    })?;
+    let restored = world
+        .call(through, seconds(11), async move |client| client.restore(&backup, "restore").await)?;
     let revision = restored.map_err(|error| Failure::new("restore", error.to_string()))?.revision;
     let found =
         running(world, through)?.replica().document_at(PEOPLE, revision).unwrap_or_default();
     let found = found.iter().map(|(key, entry)| (Arc::clone(key), entry.bytes.clone()));
     require!(found.eq(values(&saved)), "restore", "the documents differ from the backup");
+    let records = running(world, through)?.replica().records();
+    for (key, saved) in saved_records.of(crate::records::UNIQUE).records() {
+        let found = records.of(crate::records::UNIQUE).get(key);
+        require!(found.is_some_and(|it| it.value == saved.value), "restore", "{key} is missing");
+    }
     world.until(settling_time(world), |world| {
         world.all().into_iter().all(|peer| world.revision(peer) >= revision)
     })?;

@@ -8,8 +8,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_cluster::records::Records;
 use pontoon_cluster::{Change, ChangeKind, Cluster, Documents, Leadership, PEOPLE, Revision};
 
+use crate::records::RecordLedger;
 use crate::time::{now, true_clock_ms};
 
 /// The session scope that must outlive the run.
@@ -61,6 +63,9 @@ pub(crate) struct Operation {
     pub(crate) is_write: bool,
 }
 
+/// The running hash, the documents and the records.
+type State = (Option<String>, Arc<Documents>, Arc<Records>);
+
 #[derive(Default)]
 pub(crate) struct Ledger {
     /// The first broken promise that a task on a peer has found.
@@ -76,13 +81,14 @@ pub(crate) struct Ledger {
     pub(crate) session_since: Option<Revision>,
     /// The revision that each compare-and-set expects, by author. Each write has an author of its own.
     pub(crate) expectations: BTreeMap<String, Revision>,
+    pub(crate) records: RecordLedger,
     /// The authors of writes that were reported to have changed nothing.
     rejected: BTreeSet<String>,
     applied: BTreeMap<String, Revision>,
     acknowledged: BTreeMap<Revision, String>,
     changes: BTreeMap<Revision, Arc<Change>>,
-    /// The running hash and the documents at each revision that a peer was seen at.
-    states: BTreeMap<Revision, (Option<String>, Arc<Documents>)>,
+    /// At each revision that a peer was seen at.
+    states: BTreeMap<Revision, State>,
     leaders: BTreeMap<u64, String>,
     terms_with_duties: BTreeSet<u64>,
 }
@@ -100,6 +106,7 @@ impl Ledger {
         self.acknowledged.retain(|at, _| *at <= revision);
         self.changes.retain(|at, _| *at <= revision);
         self.states.retain(|at, _| *at <= revision);
+        self.records.rewind(revision);
         self.rejected.clear();
         self.leaders.clear();
         self.terms_with_duties.clear();
@@ -239,7 +246,9 @@ impl Ledger {
         require!(!is_due || sessions.scopes.contains_key(SCOPE), "clock", "a session has expired");
         let ahead = sessions.now_ms.saturating_sub(true_clock_ms());
         require!(ahead <= STAMP_TOLERANCE_MS, "clock", "sessions expire {ahead} ms early");
-        let state = (cluster.status().hash, documents);
+        let records = cluster.replica().records();
+        self.records.observe(&records, revision)?;
+        let state = (cluster.status().hash, documents, records);
         let known = self.states.entry(revision).or_insert_with(|| state.clone());
         require!(*known == state, "agreement", "p{peer} has another state at {revision}");
         Ok(())

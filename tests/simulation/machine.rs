@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use pontoon_cluster::StoreError;
-use pontoon_cluster::platform::{Backend, Host, Job, Memory, Record, Step, Work};
+use pontoon_cluster::platform::{Backend, Batches, Host, Job, Memory, Record, Step, Work};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
@@ -126,11 +126,11 @@ impl Backend for Store {
         self.readable()?.meta(name)
     }
 
-    fn save_state(&self, state: &[u8]) -> Result<(), StoreError> {
-        self.writable()?.save_state(state)
+    fn save_state(&self, state: &[u8], records: Batches<'_>) -> Result<(), StoreError> {
+        self.writable()?.save_state(state, records)
     }
 
-    fn load_state(&self) -> Result<Option<Vec<u8>>, StoreError> {
+    fn load_state(&self) -> Result<Batches<'static>, StoreError> {
         self.readable()?.load_state()
     }
 

@@ -344,7 +344,9 @@ fn snapshot(world: &mut World) -> Verdict {
     // The log keeps one threshold of entries before the newest snapshot.
     let purged = world.revision(leader).0 + 2 * world.environment.snapshot_threshold + 5;
     let store = world.machine(leader).open_store();
-    let stored_bytes = || store.load_state().ok().flatten().map_or(0, |state| state.len());
+    let stored_bytes = || -> usize {
+        store.load_state().into_iter().flatten().flatten().map(|part| part.len()).sum()
+    };
     let grown = world.until(seconds(180), |world| {
         world.revision(leader).0 > purged && stored_bytes() > entries * ENTRY_BYTES
     })?;

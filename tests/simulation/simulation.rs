@@ -14,6 +14,7 @@ mod liveness;
 mod machine;
 mod network;
 mod quotas;
+mod records;
 mod scenarios;
 mod suite;
 mod time;

@@ -58,6 +58,38 @@ pub struct Restore {
     /// The revision at which the backup was taken; 0 in backups made before level 4.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
+    /// Records that were last written at or before this revision are deleted. Since level 4.
+    #[prost(uint64, optional, tag = "4")]
+    pub stale_records: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordWrite {
+    #[prost(uint32, tag = "1")]
+    pub kind: u32,
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+    /// Absent: the record is deleted.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    /// As in `NewEntry`.
+    #[prost(uint64, optional, tag = "4")]
+    pub expected: ::core::option::Option<u64>,
+    #[prost(bool, tag = "5")]
+    pub present: bool,
+    /// 0: it does not expire.
+    #[prost(uint64, tag = "6")]
+    pub ttl_ms: u64,
+}
+/// Since level 4.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteRecords {
+    #[prost(message, repeated, tag = "1")]
+    pub writes: ::prost::alloc::vec::Vec<RecordWrite>,
+    /// Empty: no fence.
+    #[prost(string, tag = "2")]
+    pub fence_name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub fence_term: u64,
 }
 /// Since level 2.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -96,7 +128,7 @@ pub struct Command {
     /// A digest of what was asked for with that key.
     #[prost(bytes = "bytes", tag = "6")]
     pub request: ::prost::bytes::Bytes,
-    #[prost(oneof = "command::Operation", tags = "1, 2, 3, 40, 20")]
+    #[prost(oneof = "command::Operation", tags = "1, 2, 3, 40, 20, 21")]
     pub operation: ::core::option::Option<command::Operation>,
 }
 /// Nested message and enum types in `Command`.
@@ -113,6 +145,8 @@ pub mod command {
         RaiseLevel(super::RaiseLevel),
         #[prost(message, tag = "20")]
         LearnSessions(super::LearnSessions),
+        #[prost(message, tag = "21")]
+        WriteRecords(super::WriteRecords),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -198,7 +232,7 @@ pub enum Refusal {
     Unspecified = 0,
     /// The idempotency key is none, or belongs to another request.
     Key = 1,
-    /// All documents together would be larger than they may be.
+    /// All documents, or all records of a kind, would exceed their limit.
     TooLarge = 2,
 }
 impl Refusal {
@@ -455,6 +489,26 @@ pub struct State {
     #[prost(message, optional, tag = "9")]
     pub lineage: ::core::option::Option<Lineage>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredRecord {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// 0: never.
+    #[prost(uint64, tag = "4")]
+    pub expires_ms: u64,
+}
+/// Records of one kind, by rising keys. Any number of these follow a `StateSnapshot`, or the `Restore` of a backup.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordBatch {
+    #[prost(uint32, tag = "1")]
+    pub kind: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<StoredRecord>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StateSnapshot {
     #[prost(message, optional, tag = "1")]
@@ -647,6 +701,9 @@ pub struct InstallRequest {
     /// The leader's, with `resume`.
     #[prost(message, repeated, tag = "10")]
     pub checkpoints: ::prost::alloc::vec::Vec<Checkpoint>,
+    /// The size of the `StateSnapshot`. Each `RecordBatch` follows it, behind its size in four bytes. Absent: there are none.
+    #[prost(uint64, optional, tag = "11")]
+    pub head_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Segment {

@@ -8,6 +8,7 @@ pub(crate) mod recovery;
 pub(crate) mod replicated;
 pub(crate) mod running_hash;
 pub(crate) mod runtime;
+pub(crate) mod snapshot_data;
 pub(crate) mod snapshot_transfer;
 pub(crate) mod state_machine;
 #[cfg(test)]
@@ -69,7 +70,7 @@ pub(crate) type Vote = alias::VoteOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
-pub(crate) type Snapshot = alias::SnapshotOf<Types, Bytes>;
+pub(crate) type Snapshot = alias::SnapshotOf<Types, snapshot_data::SnapshotData>;
 
 /// The id of the entry that `leader` appended at `index` in `term`.
 pub(crate) fn log_id(term: u64, leader: u64, index: u64) -> LogId {

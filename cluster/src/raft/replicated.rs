@@ -7,6 +7,7 @@ use arc_swap::ArcSwap;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use pontoon_state::command::{Outcome, Revision};
+use pontoon_state::records::Records;
 use pontoon_state::{Documents, Position, State, level};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -125,9 +126,10 @@ impl Progress {
 /// What others read of the state machine.
 pub(crate) struct Shared {
     replicated: RwLock<Replicated>,
+    records: ArcSwap<Records>,
     documents: ArcSwap<Documents>,
     progress: ArcSwap<Progress>,
-    /// Changes after the two above.
+    /// Changes after the three above.
     applied: watch::Sender<Revision>,
     /// Bytes of commands since the last snapshot.
     pub(crate) unsaved_bytes: AtomicU64,
@@ -138,6 +140,7 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(replicated: Replicated) -> Self {
         Self {
+            records: ArcSwap::from_pointee(replicated.state.records.clone()),
             documents: ArcSwap::from_pointee(replicated.documents()),
             progress: ArcSwap::from_pointee(replicated.progress()),
             applied: watch::Sender::new(replicated.revision()),
@@ -161,6 +164,10 @@ impl Shared {
 
     pub(crate) fn documents(&self) -> Arc<Documents> {
         self.documents.load_full()
+    }
+
+    pub(crate) fn records(&self) -> Arc<Records> {
+        self.records.load_full()
     }
 
     pub(crate) fn progress(&self) -> Progress {
@@ -189,10 +196,11 @@ impl Shared {
     }
 
     pub(crate) fn publish(&self) {
-        let (documents, progress) = {
+        let (records, documents, progress) = {
             let replicated = self.read();
-            (replicated.documents(), replicated.progress())
+            (replicated.state.records.clone(), replicated.documents(), replicated.progress())
         };
+        self.records.store(Arc::new(records));
         self.documents.store(Arc::new(documents));
         self.progress.store(Arc::new(progress));
         self.applied.send_replace(progress.revision);

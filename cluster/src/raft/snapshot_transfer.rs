@@ -3,32 +3,38 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use aws_lc_rs::digest::{SHA256, digest};
-use bytes::Bytes;
+use aws_lc_rs::digest::{Context, SHA256};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
 use super::network::{BACKOFF, Network};
+use super::snapshot_data::{Assembler, SnapshotData};
 use super::{Snapshot, Vote};
 use crate::codec::{self, proto};
 use crate::platform::Work;
 use crate::transport::client::{Failure, Link};
 
 const CHUNK_BYTES: usize = 128 << 10;
-/// Far above the largest state: documents and both histories have 64 MiB each.
-const SNAPSHOT_BYTES_MAX: usize = 2 << 30;
+/// Far above the largest state: documents and both histories have 64 MiB each, and records 1.6 GiB.
+const SNAPSHOT_BYTES_MAX: usize = 3 << 30;
 /// How long the received part of a snapshot waits for the rest.
 const PARTIAL_KEPT: Duration = Duration::from_mins(10);
 /// Attempts in a row without progress that are repeated at once. A far link may be reset before the first chunk is acknowledged.
 const STALLS_MAX: u32 = 2;
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Names a snapshot by its content, so that a transfer never continues with other bytes.
-fn content_id(bytes: &[u8]) -> String {
-    digest(&SHA256, bytes).as_ref().iter().take(16).fold(String::new(), |mut id, byte| {
+/// The id and the size of a snapshot. The id depends on its content, so that a transfer never continues with other bytes.
+fn measure(data: &SnapshotData) -> (String, usize) {
+    let (mut digest, mut size) = (Context::new(&SHA256), 0);
+    for piece in data.pieces() {
+        digest.update(&piece);
+        size += piece.len();
+    }
+    let id = digest.finish().as_ref().iter().take(16).fold(String::new(), |mut id, byte| {
         _ = write!(id, "{byte:02x}");
         id
-    })
+    });
+    (id, size)
 }
 
 /// Sends a snapshot, and returns the follower's vote.
@@ -38,17 +44,19 @@ pub(super) async fn send(
     vote: Vote,
     snapshot: Snapshot,
 ) -> Result<Vote, Failure> {
-    let Snapshot { meta, snapshot: bytes } = snapshot;
-    let hashed = bytes.clone();
-    let id = network.host.run(Work::Compute, move || content_id(&hashed)).await;
+    let Snapshot { meta, snapshot: data } = snapshot;
+    let measured = data.clone();
+    let measured = network.host.run(Work::Compute, move || measure(&measured)).await;
+    let (id, size) = measured.map_err(|_stopped| Failure::Timeout)?;
     let header = proto::InstallRequest {
         vote: Some(codec::vote_to(&vote)),
         last: meta.last_log_id.as_ref().map(codec::log_id_to),
         membership: Some(codec::stored_membership_to(&meta.last_membership)),
-        id: id.map_err(|_stopped| Failure::Timeout)?,
+        id,
+        head_bytes: Some(data.head.len() as u64),
         ..Default::default()
     };
-    let mut sending = Sending { network, vote, header, bytes, delivered: 0 };
+    let mut sending = Sending { network, vote, header, data, size, delivered: 0 };
     let mut stalls = 0;
     let failure = loop {
         let before = sending.delivered;
@@ -80,7 +88,8 @@ struct Sending<'a> {
     vote: Vote,
     /// What each chunk repeats.
     header: proto::InstallRequest,
-    bytes: Bytes,
+    data: SnapshotData,
+    size: usize,
     /// The end of the farthest chunk that the follower has acknowledged.
     delivered: usize,
 }
@@ -95,17 +104,18 @@ impl Sending<'_> {
         let request = proto::InstallRequest { resume: true, checkpoints, ..self.header.clone() };
         let expected = link.install(request, CALL_TIMEOUT).await?.expected;
         let offset = expected.and_then(|segment| usize::try_from(segment.offset).ok());
-        Ok(offset.filter(|offset| *offset < self.bytes.len()).unwrap_or(0))
+        Ok(offset.filter(|offset| *offset < self.size).unwrap_or(0))
     }
 
     async fn attempt(&mut self, link: &Link) -> Result<Vote, Failure> {
-        let (start, size) = (self.resume_at(link).await?, self.bytes.len());
+        let (start, size) = (self.resume_at(link).await?, self.size);
         *self.network.shared.snapshot_sent.lock() = Some(Instant::now());
         tracing::info!(bytes = size, offset = start, "sending a snapshot to a follower");
-        let (bytes, header) = (self.bytes.clone(), self.header.clone());
-        let chunks = (start..size).step_by(CHUNK_BYTES).map(move |offset| {
-            let end = size.min(offset + CHUNK_BYTES);
-            let (data, done) = (bytes.slice(offset..end), end == size);
+        let (data, header) = (self.data.clone(), self.header.clone());
+        let chunks = self.network.host.run(Work::Compute, move || data.chunks(start, CHUNK_BYTES));
+        let chunks = chunks.await.map_err(|_stopped| Failure::Timeout)?;
+        let chunks = (start..size).step_by(CHUNK_BYTES).zip(chunks).map(move |(offset, data)| {
+            let done = offset + data.len() == size;
             proto::InstallRequest { offset: offset as u64, data, done, ..header.clone() }
         });
         let (mut responses, mut end) = (link.install_all(stream::iter(chunks).boxed()), start);
@@ -124,10 +134,10 @@ impl Sending<'_> {
 }
 
 /// What a chunk has led to.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum Received {
     Partial,
-    Whole(Bytes),
+    Whole(Box<SnapshotData>),
     /// It does not continue what has been received.
     Unexpected,
 }
@@ -136,32 +146,41 @@ pub(crate) enum Received {
 #[derive(Default)]
 pub(crate) struct Partial {
     id: String,
-    bytes: Vec<u8>,
+    received: usize,
+    assembler: Assembler,
     updated: Option<Instant>,
 }
 
 impl Partial {
     /// Where the transfer of the snapshot `id` continues.
     pub(crate) fn offset(&self, id: &str) -> u64 {
-        if self.id == id { self.bytes.len() as u64 } else { 0 }
+        if self.id == id { self.received as u64 } else { 0 }
     }
 
     pub(crate) fn push(&mut self, chunk: &proto::InstallRequest) -> Received {
-        // A chunk of an abandoned attempt may arrive late, so an earlier offset replaces what follows it.
+        // A chunk of an abandoned attempt may arrive late, and repeat what has been received.
         let offset = usize::try_from(chunk.offset).unwrap_or(usize::MAX);
         let too_large = offset.saturating_add(chunk.data.len()) > SNAPSHOT_BYTES_MAX;
         if chunk.offset > self.offset(&chunk.id) || too_large {
             return Received::Unexpected;
         }
-        self.id.clone_from(&chunk.id);
-        self.bytes.truncate(offset);
-        self.bytes.extend_from_slice(&chunk.data);
-        self.updated = Some(Instant::now());
-        if chunk.done {
-            Received::Whole(std::mem::take(self).bytes.into())
-        } else {
-            Received::Partial
+        if offset == 0 {
+            *self = Self { id: chunk.id.clone(), ..Self::default() };
         }
+        let new = chunk.data.get(self.received - offset..).unwrap_or_default();
+        let head_bytes = chunk.head_bytes.and_then(|size| usize::try_from(size).ok());
+        if let Err(error) = self.assembler.push(new, head_bytes.unwrap_or(usize::MAX)) {
+            tracing::error!(%error, "cannot read the leader's snapshot");
+            *self = Self::default();
+            return Received::Unexpected;
+        }
+        self.received += new.len();
+        self.updated = Some(Instant::now());
+        if !chunk.done {
+            return Received::Partial;
+        }
+        let whole = std::mem::take(self).assembler.finish();
+        whole.map_or(Received::Unexpected, |data| Received::Whole(Box::new(data)))
     }
 
     /// Frees the memory of a transfer that does not continue.
@@ -184,16 +203,18 @@ mod tests {
     #[test]
     fn a_transfer_continues_only_with_the_same_snapshot() {
         let mut partial = Partial::default();
-        assert_eq!(partial.push(&chunk("a", 0, "012", false)), Received::Partial);
+        assert!(matches!(partial.push(&chunk("a", 0, "012", false)), Received::Partial));
         assert_eq!((partial.offset("a"), partial.offset("b")), (3, 0));
-        assert_eq!(partial.push(&chunk("b", 3, "xyz", true)), Received::Unexpected);
-        assert_eq!(partial.push(&chunk("a", 4, "45", true)), Received::Unexpected);
+        assert!(matches!(partial.push(&chunk("b", 3, "xyz", true)), Received::Unexpected));
+        assert!(matches!(partial.push(&chunk("a", 4, "45", true)), Received::Unexpected));
         partial.expire(Instant::now());
-        assert_eq!(partial.push(&chunk("a", 2, "23", false)), Received::Partial);
-        assert_eq!(partial.push(&chunk("a", 4, "4", true)), Received::Whole("01234".into()));
+        assert!(matches!(partial.push(&chunk("a", 2, "23", false)), Received::Partial));
+        let whole = partial.push(&chunk("a", 4, "4", true));
+        assert!(matches!(whole, Received::Whole(data) if data.head == "01234"));
 
         partial.push(&chunk("a", 0, "012", false));
-        assert_eq!(partial.push(&chunk("b", 0, "x", true)), Received::Whole("x".into()));
+        let whole = partial.push(&chunk("b", 0, "x", true));
+        assert!(matches!(whole, Received::Whole(data) if data.head == "x"));
         partial.push(&chunk("a", 0, "012", false));
         partial.expire(Instant::now() + 2 * PARTIAL_KEPT);
         assert_eq!(partial.offset("a"), 0);

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use parking_lot::Mutex;
+use pontoon_state::records::Records;
 use prost::Message as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::replicated::{Replicated, Shared};
 use super::running_hash::RunningHash;
+use super::snapshot_data::SnapshotData;
 use super::{LogId, Snapshot, SnapshotMeta, StoredMembership, Types, log};
 use crate::codec::{self, proto};
 use crate::compaction::UNSAVED_BYTES_MAX;
@@ -35,15 +36,23 @@ pub(crate) struct StateMachine {
     storage: Storage,
     /// The newest index that is on this peer's disk.
     durable: watch::Receiver<u64>,
-    /// What the snapshot in the store says of itself. Held by whoever reads or writes that.
-    current: Arc<Mutex<Option<SnapshotMeta>>>,
+    /// Held by whoever reads or writes the snapshot in the store.
+    current: Arc<Mutex<Option<Saved>>>,
+}
+
+/// What is kept of the snapshot in the store.
+#[derive(Clone)]
+struct Saved {
+    meta: SnapshotMeta,
+    /// Most of them are shared with the state; reading them from the store would hold each twice.
+    records: Records,
 }
 
 fn meta_of(replicated: &Replicated) -> SnapshotMeta {
     SnapshotMeta { last_log_id: replicated.applied, last_membership: replicated.membership.clone() }
 }
 
-fn encode(replicated: &Replicated) -> Bytes {
+fn encode(replicated: &Replicated) -> SnapshotData {
     let message = proto::StateSnapshot {
         applied: replicated.applied.as_ref().map(codec::log_id_to),
         membership: Some(codec::stored_membership_to(&replicated.membership)),
@@ -52,27 +61,35 @@ fn encode(replicated: &Replicated) -> Bytes {
         checkpoints: replicated.hashes.checkpoints(),
         hashes: replicated.hashes.saved(),
     };
-    message.encode_to_vec().into()
+    let records = replicated.state.records.clone();
+    SnapshotData { head: message.encode_to_vec().into(), records }
 }
 
-fn decode(bytes: Bytes) -> Result<Replicated, codec::Error> {
-    let message = proto::StateSnapshot::decode(bytes)?;
+fn decode(data: SnapshotData) -> Result<Replicated, codec::Error> {
+    let message = proto::StateSnapshot::decode(data.head)?;
     let hashes = RunningHash::load(&message);
     let applied = message.applied.as_ref().map(codec::log_id_of);
     let membership = message.membership.ok_or(codec::Error::Missing("membership"))?;
     let membership = codec::stored_membership_of(membership);
-    let state = codec::state_of(message.state.ok_or(codec::Error::Missing("state"))?)?;
+    let state =
+        codec::state_of(message.state.ok_or(codec::Error::Missing("state"))?, data.records)?;
     Ok(Replicated { applied, membership, state, hashes })
 }
 
 /// The snapshot of a store, if there is one. The log must go on where it ends: it begins later only where a file was lost,
 /// or put back from an old copy.
 pub(super) fn load(backend: &dyn Backend) -> Result<Option<Replicated>, store::Error> {
-    let decoded = backend.load_state()?.map(|bytes| decode(bytes.into())).transpose();
-    let replicated = decoded.map_err(|error| match error {
-        codec::Error::Level(_) => store::Error::Newer(error.to_string()),
+    let unreadable = |error| match error {
+        codec::Error::Level(_) | codec::Error::Newer => store::Error::Newer(error.to_string()),
         _ => store::Error::Corrupt { what: format!("the state snapshot ({error})") },
-    })?;
+    };
+    let mut parts = backend.load_state()?;
+    let (head, mut records) = (parts.next().transpose()?, Records::default());
+    for batch in parts {
+        codec::records::load(&mut records, batch?.into()).map_err(unreadable)?;
+    }
+    let decoded = head.map(|head| decode(SnapshotData { head: head.into(), records }));
+    let replicated = decoded.transpose().map_err(unreadable)?;
     if log::purged(backend)? > replicated.as_ref().and_then(|replicated| replicated.applied) {
         let what = "the state snapshot (it is missing, or older than the log)".to_owned();
         return Err(store::Error::Corrupt { what });
@@ -82,7 +99,11 @@ pub(super) fn load(backend: &dyn Backend) -> Result<Option<Replicated>, store::E
 
 /// Stores a snapshot.
 pub(super) fn save(backend: &dyn Backend, replicated: &Replicated) -> Result<(), store::Error> {
-    backend.save_state(&encode(replicated))
+    write(backend, &encode(replicated))
+}
+
+fn write(backend: &dyn Backend, data: &SnapshotData) -> Result<(), store::Error> {
+    backend.save_state(&data.head, Box::new(codec::records::batches(&data.records).map(Ok)))
 }
 
 impl StateMachine {
@@ -92,23 +113,25 @@ impl StateMachine {
         durable: watch::Receiver<u64>,
     ) -> Result<(Self, Arc<Shared>), store::Error> {
         let replicated = load(storage.backend.as_ref())?;
-        let current = Arc::new(Mutex::new(replicated.as_ref().map(meta_of)));
+        let saved =
+            |it: &Replicated| Saved { meta: meta_of(it), records: it.state.records.clone() };
+        let current = Arc::new(Mutex::new(replicated.as_ref().map(saved)));
         let shared = Arc::new(Shared::new(replicated.unwrap_or_default()));
         Ok((Self { shared: Arc::clone(&shared), storage, durable, current }, shared))
     }
 
     /// openraft builds snapshots beside all else: one that the leader has sent meanwhile is newer, and stays. Where there is
     /// no room it waits for some: a failure would end Raft.
-    pub(super) async fn save(&self, meta: &SnapshotMeta, bytes: &Bytes) -> io::Result<()> {
+    pub(super) async fn save(&self, meta: &SnapshotMeta, data: &SnapshotData) -> io::Result<()> {
         let mut told = false;
         loop {
             let (backend, current) = (Arc::clone(&self.storage.backend), Arc::clone(&self.current));
-            let (meta, bytes) = (meta.clone(), bytes.clone());
+            let (meta, data) = (meta.clone(), data.clone());
             let save = move || {
                 let mut current = current.lock();
-                if current.as_ref().is_none_or(|known| known.last_log_id <= meta.last_log_id) {
-                    backend.save_state(&bytes)?;
-                    *current = Some(meta);
+                if current.as_ref().is_none_or(|known| known.meta.last_log_id <= meta.last_log_id) {
+                    write(backend.as_ref(), &data)?;
+                    *current = Some(Saved { meta, records: data.records });
                 }
                 Ok::<(), store::Error>(())
             };
@@ -148,22 +171,22 @@ impl StateMachine {
 }
 
 impl RaftSnapshotBuilder<Types> for StateMachine {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let start = Instant::now();
         let replicated = self.shared.read().clone();
         self.shared.unsaved_bytes.store(0, Ordering::Relaxed);
         let meta = meta_of(&replicated);
-        let bytes = self.storage.host.run(Work::Compute, move || encode(&replicated)).await?;
-        self.save(&meta, &bytes).await?;
+        let snapshot = self.storage.host.run(Work::Compute, move || encode(&replicated)).await?;
+        self.save(&meta, &snapshot).await?;
         self.storage.counters.state_snapshot.record(start.elapsed());
-        Ok(Snapshot { meta, snapshot: bytes })
+        Ok(Snapshot { meta, snapshot })
     }
 }
 
 impl RaftStateMachine<Types> for StateMachine {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -201,12 +224,16 @@ impl RaftStateMachine<Types> for StateMachine {
         self.clone()
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, bytes: Bytes) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: SnapshotData,
+    ) -> io::Result<()> {
         // What cannot be read must not replace what can.
-        let encoded = bytes.clone();
+        let encoded = data.clone();
         let decoded = self.storage.host.run(Work::Compute, move || decode(encoded)).await?;
         let replicated = decoded.map_err(io::Error::other)?;
-        self.save(meta, &bytes).await?;
+        self.save(meta, &data).await?;
         *self.shared.write() = replicated;
         self.shared.unsaved_bytes.store(0, Ordering::Relaxed);
         self.shared.publish();
@@ -217,9 +244,12 @@ impl RaftStateMachine<Types> for StateMachine {
         let (backend, current) = (Arc::clone(&self.storage.backend), Arc::clone(&self.current));
         let load = move || {
             let current = current.lock();
-            let Some(meta) = current.clone() else { return Ok(None) };
-            let bytes = backend.load_state().map_err(io::Error::other)?;
-            Ok(bytes.map(|bytes| Snapshot { meta, snapshot: bytes.into() }))
+            let Some(Saved { meta, records }) = current.clone() else { return Ok(None) };
+            let head = backend.load_state().and_then(|mut parts| parts.next().transpose());
+            let data = head
+                .map_err(io::Error::other)?
+                .map(|head| SnapshotData { head: head.into(), records });
+            Ok(data.map(|snapshot| Snapshot { meta, snapshot }))
         };
         self.storage.host.run(Work::Read, load).await?
     }

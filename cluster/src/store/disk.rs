@@ -6,6 +6,7 @@
 
 mod database;
 mod keys;
+mod snapshot;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +21,8 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use self::database::{BATCHES, Open};
 use self::keys::{META, after, check, checked, log_key, meta_key, parse_log_key};
-use super::{Backend, Error, LOG_FOLDER, Record, Step, file_error, replace_file};
+use self::snapshot::SnapshotFile;
+use super::{Backend, Batches, Error, LOG_FOLDER, Record, Step, file_error, replace_file};
 use crate::secret::Keyring;
 
 const CHUNK_BYTES: usize = 500 << 10;
@@ -29,7 +31,6 @@ const RESEAL_BYTES: usize = 8 << 20;
 /// Purged chunks that one batch deletes, plus two for each key that it writes. sled syncs whenever it reads back a page that it has
 /// just changed and evicted: deleting 10,000 records at once takes about 60 syncs, during which nothing is appended.
 const PURGE_CHUNKS: usize = 16;
-const STATE_MAGIC: &[u8; 16] = b"pontoon state 1\n";
 
 /// What must be free, beside twice what is to be written, before a database is opened again that found no room.
 const ROOM_BYTES: u64 = 1 << 20;
@@ -204,16 +205,7 @@ impl Disk {
     /// Reseals what was sealed with another secret than the first, so that the others can be given up once all peers
     /// have been started with this one in front.
     pub(crate) fn reseal(&self) -> Result<(), Error> {
-        let old_state = match fs::read(self.state_path()) {
-            Ok(bytes) => {
-                let sealed = bytes.get(STATE_MAGIC.len() + 4..);
-                sealed.is_some_and(|sealed| !self.keyring.is_current(sealed))
-            }
-            Err(_) => false,
-        };
-        if old_state && let Some(state) = self.load_state()? {
-            self.save_state(&state)?;
-        }
+        self.snapshot().reseal()?;
         let Some(mut next) = self.first_old()? else { return Ok(()) };
         tracing::info!("re-encrypting the log with the first secret");
         loop {
@@ -240,8 +232,8 @@ impl Disk {
         })
     }
 
-    fn state_path(&self) -> PathBuf {
-        self.directory.join("state")
+    fn snapshot(&self) -> SnapshotFile {
+        SnapshotFile { path: self.directory.join("state"), keyring: Arc::clone(&self.keyring) }
     }
 }
 
@@ -416,31 +408,15 @@ impl Backend for Disk {
         })
     }
 
-    fn save_state(&self, state: &[u8]) -> Result<(), Error> {
+    fn save_state(&self, state: &[u8], records: Batches<'_>) -> Result<(), Error> {
         if self.closed.load(Ordering::Acquire) {
             return Err(Error::Closed);
         }
-        let sealed = self.seal("the state snapshot", STATE_MAGIC, state)?;
-        let checksum = crc32fast::hash(&sealed).to_be_bytes();
-        replace_file(&self.state_path(), &[STATE_MAGIC, &checksum, &sealed])
+        self.snapshot().save(state, records)
     }
 
-    fn load_state(&self) -> Result<Option<Vec<u8>>, Error> {
-        let path = self.state_path();
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(file_error("read", &path)(error)),
-        };
-        let what = "the state snapshot".to_owned();
-        let parts = bytes.strip_prefix(STATE_MAGIC).and_then(|rest| rest.split_first_chunk::<4>());
-        match parts {
-            Some((checksum, sealed)) if crc32fast::hash(sealed).to_be_bytes() == *checksum => {
-                let opened = self.keyring.open(STATE_MAGIC, sealed);
-                opened.map(Some).map_err(|source| Error::Sealed { what, source })
-            }
-            _ => Err(Error::Corrupt { what }),
-        }
+    fn load_state(&self) -> Result<Batches<'static>, Error> {
+        self.snapshot().read()
     }
 
     fn close(&self) {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-use super::{Backend, Error, Record, Step};
+use super::{Backend, Batches, Error, Record, Step};
 
 #[derive(Clone, Default)]
 struct Content {
     log: BTreeMap<u64, Vec<u8>>,
     meta: BTreeMap<String, Vec<u8>>,
-    state: Option<Vec<u8>>,
+    state: Vec<Vec<u8>>,
 }
 
 /// A [`Backend`] that keeps everything in memory.
@@ -65,13 +65,14 @@ impl Backend for Memory {
         Ok(self.0.lock().meta.get(name).cloned())
     }
 
-    fn save_state(&self, state: &[u8]) -> Result<(), Error> {
-        self.0.lock().state = Some(state.to_vec());
+    fn save_state(&self, state: &[u8], records: Batches<'_>) -> Result<(), Error> {
+        let all = std::iter::once(Ok(state.to_vec())).chain(records).collect::<Result<_, _>>()?;
+        self.0.lock().state = all;
         Ok(())
     }
 
-    fn load_state(&self) -> Result<Option<Vec<u8>>, Error> {
-        Ok(self.0.lock().state.clone())
+    fn load_state(&self) -> Result<Batches<'static>, Error> {
+        Ok(Box::new(self.0.lock().state.clone().into_iter().map(Ok)))
     }
 
     fn close(&self) {}

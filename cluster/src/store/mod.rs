@@ -17,6 +17,12 @@ use crate::secret;
 /// The folder of the log in a data directory.
 pub(crate) const LOG_FOLDER: &str = "log";
 
+/// A large file is synced in steps: one long sync would delay those of the log.
+const UNSYNCED_BYTES_MAX: usize = 8 << 20;
+
+/// Parts of a state snapshot, made or read one at a time.
+pub type Batches<'a> = Box<dyn Iterator<Item = Result<Vec<u8>, Error>> + 'a>;
+
 /// A record of the log: its index, and its bytes.
 pub type Record = (u64, Vec<u8>);
 
@@ -152,19 +158,35 @@ fn file_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) 
 
 /// Writes a file so that after a power cut it is the old one or the new one.
 pub(crate) fn replace_file(path: &Path, parts: &[&[u8]]) -> Result<(), Error> {
+    replace_file_with(path, parts.iter().map(Ok))
+}
+
+/// [`replace_file`] with parts that are made one at a time.
+fn replace_file_with(
+    path: &Path,
+    parts: impl Iterator<Item = Result<impl AsRef<[u8]>, Error>>,
+) -> Result<(), Error> {
     let temporary = path.with_extension("new");
+    let failed = || file_error("write", path);
     let write = || {
-        let mut file = File::create(&temporary)?;
-        parts.iter().try_for_each(|part| file.write_all(part))?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+        let mut file = File::create(&temporary).map_err(failed())?;
+        let mut unsynced = 0;
+        for part in parts {
+            let part = part?;
+            file.write_all(part.as_ref()).map_err(failed())?;
+            unsynced += part.as_ref().len();
+            if unsynced >= UNSYNCED_BYTES_MAX {
+                file.sync_data().map_err(failed())?;
+                unsynced = 0;
+            }
+        }
+        file.sync_all().and_then(|()| fs::rename(&temporary, path)).map_err(failed())?;
+        path.parent()
+            .map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+            .map_err(failed())
     };
-    write().map_err(|error| {
-        // Half a file would take the room that others lack.
-        drop(fs::remove_file(&temporary));
-        file_error("write", path)(error)
-    })
+    // Half a file would take the room that others lack.
+    write().inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
 /// A store. Calls block; they are made off the async threads.
@@ -176,8 +198,9 @@ pub trait Backend: Send + Sync + 'static {
     fn last(&self) -> Result<Option<u64>, Error>;
     fn meta(&self, name: &str) -> Result<Option<Vec<u8>>, Error>;
     /// Replaces the state snapshot. Returns when it is on disk.
-    fn save_state(&self, state: &[u8]) -> Result<(), Error>;
-    fn load_state(&self) -> Result<Option<Vec<u8>>, Error>;
+    fn save_state(&self, state: &[u8], records: Batches<'_>) -> Result<(), Error>;
+    /// The state, and then each batch of records; nothing if no snapshot was saved.
+    fn load_state(&self) -> Result<Batches<'static>, Error>;
     /// Lets go of all files; every later call fails.
     fn close(&self);
 }

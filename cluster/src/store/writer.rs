@@ -233,8 +233,8 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
-    use crate::store::Record;
     use crate::store::memory::Memory;
+    use crate::store::{Batches, Record};
 
     /// A store whose disk is full for the first tries.
     struct Full(AtomicU64, Memory);
@@ -264,11 +264,11 @@ mod tests {
             self.1.meta(name)
         }
 
-        fn save_state(&self, state: &[u8]) -> Result<(), Error> {
-            self.1.save_state(state)
+        fn save_state(&self, state: &[u8], records: Batches<'_>) -> Result<(), Error> {
+            self.1.save_state(state, records)
         }
 
-        fn load_state(&self) -> Result<Option<Vec<u8>>, Error> {
+        fn load_state(&self) -> Result<Batches<'static>, Error> {
             self.1.load_state()
         }
 

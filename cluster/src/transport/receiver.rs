@@ -264,8 +264,8 @@ impl Receiver {
             return Ok(proto::InstallResponse { expected, ..voted(vote) });
         }
         let received = self.snapshot.lock().push(&chunk);
-        let bytes = match received {
-            Received::Whole(bytes) => bytes,
+        let snapshot = match received {
+            Received::Whole(data) => *data,
             Received::Partial => return Ok(voted(vote)),
             Received::Unexpected => {
                 let (expected, got) = (segment(0), segment(chunk.offset));
@@ -275,7 +275,7 @@ impl Receiver {
         let missing = || malformed(&codec::Error::Missing("membership"));
         let last_membership = codec::stored_membership_of(chunk.membership.ok_or_else(missing)?);
         let meta = SnapshotMeta { last_log_id: last, last_membership };
-        let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: bytes });
+        let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot });
         let response = installed.await.map_err(|error| unavailable(&error))?;
         if response.vote == vote {
             self.catch_up.note_matched(last);

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod members;
+mod records;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,8 +12,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use pontoon_cluster::{
-    AskError, Cluster, Command, Error, Expected, Options, PatchDocument, ProposeError, PutDocument,
-    QUESTION_BYTES_MAX, Question, ReadError, Reply, RestoreError, Revision, new_secret,
+    Applied, AskError, Cluster, Command, Error, Expected, Options, PatchDocument, ProposeError,
+    PutDocument, QUESTION_BYTES_MAX, Question, ReadError, Reply, RestoreError, Revision,
+    new_secret,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -97,6 +99,14 @@ impl Peers {
         }
         clusters
     }
+}
+
+fn backup_of(cluster: &Cluster) -> Vec<u8> {
+    cluster.backup().flat_map(Result::unwrap).collect()
+}
+
+async fn restore(cluster: &Cluster, backup: &[u8], force: bool) -> Result<Applied, RestoreError> {
+    cluster.restore(|| Ok(std::io::Cursor::new(backup.to_vec())), force, "admin", None).await
 }
 
 /// Starts a peer; one that was just dropped may still be letting go of its port and files.
@@ -247,7 +257,7 @@ async fn large_documents_and_backups_go_round() {
     let mut peers = Peers::new();
     peers.request_timeout = LIMIT;
     let clusters = peers.start_all().await;
-    let empty = clusters[0].backup().unwrap();
+    let empty = backup_of(&clusters[0]);
     let large: String = "0123456789abcdef".repeat(8 << 16);
     let put = PutDocument {
         provider: "cluster".into(),
@@ -264,12 +274,12 @@ async fn large_documents_and_backups_go_round() {
     let refused = clusters[0].propose(Command::put(huge, "test")).await;
     assert!(matches!(refused, Err(ProposeError::TooLarge(_))));
 
-    let backup = clusters[2].backup().unwrap();
-    let refused = clusters[0].restore(&backup, false, "admin", None).await;
+    let backup = backup_of(&clusters[2]);
+    let refused = restore(&clusters[0], &backup, false).await;
     assert!(matches!(refused, Err(RestoreError::Refused(_))), "{refused:?}");
-    clusters[0].restore(&empty, true, "admin", None).await.unwrap();
+    restore(&clusters[0], &empty, true).await.unwrap();
     assert_eq!(value(&clusters[0], "large"), None);
-    clusters[0].restore(&backup, false, "admin", None).await.unwrap();
+    restore(&clusters[0], &backup, false).await.unwrap();
     assert_eq!(value(&clusters[0], "large"), Some(large));
     assert_eq!(clusters[0].replica().changes_since("cluster", Revision(0)).unwrap().len(), 3);
     for cluster in clusters {

@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pontoon_acme::state::{Record, State};
+use pontoon_acme::inventory::Inventory;
+use pontoon_acme::state::{Record, place_of};
 use pontoon_tls::Pair;
 
 use super::finding::{Finding, Findings, Severity};
-use crate::certificates::{SOON, fingerprint, instant, life, now, sorted, status};
+use crate::certificates::{fingerprint, instant, life, now, status};
 
 const DAY: i64 = 24 * 3600;
 
 /// Looks at what is served, and at what is on order.
-pub(super) fn look(pairs: &[Arc<Pair>], orders: &State, findings: &mut Findings) {
-    let mut records: BTreeMap<Vec<String>, (&str, &Record)> = BTreeMap::new();
-    for ((resolver, _), record) in &orders.records {
-        records.insert(sorted(&record.names), (resolver, record));
-    }
+pub(super) fn look(pairs: &[Arc<Pair>], inventory: &Inventory, findings: &mut Findings) {
+    let time = now();
+    let mut failing: BTreeMap<_, _> =
+        inventory.unsettled().filter(|(_, it)| it.failures > 0).collect();
     // Another one for the same names may have taken its place.
     let mut newest: BTreeMap<&[String], &Arc<Pair>> = BTreeMap::new();
     for pair in pairs {
@@ -25,30 +25,41 @@ pub(super) fn look(pairs: &[Arc<Pair>], orders: &State, findings: &mut Findings)
             *known = pair;
         }
     }
-    for (names, pair) in newest {
-        let order = records.remove(names);
-        let fails = order.is_some_and(|(_, record)| record.failures > 0);
-        if !fails && pair.not_after - now() >= SOON {
-            continue;
-        }
-        let Some((start, end)) = life(pair) else { continue };
-        let status = status(start, end, now());
-        if fails || status != "enabled" {
+    let is_replaced = |pair: &Pair| {
+        let stored =
+            pair.names.iter().take(1).flat_map(|name| inventory.listing(name)).map(|it| &it.pair);
+        let mut others = stored.chain(newest.get(&*pair.names).copied());
+        others.any(|other| other.names == pair.names && other.not_after > pair.not_after)
+    };
+    let configured = newest.values().filter_map(|pair| Some((*pair, life(pair)?.0, None)));
+    let stored =
+        inventory.certificates().values().map(|it| (&it.pair, it.not_before, Some(&it.key)));
+    for (pair, start, key) in configured.chain(stored) {
+        let (failed, status) =
+            (key.and_then(|key| failing.remove(key)), status(start, pair.not_after, time));
+        if (failed.is_some() || status != "enabled") && !is_replaced(pair) {
             let severity = if status == "expired" { Severity::Bad } else { Severity::Warn };
-            findings.add(severity, || served(severity, pair, start, end, order));
-        }
-    }
-    for (names, (resolver, record)) in records {
-        if record.failures > 0 {
-            findings.add(Severity::Bad, || {
-                let name = names.first().map(String::as_str).unwrap_or_default();
-                let title = format!("There is no certificate for {name}");
-                let detail =
-                    format!("The resolver {resolver} cannot obtain it: {}", record.last_error);
-                let finding = Finding::new(Severity::Bad, "certificates", name, "order");
-                Finding { since: failed_at(record), ..finding.saying(title, detail, again(record)) }
+            findings.add(severity, || {
+                let order = key.map(|key| (place_of(key).0, failed.unwrap_or_default()));
+                served(
+                    severity,
+                    pair,
+                    start,
+                    pair.not_after,
+                    order.as_ref().map(|(resolver, it)| (&**resolver, it)),
+                )
             });
         }
+    }
+    for (key, record) in &failing {
+        findings.add(Severity::Bad, || {
+            let name = record.names.iter().min().map(String::as_str).unwrap_or_default();
+            let title = format!("There is no certificate for {name}");
+            let detail =
+                format!("The resolver {} cannot obtain it: {}", place_of(key).0, record.last_error);
+            let finding = Finding::new(Severity::Bad, "certificates", name, "order");
+            Finding { since: failed_at(record), ..finding.saying(title, detail, again(record)) }
+        });
     }
 }
 

@@ -18,7 +18,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
-use pontoon_acme::state::State as Orders;
 use pontoon_cluster::Cluster;
 use pontoon_control::failing::{self, Reports};
 use pontoon_http::Response;
@@ -135,8 +134,11 @@ impl Inner {
         servers::look(&compiled.report, &mut found);
         requests::look(failing, &compiled.report, &mut found);
         found.add_all(&of_plan);
-        let orders = Orders::of(&self.parts.store.documents());
-        certificates::look(&compiled.listed_certificates, &orders, &mut found);
+        certificates::look(
+            &compiled.listed_certificates,
+            &self.parts.store.inventory(),
+            &mut found,
+        );
         let now = now();
         let mut dated = HashMap::new();
         let mut date = |finding: &mut Finding| {

@@ -1,6 +1,7 @@
-//! What a restart of this process would apply, or lose.
+//! What a restart of this process would apply or lose, and what its state has no room for.
 
 use pontoon_cluster::PEOPLE;
+use pontoon_control::record_limits;
 
 use super::finding::{Finding, Severity};
 use crate::parts::Parts;
@@ -19,5 +20,17 @@ pub(super) fn look(parts: &Parts) -> Vec<Finding> {
             "Save them with `pontoon config get`, set `cluster.dataDir`, restart, and apply them again.".to_owned(),
         )
     });
-    restart.into_iter().chain(volatile).collect()
+    let records = parts.store.replica().records();
+    let full = record_limits::nearly_full(&records).map(|(kind, percent)| {
+        let name = kind.as_str();
+        Finding::new(Severity::Warn, "peers", &parts.name, name).saying(
+            format!("The replicated records of kind {name} are nearly full"),
+            format!(
+                "They use {percent} % of {} MiB. At the limit, new ones of this kind are rejected.",
+                kind.bytes_max() >> 20
+            ),
+            "Delete those that are no longer needed.".to_owned(),
+        )
+    });
+    restart.into_iter().chain(volatile).chain(full).collect()
 }

@@ -6,6 +6,25 @@ use serde_json::json;
 
 use super::*;
 
+fn text<'a>(element: &'a Value, field: &str) -> &'a str {
+    element[field].as_str().unwrap_or_default()
+}
+
+/// A certificate for `name` and `other` from `issuer` of the organization "Org", that expires in `year`.
+fn pair(name: &str, other: &str, issuer: &str, year: i32) -> Arc<Pair> {
+    let params = |name: &str| {
+        let mut params = rcgen::CertificateParams::new([other.to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.distinguished_name.push(rcgen::DnType::OrganizationName, "Org");
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        params
+    };
+    let key = rcgen::KeyPair::generate().unwrap();
+    let issuer = rcgen::Issuer::new(params(issuer), rcgen::KeyPair::generate().unwrap());
+    let chain = params(name).signed_by(&key, &issuer).unwrap().pem();
+    Arc::new(Pair::from_pem(&chain, &key.serialize_pem()).unwrap())
+}
+
 /// Status, `X-Next-Page` and body of what a list call is answered.
 async fn asked(
     call: impl Fn(Vec<Value>, &Query) -> Response,
@@ -141,30 +160,33 @@ async fn lists_are_sorted_by_name_unless_asked_otherwise() {
 
 #[tokio::test]
 async fn certificates_are_searched_by_their_names_and_issuers() {
-    let all = json!([
-        {"name": "aa01", "commonName": "one.test", "issuerCN": "Root", "issuerOrg": "Org", "sans": ["alt.test"],
-            "status": "enabled", "notBefore": "2026-01-01T00:00:00Z", "notAfter": "2927-01-01T00:00:00Z"},
-        {"name": "bb02", "commonName": "two.test", "issuerCN": "Other", "issuerOrg": "Org", "sans": [],
-            "status": "expired", "notBefore": "2025-01-01T00:00:00Z", "notAfter": "2926-01-01T00:00:00Z"},
-        {"name": "cc03", "commonName": "new.test", "sans": ["new.test"], "status": "warning"},
-    ]);
+    let configured =
+        [pair("one.test", "alt.test", "Root", 2927), pair("two.test", "two.test", "Other", 2020)];
+    let mut batch = pontoon_acme::book::Batch::default();
+    let record =
+        pontoon_acme::state::Record { names: vec!["new.test".to_owned()], ..Default::default() };
+    batch.order("le", "new.test", Some(record));
+    let inventory = certificates::tests::inventory(batch, Vec::new()).await;
+    let by_fingerprint =
+        format!("search={}", certificates::fingerprint(&configured[0]).unwrap().to_uppercase());
     for (query, found) in [
-        ("search=AA0", &["aa01"][..]),
-        ("search=two", &["bb02"]),
-        ("search=root", &["aa01"]),
-        ("search=ALT", &["aa01"]),
-        ("search=org", &["aa01", "bb02"]),
-        ("search=org+ROOT+alt", &["aa01"]),
-        ("status=expired", &["bb02"]),
-        ("sortBy=validUntil", &["cc03", "bb02", "aa01"]),
-        ("sortBy=issuer", &["cc03", "bb02", "aa01"]),
-        ("sortBy=name&direction=desc", &["bb02", "aa01", "cc03"]),
-        ("sortBy=urgency", &["cc03", "bb02", "aa01"]),
-        ("sortBy=urgency&direction=desc", &["aa01", "bb02", "cc03"]),
+        (&*by_fingerprint, &["one.test"][..]),
+        ("search=two", &["two.test"]),
+        ("search=root", &["one.test"]),
+        ("search=ALT", &["one.test"]),
+        ("search=org", &["one.test", "two.test"]),
+        ("search=org+ROOT+alt", &["one.test"]),
+        ("status=expired", &["two.test"]),
+        ("sortBy=validUntil", &["new.test", "two.test", "one.test"]),
+        ("sortBy=issuer", &["new.test", "two.test", "one.test"]),
+        ("sortBy=name&direction=desc", &["two.test", "one.test", "new.test"]),
+        ("sortBy=urgency", &["new.test", "two.test", "one.test"]),
+        ("sortBy=urgency&direction=desc", &["one.test", "two.test", "new.test"]),
     ] {
-        let (_, _, body) = asked(certificates, &all, query).await;
+        let (_, _, body) =
+            asked(|_, query| certificates(&inventory, &configured, query), &json!([]), query).await;
         let names: Vec<&str> =
-            body.as_array().unwrap().iter().map(|one| text(one, "name")).collect();
+            body.as_array().unwrap().iter().map(|one| text(one, "commonName")).collect();
         assert_eq!(names, found, "{query}");
     }
 }

@@ -1,3 +1,5 @@
+//! Tests of which problems of the cluster are reported.
+
 use pontoon_cluster::Revision;
 
 use super::*;

@@ -201,7 +201,9 @@ async fn connection(
     ends: Ends,
     open: Open,
 ) {
-    let limit = core.entry.read_timeout.min(HANDSHAKE_TIMEOUT_MAX);
+    let is_on_demand = core.entry.tls(ends.local.ip()).is_on_demand();
+    let ordering = if is_on_demand { tls::issued::WAIT_MAX } else { Duration::ZERO };
+    let limit = core.entry.read_timeout.min(HANDSHAKE_TIMEOUT_MAX + ordering);
     let drain = open.drain();
     let connected = timeout_at(Instant::now() + limit, connecting);
     let connected = tokio::select! {

@@ -26,3 +26,8 @@ pub const ALL: [&str; 18] = [
 pub fn find(name: &str) -> Option<&'static str> {
     ALL.into_iter().find(|known| known.eq_ignore_ascii_case(name))
 }
+
+/// Whether the options of this plugin may hold credentials.
+pub fn has_credentials(name: &str) -> bool {
+    find(name).is_some() || name.eq_ignore_ascii_case(super::distributed_rate_limit::NAME)
+}

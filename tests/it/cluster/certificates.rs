@@ -8,7 +8,7 @@ use super::peers::{Call, Peers, text};
 use crate::support::running::eventually;
 
 /// An `acme.json` with one certificate that ends in `year`.
-fn acme_json(name: &str, year: i32) -> String {
+pub(super) fn acme_json(name: &str, year: i32) -> String {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
     params.not_after = rcgen::date_time_ymd(year, 1, 1);
@@ -22,7 +22,7 @@ fn acme_json(name: &str, year: i32) -> String {
     json!({ "le": { "Account": null, "Certificates": [certificate] } }).to_string()
 }
 
-async fn certificate(peers: &Peers, peer: usize, name: &str) -> Option<Value> {
+pub(super) async fn certificate(peers: &Peers, peer: usize, name: &str) -> Option<Value> {
     let answer = peers.call(peer, "GET", &format!("/api/certificates/{name}")).await;
     (answer.status == 200).then(|| serde_json::from_slice(&answer.body).unwrap())
 }

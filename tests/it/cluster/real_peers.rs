@@ -3,6 +3,7 @@
 mod dashboard;
 mod full_disk;
 mod machines;
+mod on_demand;
 mod pods;
 mod upgrade;
 
@@ -37,7 +38,12 @@ fn addresses() -> Vec<SocketAddr> {
 
 /// Three peers with the entry point `secure` and the resolver `le`.
 async fn peers(pebble: &Pebble, secure: &[SocketAddr]) -> Peers {
-    let more = format!(
+    peers_with(&resolver(pebble, ""), secure).await
+}
+
+/// The resolver `le`, with `more` options of it.
+fn resolver(pebble: &Pebble, more: &str) -> String {
+    format!(
         "
 certificatesResolvers:
   le:
@@ -46,15 +52,20 @@ certificatesResolvers:
       caCertificates: [{}]
       keyType: EC256
       tlsChallenge: {{}}
+      {more}
 ",
         pebble.directory,
         pebble.authority().display()
-    );
-    let mut peers = Peers::prepare(&more).await;
+    )
+}
+
+/// Three peers with the entry point `secure`, and `more` in their startup configuration.
+async fn peers_with(more: &str, secure: &[SocketAddr]) -> Peers {
+    let mut peers = Peers::prepare(more).await;
     for (peer, address) in ALL.into_iter().zip(secure) {
         let file = peers.home(peer).join("pontoon.yml");
         let text = std::fs::read_to_string(&file).unwrap();
-        let both = format!("entryPoints:\n  secure: {{address: '{address}'}}\n");
+        let both = format!("entryPoints:\n  secure: {{address: '{address}', http3: {{}}}}\n");
         std::fs::write(file, text.replacen("entryPoints:\n", &both, 1)).unwrap();
     }
     peers.spawn(&ALL).await;

@@ -10,6 +10,7 @@ use tokio_rustls::TlsConnector;
 use x509_parser::public_key::PublicKey;
 
 use super::pebble::{Pebble, Wishes, port};
+use crate::cluster::peers::exchange;
 use crate::support::running::{Running, eventually, free_address};
 
 /// The certificate that `address` shows for `name`, if it is one of `root`; leaf first.
@@ -127,4 +128,31 @@ async fn an_authority_may_want_an_external_account() {
     let root = pebble.root_der();
     eventually("a certificate", || shown(running.address("secure"), "one.test", &root)).await;
     assert!(!running.output().contains(key), "no log has it");
+}
+
+#[tokio::test]
+async fn the_resolver_and_rate_limit_of_traefik_hub_work() {
+    let (web, secure) = (free_address(), free_address());
+    let pebble = Pebble::start(Wishes { tls_port: port(&secure), ..Wishes::default() }).await;
+    let startup = startup(&pebble, &web, &secure, "tlsChallenge: {}")
+        .replace("    acme:", "    distributedAcme:")
+        .replace("storage: acme.json", "storage: {kubernetes: true}")
+        .replace(", http: {redirections: {entryPoint: {to: secure}}}", "");
+    let limited = "
+http:
+  routers: {limited: {rule: 'Path(`/`)', entryPoints: [web], service: noop@internal, middlewares: [hub]}}
+  middlewares:
+    hub:
+      plugin:
+        distributedRateLimit:
+          {limit: 1, period: 1h, burst: 2, denyOnError: true, store: {redis: {endpoints: ['127.0.0.1:9']}}}
+";
+    let files = [("app.yml", &*routers(&["Host(`one.test`)"])), ("limited.yml", limited)];
+    let running = Running::start_in(Running::prepare(&startup, &files)).await;
+    let root = pebble.root_der();
+    eventually("a certificate", || shown(running.address("secure"), "one.test", &root)).await;
+    for status in [418, 418, 429] {
+        let answer = exchange(running.address("web"), "GET", "/", &[], b"").await;
+        assert_eq!(answer.unwrap().status, status);
+    }
 }

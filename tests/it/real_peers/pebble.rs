@@ -157,8 +157,24 @@ impl Pebble {
         self.count("orders in the db")
     }
 
+    /// How many certificates it has issued.
+    pub(crate) fn issued(&self) -> usize {
+        self.log().matches("Issued certificate serial").count()
+    }
+
+    /// `Valid` or `Revoked`.
+    pub(crate) async fn status_of(&self, leaf: &CertificateDer<'_>) -> String {
+        let serial = x509_parser::parse_x509_certificate(leaf).unwrap().1.serial.to_str_radix(16);
+        let answer =
+            self.curl(&[&format!("https://{}/cert-status-by-serial/{serial}", self.roots)]).await;
+        serde_json::from_str::<serde_json::Value>(&answer).expect(&answer)["Status"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    }
+
     /// How many accounts it has.
-    pub(super) fn accounts(&self) -> usize {
+    pub(crate) fn accounts(&self) -> usize {
         self.count("accounts in memory")
     }
 

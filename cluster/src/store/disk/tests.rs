@@ -29,18 +29,18 @@ fn large_records_come_back_after_a_restart_and_only_with_the_secret() {
     let large: Vec<u8> = (0..3_000_000_u32).map(|place| (place % 251) as u8).collect();
     let store = disk(directory.path(), &secret);
     store.write(&[append(1, b"one"), append(2, &large), append(3, b"three")]).unwrap();
-    store.save_state(b"state").unwrap();
+    save(&store, &[]);
     store.close();
     assert!(matches!(store.last(), Err(Error::Closed)));
     let store = disk(directory.path(), &secret);
     let records = store.read(1, 4, usize::MAX).unwrap();
     assert_eq!(records, [(1, b"one".to_vec()), (2, large), (3, b"three".to_vec())]);
     assert_eq!(store.read(1, 4, 4).unwrap().len(), 2);
-    assert_eq!(store.load_state().unwrap().unwrap(), b"state");
+    assert_eq!(load(&store).unwrap(), ["state"]);
     store.close();
     let other = disk(directory.path(), &secret::new_secret().unwrap());
     assert!(matches!(other.read(1, 4, 9), Err(Error::Sealed { .. })));
-    assert!(matches!(other.load_state(), Err(Error::Sealed { .. })));
+    assert!(matches!(load(&other), Err(Error::Sealed { .. })));
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn after_a_start_with_a_new_secret_in_front_the_old_one_can_go() {
     let store = disk(directory.path(), &old);
     let large = vec![7; 2 * CHUNK_BYTES];
     store.write(&[append(1, &large), append(2, b"two")]).unwrap();
-    store.save_state(b"state").unwrap();
+    save(&store, &["first", "second"]);
     store.close();
     let store = disk(directory.path(), &format!("{new}\n{old}"));
     store.reseal().unwrap();
@@ -61,7 +61,7 @@ fn after_a_start_with_a_new_secret_in_front_the_old_one_can_go() {
     let records = store.read(0, u64::MAX, usize::MAX).unwrap();
     assert_eq!(records.len(), 3);
     assert_eq!(records[0].1, large);
-    assert_eq!(store.load_state().unwrap().unwrap(), b"state");
+    assert_eq!(load(&store).unwrap(), ["state", "first", "second"]);
 }
 
 #[test]
@@ -126,11 +126,22 @@ fn a_damaged_log_is_whole_or_refused() {
 fn a_damaged_state_snapshot_is_noticed() {
     let directory = tempfile::tempdir().unwrap();
     let store = disk(directory.path(), &secret::new_secret().unwrap());
-    store.save_state(b"state").unwrap();
-    let mut bytes = fs::read(store.state_path()).unwrap();
-    *bytes.last_mut().unwrap() ^= 1;
-    fs::write(store.state_path(), bytes).unwrap();
-    assert!(matches!(store.load_state(), Err(Error::Corrupt { .. })));
+    for records in [&[][..], &["first"]] {
+        save(&store, records);
+        let mut bytes = fs::read(store.snapshot().path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(store.snapshot().path, bytes).unwrap();
+        assert!(matches!(load(&store), Err(Error::Corrupt { .. })));
+    }
+}
+
+fn save(store: &Disk, records: &[&str]) {
+    let records = records.iter().map(|batch| Ok(batch.as_bytes().to_vec()));
+    store.save_state(b"state", Box::new(records)).unwrap();
+}
+
+fn load(store: &Disk) -> Result<Vec<String>, Error> {
+    store.load_state()?.map(|part| Ok(String::from_utf8(part?).unwrap())).collect()
 }
 
 #[test]

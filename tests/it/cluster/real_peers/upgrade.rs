@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::cluster::certificates::{acme_json, certificate};
 use crate::cluster::news::wait_ready;
 use crate::cluster::peers::{ALL, Peers, text};
 use crate::cluster::rolling::Balancer;
@@ -108,4 +109,47 @@ async fn a_peer_can_be_downgraded_until_the_level_rises_and_replaced_after_that(
     peers.spawn(&[2]).await;
     peers.wait_voters(0, &["edge-1", "edge-2", "edge-3"]).await;
     peers.wait_proxied(2, "/all").await;
+}
+
+#[tokio::test]
+#[ignore = "needs PONTOON_TEST_PREVIOUS"]
+async fn certificates_move_from_documents_to_records_once_all_peers_are_upgraded() {
+    let mut peers = previous_cluster("metrics: {prometheus: {}}").await;
+    let (file, backup) =
+        ["acme.json", "backup"].map(|it| peers.folder.path().join(it).display().to_string()).into();
+    let mut served = Vec::new();
+    // Through the previous release, then through this one in a mixed cluster.
+    for (peer, name) in [(0, "old.test"), (0, "mixed.test")] {
+        std::fs::write(&file, acme_json(name, 2090)).unwrap();
+        text(&peers.cli(peer, &["certificate", "import", &file]).await);
+        let one = eventually(name, || certificate(&peers, 2, name)).await;
+        served.push((name, one["certFingerprint"].clone()));
+        text(&peers.cli(2, &["cluster", "backup", &backup]).await);
+        peers.kill(&[peer]).await;
+        upgrade(&mut peers, peer);
+        peers.spawn(&[peer]).await;
+        peers.write_until_accepted(peer, "upgraded").await;
+    }
+    peers.kill(&[1, 2]).await;
+    upgrade(&mut peers, 1);
+    upgrade(&mut peers, 2);
+    peers.spawn(&[1, 2]).await;
+    for is_restored in [false, true] {
+        if is_restored {
+            text(&peers.cli(0, &["cluster", "restore", "--force", &backup]).await);
+        }
+        for peer in ALL {
+            eventually("two records", || async {
+                let metrics = peers.call(peer, "GET", "/metrics").await.text();
+                metrics.contains("pontoon_records{kind=\"certificates\"} 2\n").then_some(())
+            })
+            .await;
+            for (name, fingerprint) in &served {
+                assert_eq!(
+                    certificate(&peers, peer, name).await.unwrap()["certFingerprint"],
+                    *fingerprint
+                );
+            }
+        }
+    }
 }

@@ -1,0 +1,380 @@
+//! Records: many small keyed values outside the documents, without a history.
+//!
+//! Each [`Kind`] has its own keys and its own size limit, so that a full one blocks no other. Time is that of the commands'
+//! stamps. An expired record counts as absent for writes, and is deleted by the next write of any record.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::command::{Expected, Refusal, Reply, Revision};
+use super::map::{Difference, Map};
+use super::value::Value;
+
+const KEY_BYTES_MAX: usize = 1024;
+const VALUE_BYTES_MAX: usize = 256 << 10;
+/// Counted for each record, beside its key and value: about what it takes in memory.
+const RECORD_OVERHEAD: usize = 96;
+/// Expired records of a kind that one command deletes.
+const EXPIRED_AT_ONCE: usize = 10_000;
+
+/// What records are for. The numbers are stored: never change or reuse one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// The intermediate certificates, each chain once. A restore writes them before the certificates that name them.
+    Chains = 1,
+    Certificates = 2,
+    /// The progress, failures and renewal time of each certificate.
+    Orders = 3,
+    /// The allow lists of on-demand certificates.
+    AllowedNames = 4,
+    /// Names that a handshake waits for.
+    RequestedNames = 5,
+    /// Revocations and key rollovers that the leader has to carry out.
+    AcmeOperations = 6,
+}
+
+impl Kind {
+    pub const ALL: [Self; 6] = [
+        Self::Chains,
+        Self::Certificates,
+        Self::Orders,
+        Self::AllowedNames,
+        Self::RequestedNames,
+        Self::AcmeOperations,
+    ];
+
+    /// The name in metrics and messages.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Certificates => "certificates",
+            Self::Chains => "chains",
+            Self::Orders => "orders",
+            Self::AllowedNames => "allowed_names",
+            Self::RequestedNames => "requested_names",
+            Self::AcmeOperations => "acme_operations",
+        }
+    }
+
+    /// All peers must agree on it: a change needs a feature level.
+    pub fn bytes_max(self) -> usize {
+        match self {
+            Self::Certificates => 1 << 30,
+            Self::Orders => 256 << 20,
+            Self::Chains | Self::AllowedNames => 128 << 20,
+            Self::RequestedNames => 1 << 20,
+            Self::AcmeOperations => 16 << 20,
+        }
+    }
+
+    pub fn from_number(number: u32) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| *kind as u32 == number)
+    }
+}
+
+/// A stored value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    /// When it was last written, even with the same value.
+    pub revision: Revision,
+    /// In milliseconds since 1970; 0: never.
+    pub expires_ms: u64,
+    pub value: Value,
+}
+
+impl Record {
+    pub fn is_live(&self, now_ms: u64) -> bool {
+        self.expires_ms == 0 || now_ms < self.expires_ms
+    }
+
+    fn cost(&self, key: &str) -> usize {
+        cost(key, &self.value)
+    }
+}
+
+fn cost(key: &str, value: &[u8]) -> usize {
+    key.len() + value.len() + RECORD_OVERHEAD
+}
+
+/// Stores or deletes one record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Write {
+    pub kind: Kind,
+    pub key: String,
+    /// `None` deletes it.
+    pub value: Option<Value>,
+    pub expected: Expected,
+    /// How long it is kept, in milliseconds; 0: until it is deleted.
+    pub ttl_ms: u64,
+}
+
+impl Write {
+    pub fn put(kind: Kind, key: impl Into<String>, value: impl Into<Value>) -> Self {
+        Self { value: Some(value.into()), ..Self::delete(kind, key) }
+    }
+
+    pub fn delete(kind: Kind, key: impl Into<String>) -> Self {
+        Self { kind, key: key.into(), value: None, expected: Expected::Any, ttl_ms: 0 }
+    }
+
+    /// About its size in a command.
+    pub fn bytes(&self) -> usize {
+        cost(&self.key, self.value.as_deref().unwrap_or_default())
+    }
+}
+
+/// The records of one kind. Copies share what is the same.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Table {
+    records: Map<Arc<str>, Record>,
+    by_expiry: Map<(u64, Arc<str>), ()>,
+    bytes: usize,
+}
+
+impl Table {
+    /// Expired records are included until they are deleted: see [`Record::is_live`].
+    pub fn records(&self) -> &Map<Arc<str>, Record> {
+        &self.records
+    }
+
+    pub fn get(&self, key: &str) -> Option<&Record> {
+        self.records.get(key)
+    }
+
+    /// The records whose keys begin with `prefix`, by rising keys.
+    pub fn with_prefix<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Record)> {
+        self.records.iter_from(prefix).take_while(move |(key, _)| key.starts_with(prefix))
+    }
+
+    /// What counts against [`Kind::bytes_max`].
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// What was written, deleted or has expired between this copy and `newer`. Its cost goes by the number of changes.
+    pub fn changes<'a>(&'a self, newer: &'a Self) -> Vec<Difference<'a, Arc<str>, Record>> {
+        self.records.differences(&newer.records, |old, new| old == new)
+    }
+
+    fn insert(&mut self, key: &str, record: Record) {
+        let key =
+            self.records.get_key_value(key).map_or_else(|| key.into(), |(key, _)| key.clone());
+        let expires_ms = record.expires_ms;
+        self.bytes += record.cost(&key);
+        if let Some(old) = self.records.insert(key.clone(), record) {
+            self.forget(&key, &old);
+        }
+        if expires_ms > 0 {
+            self.by_expiry.insert((expires_ms, key), ());
+        }
+    }
+
+    fn remove(&mut self, key: &str) {
+        if let Some(old) = self.records.remove(key) {
+            self.forget(key, &old);
+        }
+    }
+
+    fn forget(&mut self, key: &str, old: &Record) {
+        self.bytes -= old.cost(key);
+        if old.expires_ms > 0 {
+            self.by_expiry.remove(&(old.expires_ms, Arc::from(key)));
+        }
+    }
+
+    fn expire(&mut self, now_ms: u64) {
+        let due = self.by_expiry.keys().take_while(|(expires_ms, _)| *expires_ms <= now_ms);
+        let due: Vec<_> = due.take(EXPIRED_AT_ONCE).map(|(_, key)| key.clone()).collect();
+        for key in due {
+            self.remove(&key);
+        }
+    }
+}
+
+/// All records. Copies cost nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Records([Table; Kind::ALL.len()]);
+
+impl Records {
+    #[expect(clippy::indexing_slicing, reason = "kinds are numbered from 1 without gaps")]
+    pub fn of(&self, kind: Kind) -> &Table {
+        &self.0[kind as usize - 1]
+    }
+
+    #[expect(clippy::indexing_slicing, reason = "kinds are numbered from 1 without gaps")]
+    fn of_mut(&mut self, kind: Kind) -> &mut Table {
+        &mut self.0[kind as usize - 1]
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().all(|table| table.records.is_empty())
+    }
+
+    /// True if one is a copy of the other, unchanged. Equal ones need not be.
+    pub fn is_copy_of(&self, other: &Self) -> bool {
+        self.0.iter().zip(&other.0).all(|(one, other)| one.records.is_copy_of(&other.records))
+    }
+
+    /// When the next record expires, in milliseconds since 1970.
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        let first = |table: &Table| table.by_expiry.keys().next().map(|(at, _)| *at);
+        self.0.iter().filter_map(first).min()
+    }
+
+    /// Adds a record of a snapshot.
+    pub fn load(&mut self, kind: Kind, key: &str, record: Record) {
+        self.of_mut(kind).insert(key, record);
+    }
+
+    /// Carries out all writes, or none.
+    pub(super) fn write(&mut self, writes: &[Write], revision: Revision, now_ms: u64) -> Reply {
+        self.0.iter_mut().for_each(|table| table.expire(now_ms));
+        if let Err(reply) = self.check(writes, now_ms) {
+            return reply;
+        }
+        let (mut changed, mut created) = (false, false);
+        for Write { kind, key, value, ttl_ms, .. } in writes {
+            let table = self.of_mut(*kind);
+            let exists = table.get(key).is_some_and(|record| record.is_live(now_ms));
+            changed |= exists || value.is_some();
+            created |= !exists && value.is_some();
+            let expires_ms = if *ttl_ms == 0 { 0 } else { now_ms.saturating_add(*ttl_ms) };
+            match value.clone() {
+                Some(value) => table.insert(key, Record { revision, expires_ms, value }),
+                None => table.remove(key),
+            }
+        }
+        if changed { Reply::Stored { revision, created } } else { Reply::Unchanged }
+    }
+
+    fn check(&self, writes: &[Write], now_ms: u64) -> Result<(), Reply> {
+        let mut keys = BTreeSet::new();
+        for Write { kind, key, value, expected, .. } in writes {
+            if key.is_empty() || key.len() > KEY_BYTES_MAX {
+                return Err(Reply::refused(format!("a key has 1 to {KEY_BYTES_MAX} bytes")));
+            }
+            if value.as_ref().is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
+                return Err(Reply::refused(format!("`{key}` exceeds {VALUE_BYTES_MAX} bytes")));
+            }
+            if !keys.insert((*kind, key)) {
+                return Err(Reply::refused(format!("`{key}` is written twice in the command")));
+            }
+            let live = self.of(*kind).get(key).filter(|record| record.is_live(now_ms));
+            let current = live.map_or(Revision(0), |record| record.revision);
+            if !expected.is_met_by(current) {
+                return Err(Reply::Conflict { key: Some(key.clone()), current });
+            }
+        }
+        Kind::ALL.into_iter().try_for_each(|kind| self.check_size(kind, writes))
+    }
+
+    fn check_size(&self, kind: Kind, writes: &[Write]) -> Result<(), Reply> {
+        let (table, limit) = (self.of(kind), kind.bytes_max());
+        let mut bytes = table.bytes;
+        for Write { key, value, .. } in writes.iter().filter(|write| write.kind == kind) {
+            bytes -= table.get(key).map_or(0, |old| old.cost(key));
+            bytes += value.as_ref().map_or(0, |value| cost(key, value));
+        }
+        if bytes <= limit.max(table.bytes) {
+            return Ok(());
+        }
+        let reason = format!("the records of kind `{}` would exceed {limit} bytes", kind.as_str());
+        Err(Reply::Refused { reason, kind: Refusal::TooLarge })
+    }
+
+    /// Deletes the records that were last written at or before `revision`.
+    pub(super) fn delete_stale(&mut self, revision: Revision) {
+        for table in &mut self.0 {
+            let before = table.records.clone();
+            for (key, _) in before.iter().filter(|(_, record)| record.revision <= revision) {
+                table.remove(key);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const KIND: Kind = Kind::RequestedNames;
+
+    fn put(key: &str, expected: Expected, ttl_ms: u64) -> Write {
+        Write { expected, ttl_ms, ..Write::put(KIND, key, "value") }
+    }
+
+    #[test]
+    fn kinds_are_numbered_from_one_without_gaps() {
+        assert!(Kind::ALL.into_iter().zip(1..).all(|(kind, number)| kind as u32 == number));
+    }
+
+    #[test]
+    fn a_batch_with_a_conflict_changes_nothing() {
+        let mut records = Records::default();
+        records.write(&[put("a", Expected::Absent, 0)], Revision(1), 1);
+        let before = records.clone();
+        let batch = [put("b", Expected::Any, 0), put("a", Expected::At(Revision(7)), 0)];
+        let conflict = Reply::Conflict { key: Some("a".into()), current: Revision(1) };
+        assert_eq!(records.write(&batch, Revision(2), 2), conflict);
+        assert!(records.is_copy_of(&before));
+    }
+
+    #[test]
+    fn an_expired_record_is_absent_and_a_rewritten_one_lives_on() {
+        let mut records = Records::default();
+        records.write(&[put("a", Expected::Any, 10), put("b", Expected::Any, 10)], Revision(1), 0);
+        records.write(&[put("b", Expected::Present, 10)], Revision(2), 9);
+        assert_eq!(records.next_expiry_ms(), Some(10));
+        let before = records.clone();
+        assert_eq!(records.write(&[], Revision(3), 10), Reply::Unchanged);
+        let changes = before.of(KIND).changes(records.of(KIND));
+        assert!(matches!(&changes[..], [Difference { key, new: None, .. }] if &***key == "a"));
+        assert_eq!(records.next_expiry_ms(), Some(19));
+    }
+
+    #[test]
+    fn a_full_kind_blocks_no_other_and_can_shrink() {
+        let mut records = Records::default();
+        let mut write = |kind, key: &str, bytes: usize| {
+            records.write(&[Write::put(kind, key, vec![0; bytes])], Revision(1), 0)
+        };
+        let replies = ["a", "b", "c", "d"].map(|key| write(KIND, key, VALUE_BYTES_MAX));
+        assert!(matches!(replies[2], Reply::Stored { .. }));
+        assert!(matches!(replies[3], Reply::Refused { kind: Refusal::TooLarge, .. }));
+        assert!(matches!(write(Kind::Orders, "d", VALUE_BYTES_MAX), Reply::Stored { .. }));
+        assert!(matches!(write(KIND, "a", 1), Reply::Stored { .. }));
+        assert!(matches!(write(KIND, "d", VALUE_BYTES_MAX), Reply::Stored { .. }));
+    }
+
+    proptest! {
+        #[test]
+        fn records_behave_like_a_map_with_deadlines(
+            steps in prop::collection::vec((0..400_u16, 0..4_u8, 0..600_u64), 1..600),
+        ) {
+            let (mut records, mut model) = (Records::default(), BTreeMap::new());
+            for ((key, action, ttl_ms), now_ms) in steps.into_iter().zip(1..) {
+                let key = key.to_string();
+                model.retain(|_, expires_ms| *expires_ms == 0 || *expires_ms > now_ms);
+                let write = if action == 0 {
+                    model.remove(&key);
+                    Write::delete(KIND, key)
+                } else {
+                    model.insert(key.clone(), if ttl_ms == 0 { 0 } else { now_ms + ttl_ms });
+                    put(&key, Expected::Any, ttl_ms)
+                };
+                records.write(&[write], Revision(now_ms), now_ms);
+            }
+            let table = records.of(KIND);
+            let found = table.with_prefix("2").map(|(key, record)| (key.to_string(), record.expires_ms));
+            let expected = model.clone().into_iter().filter(|(key, _)| key.starts_with('2'));
+            prop_assert_eq!(found.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+            prop_assert_eq!(table.bytes(), model.keys().map(|key| cost(key, b"value")).sum::<usize>());
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! A [`Book`] over the real state machine, without a cluster.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use pontoon_state::command::{Command, Operation, Proposal, Proposer, Reply};
+use pontoon_state::{Documents, Position, Revision, State, level};
+use tokio::sync::watch;
+
+use super::{Asked, Batch, Book, BookError};
+use crate::inventory::Inventory;
+use crate::packed::Packed;
+use crate::state::Issued;
+
+pub(crate) struct Memory {
+    state: Mutex<(State, Inventory)>,
+    revision: watch::Sender<Revision>,
+}
+
+impl Memory {
+    pub(crate) fn new() -> Self {
+        let book = Self::legacy();
+        book.raise_level();
+        book
+    }
+
+    /// Below the feature level for records.
+    pub(crate) fn legacy() -> Self {
+        Self { state: Mutex::default(), revision: watch::Sender::default() }
+    }
+
+    pub(crate) fn raise_level(&self) {
+        self.apply(Operation::RaiseLevel(level::RECORDS)).unwrap();
+    }
+
+    pub(crate) fn apply(&self, operation: Operation) -> Result<Revision, BookError> {
+        let (state, inventory) = &mut *self.state.lock();
+        let index = self.revision.borrow().0 + 1;
+        let command = Command { operation, author: String::new(), idempotency: None };
+        let proposal = Proposal {
+            command,
+            proposer: Proposer { peer: 1, boot: 1, sequence: index },
+            stamp_ms: u64::try_from(pontoon_base::clock::now().as_millis()).unwrap(),
+            wall_ms: None,
+            passed_ms: None,
+            nonce: 0,
+            skip_id: 0,
+        };
+        let outcome = state.apply(Position { index, term: 1 }, &proposal).unwrap();
+        let documents =
+            Documents { revision: outcome.revision, documents: state.store.documents.clone() };
+        let has_records = state.level() >= level::RECORDS;
+        inventory.update(&documents, Arc::new(state.records.clone()), has_records);
+        self.revision.send_replace(Revision(index));
+        match outcome.reply {
+            Reply::Stored { .. } | Reply::Unchanged => Ok(outcome.revision),
+            reply => Err(BookError(format!("{reply:?}"))),
+        }
+    }
+
+    pub(crate) async fn add(&self, resolver: &str, id: &str, issued: &Issued) {
+        let mut batch = Batch::default();
+        batch.certificate(
+            (resolver.into(), id.into()),
+            issued.clone(),
+            Packed::new(issued).unwrap(),
+        );
+        self.commit(batch).await.unwrap();
+    }
+}
+
+#[async_trait]
+impl Book for Memory {
+    fn inventory(&self) -> Arc<Inventory> {
+        Arc::new(self.state.lock().1.clone())
+    }
+
+    fn asked(&self) -> Arc<Asked> {
+        Arc::default()
+    }
+
+    fn watch(&self) -> watch::Receiver<Revision> {
+        self.revision.subscribe()
+    }
+
+    async fn commit(&self, batch: Batch) -> Result<Revision, BookError> {
+        let operations = batch.operations(&self.inventory(), None);
+        operations.into_iter().try_fold(Revision(0), |_, operation| self.apply(operation))
+    }
+
+    async fn everywhere(&self, _: Revision) -> Result<(), BookError> {
+        Ok(())
+    }
+}
+
+/// A self-signed certificate that is valid from 2020 until `year`.
+pub(crate) fn issued(names: &[&str], year: i32) -> Issued {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
+    let mut params = rcgen::CertificateParams::new(names.clone()).unwrap();
+    params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+    params.not_after = rcgen::date_time_ymd(year, 1, 1);
+    Issued {
+        names,
+        chain: params.self_signed(&key).unwrap().pem(),
+        key: key.serialize_pem().into(),
+    }
+}

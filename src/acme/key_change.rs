@@ -1,0 +1,97 @@
+//! Account key rollover (RFC 8555, 7.3.5).
+//!
+//! instant-acme generates the new key inside its request, where a leader that stops would lose it, and it cannot sign with
+//! the RSA keys of Traefik's accounts. Here the key is stored first, and the change can be repeated.
+
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
+use base64::Engine as _;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
+use pontoon_config::value::Secret;
+use serde_json::{Value, json};
+
+use super::error::Error;
+use super::http_client::Wire;
+use super::keys::KeyError;
+use super::rsa::RsaKey;
+use super::session::patiently;
+use super::state::Account;
+
+enum Signer {
+    P256(EcdsaKeyPair),
+    Rsa(RsaKey),
+}
+
+impl Signer {
+    fn read(key: &Secret) -> Result<Self, KeyError> {
+        let der = BASE64_STANDARD.decode(key.expose()).unwrap_or_default();
+        let p256 = || EcdsaKeyPair::from_pkcs8(&ES256, &der).ok().map(Self::P256);
+        RsaKey::read(&der).map(Self::Rsa).or_else(p256).ok_or(KeyError::Account)
+    }
+
+    fn jwk(&self) -> Value {
+        match self {
+            Self::Rsa(key) => key.jwk(),
+            Self::P256(key) => {
+                let point = key.public_key().as_ref();
+                let [x, y] = [1..33, 33..65]
+                    .map(|at| BASE64_URL_SAFE_NO_PAD.encode(point.get(at).unwrap_or_default()));
+                json!({ "crv": "P-256", "kty": "EC", "x": x, "y": y })
+            }
+        }
+    }
+
+    /// A flattened JWS with these header fields.
+    fn sign(&self, mut header: Value, payload: &str) -> Result<String, KeyError> {
+        if let Some(fields) = header.as_object_mut() {
+            let algorithm = if matches!(self, Self::Rsa(_)) { "RS256" } else { "ES256" };
+            fields.insert("alg".to_owned(), algorithm.into());
+        }
+        let protected = BASE64_URL_SAFE_NO_PAD.encode(header.to_string());
+        let payload = BASE64_URL_SAFE_NO_PAD.encode(payload);
+        let text = format!("{protected}.{payload}");
+        let signature = match self {
+            Self::Rsa(key) => key.sign(&text)?,
+            Self::P256(key) => key.sign(&SystemRandom::new(), text.as_bytes())?.as_ref().to_vec(),
+        };
+        let signature = BASE64_URL_SAFE_NO_PAD.encode(signature);
+        Ok(json!({ "protected": protected, "payload": payload, "signature": signature })
+            .to_string())
+    }
+
+    async fn post(
+        &self,
+        wire: &Wire,
+        account: &str,
+        url: &str,
+        payload: &str,
+    ) -> Result<(), Error> {
+        patiently!(async {
+            let header = json!({ "kid": account, "nonce": wire.nonce().await?, "url": url });
+            wire.post(url, self.sign(header, payload)?).await
+        })
+    }
+}
+
+pub(crate) fn new_key() -> Result<Secret, KeyError> {
+    let key = EcdsaKeyPair::generate_pkcs8(&ES256, &SystemRandom::new())?;
+    Ok(BASE64_STANDARD.encode(key).into())
+}
+
+/// Makes `next` the key of the account, unless it already is.
+pub(crate) async fn change(wire: &Wire, account: &Account, next: &Secret) -> Result<(), Error> {
+    let (old, new) = (Signer::read(&account.key)?, Signer::read(next)?);
+    let url = wire.directory().await?.key_change.ok_or(Error::NoKeyChange)?;
+    let payload = json!({ "account": account.url, "oldKey": old.jwk() }).to_string();
+    let inner = new.sign(json!({ "jwk": new.jwk(), "url": url }), &payload)?;
+    match old.post(wire, &account.url, &url, &inner).await {
+        // The CA rejects the old key if an earlier attempt has succeeded.
+        Err(refused) if !refused.leaves_order() => {
+            match new.post(wire, &account.url, &account.url, "").await {
+                Err(error) if !error.leaves_order() => Err(refused),
+                result => result,
+            }
+        }
+        result => result,
+    }
+}

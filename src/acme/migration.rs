@@ -1,0 +1,100 @@
+//! Moves certificates and orders from documents to records, once the cluster has them, and deletes unused chains.
+
+use std::collections::BTreeSet;
+
+use pontoon_state::command::Expected;
+use pontoon_state::records::{Kind, Write};
+
+use super::book::Batch;
+use super::inventory::Inventory;
+use super::packed::Packed;
+use super::state::key_of;
+
+/// The next step; empty when nothing is left. A certificate is deleted from its document only after its record is stored, so
+/// it is served throughout, and any leader can continue.
+pub(crate) fn next(inventory: &Inventory) -> Batch {
+    let mut batch = Batch::default();
+    if !inventory.has_records() {
+        return batch;
+    }
+    for key in inventory.legacy_keys() {
+        let Some(certificate) = inventory.certificates().get(&*key) else { continue };
+        let issued = certificate.issued();
+        if let Ok(packed) = Packed::new(&issued) {
+            batch.import(certificate.place(), issued, packed);
+        }
+        if batch.is_full() {
+            return batch;
+        }
+    }
+    for (resolver, id) in inventory.state().records.keys() {
+        batch.order(resolver, id, inventory.order(&key_of(resolver, id)));
+        if batch.is_full() {
+            break;
+        }
+    }
+    batch
+}
+
+/// Deletes the chains that no certificate has.
+pub(crate) fn unused_chains(inventory: &Inventory) -> Batch {
+    let mut batch = Batch::default();
+    let used: BTreeSet<&str> = inventory.certificates().values().map(|it| it.chain_key()).collect();
+    let chains = inventory.records().of(Kind::Chains).records().iter();
+    // A restore writes chains before their certificates.
+    let newest = inventory.certificates().values().map(|it| it.revision).max();
+    let unused =
+        chains.filter(|(key, chain)| !used.contains(&***key) && Some(chain.revision) < newest);
+    for (key, chain) in unused.take(1000) {
+        let expected = Expected::At(chain.revision);
+        batch.record(Write { expected, ..Write::delete(Kind::Chains, &**key) });
+    }
+    batch
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::book::Book as _;
+    use crate::book::testing::{Memory, issued};
+    use crate::state::Record;
+
+    #[tokio::test]
+    async fn certificates_are_served_after_each_command_of_the_migration() {
+        let (book, one) = (Memory::legacy(), issued(&["a.test"], 2080));
+        let record = Record { failures: 2, ..Record::default() };
+        book.add("le", "a.test", &one).await;
+        let mut batch = Batch::default();
+        batch.order("le", "a.test", Some(record.clone()));
+        book.commit(batch).await.unwrap();
+        assert!(next(&book.inventory()).is_empty(), "an older peer could not read records");
+        book.raise_level();
+        // A leader that stops after its first command, and one that finishes.
+        for commands in [1, usize::MAX] {
+            let operations = next(&book.inventory()).operations(&book.inventory(), Some(1));
+            assert_eq!(operations.len(), 3);
+            for operation in operations.into_iter().take(commands) {
+                book.apply(operation).unwrap();
+                assert_eq!(book.inventory().listing("a.test")[0].issued(), one);
+                assert_eq!(book.inventory().order("le/a.test").as_ref(), Some(&record));
+            }
+        }
+        assert!(next(&book.inventory()).is_empty());
+        assert!(book.inventory().legacy_entry("le/a.test").is_none());
+    }
+
+    #[tokio::test]
+    async fn only_unused_chains_are_deleted() {
+        let book = Memory::new();
+        for issuer in ["old.test", "new.test"] {
+            let mut one = issued(&["a.test"], 2080);
+            one.chain += &issued(&[issuer], 2090).chain;
+            book.add("le", "a.test", &one).await;
+        }
+        book.commit(unused_chains(&book.inventory())).await.unwrap();
+        let inventory = book.inventory();
+        let chains: Vec<&str> =
+            inventory.records().of(Kind::Chains).records().keys().map(|it| &**it).collect();
+        assert_eq!(chains, [inventory.listing("a.test")[0].chain_key()]);
+    }
+}

@@ -1,0 +1,322 @@
+//! Requests certificates during handshakes, on every peer. The leader orders each requested name once.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pontoon_base::task::Group;
+use pontoon_base::{clock, log_throttle};
+use pontoon_state::command::Expected;
+use pontoon_state::records::{Kind, Write};
+use pontoon_tls::issued::{Pending, WAIT_MAX};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, timeout};
+use tracing::warn;
+
+use super::book::{Batch, Book};
+use super::inventory::Inventory;
+use super::options::OnDemand;
+pub use super::permission::OptionsError;
+use super::permission::Permission;
+use super::state::key_of;
+
+/// Handshakes that wait on this peer.
+const HANDSHAKES_MAX: usize = 2048;
+/// Names that they wait for.
+const NAMES_MAX: usize = 1024;
+/// Requests to `ask` endpoints at the same time.
+const QUESTIONS_MAX: usize = 16;
+const REFUSALS_MAX: usize = 10_000;
+/// How long a refusal is cached.
+const REFUSAL_TTL: Duration = Duration::from_mins(1);
+/// How long the failure of an endpoint is cached.
+const FAILURE_TTL: Duration = Duration::from_secs(5);
+/// How long the leader keeps a request that it has not started on.
+const REQUEST_TTL_MS: u64 = 120_000;
+/// Longest wait for the feature level, which a new cluster reaches a moment after its first election.
+const LEVEL_WAIT: Duration = Duration::from_secs(5);
+/// Between two tries to store a request, as during an election.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Names without a certificate that handshakes have asked for, by result.
+#[derive(Debug, Default)]
+pub struct Counts {
+    pub allowed: AtomicU64,
+    pub refused: AtomicU64,
+    /// The `ask` endpoint failed.
+    pub failed: AtomicU64,
+    /// Too many were waiting.
+    pub overloaded: AtomicU64,
+}
+
+/// Names that were refused, until when; the oldest is evicted first.
+#[derive(Default)]
+struct Refusals {
+    until: HashMap<Arc<str>, Instant>,
+    by_age: VecDeque<Arc<str>>,
+}
+
+impl Refusals {
+    fn has(&self, name: &str) -> bool {
+        self.until.get(name).is_some_and(|until| *until > Instant::now())
+    }
+
+    fn add(&mut self, name: &str, ttl: Duration) {
+        let name: Arc<str> = name.into();
+        if self.until.insert(name.clone(), Instant::now() + ttl).is_none() {
+            self.by_age.push_back(name);
+        }
+        if self.by_age.len() > REFUSALS_MAX
+            && let Some(oldest) = self.by_age.pop_front()
+        {
+            self.until.remove(&oldest);
+        }
+    }
+}
+
+/// Decides which handshakes may wait for a certificate.
+pub struct Gate {
+    /// The first resolver that allows a name orders it.
+    permissions: Vec<Permission>,
+    book: Arc<dyn Book>,
+    tasks: Group,
+    handshakes: Arc<Semaphore>,
+    questions: Semaphore,
+    names: Mutex<HashMap<String, watch::Receiver<()>>>,
+    refusals: Mutex<Refusals>,
+    pub counts: Counts,
+}
+
+/// Why the options cannot work, if so.
+pub fn check(options: &OnDemand) -> Result<(), OptionsError> {
+    Permission::new("", options).map(drop)
+}
+
+/// Whether a CA could issue a certificate for this name in lower case: it is neither an address, a wildcard nor one label.
+pub fn is_host_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+    };
+    let top = name.rsplit_once('.').map(|(_, top)| top);
+    name.len() <= 253
+        && name.split('.').all(is_label)
+        && top.is_some_and(|top| !top.bytes().all(|it| it.is_ascii_digit()))
+}
+
+impl Gate {
+    /// `None` if there are no such resolvers.
+    pub fn new<'a>(
+        resolvers: impl Iterator<Item = (&'a String, &'a OnDemand)>,
+        book: Arc<dyn Book>,
+        tasks: Group,
+    ) -> Result<Option<Self>, OptionsError> {
+        let permissions = resolvers.map(|(name, options)| Permission::new(name, options));
+        let permissions = permissions.collect::<Result<Vec<_>, _>>()?;
+        Ok((!permissions.is_empty()).then(|| Self {
+            permissions,
+            book,
+            tasks,
+            handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            questions: Semaphore::new(QUESTIONS_MAX),
+            names: Mutex::default(),
+            refusals: Mutex::default(),
+            counts: Counts::default(),
+        }))
+    }
+
+    fn has_refused(&self, name: &str) -> bool {
+        self.refusals.lock().has(name)
+    }
+
+    /// Requests a certificate for `name`; `None` if there is nothing to wait for. It never blocks.
+    pub fn demand(self: &Arc<Self>, inventory: &Inventory, name: &str) -> Option<Pending> {
+        let is_listed = || self.permissions.iter().any(|it| it.is_listed(inventory, name));
+        let can_ask =
+            || self.permissions.iter().any(Permission::can_ask) && !self.has_refused(name);
+        if !is_host_name(name) || !(is_listed() || can_ask()) {
+            self.counts.refused.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
+        if self.permissions.iter().any(|it| is_backing_off(inventory, &key_of(&it.resolver, name)))
+        {
+            return None;
+        }
+        let pending = self.join(name);
+        if pending.is_none() {
+            self.counts.overloaded.fetch_add(1, Ordering::Relaxed);
+        }
+        pending
+    }
+
+    fn join(self: &Arc<Self>, name: &str) -> Option<Pending> {
+        let permit = self.handshakes.clone().try_acquire_owned().ok()?;
+        let mut names = self.names.lock();
+        if let Some(done) = names.get(name) {
+            return Some(Pending { done: done.clone(), permit });
+        }
+        if names.len() >= NAMES_MAX {
+            return None;
+        }
+        let (sender, done) = watch::channel(());
+        names.insert(name.to_owned(), done.clone());
+        drop(names);
+        let (gate, name) = (self.clone(), name.to_owned());
+        self.tasks.spawn_until_stopped(async move {
+            drop(timeout(WAIT_MAX, gate.obtain(&name)).await);
+            gate.names.lock().remove(&name);
+            drop(sender);
+        });
+        Some(Pending { done, permit })
+    }
+
+    /// Returns when the certificate is served here, or will not come.
+    async fn obtain(&self, name: &str) {
+        let Some(resolver) = self.allowed_by(name).await else { return };
+        self.counts.allowed.fetch_add(1, Ordering::Relaxed);
+        let (key, mut watch, start) = (key_of(resolver, name), self.book.watch(), Instant::now());
+        loop {
+            watch.borrow_and_update();
+            let inventory = self.book.inventory();
+            if inventory.covering(name).next().is_some() || is_backing_off(&inventory, &key) {
+                return;
+            }
+            if !inventory.has_records() && start.elapsed() < LEVEL_WAIT {
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
+            if !inventory.has_records() {
+                if log_throttle::due(resolver, "onDemand level").is_some() {
+                    warn!(resolver, "on-demand certificates need this release on every peer");
+                }
+                return;
+            }
+            if inventory.records().of(Kind::RequestedNames).get(&key).is_none() {
+                let request = Write::put(Kind::RequestedNames, &*key, "");
+                let request =
+                    Write { expected: Expected::Absent, ttl_ms: REQUEST_TTL_MS, ..request };
+                // It fails without a leader, or if another peer was first. The next round shows which.
+                if self.book.commit(Batch::of_record(request)).await.is_err() {
+                    tokio::time::sleep(RETRY).await;
+                    continue;
+                }
+            }
+            drop(inventory);
+            if watch.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn allowed_by(&self, name: &str) -> Option<&str> {
+        let listed = self.permissions.iter().find(|it| it.is_listed(&self.book.inventory(), name));
+        if let Some(permission) = listed {
+            return Some(&permission.resolver);
+        }
+        let _permit = self.questions.acquire().await.ok()?;
+        let (mut count, mut ttl) = (&self.counts.refused, REFUSAL_TTL);
+        for permission in &self.permissions {
+            match permission.ask(name).await {
+                Ok(true) => return Some(&permission.resolver),
+                Ok(false) => {}
+                Err(error) => {
+                    (count, ttl) = (&self.counts.failed, FAILURE_TTL);
+                    if log_throttle::due(&permission.resolver, "onDemand.ask").is_some() {
+                        warn!(%error, resolver = permission.resolver, "no on-demand certificate is ordered");
+                    }
+                }
+            }
+        }
+        count.fetch_add(1, Ordering::Relaxed);
+        self.refusals.lock().add(name, ttl);
+        None
+    }
+}
+
+/// The last order has failed, and the next is not due.
+fn is_backing_off(inventory: &Inventory, key: &str) -> bool {
+    let now = clock::now().as_secs();
+    inventory.order(key).is_some_and(|record| record.not_before(now) > now)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::book::testing::{Memory, issued};
+
+    async fn gate(allowed: usize) -> (Arc<Memory>, Arc<Gate>) {
+        let (book, mut batch) = (Arc::new(Memory::new()), Batch::default());
+        for number in 0..allowed {
+            batch.record(Write::put(Kind::AllowedNames, format!("le/n{number}.test"), ""));
+        }
+        book.commit(batch).await.unwrap();
+        let options = ("le".to_owned(), OnDemand { allow_list: true, ..OnDemand::default() });
+        let tasks = Group::new(tokio::runtime::Handle::current());
+        let gate = Gate::new([(&options.0, &options.1)].into_iter(), book.clone(), tasks);
+        (book, Arc::new(gate.unwrap().unwrap()))
+    }
+
+    #[test]
+    fn only_host_names_are_considered() {
+        assert!(["a.test", "xn--bcher-kva.example", "1.a-b.test"].into_iter().all(is_host_name));
+        for name in [
+            "",
+            "test",
+            "192.0.2.1",
+            "*.a.test",
+            "a..test",
+            "-a.test",
+            "a_b.test",
+            "a.test.",
+            "a&b=c.test",
+        ] {
+            assert!(!is_host_name(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn there_is_no_mode_that_allows_every_name() {
+        assert!(matches!(check(&OnDemand::default()), Err(OptionsError::Open)));
+        let options = OnDemand { ask: "localhost/ask".to_owned(), ..OnDemand::default() };
+        assert!(matches!(check(&options), Err(OptionsError::Url(_))));
+    }
+
+    #[test]
+    fn refusals_are_bounded_and_expire() {
+        let mut refusals = Refusals::default();
+        (0..=REFUSALS_MAX).for_each(|number| refusals.add(&number.to_string(), REFUSAL_TTL));
+        assert_eq!(
+            (refusals.until.len(), refusals.has("0"), refusals.has("1")),
+            (REFUSALS_MAX, false, true)
+        );
+        refusals.add("1", Duration::ZERO);
+        assert!(!refusals.has("1"));
+    }
+
+    #[tokio::test]
+    async fn a_handshake_waits_until_its_certificate_is_stored() {
+        let (book, gate) = gate(1).await;
+        assert!(gate.demand(&book.inventory(), "other.test").is_none());
+        let (pending, mut watch) =
+            (gate.demand(&book.inventory(), "n0.test").unwrap(), book.watch());
+        watch.borrow_and_update();
+        watch.changed().await.unwrap();
+        assert!(book.inventory().records().of(Kind::RequestedNames).get("le/n0.test").is_some());
+        assert!(!pending.is_over());
+        book.add("le", "n0.test", &issued(&["n0.test"], 2080)).await;
+        timeout(WAIT_MAX / 2, pending.wait()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn waiting_names_and_handshakes_are_bounded() {
+        let (book, gate) = gate(NAMES_MAX + 9).await;
+        let demand = |number| gate.demand(&book.inventory(), &format!("n{number}.test"));
+        let names: Vec<_> = (0..NAMES_MAX + 9).filter_map(demand).collect();
+        let more: Vec<_> = (0..HANDSHAKES_MAX).filter_map(|_| demand(0)).collect();
+        assert_eq!((names.len(), more.len()), (NAMES_MAX, HANDSHAKES_MAX - NAMES_MAX));
+    }
+}

@@ -1,0 +1,129 @@
+//! Revocations and account key rollovers. Any peer records one; the leader carries it out and records the result.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use instant_acme::RevocationReason;
+use pontoon_base::clock;
+use pontoon_state::records::{Kind, Write};
+use serde::{Deserialize, Serialize};
+use tracing::{error, info};
+
+use super::book::Batch;
+use super::inventory::{Certificate, Inventory};
+use super::order::{Desk, Failure};
+use super::resolver::Resolver;
+use super::state::{self, encoded};
+
+/// How long an operation, and then its result, is kept.
+const TTL_MS: u64 = 3_600_000;
+const RETRY: Duration = Duration::from_secs(2);
+
+/// The reasons of RFC 5280 that a subscriber may give.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Reason {
+    #[default]
+    Unspecified,
+    KeyCompromise,
+    Superseded,
+    CessationOfOperation,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Action {
+    /// `leaf` is DER in base64, so that a renewal in between does not get its successor revoked.
+    Revoke {
+        id: String,
+        leaf: String,
+        directory: String,
+        reason: Reason,
+    },
+    RollKey,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Operation {
+    pub resolver: String,
+    pub action: Action,
+    /// `None` until the leader has carried it out.
+    pub result: Option<Result<(), String>>,
+}
+
+impl Operation {
+    pub fn revoke(inventory: &Inventory, certificate: &Certificate, reason: Reason) -> Self {
+        let (resolver, id) = certificate.place();
+        let leaf =
+            certificate.pair.leaf().map(|der| BASE64_STANDARD.encode(der)).unwrap_or_default();
+        let directory = inventory.order(&certificate.key).unwrap_or_default().directory;
+        Self { resolver, action: Action::Revoke { id, leaf, directory, reason }, result: None }
+    }
+
+    pub fn read(inventory: &Inventory, key: &str) -> Option<Self> {
+        serde_json::from_slice(&inventory.records().of(Kind::AcmeOperations).get(key)?.value).ok()
+    }
+
+    pub fn write(&self, key: &str) -> Write {
+        Write { ttl_ms: TTL_MS, ..Write::put(Kind::AcmeOperations, key, encoded(self)) }
+    }
+}
+
+/// Those without a result.
+pub(crate) fn open(inventory: &Inventory) -> Vec<(Arc<str>, Operation)> {
+    let keys = inventory.records().of(Kind::AcmeOperations).records().keys();
+    let all = keys.filter_map(|key| Some((key.clone(), Operation::read(inventory, key)?)));
+    all.filter(|(_, operation)| operation.result.is_none()).collect()
+}
+
+/// Carries an operation out and stores its result. Without one, it is started again.
+pub(crate) async fn carry_out(
+    desk: &Desk,
+    resolver: Option<&Arc<Resolver>>,
+    key: &str,
+    mut operation: Operation,
+) {
+    let result = match resolver {
+        Some(resolver) => match act(desk, resolver, &operation.action).await {
+            Err(Failure::Book(_)) => return tokio::time::sleep(RETRY).await,
+            result => result.map_err(|failure| failure.to_string()),
+        },
+        None => Err(format!("the resolver `{}` does not work on the leader", operation.resolver)),
+    };
+    if let Err(error) = &result {
+        error!(error, resolver = operation.resolver, "a revocation or key rollover failed");
+    }
+    operation.result = Some(result);
+    if desk.book.commit(Batch::of_record(operation.write(key))).await.is_err() {
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn act(desk: &Desk, resolver: &Resolver, action: &Action) -> Result<(), Failure> {
+    let Action::Revoke { id, leaf, directory, reason } = action else {
+        // Challenge responses depend on the key, so no order may be under way.
+        let _no_orders = desk.account_keys.write().await;
+        return desk.accounts.roll_keys(&desk.book, resolver).await;
+    };
+    let _key = desk.account_keys.read().await;
+    let reason = match reason {
+        Reason::Unspecified => None,
+        Reason::KeyCompromise => Some(RevocationReason::KeyCompromise),
+        Reason::Superseded => Some(RevocationReason::Superseded),
+        Reason::CessationOfOperation => Some(RevocationReason::CessationOfOperation),
+    };
+    let leaf = BASE64_STANDARD.decode(leaf).unwrap_or_default().into();
+    let session = desk.accounts.session(&desk.book, resolver, resolver.issuer(directory)).await?;
+    session.revoke(&leaf, reason).await?;
+    info!(resolver = resolver.name, certificate = id, "certificate revoked");
+    let inventory = desk.book.inventory();
+    let stored = inventory.certificates().get(state::key_of(&resolver.name, id).as_str());
+    if stored.is_some_and(|stored| stored.pair.leaf() == Some(leaf)) {
+        // Before the result, so that a change of the leader cannot lose it.
+        let (key, value) = state::renewal_wanted(&resolver.name, id, clock::now().as_secs());
+        desk.book.commit(Batch::of_entry(key, Some(value))).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,169 @@
+//! The stored form of a certificate: DER, with what is needed to index it, so that a start parses no certificate.
+//!
+//! A value is a version byte, a flag byte, `notBefore` and `notAfter` (8 bytes each), and five fields, each after its length
+//! (4 bytes): the chain's key, the names, the identifier of RFC 9773, the leaf and the private key. Numbers are big-endian.
+//! The intermediate certificates are a record of their own, a list of such fields, shared by all certificates that have them.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use pontoon_base::hex;
+use pontoon_state::value::Value;
+use pontoon_tls::Pair;
+use pontoon_tls::certificate::{CertificateError, private_key};
+use pontoon_tls::ocsp::Question;
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use sha2::{Digest as _, Sha256};
+
+use super::leaf::Leaf;
+use super::state::{Issued, main_first};
+
+const VERSION: u8 = 1;
+/// The certificate names an OCSP responder.
+const HAS_RESPONDER: u8 = 1;
+
+/// A certificate that has been validated, ready to be stored.
+#[derive(Debug, Clone)]
+pub struct Packed {
+    pub(crate) value: Value,
+    pub(crate) chain_key: String,
+    pub(crate) chain: Value,
+    /// In seconds since 1970.
+    pub not_after: i64,
+}
+
+impl Packed {
+    pub fn new(issued: &Issued) -> Result<Self, CertificateError> {
+        let pair = Pair::from_pem(&issued.chain, issued.key.expose())?;
+        let missing = || CertificateError::NoCertificate { hint: "" };
+        let leaf = Leaf::of(&issued.chain).ok_or_else(missing)?;
+        let key = private_key(issued.key.expose()).ok_or_else(missing)?;
+        let mut ders = CertificateDer::pem_slice_iter(issued.chain.as_bytes()).flatten();
+        let leaf_der = ders.next().ok_or_else(missing)?;
+        let mut chain = Vec::new();
+        ders.for_each(|der| put(&mut chain, &der));
+        let chain_key = hex::lower(Sha256::digest(&chain).get(..16).unwrap_or_default());
+        let names = main_first(leaf.names, issued.names.first().map_or("", String::as_str));
+        let flags = if matches!(Question::about(&pair), Ok(None)) { 0 } else { HAS_RESPONDER };
+        let mut value = vec![VERSION, flags];
+        value.extend(leaf.not_before.to_be_bytes());
+        value.extend(leaf.not_after.to_be_bytes());
+        put(&mut value, chain_key.as_bytes());
+        put(&mut value, names.join("\n").as_bytes());
+        put(&mut value, leaf.identifier.as_bytes());
+        put(&mut value, &leaf_der);
+        put(&mut value, key.secret_der());
+        Ok(Self { value: value.into(), chain_key, chain: chain.into(), not_after: pair.not_after })
+    }
+}
+
+/// The parts of a stored value.
+#[derive(Default)]
+pub(crate) struct Fields<'a> {
+    pub has_responder: bool,
+    pub not_before: u64,
+    pub not_after: u64,
+    pub chain_key: &'a str,
+    names: &'a str,
+    pub identifier: &'a str,
+    pub leaf: &'a [u8],
+    pub key: &'a [u8],
+}
+
+impl<'a> Fields<'a> {
+    pub(crate) fn read(value: &'a [u8]) -> Option<Self> {
+        let (&[version, flags], rest) = value.split_first_chunk()?;
+        let (not_before, rest) = rest.split_first_chunk()?;
+        let (not_after, mut rest) = rest.split_first_chunk()?;
+        let mut text = || str::from_utf8(take(&mut rest)?).ok();
+        let (chain_key, names, identifier) = (text()?, text()?, text()?);
+        let fields = Self {
+            has_responder: flags & HAS_RESPONDER != 0,
+            not_before: u64::from_be_bytes(*not_before),
+            not_after: u64::from_be_bytes(*not_after),
+            chain_key,
+            names,
+            identifier,
+            leaf: take(&mut rest)?,
+            key: take(&mut rest)?,
+        };
+        (version == VERSION).then_some(fields)
+    }
+
+    /// The main name first.
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.names.lines().map(str::to_owned).collect()
+    }
+
+    /// The certificate in PEM.
+    pub(crate) fn issued(&self, issuers: &[CertificateDer<'_>]) -> Issued {
+        let ders = std::iter::once(self.leaf).chain(issuers.iter().map(|der| &**der));
+        let label = match PrivateKeyDer::try_from(self.key) {
+            Ok(PrivateKeyDer::Pkcs1(_)) => "RSA PRIVATE KEY",
+            Ok(PrivateKeyDer::Sec1(_)) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
+        };
+        Issued {
+            names: self.names(),
+            chain: ders.map(|der| pem("CERTIFICATE", der)).collect(),
+            key: pem(label, self.key).into(),
+        }
+    }
+}
+
+/// Reads the record of a chain.
+pub(crate) fn issuers(mut chain: &[u8]) -> impl Iterator<Item = CertificateDer<'static>> {
+    std::iter::from_fn(move || take(&mut chain)).map(|der| der.to_vec().into())
+}
+
+fn put(value: &mut Vec<u8>, field: &[u8]) {
+    value.extend(u32::try_from(field.len()).unwrap_or(u32::MAX).to_be_bytes());
+    value.extend(field);
+}
+
+fn take<'a>(value: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (length, rest) = value.split_first_chunk()?;
+    let (field, rest) =
+        rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
+    *value = rest;
+    Some(field)
+}
+
+fn pem(label: &str, der: &[u8]) -> String {
+    let lines: Vec<String> = der.chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::book::testing::issued;
+
+    #[test]
+    fn a_certificate_comes_back_with_its_chain_and_main_name() {
+        let mut one = issued(&["b.test", "a.test"], 2080);
+        one.chain += &issued(&["ca.test"], 2090).chain;
+        let packed = Packed::new(&one).unwrap();
+        let issuers: Vec<_> = issuers(&packed.chain).collect();
+        assert_eq!(Fields::read(&packed.value).unwrap().issued(&issuers), one);
+        for length in 0..packed.value.len() {
+            assert!(Fields::read(&packed.value[..length]).is_none(), "{length}");
+        }
+    }
+
+    #[test]
+    fn the_key_of_another_certificate_is_rejected() {
+        let one = Issued { key: issued(&["a.test"], 2080).key, ..issued(&["a.test"], 2080) };
+        assert!(Packed::new(&one).is_err());
+    }
+
+    proptest! {
+        #[test]
+        fn fields_never_exceed_their_value(value in prop::collection::vec(0..3_u8, 0..80)) {
+            prop_assert!(issuers(&value).map(|der| der.len() + 4).sum::<usize>() <= value.len());
+            prop_assert!(Fields::read(&value).is_none_or(|it| it.leaf.len() < value.len()));
+        }
+    }
+}

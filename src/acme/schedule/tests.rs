@@ -1,0 +1,358 @@
+//! Tests of what is ordered, renewed and removed.
+
+use super::super::state::{Order, State};
+use super::*;
+
+const DAY: u64 = 24 * 3600;
+const NOW: u64 = 20_000 * DAY;
+
+/// What there is in a test; resolver `le` unless said otherwise.
+#[derive(Default)]
+struct World {
+    wanted: BTreeSet<(String, Vec<String>)>,
+    held: BTreeMap<Place, Leaf>,
+    others: BTreeSet<String>,
+    state: State,
+    answers: BTreeMap<Place, RenewalInfo>,
+    is_on_demand: bool,
+    running: BTreeMap<Place, Vec<String>>,
+}
+
+fn names(all: &[&str]) -> Vec<String> {
+    all.iter().map(|&name| name.to_owned()).collect()
+}
+
+fn place(all: &[&str]) -> Place {
+    ("le".to_owned(), id(&names(all)))
+}
+
+impl World {
+    fn wants(mut self, all: &[&str]) -> Self {
+        self.wanted.insert(("le".to_owned(), names(all)));
+        self
+    }
+
+    /// A certificate of 90 days that is `age` days old.
+    fn holds(mut self, all: &[&str], age: u64) -> Self {
+        let not_before = NOW - age * DAY;
+        let not_after = not_before + 90 * DAY;
+        let leaf = Leaf { names: names(all), not_before, not_after, identifier: String::new() };
+        self.held.insert(place(all), leaf);
+        self
+    }
+
+    fn records(mut self, all: &[&str], record: Record) -> Self {
+        self.state.records.insert(place(all), Record { names: names(all), ..record });
+        self
+    }
+
+    /// Its CA has renewal information, and has suggested this time, if any.
+    fn advised(mut self, all: &[&str], time: Option<u64>) -> Self {
+        self.held.get_mut(&place(all)).unwrap().identifier = "issuer.serial".to_owned();
+        let info = time.map(|time| RenewalInfo {
+            certificate: renewal_info::tag("issuer.serial"),
+            window: Some((time, time + 1)),
+            next_query: NOW + DAY,
+            ..RenewalInfo::default()
+        });
+        self.answers.extend(info.map(|info| (place(all), info)));
+        self
+    }
+
+    fn decide(&self) -> Decision {
+        let policy = |name: &str| Policy {
+            keep_unused: 30 * DAY,
+            lifetime_max: 90 * DAY,
+            proves_wildcards: name == "le",
+            is_on_demand: self.is_on_demand,
+        };
+        let policies = BTreeMap::from(["le", "other"].map(|name| (name.to_owned(), policy(name))));
+        let asked = Asked::of(&self.wanted);
+        let is_listed = |name: &str| {
+            let lasts = |(place, leaf): (&Place, &Leaf)| {
+                let since = self.state.records.get(place).map_or(0, |it| it.unused_since);
+                let is_asked = asked.any(&place.0, &leaf.names);
+                leaf.names.iter().any(|own| own == name)
+                    && is_lasting(policies.get(&place.0), is_asked, since, NOW)
+            };
+            self.others.contains(name) || self.held.iter().any(lasts)
+        };
+        decide(&Facts {
+            wanted: &self.wanted,
+            asked: &asked,
+            held: &self.held,
+            records: &self.state.records,
+            is_listed: &is_listed,
+            requests: &self.state.renewals,
+            answers: &self.answers,
+            running: &self.running,
+            policies: &policies,
+            now: NOW,
+        })
+    }
+
+    fn next(&self) -> Option<u64> {
+        self.decide().next.into_values().min()
+    }
+
+    fn record(&self, all: &[&str]) -> Record {
+        self.decide().records[&place(all)].clone().unwrap()
+    }
+
+    fn due(&self) -> Vec<Vec<String>> {
+        self.decide().due.into_iter().map(|(_, names)| names).collect()
+    }
+}
+
+#[test]
+fn only_names_without_a_certificate_are_ordered() {
+    let world = World::default().wants(&["a.test", "b.test"]).wants(&["c.test"]);
+    assert_eq!(world.due(), [names(&["a.test", "b.test"]), names(&["c.test"])]);
+    let world = world.holds(&["b.test"], 1);
+    assert_eq!(world.due(), [names(&["a.test"]), names(&["c.test"])]);
+    let mut world = world.holds(&["*.test"], 1);
+    assert!(world.due().is_empty(), "the wildcard covers them");
+    world.held.clear();
+    world.others.insert("c.test".to_owned());
+    assert_eq!(world.due(), [names(&["a.test", "b.test"])], "a file has one for c.test");
+}
+
+#[test]
+fn a_wildcard_that_is_asked_for_spares_orders_and_no_name_is_ordered_twice() {
+    let world = World::default().wants(&["x.a.test"]).wants(&["*.a.test", "a.test"]);
+    assert_eq!(world.due(), [names(&["*.a.test", "a.test"])]);
+    let world = World::default().wants(&["a.test", "b.test"]).wants(&["b.test", "c.test"]);
+    assert_eq!(world.due(), [names(&["a.test", "b.test"]), names(&["c.test"])]);
+    let mut world = World::default().wants(&["a.test"]);
+    world.running.insert(place(&["a.test"]), names(&["a.test"]));
+    assert!(world.due().is_empty(), "it is on its way");
+    world.wanted = BTreeSet::from([("nobody".to_owned(), names(&["a.test"]))]);
+    assert!(world.due().is_empty(), "no such resolver");
+}
+
+/// A wildcard without `dnsChallenge`, or one name without an address, kept all certificates back that share a name.
+#[test]
+fn an_order_that_fails_keeps_no_other_waiting() {
+    let failed = || Record { failures: 1, next_try: NOW + 60, ..Record::default() };
+    let mut world = World::default();
+    for name in ["*.a.test", "x.a.test"] {
+        world.wanted.insert(("other".to_owned(), names(&[name])));
+    }
+    assert_eq!(world.due(), [names(&["*.a.test"]), names(&["x.a.test"])]);
+    let world = World::default().wants(&["*.a.test"]).records(&["*.a.test"], failed());
+    assert!(world.wants(&["x.a.test"]).due().is_empty(), "it may still come");
+    let both = ["bad.test", "good.test"];
+    let world = World::default().wants(&both).records(&both, failed()).wants(&["good.test"]);
+    assert_eq!(world.due(), [names(&["good.test"])]);
+    let records = world.holds(&["good.test"], 1).decide().records;
+    assert_eq!(records[&place(&both)], None, "`bad.test` goes on alone");
+}
+
+#[test]
+fn a_failure_is_tried_again_when_its_time_has_come_or_somebody_asks() {
+    let later = Record { failures: 1, next_try: NOW + 60, ..Record::default() };
+    let mut world = World::default().wants(&["a.test"]).records(&["a.test"], later);
+    assert_eq!((world.due().len(), world.next()), (0, Some(NOW + 60)));
+    world.state.renewals.insert(place(&["a.test"]), NOW);
+    assert_eq!(world.due().len(), 1);
+    assert_eq!([1, 2, 3, 12, 99].map(|n| pause(n, None, None)), [60, 120, 240, DAY, DAY]);
+    assert_eq!(pause(1, Some(7200), None), 7200);
+}
+
+#[test]
+fn a_requested_renewal_that_failed_is_retried_after_its_backoff() {
+    let decide = |requested, next_try| {
+        let record = Record { requested, failures: 1, next_try, ..Record::default() };
+        let world = World::default().wants(&["a.test"]).holds(&["a.test"], 1);
+        let world = world.records(&["a.test"], record);
+        (world.due().len(), world.next() == Some(next_try))
+    };
+    assert_eq!(decide(true, NOW + 60), (0, true));
+    assert_eq!(decide(true, NOW), (1, false));
+    assert_eq!(decide(false, NOW), (0, false));
+}
+
+/// A leader whose clock was ahead for seconds had stored its pause: nobody tried again for as long as it was ahead.
+#[test]
+fn a_pause_that_a_wrong_clock_has_stored_does_not_count() {
+    let due = |failed_at, next_try| {
+        let record = Record { failures: 1, failed_at, next_try, ..Record::default() };
+        !World::default().wants(&["a.test"]).records(&["a.test"], record).due().is_empty()
+    };
+    assert!(due(NOW + 60 * DAY, NOW + 60 * DAY + 60));
+    assert!(due(NOW + 90, NOW + 150), "also where it was ahead for less than a pause");
+    assert!(!due(NOW - 30, NOW + 30));
+    assert!(due(0, NOW + 8 * DAY), "an earlier release has not noted when it failed");
+    assert!(!due(0, NOW + 6 * DAY), "an authority may have wanted that");
+    let record = Record { unused_since: NOW + 900 * DAY, ..Record::default() };
+    let world = World::default().holds(&["a.test"], 1).records(&["a.test"], record);
+    let noted = world.decide().records[&place(&["a.test"])].clone().unwrap();
+    assert_eq!(noted.unused_since, NOW, "else it would be kept for years");
+}
+
+/// After some hours without an authority a certificate of a day ended, though the authority was there again.
+#[test]
+fn what_lives_shortly_is_tried_again_soon() {
+    assert_eq!([1, 9, 99].map(|n| pause(n, None, Some(DAY))), [60, 3600, 3600]);
+    assert_eq!(pause(99, None, Some(90 * DAY)), DAY);
+    assert_eq!(pause(9, Some(7200), Some(DAY)), 7200);
+}
+
+#[test]
+fn renewal_comes_after_two_thirds_of_the_life_or_when_the_authority_says() {
+    let world = |age| World::default().wants(&["a.test"]).holds(&["a.test"], age);
+    assert!(world(50).due().is_empty());
+    let next = world(50).next().unwrap();
+    assert!((NOW + 5 * DAY..=NOW + 10 * DAY).contains(&next));
+    assert_eq!(world(60).due().len(), 1);
+    let advised = world(60).advised(&["a.test"], Some(NOW + 7));
+    assert_eq!((advised.due().len(), advised.next()), (0, Some(NOW + 7)));
+    let advised = world(60).advised(&["a.test"], Some(NOW + 900 * DAY));
+    assert_eq!(advised.record(&["a.test"]).renew_at, NOW + 21 * DAY, "not after its end");
+    let mut long = world(60);
+    long.held.values_mut().next().unwrap().not_after += 5 * 365 * DAY;
+    assert_eq!(long.due().len(), 1, "only 90 days are counted with");
+    let mut asked = world(1);
+    asked.state.renewals.insert(place(&["a.test"]), NOW);
+    assert_eq!(asked.due().len(), 1);
+}
+
+#[test]
+fn what_has_just_been_issued_is_not_ordered_again_whatever_the_clock_says() {
+    let due = |issued_at, age| {
+        let record = Record { issued_at, ..Record::default() };
+        let world = World::default().wants(&["a.test"]).holds(&["a.test"], age);
+        !world.records(&["a.test"], record).due().is_empty()
+    };
+    assert!(!due(NOW - 60, 80) && due(NOW - DAY, 80));
+    assert!(due(NOW + 90 * DAY, 80), "the clock was ahead when it was issued");
+}
+
+/// A leader may end between a certificate and the note of it: at the next renewal its order would bring the old one.
+#[test]
+fn an_order_whose_certificate_is_there_is_over() {
+    let record = || Record { order: Some(Order::default()), ..Record::default() };
+    let order = |age| {
+        let world = World::default().wants(&["a.test"]).holds(&["a.test"], age);
+        let world = world.records(&["a.test"], record());
+        world.decide().records[&place(&["a.test"])].clone().unwrap().order
+    };
+    assert_eq!((order(1), order(60)), (None, Some(Order::default())));
+}
+
+#[test]
+fn the_ca_is_asked_once_before_a_renewal() {
+    let world = |record| {
+        World::default().wants(&["a.test"]).holds(&["a.test"], 70).records(&["a.test"], record)
+    };
+    let ordered = Record { order: Some(Order::default()), ..Record::default() };
+    let unasked = world(ordered.clone()).advised(&["a.test"], None);
+    assert_eq!((unasked.due().len(), unasked.decide().queries.len()), (0, 1));
+    assert!(unasked.record(&["a.test"]).order.is_some(), "it may be that of an earlier leader");
+    assert_eq!(world(ordered).advised(&["a.test"], Some(NOW - 1)).due().len(), 1);
+    let stored =
+        world(Record::default()).advised(&["a.test"], Some(NOW + 2 * DAY)).record(&["a.test"]);
+    let next_leader = world(stored).advised(&["a.test"], None);
+    let next = BTreeMap::from([(place(&["a.test"]), NOW + DAY)]);
+    assert_eq!(next_leader.decide(), Decision { next, ..Decision::default() });
+}
+
+#[test]
+fn the_ca_is_not_asked_about_an_expired_certificate() {
+    let world =
+        World::default().wants(&["a.test"]).holds(&["a.test"], 91).advised(&["a.test"], None);
+    assert_eq!((world.due().len(), world.decide().queries.len()), (1, 0));
+}
+
+#[test]
+fn renew_now_is_obeyed_once_for_a_new_certificate() {
+    let due = |was_early| {
+        let record = Record { issued_at: NOW - 60, was_early, ..Record::default() };
+        let world = World::default().wants(&["a.test"]).holds(&["a.test"], 0);
+        world.records(&["a.test"], record).advised(&["a.test"], Some(NOW - 9)).due().len()
+    };
+    assert_eq!((due(false), due(true)), (1, 0));
+}
+
+#[test]
+fn a_short_lived_certificate_is_renewed_after_half_of_its_lifetime() {
+    let mut world = World::default().wants(&["a.test"]).holds(&["a.test"], 3);
+    world.held.values_mut().next().unwrap().not_after = NOW + 3 * DAY;
+    assert_eq!(world.due().len(), 1);
+}
+
+#[test]
+fn what_expires_first_is_ordered_first_and_new_names_last() {
+    let world = World::default().wants(&["a.test"]).wants(&["b.test"]).wants(&["c.test"]);
+    let world = world.holds(&["b.test"], 70).holds(&["c.test"], 89);
+    assert_eq!(world.due(), [["c.test"], ["b.test"], ["a.test"]]);
+}
+
+#[test]
+fn a_name_is_left_out_of_an_order_with_its_wildcard() {
+    let world = World::default().wants(&["a.test", "*.a.test", "www.a.test", "x.y.a.test"]);
+    assert_eq!(world.due(), [["a.test", "*.a.test", "x.y.a.test"]]);
+}
+
+#[test]
+fn on_demand_certificates_are_renewed_until_they_expire_and_failures_are_remembered() {
+    let world = || World { is_on_demand: true, ..World::default() };
+    assert_eq!(world().holds(&["a.test"], 89).due().len(), 1);
+    assert_eq!(world().holds(&["a.test"], 90).decide().ended.len(), 1);
+    let is_kept = |days: u64| {
+        let record = Record { failures: 1, failed_at: NOW - days * DAY, ..Record::default() };
+        world().records(&["a.test"], record).decide().records.is_empty()
+    };
+    assert!(is_kept(6) && !is_kept(7));
+}
+
+#[test]
+fn what_nobody_asks_for_is_renewed_for_thirty_days_and_goes_when_it_ends() {
+    let unused = |since: u64, age| {
+        let unused_since = if since == 0 { 0 } else { NOW - since * DAY };
+        let record = Record { unused_since, ..Record::default() };
+        World::default().holds(&["a.test"], age).records(&["a.test"], record)
+    };
+    let first = unused(0, 1).decide().records[&place(&["a.test"])].clone().unwrap();
+    assert_eq!(first.unused_since, NOW);
+    assert_eq!(unused(29, 60).due().len(), 1);
+    assert!(unused(30, 60).due().is_empty());
+    assert!(unused(30, 60).decide().ended.is_empty(), "it is still good");
+    let over = unused(40, 90).decide();
+    assert_eq!(over.ended, [place(&["a.test"])]);
+    assert_eq!(over.records, BTreeMap::from([(place(&["a.test"]), None)]));
+}
+
+/// Whoever had gone over to another resolver got no certificate from it before the old one had ended.
+#[test]
+fn another_resolver_takes_over_before_the_certificate_ends() {
+    let unused = |days: u64| {
+        let record = Record { unused_since: NOW - days * DAY, ..Record::default() };
+        let mut world = World::default().holds(&["a.test"], 50).records(&["a.test"], record);
+        world.wanted.insert(("other".to_owned(), names(&["a.test"])));
+        world.decide().due
+    };
+    assert!(unused(29).is_empty());
+    assert_eq!(unused(30), [(("other".to_owned(), "a.test".to_owned()), names(&["a.test"]))]);
+}
+
+/// One that had been sold, say, was asked for with the others until their certificate had ended.
+#[test]
+fn a_name_that_nobody_asks_for_does_not_end_the_others() {
+    let due = |failures| {
+        let record = Record { failures, ..Record::default() };
+        let both = ["keep.test", "sold.test"];
+        World::default().wants(&["keep.test"]).holds(&both, 70).records(&both, record).due()
+    };
+    assert_eq!(due(0), [names(&["keep.test", "sold.test"])]);
+    assert_eq!(due(1), [names(&["keep.test"])]);
+}
+
+#[test]
+fn a_failure_is_forgotten_with_the_router_that_caused_it() {
+    let record = Record { failures: 3, next_try: NOW + 60, ..Record::default() };
+    let world = World::default().records(&["a.test"], record);
+    assert_eq!(world.decide().records, BTreeMap::from([(place(&["a.test"]), None)]));
+    let still = world.wants(&["a.test"]);
+    assert!(still.decide().records.is_empty());
+}

@@ -1,0 +1,163 @@
+//! Renews, revokes and deletes the certificates of resolvers, and replaces account keys.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use pontoon_acme::book::Batch;
+use pontoon_acme::inventory::Inventory;
+use pontoon_acme::operations::{Action, Operation, Reason};
+use pontoon_acme::state::{self, Place, key_of};
+use pontoon_base::clock;
+use pontoon_cluster::{Reply, Revision};
+use pontoon_control::acme::propose;
+use pontoon_http::Response;
+use serde_json::{Value, json};
+
+use super::parts::{Head, Inner};
+use super::problem::Problem;
+use super::{answer, certificates};
+
+/// Longest wait for the leader's result; after it, the response is 202.
+const OPERATION_WAIT: Duration = Duration::from_secs(45);
+
+impl Inner {
+    /// Asks the leader to renew a certificate now.
+    pub(super) async fn renew(&self, head: &Head, name: &str) -> Result<Response, Problem> {
+        let inventory = self.parts.store.inventory();
+        let (resolver, id) = self.issued(&inventory, name, "renew")?;
+        let (key, value) = state::renewal_wanted(&resolver, &id, clock::now().as_secs());
+        let revision = self.commit(Batch::of_entry(key, Some(value)), &inventory, head).await?;
+        Ok(answer(
+            StatusCode::ACCEPTED,
+            &json!({ "resolver": resolver, "id": id, "revision": revision }),
+        ))
+    }
+
+    pub(super) async fn delete_certificate(
+        &self,
+        head: &Head,
+        name: &str,
+    ) -> Result<Response, Problem> {
+        self.newest().await?;
+        let (inventory, mut batch) = (self.parts.store.inventory(), Batch::default());
+        let (resolver, id) = self.issued(&inventory, name, "remove")?;
+        batch.delete_certificate(&resolver, &id);
+        let revision = self.commit(batch, &inventory, head).await?;
+        Ok(answer(StatusCode::OK, &json!({ "resolver": resolver, "id": id, "revision": revision })))
+    }
+
+    pub(super) async fn revoke(&self, head: &Head, name: &str) -> Result<Response, Problem> {
+        let reason = head.query.get("reason").map(|it| serde_json::from_value::<Reason>(it.into()));
+        let reason = reason
+            .transpose()
+            .map_err(|error| Problem::bad_request(format!("`reason`: {error}")))?;
+        self.newest().await?;
+        let inventory = self.parts.store.inventory();
+        let (resolver, id) = self.issued(&inventory, name, "revoke")?;
+        let certificate = inventory.certificates().get(key_of(&resolver, &id).as_str());
+        let certificate = certificate.ok_or_else(|| {
+            Problem::new(StatusCode::CONFLICT, format!("`{name}` has not been issued yet"))
+        })?;
+        let operation = Operation::revoke(&inventory, certificate, reason.unwrap_or_default());
+        let body = json!({ "resolver": resolver, "id": id, "certFingerprint": certificates::fingerprint(&certificate.pair) });
+        self.operate(&operation, body, head).await
+    }
+
+    pub(super) async fn roll_key(&self, head: &Head, resolver: &str) -> Result<Response, Problem> {
+        let operation =
+            Operation { resolver: resolver.to_owned(), action: Action::RollKey, result: None };
+        self.operate(&operation, json!({ "resolver": resolver }), head).await
+    }
+
+    /// Hands an operation to the leader, and waits for its result.
+    async fn operate(
+        &self,
+        operation: &Operation,
+        mut body: Value,
+        head: &Head,
+    ) -> Result<Response, Problem> {
+        self.check_resolver(&operation.resolver)?;
+        self.await_records().await;
+        let (key, store) = (format!("{:032x}", rand::random::<u128>()), &self.parts.store);
+        let mut watch = store.watch();
+        self.commit(Batch::of_record(operation.write(&key)), &store.inventory(), head).await?;
+        let result = async {
+            loop {
+                if let Some(result) =
+                    Operation::read(&store.inventory(), &key).and_then(|it| it.result)
+                {
+                    return Some(result);
+                }
+                watch.changed().await.ok()?;
+            }
+        };
+        let result = tokio::time::timeout(OPERATION_WAIT, result).await.ok().flatten();
+        let is_done =
+            result.transpose().map_err(|why| Problem::new(StatusCode::BAD_GATEWAY, why))?.is_some();
+        certificates::set(&mut body, "done", json!(is_done));
+        Ok(answer(if is_done { StatusCode::OK } else { StatusCode::ACCEPTED }, &body))
+    }
+
+    /// A new cluster reaches the feature level for records a moment after its first election.
+    pub(super) async fn await_records(&self) {
+        let mut watch = self.parts.store.watch();
+        let reached =
+            async { while !self.replica().has_records() && watch.changed().await.is_ok() {} };
+        drop(tokio::time::timeout(self.parts.timeout, reached).await);
+    }
+
+    pub(super) fn check_resolver(&self, name: &str) -> Result<(), Problem> {
+        if self.parts.resolvers.contains_key(name) {
+            return Ok(());
+        }
+        let known: Vec<&str> = self.parts.resolvers.keys().map(String::as_str).collect();
+        let hint = format!(
+            "the configured ones are: {}",
+            if known.is_empty() { "none".to_owned() } else { known.join(", ") }
+        );
+        Err(Problem::not_found(format!("no certificate resolver is named `{name}`"))
+            .with("hint", json!(hint)))
+    }
+
+    /// Resolver and id of the certificate that `name` stands for. `verb` is for the hint.
+    fn issued(&self, inventory: &Inventory, name: &str, verb: &str) -> Result<Place, Problem> {
+        let now = self.parts.readiness.view.load();
+        let found = certificates::find(inventory, &now.compiled.listed_certificates, name)
+            .ok_or_else(|| {
+                Problem::not_found(format!("no certificate is named `{name}`"))
+                    .with("hint", json!("GET /api/certificates lists their names"))
+            })?;
+        let field = |name: &str| found.get(name).and_then(Value::as_str).map(str::to_owned);
+        field("resolver").zip(field("id")).ok_or_else(|| {
+            let detail = format!("the certificate `{name}` does not come from a resolver");
+            Problem::new(StatusCode::CONFLICT, detail).with(
+                "hint",
+                json!(format!("{verb} it where it comes from: its file, or its provider")),
+            )
+        })
+    }
+
+    /// Stores a batch that was made for `inventory`, and waits until it is in force here.
+    pub(super) async fn commit(
+        &self,
+        batch: Batch,
+        inventory: &Inventory,
+        head: &Head,
+    ) -> Result<Revision, Problem> {
+        let applied =
+            propose(&self.parts.store, batch.operations(inventory, None), &head.author).await?;
+        match applied.reply {
+            Reply::Stored { .. } | Reply::Unchanged => {
+                self.parts.readiness.view.reached(applied.revision, self.parts.timeout).await;
+                Ok(applied.revision)
+            }
+            Reply::Conflict { .. } => Err(Problem::new(
+                StatusCode::CONFLICT,
+                "a certificate was renewed meanwhile; those imported before it are kept: retry",
+            )),
+            Reply::Refused { reason, .. } => {
+                Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("rejected: {reason}")))
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! `pontoon certificate allow`, `disallow` and `status`.
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use clap::Args;
+use pontoon_config::value::read_text;
+use serde_json::{Value, json};
+
+use super::{show, text};
+use crate::cli::client::{Api, escape};
+use crate::cli::http::Call;
+use crate::cli::output;
+
+/// Names in one request.
+const PART: usize = 2000;
+
+#[derive(Args)]
+pub(super) struct Names {
+    resolver: String,
+    /// Host names
+    #[arg(value_name = "NAME", required_unless_present = "file")]
+    hosts: Vec<String>,
+    /// File with one name on each line; `#` starts a comment
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    api: Api,
+}
+
+impl Names {
+    /// `field` is that of the request.
+    pub(super) fn change(&self, field: &str, result: &str) -> anyhow::Result<()> {
+        let read =
+            |path: &PathBuf| read_text(path).with_context(|| format!("reading {}", path.display()));
+        let file = self.file.as_ref().map(read).transpose()?.unwrap_or_default();
+        let lines =
+            file.split(['\r', '\n']).filter_map(|line| line.split('#').next()).map(str::trim);
+        let names: Vec<&str> = self
+            .hosts
+            .iter()
+            .map(String::as_str)
+            .chain(lines.filter(|it| !it.is_empty()))
+            .collect();
+        for (number, part) in names.chunks(PART).enumerate() {
+            let path = format!("/api/resolvers/{}/names?wait=all", escape(&self.resolver));
+            let mut call = Call {
+                body: json!({ field: part }).to_string().into(),
+                ..Call::new("PATCH", path)
+            };
+            call.headers.push(("Content-Type", "application/json".to_owned()));
+            let stored = self.api.json(&call);
+            if number == 0 {
+                stored
+            } else {
+                stored.context(format!("only the first {} names were stored", number * PART))
+            }?;
+        }
+        output::line(&format!("{} {result}", output::plural(names.len(), "name")));
+        Ok(())
+    }
+}
+
+#[derive(Args)]
+pub(super) struct Status {
+    resolver: String,
+    /// Host name; default: all on the allow list
+    name: Option<String>,
+    /// Print the API response as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    api: Api,
+}
+
+impl Status {
+    pub(super) fn show(&self) -> anyhow::Result<()> {
+        let end = self
+            .name
+            .as_ref()
+            .map_or("?per_page=1000000".to_owned(), |name| format!("/{}", escape(name)));
+        let path = format!("/api/resolvers/{}/names{end}", escape(&self.resolver));
+        show(self.json, &self.api.json(&Call::new("GET", path))?, |answer| {
+            answer
+                .as_array()
+                .map_or(std::slice::from_ref(answer), Vec::as_slice)
+                .iter()
+                .map(line)
+                .collect()
+        });
+        Ok(())
+    }
+}
+
+fn line(one: &Value) -> String {
+    let details = [("expires", "notAfter"), ("retry", "nextTry"), ("error:", "lastError")];
+    let details = details.into_iter().filter(|(_, field)| !text(one, field).is_empty());
+    let details = details.map(|(title, field)| format!("{title} {}", text(one, field)));
+    let state = match text(one, "state") {
+        "none" if one["listed"] == true => "allowed, not requested yet",
+        "none" => "not on the allow list, not requested",
+        state => state,
+    };
+    let all = [text(one, "name"), state].map(str::to_owned).into_iter().chain(details);
+    all.collect::<Vec<_>>().join("  ")
+}

@@ -1,0 +1,133 @@
+//! The replicated state as ACME reads and writes it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use pontoon_acme::book::{Asked, Batch, Book, BookError};
+use pontoon_acme::inventory::Inventory;
+use pontoon_acme::state::{Key, encoded};
+use pontoon_base::clock;
+use pontoon_cluster::{Applied, Command, Operation, ProposeError, Reply, Revision};
+use tokio::sync::watch;
+use tracing::warn;
+
+use crate::documents::Store;
+use crate::follow::View;
+
+/// Longest wait for all peers to have the answer to a challenge.
+const EVERYWHERE_MAX: Duration = Duration::from_secs(10);
+/// Between two tries of a new leader.
+const SOON: Duration = Duration::from_millis(200);
+/// Stands in the history of the documents.
+const AUTHOR: &str = "acme";
+
+/// Proposes the operations of a [`Batch`] in order, up to the first that is not accepted, and returns the last reply.
+pub async fn propose(
+    store: &Store,
+    operations: Vec<Operation>,
+    author: &str,
+) -> Result<Applied, ProposeError> {
+    let replica = store.replica();
+    let mut last = Applied {
+        reply: Reply::Unchanged,
+        revision: replica.documents().revision,
+        term: replica.term(),
+    };
+    for operation in operations {
+        last = replica
+            .propose(Command { operation, author: author.to_owned(), idempotency: None })
+            .await?;
+        if matches!(last.reply, Reply::Conflict { .. } | Reply::Refused { .. }) {
+            break;
+        }
+    }
+    Ok(last)
+}
+
+pub(super) struct Shelf {
+    store: Store,
+    view: View,
+    /// Of the leader that writes, if it is one.
+    term: Option<u64>,
+    /// The plan that it was read from, by its number.
+    asked: Mutex<Option<(u64, Arc<Asked>)>>,
+}
+
+impl Shelf {
+    pub(super) fn new(store: &Store, view: &View, term: Option<u64>) -> Self {
+        Self { store: store.clone(), view: view.clone(), term, asked: Mutex::default() }
+    }
+
+    /// From now on no earlier leader can store anything about orders, and all that they have stored is known here.
+    pub(super) async fn take_office(&self) {
+        loop {
+            match self.commit(Batch::of_entry(Key::Term, Some(encoded(&self.term)))).await {
+                Ok(revision) if self.view.reached(revision, EVERYWHERE_MAX).await => return,
+                Ok(_) => {}
+                Err(error) => warn!(%error, "certificate orders are delayed"),
+            }
+            tokio::time::sleep(SOON).await;
+        }
+    }
+}
+
+#[async_trait]
+impl Book for Shelf {
+    fn inventory(&self) -> Arc<Inventory> {
+        self.store.inventory()
+    }
+
+    fn asked(&self) -> Arc<Asked> {
+        let now = self.view.load();
+        let mut known = self.asked.lock();
+        if let Some((_, asked)) = known.as_ref().filter(|(plans, _)| *plans == now.plans) {
+            return asked.clone();
+        }
+        let wanted = now.compiled.wanted().into_iter().map(|one| (one.resolver, one.names));
+        let time = i64::try_from(clock::now().as_secs()).unwrap_or(i64::MAX);
+        let good = now.compiled.configured_certificates().filter(|pair| pair.not_after > time);
+        let others = good.flat_map(|pair| pair.names.iter().cloned()).collect();
+        let mut asked = Arc::new(Asked { wanted: wanted.collect(), others });
+        // The value from before is kept where it is equal, so that nobody decides anew.
+        if let Some((_, before)) = known.as_ref().filter(|(_, before)| *before == asked) {
+            asked = before.clone();
+        }
+        *known = Some((now.plans, asked.clone()));
+        asked
+    }
+
+    fn watch(&self) -> watch::Receiver<Revision> {
+        self.view.changed()
+    }
+
+    async fn commit(&self, batch: Batch) -> Result<Revision, BookError> {
+        let operations = batch.operations(&self.inventory(), self.term);
+        let applied = propose(&self.store, operations, AUTHOR).await;
+        let applied = applied.map_err(|error| BookError(error.to_string()))?;
+        match applied.reply {
+            Reply::Stored { revision, .. } => Ok(revision),
+            Reply::Unchanged => Ok(self.store.documents().revision),
+            Reply::Refused { reason, .. } => Err(BookError(reason)),
+            Reply::Conflict { current, .. } => {
+                Err(BookError(format!("it is at revision {current}")))
+            }
+        }
+    }
+
+    async fn everywhere(&self, revision: Revision) -> Result<(), BookError> {
+        let Some(cluster) = self.store.cluster() else {
+            let reached = self.view.reached(revision, EVERYWHERE_MAX).await;
+            return if reached { Ok(()) } else { Err(BookError("this peer is too slow".into())) };
+        };
+        let peers = cluster.wait_serving(revision, EVERYWHERE_MAX).await;
+        let late: Vec<String> =
+            peers.into_iter().filter(|(_, applied)| !applied).map(|(name, _)| name).collect();
+        if late.is_empty() {
+            Ok(())
+        } else {
+            Err(BookError(format!("not applied in time by: {}", late.join(", "))))
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! `plugin.distributedRateLimit`: Traefik Hub's spelling of `rateLimit`.
+//!
+//! Differs: the cluster shares the buckets, so `store` is ignored, and no `X-Rate-Limit-Remaining` header is sent.
+
+use pontoon_config::value::Duration;
+use pontoon_options::options;
+use pontoon_replica::limits::OnNoQuorum;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{Builder, config};
+use crate::rate_limit::RateLimit;
+use crate::source::SourceCriterion;
+use crate::{Build as _, BuildContext, BuildError, Shared};
+
+pub(super) const NAME: &str = "distributedRateLimit";
+
+#[options]
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Options {
+    limit: i64,
+    #[default(Duration::from_secs(1))]
+    period: Duration,
+    #[default(1)]
+    burst: i64,
+    source_criterion: Option<SourceCriterion>,
+    deny_on_error: Option<bool>,
+    response_headers: bool,
+    #[serde(rename = "store")]
+    _store: Option<Value>,
+}
+
+/// Builds `plugin.distributedRateLimit`.
+pub struct DistributedRateLimit;
+
+impl Builder for DistributedRateLimit {
+    fn names(&self) -> Vec<String> {
+        vec![NAME.to_owned()]
+    }
+
+    fn build(
+        &self,
+        name: &str,
+        options: &Value,
+        context: &BuildContext<'_>,
+    ) -> Option<Result<Shared, BuildError>> {
+        name.eq_ignore_ascii_case(NAME).then(|| {
+            let hub: Options = config::typed(options)
+                .map_err(|why| BuildError::Other(format!("plugin.{NAME}: {why}")))?;
+            if hub.response_headers {
+                context.warn(format!(
+                    "plugin.{NAME}: `responseHeaders` is not supported, and has no effect"
+                ));
+            }
+            let on_no_quorum = match hub.deny_on_error {
+                Some(true) => OnNoQuorum::Deny,
+                Some(false) => OnNoQuorum::Allow,
+                None => OnNoQuorum::default(),
+            };
+            let Options { limit: average, period, burst, source_criterion, .. } = hub;
+            RateLimit {
+                average,
+                period,
+                burst,
+                source_criterion,
+                on_no_quorum,
+                ..RateLimit::default()
+            }
+            .build(context)
+        })
+    }
+}
