@@ -5,6 +5,7 @@ mod control_plane;
 mod extensions;
 pub(crate) mod liveness;
 mod ports;
+mod presence;
 mod services;
 mod settings;
 mod shutdown;
@@ -42,6 +43,7 @@ use pontoon_http::SharedHandler;
 use pontoon_observe::{self as observe, Observer, Observers};
 use pontoon_plan as plan;
 use pontoon_plugins as plugins;
+use pontoon_presence::helper::Helper;
 use pontoon_provider::Entries;
 use pontoon_provider::file::FileProvider;
 use pontoon_replica::challenges::Challenges;
@@ -92,15 +94,16 @@ pub(crate) struct Started<'a> {
 
 /// Runs the proxy until it is told to end.
 pub(crate) fn run(start: Start<'_>) -> Result<()> {
+    let helper = presence::spawn_helper(&start.loaded.startup)?;
     allocator::keep();
     let options = start.loaded.startup.log.clone().unwrap_or_default();
     let log = observe::log::init(&options, upstream::outlet)?;
-    let result = run_logged(start, log.clone());
+    let result = run_logged(start, log.clone(), helper);
     log.flush();
     result
 }
 
-fn run_logged(start: Start<'_>, log: observe::log::Handle) -> Result<()> {
+fn run_logged(start: Start<'_>, log: observe::log::Handle, helper: Option<Helper>) -> Result<()> {
     let startup = &start.loaded.startup;
     let observers = Observers::new(
         startup.access_log.as_ref(),
@@ -122,7 +125,7 @@ fn run_logged(start: Start<'_>, log: observe::log::Handle) -> Result<()> {
         // It ends with its core, after the last connection.
         Group::new(core.clone()).spawn(pontoon_http::batch::run());
     }
-    let result = control.block_on(serve(start, &cores, log, observers.clone()));
+    let result = control.block_on(serve(start, &cores, log, observers.clone(), helper));
     cores.end();
     observers.shutdown();
     control.shutdown_timeout(CONTROL_GRACE);
@@ -134,6 +137,7 @@ async fn serve(
     cores: &Cores,
     log: observe::log::Handle,
     observers: Arc<Observers>,
+    helper: Option<Helper>,
 ) -> Result<()> {
     let ends = watch_signals(&loaded.startup)?;
     let tasks = Group::new(tokio::runtime::Handle::current());
@@ -146,14 +150,15 @@ async fn serve(
     let (shown, view) = follow::view();
     let resolvers = resolvers(&startup, &store, &view, &tasks).await?;
     let readiness = control_plane::readiness(&startup, &store, &draining, &view);
-    let settled = SettledLater::default();
-    let leaving = CancellationToken::new();
+    let (presence, mut steering) = presence::start(&startup, &readiness, helper)?;
+    let (settled, leaving) = (SettledLater::default(), CancellationToken::new());
     let extensions = Extensions::new(&startup);
     let inputs = control_plane::Inputs {
         startup: &startup,
         origin,
         observers: &observers,
         extensions: &extensions,
+        presence: presence.clone(),
     };
     let plane = Box::pin(control_plane::start(inputs, &store, readiness, &tasks)).await?;
     let more = calls(&startup, &plane, settled.clone(), leaving.clone())?;
@@ -192,15 +197,14 @@ async fn serve(
         wait_for_providers(&store, &view, &providers).await;
     }
     let serving = bound.into_iter().map(|it| it.serve(cores)).collect::<Result<Vec<_>, _>>()?;
-    for (name, address) in &addresses {
-        info!(entry_point = name, address, "listening");
-    }
+    log_listening(&addresses);
+    steering.iter_mut().for_each(pontoon_presence::Service::serve);
     socket::serve(commands, api_base_path(&startup), &tasks);
     tell_ready(&addresses)?;
     started(&Started { startup: &startup, addresses: &addresses, compiled: &view.load().compiled });
     let manager = announce(cores, &tasks, &draining);
     let serving = Ports::new(cores, shared, view, tasks.clone(), serving);
-    let told = Told { ends, leaving, cluster: startup.cluster.clone() };
+    let told = Told { ends, leaving, cluster: startup.cluster.clone(), presence };
     serve_until(told, serving, || leave(&manager, &draining, &store), &tasks, &store).await
 }
 
@@ -272,6 +276,12 @@ fn addresses(bound: &[Bound]) -> Vec<(String, String)> {
         (name.to_string(), address.to_string())
     };
     bound.iter().map(pair).collect()
+}
+
+fn log_listening(addresses: &[(String, String)]) {
+    for (name, address) in addresses {
+        info!(entry_point = name, address, "listening");
+    }
 }
 
 /// With `spiffe`: learns who we are.
@@ -510,13 +520,18 @@ fn connect(
     settings: &Settings,
     resolvers: Option<&Arc<Resolvers>>,
 ) {
-    let gateway = plane.gateway.clone();
+    let (gateway, presence) = (plane.gateway.clone(), plane.presence.clone());
+    let families = move || {
+        let mut families = gateway.statistics.families();
+        families.extend(presence.iter().flat_map(pontoon_presence::Presence::families));
+        families
+    };
     observers.connect(Arc::new(Numbers {
         view: plane.readiness.view.clone(),
         store: plane.store.clone(),
         limits: settings.limits.clone(),
         peer_problems: plane.peer_problems.clone(),
-        families: Box::new(move || gateway.statistics.families()),
+        families: Box::new(families),
         sessions: settings.sessions.clone(),
         resolvers: resolvers.cloned(),
         dropped_lines: observers.dropped_lines(),

@@ -17,8 +17,9 @@ const USERS: &[(&[&str], &[&str])] = &[
     // The core does not import features.
     (&["ai", "ai-formats"], &["ai", "api"]),
     (&["plugins", "waf", "wasm"], &["plugins", "api"]),
+    (&["presence"], &["api"]),
     // A change to Raft does not rebuild the proxy.
-    (&["cluster"], &["control", "ai", "plugins", "api"]),
+    (&["cluster"], &["control", "ai", "plugins", "presence", "api"]),
     // Only the program needs the Kubernetes providers.
     (&["kubernetes"], &[]),
     // The data plane knows nothing of where its configuration comes from.
@@ -63,6 +64,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("quinn_proto", &["src/tls/quic.rs"]),
     ("prometheus", &["src/observe"]),
     ("hickory_resolver", &["src/entrypoint/host_resolver.rs", "src/acme/dns", "src/tls/proof.rs"]),
+    ("hickory_proto", &["src/presence/dns"]),
     ("dns_update", &["src/acme/dns"]),
     ("instant_acme", &["src/acme"]),
     ("x509_ocsp", &["src/tls/ocsp.rs", "src/tls/ocsp"]),

@@ -71,6 +71,7 @@ use pontoon_control::traffic::{Everywhere, Rates};
 use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use pontoon_observe::traffic::Kind as Counted;
 use pontoon_plugins::Loader;
+use pontoon_presence::Presence;
 use pontoon_provider::Providers;
 
 use calls::{Calls, Owner};
@@ -111,6 +112,8 @@ pub struct ControlPlane {
     pub requests: Requests,
     /// Present in a cluster.
     pub peer_problems: Option<Arc<PeerProblems>>,
+    /// Present with `cluster.publicAddresses` or `cluster.floatingAddresses`.
+    pub presence: Option<Presence>,
     /// Present in a cluster.
     pub admission: Option<Arc<Admission>>,
     /// What has changed in the startup configuration file since the start.

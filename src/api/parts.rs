@@ -17,6 +17,7 @@ use pontoon_control::peer_problems::PeerProblems;
 use pontoon_control::requests::Requests;
 use pontoon_control::traffic::Everywhere;
 use pontoon_plugins::Loader;
+use pontoon_presence::Presence;
 use pontoon_provider::Providers;
 use serde_json::{Value, json};
 use tokio::runtime;
@@ -49,6 +50,8 @@ pub struct Parts {
     pub requests: Requests,
     /// Present in a cluster.
     pub peer_problems: Option<Arc<PeerProblems>>,
+    /// Present with `cluster.publicAddresses` or `cluster.floatingAddresses`.
+    pub presence: Option<Presence>,
     /// Present in a cluster.
     pub admission: Option<Arc<Admission>>,
     /// What has changed in the startup configuration file since the start.

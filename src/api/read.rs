@@ -32,7 +32,12 @@ impl Inner {
 
     pub(super) fn status(&self) -> Result<Response, Problem> {
         let problems = self.parts.peer_problems.as_ref().map(|problems| problems.current());
-        Ok(answer(StatusCode::OK, &shown(self.cluster()?, &problems.unwrap_or_default())))
+        let mut status = shown(self.cluster()?, &problems.unwrap_or_default());
+        if let (Some(presence), Some(fields)) = (&self.parts.presence, status.as_object_mut()) {
+            fields.insert("dns".to_owned(), json!(presence.dns()));
+            fields.insert("floatingAddresses".to_owned(), json!(presence.floating_addresses()));
+        }
+        Ok(answer(StatusCode::OK, &status))
     }
 
     /// Whose token the caller holds, and whether it can change something here. Blocks.

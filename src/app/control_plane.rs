@@ -16,6 +16,7 @@ use pontoon_control::peer_problems::PeerProblems;
 use pontoon_control::requests::Requests;
 use pontoon_control::traffic::Everywhere;
 use pontoon_observe::Observers;
+use pontoon_presence::Presence;
 use pontoon_provider::Providers;
 use pontoon_startup::{Origin, Startup};
 use tokio::sync::watch;
@@ -28,6 +29,7 @@ pub(super) struct Inputs<'a> {
     pub(super) origin: Origin,
     pub(super) observers: &'a Observers,
     pub(super) extensions: &'a Extensions,
+    pub(super) presence: Option<Presence>,
 }
 
 pub(super) fn readiness(
@@ -46,7 +48,7 @@ pub(super) fn readiness(
 }
 
 pub(super) async fn start(
-    Inputs { startup, origin, observers, extensions }: Inputs<'_>,
+    Inputs { startup, origin, observers, extensions, presence }: Inputs<'_>,
     store: &Store,
     readiness: Readiness,
     tasks: &Group,
@@ -73,6 +75,7 @@ pub(super) async fn start(
         peer_problems: cluster.map(|cluster| peer_problems(startup, cluster, tasks)),
         admission: admission(startup, startup_file, cluster)?,
         pending_restart,
+        presence,
     })
 }
 

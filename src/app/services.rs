@@ -160,6 +160,7 @@ pub(super) fn calls(
         traffic: plane.traffic.clone(),
         requests: plane.requests.clone(),
         peer_problems: plane.peer_problems.clone(),
+        presence: plane.presence.clone(),
         admission: plane.admission.clone(),
         pending_restart: plane.pending_restart.clone(),
         plugins: plane.plugins.clone(),

@@ -7,6 +7,7 @@ use pontoon_api::ping::Draining;
 use pontoon_base::task::Group;
 use pontoon_control as control;
 use pontoon_control::documents::Store;
+use pontoon_presence::Presence;
 use pontoon_startup::{self as startup, Startup};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -25,12 +26,13 @@ pub(super) struct Told {
     pub(super) leaving: CancellationToken,
     /// Of a pod whose `StatefulSet` has become smaller: it leaves without being told.
     pub(super) cluster: Option<startup::Cluster>,
+    pub(super) presence: Option<Presence>,
 }
 
 /// Waits until this peer is told to end, and ends it in order: first `leave`, then clients, then the control plane. Who tells it
 /// a second time does not wait for them.
 pub(super) async fn serve_until(
-    Told { mut ends, leaving, cluster }: Told,
+    Told { mut ends, leaving, cluster, presence }: Told,
     mut serving: Ports<'_>,
     leave: impl FnOnce(),
     tasks: &Group,
@@ -49,8 +51,14 @@ pub(super) async fn serve_until(
         () = serving.follow() => {}
     }
     leave();
+    let drain = async {
+        if let Some(presence) = &presence {
+            presence.withdraw().await;
+        }
+        serving.drain().await;
+    };
     let grace = tokio::select! {
-        () = serving.drain() => CONTROL_GRACE,
+        () = drain => CONTROL_GRACE,
         () = until_told_to_end(&mut ends) => {
             warn!("second shutdown signal: aborting requests in flight");
             CONTROL_GRACE_HURRIED

@@ -175,12 +175,31 @@ fn table(status: &Value) -> Vec<String> {
         text(status, "name")
     ));
     lines.extend(timings(status));
+    lines.extend(presence(status));
     lines.extend(status["problems"].as_array().into_iter().flatten().map(|problem| {
         format!("{}. {} {}", text(problem, "title"), text(problem, "detail"), text(problem, "hint"))
     }));
     lines.extend(troubles(status));
     lines.extend(other_files(status));
     lines
+}
+
+/// The DNS answers, and the holder of each floating address.
+fn presence(status: &Value) -> Vec<String> {
+    let dns = &status["dns"];
+    let answers = dns["answers"].as_array().map(|answers| {
+        let answers: Vec<&str> = answers.iter().filter_map(Value::as_str).collect();
+        format!("DNS zone {}: {}", text(dns, "zone"), answers.join(", "))
+    });
+    let floating = status["floatingAddresses"].as_array().into_iter().flatten().map(|floating| {
+        let state = match floating["holder"].as_str() {
+            Some(holder) if floating["quorum"] == true => format!("held by {holder}"),
+            Some(holder) => format!("held by {holder} without a quorum"),
+            None => "no holder".to_owned(),
+        };
+        format!("floating address {}: {state}", text(floating, "address"))
+    });
+    answers.into_iter().chain(floating).collect()
 }
 
 /// The slowest link and disk, and the election timeout that follows from them.

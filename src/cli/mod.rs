@@ -30,6 +30,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use pontoon_config::value::read_text;
+use pontoon_presence::helper;
 use pontoon_startup::{self as startup, Inputs, LoadError, Loaded};
 
 /// Largest configuration file that is read.
@@ -110,6 +111,12 @@ enum Command {
 pub(crate) fn main() -> ExitCode {
     let mut arguments: Vec<String> =
         std::env::args_os().skip(1).map(|one| one.to_string_lossy().into_owned()).collect();
+    if let [first, addresses] = arguments.as_slice()
+        && first == helper::COMMAND
+    {
+        return helper::main(addresses)
+            .map_or_else(|error| fail(&error.into()), |()| ExitCode::SUCCESS);
+    }
     // Traefik takes its own name for a command: compose files have `command: traefik --api`.
     if arguments.first().is_some_and(|first| first == "traefik") {
         arguments.remove(0);
@@ -139,10 +146,12 @@ pub(crate) fn main() -> ExitCode {
     } else {
         run::run(&arguments)
     };
-    result.unwrap_or_else(|error| {
-        output::error(&output::with_causes(&error));
-        ExitCode::FAILURE
-    })
+    result.unwrap_or_else(|error| fail(&error))
+}
+
+fn fail(error: &anyhow::Error) -> ExitCode {
+    output::error(&output::with_causes(error));
+    ExitCode::FAILURE
 }
 
 fn command(command: Command) -> anyhow::Result<ExitCode> {

@@ -12,13 +12,13 @@ use tokio::net::UdpSocket;
 
 /// A client, and the address that it talks to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Client {
-    pub(super) address: SocketAddr,
+pub struct Client {
+    pub address: SocketAddr,
     /// `None` where the system does not tell, and for what is sent to many.
     pub(super) local: Option<IpAddr>,
 }
 
-pub(super) struct Datagrams {
+pub struct Datagrams {
     socket: UdpSocket,
     state: UdpSocketState,
 }
@@ -43,7 +43,7 @@ impl Datagrams {
     }
 
     /// Bytes of the next datagram, and who has sent it.
-    pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Client)> {
+    pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Client)> {
         let mut meta = [RecvMeta::default()];
         let receive = || {
             let mut buffers = [IoSliceMut::new(buffer)];
@@ -63,7 +63,7 @@ impl Datagrams {
         self.socket.try_io(Interest::WRITABLE, || self.send_now(bytes, to))
     }
 
-    pub(super) async fn send(&self, bytes: &[u8], to: Client) -> io::Result<()> {
+    pub async fn send(&self, bytes: &[u8], to: Client) -> io::Result<()> {
         self.socket.async_io(Interest::WRITABLE, || self.send_now(bytes, to)).await
     }
 

@@ -6,7 +6,7 @@ mod accept;
 mod address;
 mod aliases;
 mod connection_limit;
-mod datagrams;
+pub mod datagrams;
 mod dispatch;
 mod exchange;
 pub mod host_resolver;
@@ -44,6 +44,7 @@ pub(crate) use address::{Address, AddressError, Protocol};
 
 pub use inherited::tell_unused as tell_unused_sockets;
 
+pub use listen::{allow_absent_addresses, bind_tcp_and_udp};
 pub use options::Options;
 
 use pontoon_base::cores::{self, Cores};

@@ -2,12 +2,15 @@
 //! accepts it, and the datagrams of a client on the core that has its session.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use socket2::{Domain, Socket, TcpKeepalive, Type};
 
+use super::ANY_PORT_TRIES;
 use super::address::Address;
+use super::datagrams::Datagrams;
 
 /// Connections that the kernel holds until they are accepted; it caps this at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
@@ -15,6 +18,29 @@ const BACKLOG: i32 = 4096;
 const KEEPALIVE: Duration = Duration::from_mins(3);
 /// Between the probes that find a dead client (Go's value).
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+static MAY_BE_ABSENT: OnceLock<Vec<IpAddr>> = OnceLock::new();
+
+/// Lets sockets bind to these floating addresses while another machine has them. Only the first call counts.
+pub fn allow_absent_addresses(addresses: Vec<IpAddr>) {
+    MAY_BE_ABSENT.get_or_init(|| addresses);
+}
+
+/// Binds one port for both protocols on the current runtime, for a server that is not an entry point.
+pub fn bind_tcp_and_udp(address: &str) -> io::Result<(tokio::net::TcpListener, Datagrams)> {
+    let address: Address = address.parse().map_err(io::Error::other)?;
+    let mut tries = if address.port == 0 { ANY_PORT_TRIES } else { 1 };
+    loop {
+        tries -= 1;
+        let tcp = listen(&address, false, 1)?.pop().ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let same_port = Address { port: tcp.local_addr()?.port(), ..address.clone() };
+        let udp = match receive(&same_port, false, 1) {
+            Err(_) if tries > 0 => continue,
+            sockets => sockets?.pop().ok_or(io::ErrorKind::AddrNotAvailable)?,
+        };
+        return Ok((tcp.try_into()?, Datagrams::new(udp.try_into()?)?));
+    }
+}
 
 /// Listens `cores` times. Unless `shared`, the port must be free of other processes.
 pub(super) fn listen(
@@ -82,6 +108,10 @@ fn bound(address: SocketAddr, kind: Type, share_port: bool) -> io::Result<Socket
     let socket = Socket::new(Domain::for_address(address), kind, None)?;
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
+    }
+    if MAY_BE_ABSENT.get().is_some_and(|addresses| addresses.contains(&address.ip())) {
+        // Linux applies this option to IPv6 sockets too.
+        socket.set_freebind_v4(true)?;
     }
     socket.set_reuse_port(share_port)?;
     socket.set_nonblocking(true)?;

@@ -8,6 +8,8 @@ use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::{Dns, FloatingAddress};
+
 /// `cluster`. Absent: one peer alone, nothing on disk. With `dataDir` and nobody else: one peer that keeps what is written
 /// through its API, and that others may join later.
 #[options]
@@ -61,6 +63,12 @@ pub struct Cluster {
     /// least every 250 ms. Default: 50 ms.
     #[default(Duration::from_millis(50))]
     pub sync_interval: Duration,
+    /// IP addresses at which clients reach this peer, for the answers of `dns`. Required with `dns`. Default: none.
+    pub public_addresses: Vec<String>,
+    pub dns: Option<Dns>,
+    /// IP addresses that move to a ready peer; the same on all voters. Needs `CAP_NET_ADMIN` and `CAP_NET_RAW`.
+    /// Default: none.
+    pub floating_addresses: Vec<FloatingAddress>,
 }
 
 impl Cluster {

@@ -9,6 +9,7 @@ pub mod flags;
 mod load;
 pub mod not_built;
 mod options;
+mod presence;
 mod providers;
 mod settle;
 mod unsupported;
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 pub use check::{misplaced, unknown};
 
 pub use cluster::Cluster;
+pub use presence::{Dns, FloatingAddress};
 
 pub use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
 

@@ -124,6 +124,7 @@ impl Inner {
         let mut found = Findings::default();
         let of_cluster = self.parts.peer_problems.iter().flat_map(|problems| problems.current());
         all.extend(of_cluster.map(peers::of_problem));
+        all.extend(self.parts.presence.iter().flat_map(peers::of_presence));
         if let Some(cluster) = self.parts.store.cluster() {
             let status = cluster.status();
             all.extend(peers::look(&status, newest));

@@ -5,6 +5,7 @@ mod calls;
 mod certificates;
 mod commands;
 mod console;
+mod dns;
 mod files;
 mod identity;
 mod joining;

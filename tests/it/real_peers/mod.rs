@@ -25,6 +25,7 @@ mod ocsp;
 mod openssl;
 mod packages;
 pub(crate) mod pebble;
+mod presence;
 mod promises;
 mod redis;
 mod schemas;

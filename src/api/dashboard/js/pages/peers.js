@@ -51,6 +51,13 @@ const differing = ({peers}) => {
   return leader ? peers.filter(one => one.reachable && Object.entries(one.files ?? {}).some(([provider, digest]) => (leader.files?.[provider] ?? digest) !== digest)) : [];
 };
 
+const holder = ({holder, quorum}) => !holder ? badge('bad', 'no holder')
+  : quorum ? badge('ok', `held by ${isolate(holder)}`) : badge('warn', `held by ${isolate(holder)} without a quorum`);
+/** Where clients are sent: the DNS answers and the floating addresses. */
+const presence = ({dns, floatingAddresses = []}) => [
+  ...dns ? [h('p', {class: 'part'}, 'DNS zone ', h('code', {}, dns.zone), ' answers with ', h('code', {}, dns.answers.join(', ')))] : [],
+  ...floatingAddresses.map(one => h('p', {class: 'part'}, 'Floating address ', h('code', {}, one.address), ' ', holder(one)))];
+
 const alone = () => [h('p', {class: 'part'}, 'This peer is standalone. Others can join it once it is restarted with this in its configuration:'),
   h('pre', {class: 'whole'}, 'cluster:\n  dataDir: /var/lib/pontoon\n  advertise: HOST:7300')];
 
@@ -65,6 +72,7 @@ export const view = (cluster, {summary}) => {
     ...peerList(summary),
     ...cluster ? [h('table', {class: 'server-table peer-table'}, tableHead({Peer: '', State: '', Address: '', Vote: 'number', Revision: 'number', Release: 'number'}, h('td')),
       h('tbody', {}, cluster.peers.map(one => row(one, cluster)))),
+    ...presence(cluster),
     ...differing(cluster).map(one => h('p', {class: 'notice warn'}, icon('warn', ''), h('span', {}, 'The files of ', isolate(one.name), ' differ from the leader’s, which apply. Deploy the same files to all peers.'))),
     level === 'bad' && summary.member && h('p', {class: 'hint'}, 'If most peers are permanently lost, recover the cluster from a survivor: ', h('code', {}, 'pontoon cluster recover'))] : []),
   h('div', {}, more(cluster, summary))];

@@ -1,0 +1,28 @@
+//! Wires the DNS responder and the floating addresses.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use pontoon_api::ping::Readiness;
+use pontoon_presence::helper::Helper;
+use pontoon_presence::{Inputs, Presence, Service, TxtSource};
+use pontoon_startup::Startup;
+
+/// Must run before a second thread starts; see [`Helper::spawn`].
+pub(super) fn spawn_helper(startup: &Startup) -> Result<Option<Helper>> {
+    Ok(startup.cluster.as_ref().map(Helper::spawn).transpose()?.flatten())
+}
+
+pub(super) fn start(
+    startup: &Startup,
+    readiness: &Readiness,
+    helper: Option<Helper>,
+) -> Result<(Option<Presence>, Option<Service>)> {
+    let (Some(options), Some(cluster)) = (&startup.cluster, readiness.cluster.clone()) else {
+        return Ok((None, None));
+    };
+    let readiness = readiness.clone();
+    let is_ready = Box::new(move || readiness.check().is_ok());
+    let txt: TxtSource = Arc::new(|_| Vec::new());
+    Ok(Presence::start(Inputs { options, cluster, is_ready, txt, helper })?.unzip())
+}

@@ -1,0 +1,133 @@
+//! Heartbeats over the peer transport. A request carries the sender's report; the response carries the receiver's, and its
+//! promises for the sender's claims. A peer that has neither feature, or an older release, does not respond.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_base::task::Group;
+use pontoon_cluster::{Cluster, Question, Role};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::floating::election::{Sent, Vote};
+use crate::peers::{Report, SILENCE_MAX};
+use crate::{Shared, State};
+
+const TOPIC: &str = "presence";
+const INTERVAL: Duration = Duration::from_millis(250);
+/// A holder renews its promises with each heartbeat.
+const INTERVAL_FLOATING: Duration = Duration::from_millis(100);
+/// Bounds the requests in flight when changes trigger heartbeats.
+const INTERVAL_MIN: Duration = Duration::from_millis(5);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Response {
+    report: Report,
+    promised: BTreeSet<IpAddr>,
+}
+
+pub(crate) struct Heartbeats {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) cluster: Cluster,
+    pub(crate) is_ready: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl Heartbeats {
+    pub(crate) async fn run(self, tasks: Group) {
+        let shared = self.shared.clone();
+        self.cluster.answer_others(TOPIC, Arc::new(move |question| respond(&shared, question)));
+        let interval = if self.shared.floating.is_empty() { INTERVAL } else { INTERVAL_FLOATING };
+        loop {
+            self.send(&tasks);
+            sleep(INTERVAL_MIN).await;
+            let _elapsed =
+                timeout(interval.saturating_sub(INTERVAL_MIN), self.shared.beat.notified()).await;
+        }
+    }
+
+    fn send(&self, tasks: &Group) {
+        let (status, ready) = (self.cluster.status(), (self.is_ready)());
+        let voters = status.peers.iter().filter(|peer| peer.role == Role::Voter);
+        let names = status.peers.iter().map(|peer| peer.name.clone());
+        let others: Vec<String> = names.filter(|name| *name != status.name).collect();
+        let mut state = self.shared.state.lock();
+        state.peers.set_members(&others);
+        state.peers.own.voters = voters.map(|peer| peer.name.clone()).collect();
+        if std::mem::replace(&mut state.peers.own.ready, ready) != ready {
+            self.shared.step.notify_one();
+        }
+        let now = Instant::now();
+        let report = state.request(now);
+        let sent = Sent { sequence: report.sequence, at: now };
+        drop(state);
+        let Ok(request) = serde_json::to_vec(&report) else { return };
+        for name in others {
+            let asked = self.cluster.ask_peer(name.clone(), TOPIC, request.clone(), SILENCE_MAX);
+            let shared = self.shared.clone();
+            tasks.spawn(async move {
+                let response = asked.await.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+                let Some(response) = response else { return };
+                if shared.state.lock().receive(&name, sent, response, Instant::now()) {
+                    shared.step.notify_one();
+                }
+            });
+        }
+    }
+}
+
+fn respond(shared: &Shared, question: &Question<'_>) -> Option<Vec<u8>> {
+    let report = serde_json::from_slice(question.bytes).ok()?;
+    let (response, is_news) = shared.state.lock().respond(question.peer, report, Instant::now())?;
+    if is_news {
+        shared.step.notify_one();
+    }
+    serde_json::to_vec(&response).ok()
+}
+
+impl State {
+    fn report(&mut self, now: Instant) -> Report {
+        self.peers.own.sequence += 1;
+        self.peers.own.floating = self.election.report(&self.peers.own.voters, now);
+        self.peers.own.clone()
+    }
+
+    /// The next heartbeat. This peer votes on it as the others do.
+    pub(crate) fn request(&mut self, now: Instant) -> Report {
+        let report = self.report(now);
+        let promised = self.election.promises.grant(&report, now);
+        let sent = Sent { sequence: report.sequence, at: now };
+        let vote = Vote { sent, voters: report.voters.clone() };
+        self.election.count(&self.peers.name, &vote, &promised, now);
+        report
+    }
+
+    /// The response to a member, and whether the election has something to do.
+    pub(crate) fn respond(
+        &mut self,
+        peer: &str,
+        report: Report,
+        now: Instant,
+    ) -> Option<(Response, bool)> {
+        if !self.peers.is_member(peer) {
+            return None;
+        }
+        let promised = self.election.promises.grant(&report, now);
+        let is_news = self.peers.hear(peer, report, now);
+        Some((Response { report: self.report(now), promised }, is_news))
+    }
+
+    /// Takes the response to a heartbeat. Returns whether the election has something to do.
+    pub(crate) fn receive(
+        &mut self,
+        peer: &str,
+        sent: Sent,
+        Response { report, promised }: Response,
+        now: Instant,
+    ) -> bool {
+        let vote = Vote { sent, voters: report.voters.clone() };
+        self.election.count(peer, &vote, &promised, now) | self.peers.hear(peer, report, now)
+    }
+}

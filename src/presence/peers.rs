@@ -1,0 +1,155 @@
+//! What each peer has said about itself in its heartbeats, and which peers count as alive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// A peer that has been silent for this long counts as dead.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
+
+/// What a peer says about itself. Fields may be added; older releases ignore them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Report {
+    /// Random for each process.
+    pub(crate) run: u64,
+    /// Orders the reports of one run, which may arrive out of order.
+    pub(crate) sequence: u64,
+    pub(crate) ready: bool,
+    pub(crate) addresses: Vec<IpAddr>,
+    /// The TTL of its DNS responder; 0 without one.
+    pub(crate) ttl_seconds: u32,
+    /// The voters of the cluster, as far as it knows.
+    pub(crate) voters: BTreeSet<String>,
+    pub(crate) floating: Floating,
+}
+
+/// A peer's part in the election of holders.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Floating {
+    /// A majority of the voters responds to its heartbeats in time.
+    pub(crate) quorum: bool,
+    /// Addresses that it is able to hold.
+    pub(crate) usable: BTreeSet<IpAddr>,
+    /// Addresses for which it asks for promises. Leaving one out releases them.
+    pub(crate) claims: BTreeSet<IpAddr>,
+    /// Addresses on its interfaces, and whether a majority has promised each.
+    pub(crate) holds: BTreeMap<IpAddr, bool>,
+}
+
+pub(crate) struct Peers {
+    pub(crate) name: String,
+    pub(crate) own: Report,
+    /// An entry for each other member; `None` until it is heard.
+    others: BTreeMap<String, Option<Heard>>,
+}
+
+struct Heard {
+    report: Report,
+    at: Instant,
+}
+
+impl Peers {
+    pub(crate) fn new(name: String, own: Report) -> Self {
+        Self { name, own, others: BTreeMap::new() }
+    }
+
+    pub(crate) fn set_members(&mut self, others: &[String]) {
+        self.others.retain(|name, _| others.contains(name));
+        for name in others {
+            self.others.entry(name.clone()).or_default();
+        }
+    }
+
+    pub(crate) fn is_member(&self, name: &str) -> bool {
+        self.others.contains_key(name)
+    }
+
+    /// Records a member's report. Returns whether it affects the election.
+    pub(crate) fn hear(&mut self, name: &str, report: Report, now: Instant) -> bool {
+        let Some(heard) = self.others.get_mut(name) else { return false };
+        let known = heard.as_ref().map(|heard| &heard.report);
+        if known.is_some_and(|known| known.run == report.run && known.sequence > report.sequence) {
+            return false;
+        }
+        let is_news = known
+            .is_none_or(|known| known.ready != report.ready || known.floating != report.floating);
+        *heard = Some(Heard { report, at: now });
+        is_news
+    }
+
+    /// This peer and those that were heard recently.
+    pub(crate) fn alive(&self, now: Instant) -> impl Iterator<Item = (&str, &Report)> {
+        let others = self.others.iter().filter_map(move |(name, heard)| {
+            let heard = heard.as_ref().filter(|heard| now < heard.at + SILENCE_MAX)?;
+            Some((name.as_str(), &heard.report))
+        });
+        others.chain([(self.name.as_str(), &self.own)])
+    }
+
+    /// The public addresses of the ready peers.
+    pub(crate) fn ready_addresses(&self, now: Instant) -> BTreeSet<IpAddr> {
+        let ready = self.alive(now).filter(|(_, report)| report.ready);
+        ready.flat_map(|(_, report)| report.addresses.iter().copied()).collect()
+    }
+
+    /// The addresses for DNS answers. If no peer is ready, one that is alive may still serve, which beats an empty answer.
+    pub(crate) fn answers(&self, now: Instant) -> BTreeSet<IpAddr> {
+        let ready = self.ready_addresses(now);
+        if !ready.is_empty() {
+            return ready;
+        }
+        self.alive(now).flat_map(|(_, report)| report.addresses.iter().copied()).collect()
+    }
+
+    /// How long resolvers may cache this peer's addresses; `None` if waiting would send no client elsewhere.
+    pub(crate) fn withdrawal_time(&self, now: Instant) -> Option<Duration> {
+        let has_successor = self.alive(now).any(|(name, report)| {
+            name != self.name && report.ready && !report.addresses.is_empty()
+        });
+        let heard = self.others.values().flatten().map(|heard| &heard.report);
+        let ttl = heard.chain([&self.own]).map(|report| report.ttl_seconds).max()?;
+        (has_successor && ttl > 0 && !self.own.addresses.is_empty())
+            .then(|| Duration::from_secs(ttl.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(last: u8, ready: bool, sequence: u64) -> Report {
+        let addresses = vec![IpAddr::from([192, 0, 2, last])];
+        Report { ready, sequence, addresses, ttl_seconds: last.into(), ..Report::default() }
+    }
+
+    fn answers(peers: &Peers, now: Instant) -> Vec<String> {
+        peers.answers(now).iter().map(|ip| ip.to_string().replace("192.0.2.", "")).collect()
+    }
+
+    #[test]
+    fn answers_name_the_ready_members_and_are_never_empty() {
+        let now = Instant::now();
+        let mut peers = Peers::new("a".to_owned(), report(1, true, 0));
+        peers.set_members(&["b".to_owned(), "c".to_owned()]);
+        peers.hear("b", report(2, true, 1), now);
+        peers.hear("c", report(3, false, 5), now);
+        peers.hear("c", report(3, true, 4), now);
+        peers.hear("stranger", report(4, true, 1), now);
+        assert_eq!(answers(&peers, now), ["1", "2"]);
+        assert_eq!(answers(&peers, now + SILENCE_MAX), ["1"]);
+        assert_eq!(peers.withdrawal_time(now), Some(Duration::from_secs(3)));
+        assert_eq!(peers.withdrawal_time(now + SILENCE_MAX), None);
+
+        peers.own.ready = false;
+        assert_eq!(answers(&peers, now), ["2"]);
+        peers.set_members(&["c".to_owned()]);
+        assert_eq!(answers(&peers, now), ["1", "3"]);
+        peers.hear("c", Report { run: 9, ..report(3, true, 1) }, now);
+        assert_eq!(answers(&peers, now), ["3"]);
+    }
+}

@@ -1,0 +1,189 @@
+//! What operators see of the DNS responder and the floating addresses: status, problems and metrics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use pontoon_observe::family::{Family, Label, Point, Value};
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+use tracing::{error, info};
+
+use crate::Presence;
+use crate::dns::Outcome;
+use crate::floating::election::Placement;
+
+/// An ordinary start or failover takes less than this.
+const GRACE: Duration = Duration::from_secs(8);
+const LOG_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The DNS responder of this peer.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Dns {
+    zone: String,
+    address: SocketAddr,
+    ttl_seconds: u32,
+    answers: BTreeSet<IpAddr>,
+}
+
+/// A floating address as this peer sees it.
+#[derive(Debug, Serialize)]
+pub struct Floating {
+    address: IpAddr,
+    interface: String,
+    holder: Option<String>,
+    /// A majority has promised the address to its holder.
+    quorum: bool,
+}
+
+#[derive(Debug)]
+pub struct Problem {
+    pub kind: &'static str,
+    /// The address or zone, or the name of this peer.
+    pub subject: String,
+    pub title: String,
+    pub detail: String,
+    pub hint: &'static str,
+    /// Clients are affected.
+    pub is_severe: bool,
+    /// For this long it is part of normal operation.
+    pub grace: Duration,
+}
+
+impl Presence {
+    pub fn dns(&self) -> Option<Dns> {
+        let dns = self.0.dns.as_ref()?;
+        let answers = self.0.state.lock().peers.answers(Instant::now());
+        Some(Dns {
+            zone: dns.zone.clone(),
+            address: dns.address,
+            ttl_seconds: dns.ttl_seconds,
+            answers,
+        })
+    }
+
+    pub fn floating_addresses(&self) -> Vec<Floating> {
+        let state = self.0.state.lock();
+        let placement = Placement::new(&state.peers, Instant::now());
+        let status = |address: &crate::helper::Address| {
+            let holder = placement.holder(address.ip);
+            Floating {
+                address: address.ip,
+                interface: address.interface.clone(),
+                holder: holder.map(|(name, _)| name.to_owned()),
+                quorum: holder.is_some_and(|(_, quorum)| quorum),
+            }
+        };
+        self.0.floating.iter().map(status).collect()
+    }
+
+    /// The current problems, including those within their grace period.
+    pub fn problems(&self) -> Vec<Problem> {
+        let mut found: Vec<_> = self.floating_addresses().iter().filter_map(of_holder).collect();
+        let state = self.0.state.lock();
+        let name = &state.peers.name;
+        for (address, local) in self.0.floating.iter().zip(state.election.locals()) {
+            found.extend(local.error.as_ref().map(|error| Problem {
+                kind: "floating_failed",
+                subject: address.ip.to_string(),
+                title: format!("{name} cannot serve the floating address {}", address.ip),
+                detail: format!("On {}, {error}.", address.interface),
+                hint: "Check the interface and the hook in `cluster.floatingAddresses`.",
+                is_severe: false,
+                grace: Duration::ZERO,
+            }));
+        }
+        found.extend(state.helper_error.as_ref().map(|error| Problem {
+            kind: "floating_helper",
+            subject: name.clone(),
+            title: format!("{name} cannot hold floating addresses"),
+            detail: format!("They move to other peers because {error}."),
+            hint: "Restart this peer.",
+            is_severe: false,
+            grace: Duration::ZERO,
+        }));
+        let has_none = state.peers.ready_addresses(Instant::now()).is_empty();
+        found.extend(self.0.dns.as_ref().filter(|_| has_none).map(|dns| Problem {
+            kind: "dns_no_ready_peer",
+            subject: dns.zone.clone(),
+            title: format!("No peer is ready for {}", dns.zone),
+            detail: "DNS answers name all running peers instead.".to_owned(),
+            hint: "`/ready` of each peer gives the reason.",
+            is_severe: true,
+            grace: GRACE,
+        }));
+        found
+    }
+
+    /// Logs each problem once it has outlasted its grace period, and its end.
+    pub(crate) async fn log_problems(self) {
+        let mut known: BTreeMap<(&str, String), (Instant, bool)> = BTreeMap::new();
+        loop {
+            let mut before = std::mem::take(&mut known);
+            for Problem { kind, subject, title, detail, hint, grace, .. } in self.problems() {
+                let key = (kind, subject);
+                let (since, was_logged) = before.remove(&key).unwrap_or((Instant::now(), false));
+                let is_due = since.elapsed() >= grace;
+                if is_due && !was_logged {
+                    error!(kind, "{title}. {detail} {hint}");
+                }
+                known.insert(key, (since, is_due));
+            }
+            for ((kind, subject), _) in before.iter().filter(|(_, (_, was_logged))| *was_logged) {
+                info!(kind, subject, "a problem has ended");
+            }
+            sleep(LOG_INTERVAL).await;
+        }
+    }
+
+    pub fn families(&self) -> Vec<Family> {
+        let family = |name: &'static str, help, points| Family { name: name.into(), help, points };
+        let mut families = Vec::new();
+        if let (Some(summary), Some(dns)) = (&self.0.dns, self.dns()) {
+            let queries = Outcome::ALL.map(|outcome| Point {
+                labels: vec![Label::new("result", outcome.as_str())],
+                value: Value::Counter(summary.counts.get(outcome) as f64),
+            });
+            let answers =
+                Point { labels: Vec::new(), value: Value::Gauge(dns.answers.len() as f64) };
+            families.extend([
+                family("pontoon_dns_queries_total", "DNS queries, by result.", queries.into()),
+                family("pontoon_dns_answer_addresses", "Addresses in DNS answers.", vec![answers]),
+            ]);
+        }
+        let floating = self.floating_addresses();
+        let own = self.0.state.lock().peers.name.clone();
+        let held = floating.iter().map(|it| Point {
+            labels: vec![Label::new("address", it.address.to_string())],
+            value: Value::Gauge(f64::from(it.holder.as_ref() == Some(&own))),
+        });
+        if !floating.is_empty() {
+            let help = "1 while this peer holds the floating address.";
+            families.push(family("pontoon_floating_address_held", help, held.collect()));
+        }
+        families
+    }
+}
+
+fn of_holder(floating: &Floating) -> Option<Problem> {
+    let address = floating.address;
+    let (kind, title, detail, hint) = match &floating.holder {
+        Some(_) if floating.quorum => return None,
+        Some(holder) => (
+            "floating_no_quorum",
+            format!("{holder} holds {address} without a quorum"),
+            "A peer on the other side of a network partition may hold it too.",
+            "Bring the other voters back, and give all of them `cluster.floatingAddresses`.",
+        ),
+        None => (
+            "floating_no_holder",
+            format!("No reachable peer holds {address}"),
+            "It needs a ready peer with a working interface, and a quorum or unanswered probes.",
+            "Check `/ready` and the problems of each peer.",
+        ),
+    };
+    let (subject, detail) = (address.to_string(), detail.to_owned());
+    let is_severe = floating.holder.is_none();
+    Some(Problem { kind, subject, title, detail, hint, is_severe, grace: GRACE })
+}

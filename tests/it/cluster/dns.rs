@@ -1,0 +1,128 @@
+//! The DNS responder of three peers: whom it names, and when.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use hickory_proto::op::{Message, Query};
+use hickory_proto::rr::{Name, RecordType};
+use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{Instant, timeout};
+
+use super::peers::{ALL, Peers, text};
+use crate::support::running::{PATIENCE, Running, eventually};
+
+const TTL: Duration = Duration::from_secs(2);
+
+fn query(kind: RecordType) -> Vec<u8> {
+    let mut query = Message::query();
+    query.add_query(Query::query(Name::from_ascii("www.edge.test.").unwrap(), kind));
+    query.to_vec().unwrap()
+}
+
+fn addresses(response: &[u8]) -> Vec<String> {
+    let answers = Message::from_vec(response).unwrap().answers;
+    let mut addresses: Vec<_> = answers.iter().map(|record| record.data.to_string()).collect();
+    addresses.sort();
+    addresses
+}
+
+/// The socket is connected, so it only takes responses from the address that was queried.
+async fn client(server: SocketAddr) -> UdpSocket {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    socket.connect(server).await.unwrap();
+    socket
+}
+
+async fn receive(socket: &UdpSocket) -> Vec<u8> {
+    let mut response = Vec::with_capacity(2048);
+    timeout(PATIENCE, socket.recv_buf(&mut response)).await.unwrap().unwrap();
+    response
+}
+
+async fn wait_answer(server: SocketAddr, expected: &[&str]) {
+    let socket = client(server).await;
+    eventually(format!("the answer {expected:?}"), || async {
+        socket.send(&query(RecordType::A)).await.unwrap();
+        (addresses(&receive(&socket).await) == expected).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn answers_follow_the_ready_peers_with_and_without_a_quorum() {
+    let mut peers = Peers::prepare(
+        "  dns: {zone: edge.test, address: '127.0.0.1:0', ttl: 2s}\n  publicAddresses: [PUBLIC]\n\
+         metrics: {prometheus: {}}",
+    )
+    .await;
+    for peer in ALL {
+        let file = peers.home(peer).join("pontoon.yml");
+        let no_grace = "web: {transport: {lifeCycle: {requestAcceptGraceTimeout: 0}}, ";
+        let startup = std::fs::read_to_string(&file).unwrap().replace("web: {", no_grace);
+        std::fs::write(file, startup.replace("PUBLIC", &format!("192.0.2.{peer}"))).unwrap();
+    }
+    peers.spawn(&ALL).await;
+    let mut servers: Vec<SocketAddr> = Vec::new();
+    for peer in ALL {
+        servers.push(peers.status(peer).await["dns"]["address"].as_str().unwrap().parse().unwrap());
+    }
+    let all = ["192.0.2.0", "192.0.2.1", "192.0.2.2"];
+    for server in &servers {
+        wait_answer(*server, &all).await;
+    }
+    assert_eq!(peers.status(0).await["dns"]["answers"], json!(all));
+    assert!(peers.metric(0, r#"pontoon_dns_queries_total{result="answered"}"#).await >= 1.0);
+    let shown = text(&peers.cli(0, &["cluster", "status"]).await);
+    assert!(shown.contains(&format!("DNS zone edge.test: {}", all.join(", "))), "{shown}");
+
+    let stopped = Instant::now();
+    peers.signal("TERM", &[0]);
+    for server in &servers {
+        wait_answer(*server, &all[1..]).await;
+    }
+    eventually("a closed port", || async { TcpStream::connect(peers.web(0)).await.err() }).await;
+    assert!(stopped.elapsed() >= TTL, "the port closed while answers were cached");
+
+    peers.kill(&[1]).await;
+    wait_answer(servers[2], &all[2..]).await;
+    peers.spawn(&[1]).await;
+    wait_answer(servers[2], &all[1..]).await;
+}
+
+#[tokio::test]
+async fn a_client_over_the_rate_limit_is_sent_to_tcp() {
+    let startup = "
+entryPoints: {traefik: {address: '127.0.0.1:0'}}
+api: {insecure: true}
+cluster:
+  dataDir: data
+  publicAddresses: [192.0.2.1, '2001:db8::1']
+  dns: {zone: edge.test, address: ':0', rateLimit: 1}";
+    let running = Running::start(startup, &[]).await;
+    let status = running.api("/api/cluster").await;
+    let bound: SocketAddr = status["dns"]["address"].as_str().unwrap().parse().unwrap();
+    let server = SocketAddr::from(([127, 0, 0, 9], bound.port()));
+    let socket = client(server).await;
+    for _ in 0..10 {
+        socket.send(&query(RecordType::A)).await.unwrap();
+    }
+    assert_eq!(addresses(&receive(&socket).await), ["192.0.2.1"]);
+    assert!(Message::from_vec(&receive(&socket).await).unwrap().metadata.truncation);
+
+    // A stalled connection delays nobody, and pipelined queries are answered in order.
+    let mut stalled = TcpStream::connect(server).await.unwrap();
+    stalled.write_all(&[0, 50, 1]).await.unwrap();
+    let mut stream = TcpStream::connect(server).await.unwrap();
+    for query in [query(RecordType::A), query(RecordType::AAAA)] {
+        stream.write_u16(query.len().try_into().unwrap()).await.unwrap();
+        stream.write_all(&query).await.unwrap();
+    }
+    for expected in ["192.0.2.1", "2001:db8::1"] {
+        let mut response = vec![0; stream.read_u16().await.unwrap().into()];
+        stream.read_exact(&mut response).await.unwrap();
+        assert_eq!(addresses(&response), [expected]);
+    }
+    assert!(timeout(PATIENCE, stalled.read_u8()).await.expect("it is closed").is_err());
+}

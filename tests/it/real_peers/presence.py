@@ -1,0 +1,181 @@
+"""Scenarios for the DNS responder and floating addresses in network namespaces.
+
+usage: presence.py PROGRAM SCENARIO
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from functools import partial
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "bench"))
+
+from presence_lab import ADDRESSES, IPV4, IPV6, PEERS, ZONE, Lab, get, isolate, resolve, run, serving, status, wait
+
+NET_ADMIN_AND_RAW = 1 << 12 | 1 << 13
+
+
+def floating(more: str = "") -> str:
+    entries = (f"{{address: '{address}', interface: eth0{more}}}" for address in [f"{IPV4}/24", IPV6])
+    return f"floatingAddresses: [{', '.join(entries)}]"
+
+
+def spread() -> dict[str, str]:
+    """Waits until different peers serve the two addresses."""
+
+    def look() -> dict[str, str] | None:
+        holders = {address: peer for address in [IPV4, IPV6] if (peer := serving(address))}
+        return holders if len(set(holders.values())) == 2 else None
+
+    return wait("two different holders", look)
+
+
+def wait_moved(address: str, old: str) -> None:
+    wait(f"{address} at another peer than {old}", lambda: serving(address) not in {None, old})
+
+
+def failover(program: str, directory: Path) -> None:
+    lab = Lab(program, directory, floating())
+    lab.start(*PEERS)
+    for address, fault in [(IPV4, "kill"), (IPV6, "freeze"), (IPV4, "freeze the proxy"), (IPV6, "cut")]:
+        lab.wait_ready()
+        holder = wait(f"a holder of {address}", partial(serving, address))
+        if fault == "cut":
+            lab.link(holder, "down")
+        elif fault == "freeze the proxy":
+            lab.processes[holder].send_signal(signal.SIGSTOP)
+        else:
+            lab.signal(holder, signal.SIGKILL if fault == "kill" else signal.SIGSTOP)
+        wait_moved(address, holder)
+        assert not lab.has(holder, address), fault
+        lab.link(holder, "up")
+        lab.signal(holder, signal.SIGCONT)
+        if fault == "kill":
+            lab.start(holder)
+    assert lab.changes_seen
+    assert not lab.overlaps, lab.overlaps
+
+
+def planned_stop(program: str, directory: Path) -> None:
+    hook = directory / "hook"
+    hook.write_text(f'#!/bin/sh\necho "$(ip netns identify) $*" >> {directory}/calls\n')
+    hook.chmod(0o755)
+    bound = f"four: {{address: '{IPV4}:80'}}\n  six: {{address: '[{IPV6}]:80'}}"
+    lab = Lab(program, directory, floating(f", hook: {hook}"), bound)
+    lab.start(*PEERS)
+    holders = spread()
+    old = holders[IPV4]
+    assert all(get(address, "/", port=80) for address in holders)
+    assert f'pontoon_floating_address_held{{address="{IPV4}"}} 1' in (get(IPV4, "/metrics") or "")
+    assert f"floating address {IPV4}: held by {old}\n" in run(f"{program} cluster status --api=http://{IPV4}:8080")
+
+    for process in lab.process_ids(old):
+        is_proxy = process == lab.processes[old].pid
+        for thread in Path(f"/proc/{process}/task").iterdir():
+            permitted = int(re.findall(r"CapPrm:\s*(\w+)", (thread / "status").read_text())[0], 16)
+            assert not permitted & NET_ADMIN_AND_RAW if is_proxy else permitted == NET_ADMIN_AND_RAW
+
+    # As systemd does, this signals the helper too. A refused connection raises an exception.
+    lab.signal(old, signal.SIGTERM)
+    while lab.processes[old].poll() is None:
+        socket.create_connection((IPV4, 8080), timeout=10).close()
+        time.sleep(0.005)
+    new = serving(IPV4)
+    assert lab.processes[old].returncode == 0
+    wait("the end of the helper", lambda: not lab.process_ids(old))
+    calls = {f"{old} up {IPV4} eth0", f"{old} down {IPV4} eth0", f"{new} up {IPV4} eth0"}
+    wait(f"the calls {calls}", lambda: calls <= set((directory / "calls").read_text().splitlines()))
+    assert not lab.overlaps, lab.overlaps
+
+
+def survivor(program: str, directory: Path) -> None:
+    lab = Lab(program, directory, floating())
+    lab.start(*PEERS)
+    holders = spread()
+    (last,) = set(PEERS) - set(holders.values())
+    others = [ADDRESSES[peer] for peer in holders.values()]
+
+    # Cut off from the other peers, but on the same segment: its probes are answered.
+    for address in others:
+        run(f"ip -n {last} rule add to {address} ipproto tcp blackhole")
+    wait("no holder in sight", lambda: "No reachable peer holds" in lab.log(last))
+    assert not any(lab.has(last, address) for address in holders)
+    assert not lab.overlaps, lab.overlaps
+
+    for peer in holders.values():
+        lab.signal(peer, signal.SIGKILL)
+    wait("the survivor", lambda: serving(IPV4) == serving(IPV6) == last)
+    assert [one["quorum"] for one in status(IPV4)["floatingAddresses"]] == [False, False]
+
+
+def failures(program: str, directory: Path) -> None:
+    entries = f"[{{address: {IPV4}, interface: eth0, hook: /bin/false}}, {{address: '{IPV6}', interface: eth9}}]"
+    lab = Lab(program, directory, f"floatingAddresses: {entries}")
+    command = ["setpriv", "--bounding-set=-net_admin", program, f"--configFile={directory}/a.yml"]
+    refused = subprocess.run(command, check=False, capture_output=True, text=True, timeout=30)
+    assert refused.returncode == 1
+    assert "needs CAP_NET_ADMIN and CAP_NET_RAW" in refused.stderr, refused
+
+    lab.start(*PEERS)
+    holder = wait("a holder", lambda: serving(IPV4))
+
+    def wait_problem(text: str) -> None:
+        wait(text, lambda: text in (get(ADDRESSES[holder], "/api/problems") or "") and text in lab.log(holder))
+
+    wait_problem("On eth9, cannot find the interface")
+    wait_problem("the hook `/bin/false up` failed")
+    for process in set(lab.process_ids(holder)) - {lab.processes[holder].pid}:
+        os.kill(process, signal.SIGKILL)
+    wait_problem("the helper process has exited")
+    wait_moved(IPV4, holder)
+    assert not lab.overlaps, lab.overlaps
+
+
+def dns(program: str, directory: Path) -> None:
+    lab = Lab(program, directory, f"publicAddresses: [{{address}}]\n  dns: {{zone: {ZONE}, ttl: 1s}}")
+    lab.start(*PEERS)
+    lab.wait_ready()
+    # The probes of RFC 8906, section 8.
+    for query, expected in [
+        (f"+noedns soa {ZONE}", r"NOERROR.*flags: qr aa;.*ANSWER: 1,.*ADDITIONAL: 0"),
+        (f"+noedns type1000 {ZONE}", r"NOERROR.*flags: qr aa;.*ANSWER: 0, AUTHORITY: 1"),
+        (f"+noedns +zflag soa {ZONE}", r"NOERROR.*flags: qr aa; QUERY"),
+        (f"+noedns +opcode=15 +header-only {ZONE}", r"NOTIMP"),
+        (f"+tcp ns {ZONE}", rf"NOERROR.*NS\s+ns\.{ZONE}"),
+        (f"+edns=1 +noednsneg soa {ZONE}", r"BADVERS.*EDNS: version: 0"),
+        (f"+ednsopt=100 +ednsflags=0x40 +dnssec soa {ZONE}", r"NOERROR.*flags: do; udp: 1232\n;; QUESTION"),
+        ("a example.com", r"REFUSED.*flags: qr;"),
+    ]:
+        output = run(f"dig +norec +noad @{ADDRESSES['a']} {query}")
+        assert re.search(expected, output, re.DOTALL), output
+    lab.start_unbound()
+    wait("all peers in the answer", lambda: resolve(f"deep.below.{ZONE}") == set(ADDRESSES.values()))
+    assert "status: NOERROR" in run(f"dig @127.0.0.1 caa www.{ZONE}")
+    lab.signal("a", signal.SIGKILL)
+    wait("an answer without a", lambda: resolve() == {ADDRESSES["b"], ADDRESSES["c"]})
+    lab.signal("b", signal.SIGSTOP)
+    wait("an answer with only c", lambda: resolve() == {ADDRESSES["c"]})
+
+
+def main() -> None:
+    isolate()
+    scenarios = {scenario.__name__: scenario for scenario in [failover, planned_stop, survivor, failures, dns]}
+    with tempfile.TemporaryDirectory(dir="/run", ignore_cleanup_errors=True) as directory:
+        try:
+            scenarios[sys.argv[2]](sys.argv[1], Path(directory))
+        except BaseException:
+            for log in sorted(Path(directory).glob("*.log")):
+                print(log.name, *log.read_text().splitlines()[-25:], sep="\n", file=sys.stderr)
+            raise
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,44 @@
+//! The DNS responder behind unbound, and floating addresses on a bridge; the scenarios are in `presence.py`.
+
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+
+use super::{output_within, program, python};
+
+async fn scenario(name: &str) {
+    // A dozen peers on a small machine would miss their heartbeats.
+    static TURN: Mutex<()> = Mutex::const_new(());
+    let _turn = TURN.lock().await;
+    program("ip", "iproute2");
+    let mut command = python("presence.py", "json", "python3");
+    command.args([env!("CARGO_BIN_EXE_pontoon"), name]);
+    output_within(Duration::from_mins(3), &mut command).await;
+}
+
+#[tokio::test]
+async fn unbound_resolves_the_zone_to_the_live_peers() {
+    program("unbound", "unbound");
+    program("dig", "bind9-dnsutils");
+    scenario("dns").await;
+}
+
+#[tokio::test]
+async fn addresses_leave_a_killed_frozen_or_unplugged_holder_before_another_takes_them() {
+    scenario("failover").await;
+}
+
+#[tokio::test]
+async fn a_planned_stop_moves_the_address_and_refuses_no_connection() {
+    scenario("planned_stop").await;
+}
+
+#[tokio::test]
+async fn a_peer_without_a_quorum_takes_addresses_only_once_nobody_answers_for_them() {
+    scenario("survivor").await;
+}
+
+#[tokio::test]
+async fn missing_capabilities_interfaces_hooks_and_helpers_are_reported() {
+    scenario("failures").await;
+}
