@@ -150,7 +150,7 @@ async fn serve(
     let (shown, view) = follow::view();
     let resolvers = resolvers(&startup, &store, &view, &tasks).await?;
     let readiness = control_plane::readiness(&startup, &store, &draining, &view);
-    let (presence, mut steering) = presence::start(&startup, &readiness, helper)?;
+    let (presence, mut steering) = presence::start(&startup, &store, &readiness, helper)?;
     let (settled, leaving) = (SettledLater::default(), CancellationToken::new());
     let extensions = Extensions::new(&startup);
     let inputs = control_plane::Inputs {

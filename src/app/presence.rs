@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use pontoon_api::ping::Readiness;
+use pontoon_control::acme::txt_records;
+use pontoon_control::documents::Store;
 use pontoon_presence::helper::Helper;
 use pontoon_presence::{Inputs, Presence, Service, TxtSource};
 use pontoon_startup::Startup;
@@ -15,6 +17,7 @@ pub(super) fn spawn_helper(startup: &Startup) -> Result<Option<Helper>> {
 
 pub(super) fn start(
     startup: &Startup,
+    store: &Store,
     readiness: &Readiness,
     helper: Option<Helper>,
 ) -> Result<(Option<Presence>, Option<Service>)> {
@@ -23,6 +26,8 @@ pub(super) fn start(
     };
     let readiness = readiness.clone();
     let is_ready = Box::new(move || readiness.check().is_ok());
-    let txt: TxtSource = Arc::new(|_| Vec::new());
+    let zone = options.dns.as_ref().map(|dns| dns.zone.trim_end_matches('.').to_ascii_lowercase());
+    let (store, zone) = (store.clone(), zone.unwrap_or_default());
+    let txt: TxtSource = Arc::new(move |name| txt_records(&store, &zone, name));
     Ok(Presence::start(Inputs { options, cluster, is_ready, txt, helper })?.unzip())
 }

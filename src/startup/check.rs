@@ -311,6 +311,11 @@ fn resolvers(startup: &Startup, problems: &mut Vec<String>) {
         if resolver.distributed_acme.is_some() {
             problems.push(format!("{path}: `acme` and `distributedAcme` are mutually exclusive"));
         }
+        if acme.uses_own_dns() && startup.cluster.as_ref().is_none_or(|it| it.dns.is_none()) {
+            problems.push(format!(
+                "{path}.acme.dnsChallenge: the provider `pontoon` needs `cluster.dns`"
+            ));
+        }
         if acme.has_empty_fallback() {
             problems.push(format!("{path}.acme.fallbacks: each entry needs `caServer`"));
         }

@@ -263,6 +263,10 @@ fn values_that_cannot_work_are_refused() {
             "certificatesResolvers: {a: {acme: {email: a}, distributedAcme: {email: a}}}",
             "are mutually exclusive",
         ),
+        (
+            "certificatesResolvers: {a: {acme: {dnsChallenge: {provider: pontoon}}}}",
+            "`cluster.dns`",
+        ),
         ("providers: {knative: {}}", "needs `experimental.knative`"),
         ("log: {otlp: {}}", "log.otlp: needs `experimental.otlpLogs`"),
         ("accessLog: {otlp: {}}", "accessLog.otlp: needs `experimental.otlpLogs`"),

@@ -7,6 +7,8 @@ use pontoon_acme::shared::{DNS_01, HTTP_01, TLS_ALPN_01};
 use pontoon_acme::state::State;
 use pontoon_replica::challenges::Challenges;
 
+use crate::documents::Store;
+
 /// Hands the replicated answers to the entry points.
 #[derive(Default)]
 pub struct Answers {
@@ -40,7 +42,11 @@ impl Answers {
 
 /// The values of the TXT records at `name`, in the DNS responder's `zone`. Those for a `DOMAIN` outside the zone are at
 /// `_acme-challenge.DOMAIN.ZONE`, which a CNAME record can point to.
-pub fn txt_records(state: &State, zone: &str, name: &str) -> Vec<String> {
+pub fn txt_records(store: &Store, zone: &str, name: &str) -> Vec<String> {
+    texts(store.index().load().state(), zone, name)
+}
+
+fn texts(state: &State, zone: &str, name: &str) -> Vec<String> {
     let Some(name) = name.strip_prefix("_acme-challenge.") else { return Vec::new() };
     let outside = name.strip_suffix(zone).and_then(|name| name.strip_suffix('.'));
     let answers = state.answers.iter().filter(|((kind, _), answer)| {
@@ -67,8 +73,7 @@ mod tests {
             let answer = Answer { name: name.into(), key_authorization: token.into() };
             state.answers.insert((kind.into(), token.into()), answer);
         }
-        let count =
-            |name: &str| txt_records(&state, "z.test", &format!("_acme-challenge.{name}")).len();
+        let count = |name: &str| texts(&state, "z.test", &format!("_acme-challenge.{name}")).len();
         assert_eq!(
             ["z.test", "a.example.z.test", "b.z.test", "a.examplez.test"].map(count),
             [2, 1, 0, 0]

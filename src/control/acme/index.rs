@@ -18,6 +18,11 @@ pub(crate) struct Index {
 }
 
 impl Index {
+    /// As of the last update; it never waits.
+    pub(super) fn load(&self) -> Arc<Inventory> {
+        self.current.load_full()
+    }
+
     pub(crate) fn is_current(&self, replica: &Replica) -> bool {
         self.current.load().is_current(
             &replica.documents(),

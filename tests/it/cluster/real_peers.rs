@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use super::peers::{ALL, Call, Peers, json as body};
 use crate::real_peers::acme::shown;
 use crate::real_peers::pebble::{Pebble, Wishes};
+use crate::support::running::eventually;
 
 /// An entry point for each peer: the same port on addresses of their own, since an authority knows only one port.
 fn addresses() -> Vec<SocketAddr> {
@@ -59,12 +60,13 @@ certificatesResolvers:
     )
 }
 
-/// Three peers with the entry point `secure`, and `more` in their startup configuration.
+/// Three peers with the entry point `secure`, and `more` in their startup configuration, where `OWN` is their address.
 async fn peers_with(more: &str, secure: &[SocketAddr]) -> Peers {
     let mut peers = Peers::prepare(more).await;
     for (peer, address) in ALL.into_iter().zip(secure) {
         let file = peers.home(peer).join("pontoon.yml");
-        let text = std::fs::read_to_string(&file).unwrap();
+        let text =
+            std::fs::read_to_string(&file).unwrap().replace("OWN", &address.ip().to_string());
         let both = format!("entryPoints:\n  secure: {{address: '{address}', http3: {{}}}}\n");
         std::fs::write(file, text.replacen("entryPoints:\n", &both, 1)).unwrap();
     }
@@ -138,4 +140,31 @@ async fn each_certificate_is_ordered_once_while_leaders_are_killed() {
         let chains = join_all(secure.iter().map(|one| shown(*one, name, &root))).await;
         assert!(chains.iter().all(|chain| chain.is_some() && *chain == chains[0]), "{name}");
     }
+}
+
+/// The CA asks a follower, which has the records only through the cluster.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wildcard_is_validated_through_the_dns_responder() {
+    let (secure, responder) = (addresses(), addresses()[0].port());
+    let server = format!("{}:{responder}", secure[1].ip());
+    let pebble = Pebble::start(Wishes { names: Some(&server), ..Wishes::default() }).await;
+    let resolver =
+        resolver(&pebble, "").replace("tlsChallenge: {}", "dnsChallenge: {provider: pontoon}");
+    let dns =
+        format!("  dns: {{zone: edge.test, address: 'OWN:{responder}'}}\n  publicAddresses: [OWN]");
+    let peers = peers_with(&format!("{dns}{resolver}"), &secure).await;
+    eventually("another leader", || async {
+        drop(peers.cli(0, &["cluster", "transfer", "edge-1"]).await);
+        (peers.status(1).await["leader"] == "edge-1").then_some(())
+    })
+    .await;
+    let tls =
+        json!({"certResolver": "le", "domains": [{"main": "edge.test", "sans": ["*.edge.test"]}]});
+    let router = json!({"entryPoints": ["secure"], "rule": "Path(`/`)", "service": "noop@internal", "tls": tls});
+    assert_eq!(peers.put(0, "http/routers/all", &router.to_string()).await.status, 201);
+    let root = pebble.root_der();
+    for name in ["edge.test", "shop.edge.test"] {
+        eventually(name, || shown(secure[2], name, &root)).await;
+    }
+    assert_eq!(pebble.orders(), 1);
 }
