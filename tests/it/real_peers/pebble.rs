@@ -23,7 +23,7 @@ pub(crate) struct Pebble {
     pub(super) management: String,
     /// Where its roots are.
     roots: String,
-    _programs: [Child; 2],
+    programs: [Child; 2],
 }
 
 /// What pebble does otherwise than by default.
@@ -113,9 +113,16 @@ impl Pebble {
             eventually("pebble", || async { TcpStream::connect(address).await.ok() }).await;
         }
         let directory = format!("https://{api}/dir");
-        let pebble = Self { folder, directory, management, roots, _programs: [names, pebble] };
+        let pebble = Self { folder, directory, management, roots, programs: [names, pebble] };
         std::fs::write(pebble.path("root.pem"), pebble.root_pem(0).await).unwrap();
         pebble
+    }
+
+    /// Ends the programs, and keeps their files.
+    pub(crate) async fn stop(&mut self) {
+        for program in &mut self.programs {
+            program.kill().await.unwrap();
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -65,7 +65,7 @@ async fn names_requested_at_all_peers_are_issued_once_by_a_fallback_while_the_le
     const KEY: &str = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W";
     let (secure, (ask, _)) = (addresses(), ask_endpoint().await);
     let tls_port = secure[0].port();
-    let first = Pebble::start(Wishes { tls_port, ..Wishes::default() }).await;
+    let mut first = Pebble::start(Wishes { tls_port, ..Wishes::default() }).await;
     let second =
         Pebble::start(Wishes { tls_port, binding: Some(("kid-1", KEY)), ..Wishes::default() })
             .await;
@@ -79,7 +79,7 @@ async fn names_requested_at_all_peers_are_issued_once_by_a_fallback_while_the_le
         peers_with(&resolver(&first, &more).replace("caCertificates: [", &both), &secure).await;
     locate(&first, "shop.test", &secure).await;
     assert!(shown(secure[1], "shop.test", &first.root_der()).await.is_some(), "{}", peers.log(1));
-    drop(first);
+    first.stop().await;
 
     let (leader, root) = (peers.wait_leader(&ALL).await, second.root_der());
     let names: Vec<String> = (0..NAMES).map(|number| format!("shop{number}.test")).collect();
