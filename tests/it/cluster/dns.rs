@@ -10,7 +10,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout};
 
-use super::peers::{ALL, Peers, text};
+use super::news::wait_ready;
+use super::peers::{ALL, Peers};
 use crate::support::running::{PATIENCE, Running, eventually};
 
 const TTL: Duration = Duration::from_secs(2);
@@ -65,16 +66,21 @@ async fn answers_follow_the_ready_peers_with_and_without_a_quorum() {
     }
     peers.spawn(&ALL).await;
     let mut servers: Vec<SocketAddr> = Vec::new();
+    peers.wait_leader(&ALL).await;
     for peer in ALL {
+        wait_ready(&peers, peer).await;
         servers.push(peers.status(peer).await["dns"]["address"].as_str().unwrap().parse().unwrap());
     }
     let all = ["192.0.2.0", "192.0.2.1", "192.0.2.2"];
     for server in &servers {
         wait_answer(*server, &all).await;
     }
-    assert_eq!(peers.status(0).await["dns"]["answers"], json!(all));
+    eventually("the answers in the status", || async {
+        (peers.status(0).await["dns"]["answers"] == json!(all)).then_some(())
+    })
+    .await;
     assert!(peers.metric(0, r#"pontoon_dns_queries_total{result="answered"}"#).await >= 1.0);
-    let shown = text(&peers.cli(0, &["cluster", "status"]).await);
+    let shown = String::from_utf8(peers.cli(0, &["cluster", "status"]).await.stdout).unwrap();
     assert!(shown.contains(&format!("DNS zone edge.test: {}", all.join(", "))), "{shown}");
 
     let stopped = Instant::now();
@@ -100,7 +106,7 @@ cluster:
   dataDir: data
   publicAddresses: [192.0.2.1, '2001:db8::1']
   dns: {zone: edge.test, address: ':0', rateLimit: 1}";
-    let running = Running::start(startup, &[]).await;
+    let running = Running::start_in(Running::prepare(startup, &[])).await;
     let status = running.api("/api/cluster").await;
     let bound: SocketAddr = status["dns"]["address"].as_str().unwrap().parse().unwrap();
     let server = SocketAddr::from(([127, 0, 0, 9], bound.port()));

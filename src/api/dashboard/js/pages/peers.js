@@ -52,7 +52,7 @@ const differing = ({peers}) => {
 };
 
 const holder = ({holder, quorum}) => !holder ? badge('bad', 'no holder')
-  : quorum ? badge('ok', `held by ${isolate(holder)}`) : badge('warn', `held by ${isolate(holder)} without a quorum`);
+  : badge(quorum ? 'ok' : 'warn', h('span', {}, 'held by ', isolate(holder), !quorum && ' without a quorum'));
 /** Where clients are sent: the DNS answers and the floating addresses. */
 const presence = ({dns, floatingAddresses = []}) => [
   ...dns ? [h('p', {class: 'part'}, 'DNS zone ', h('code', {}, dns.zone), ' answers with ', h('code', {}, dns.answers.join(', ')))] : [],
