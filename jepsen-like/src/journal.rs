@@ -144,6 +144,15 @@ pub(crate) struct Visit {
     pub(crate) server: String,
 }
 
+/// A peer has taken or lost a floating address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Holding {
+    pub(crate) at: Moment,
+    pub(crate) peer: String,
+    pub(crate) address: String,
+    pub(crate) holds: bool,
+}
+
 /// The version of the provider's configuration that a peer showed, where it was another one than before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seen {
@@ -281,6 +290,7 @@ enum Record {
     Seen(Seen),
     Certificates(Certificates),
     Stay(Stay),
+    Holding(Holding),
     Completion(Completion),
     Guarded(Guard, Guarded),
     Stall(Span),
@@ -311,6 +321,7 @@ pub(crate) struct History {
     pub(crate) seen: Vec<Seen>,
     pub(crate) certificates: Certificates,
     pub(crate) stays: Vec<Stay>,
+    pub(crate) holdings: Vec<Holding>,
     /// In the order of their ends.
     pub(crate) completions: Vec<Completion>,
     pub(crate) guarded: BTreeMap<Guard, Guarded>,
@@ -361,6 +372,7 @@ impl History {
             Record::Seen(one) => self.seen.push(one),
             Record::Certificates(all) => self.certificates = all,
             Record::Stay(one) => self.stays.push(one),
+            Record::Holding(one) => self.holdings.push(one),
             Record::Completion(one) => self.completions.push(one),
             Record::Guarded(guard, seen) => drop(self.guarded.insert(guard, seen)),
             Record::Stall(one) => self.stalls.push(one),
@@ -389,6 +401,7 @@ impl History {
             .chain(self.seen.into_iter().map(Record::Seen))
             .chain([Record::Certificates(self.certificates)])
             .chain(self.stays.into_iter().map(Record::Stay))
+            .chain(self.holdings.into_iter().map(Record::Holding))
             .chain(self.completions.into_iter().map(Record::Completion))
             .chain(self.guarded.into_iter().map(|(guard, seen)| Record::Guarded(guard, seen)))
             .chain(self.stalls.into_iter().map(Record::Stall))
@@ -456,6 +469,10 @@ impl Journal {
             (history.seen.len(), "versions of the provider"),
             (history.certificates.names.len(), "names with certificates"),
             (history.stays.len(), "guests"),
+            (
+                history.holdings.iter().filter(|it| it.holds).count(),
+                "takeovers of floating addresses",
+            ),
             (history.completions.len(), "requests to the model"),
         ];
         let done = counts.into_iter().filter(|(count, _)| *count > 0);

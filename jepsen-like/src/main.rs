@@ -154,8 +154,11 @@ impl RunArguments {
         };
         let workloads = if self.workloads.is_empty() {
             let all = WORKLOADS.iter().map(|(workload, ..)| *workload);
-            all.filter(|workload| self.all || available(workload.name(), workload.lacks()))
-                .collect()
+            // Floating addresses need short round trips and move the run into a network namespace.
+            let is_default = |workload: &Workload| {
+                *workload != Workload::Floating && available(workload.name(), workload.lacks())
+            };
+            all.filter(|workload| self.all || is_default(workload)).collect()
         } else {
             self.workloads
         };
@@ -230,6 +233,9 @@ fn start(plan: Plan, folder: Option<PathBuf>) -> anyhow::Result<bool> {
         if let Some(lacks) = workload.lacks() {
             bail!("the workload `{}` needs {lacks}", workload.name());
         }
+    }
+    if plan.has(Workload::Floating) {
+        workload::floating::isolate()?;
     }
     let folder = folder
         .unwrap_or_else(|| std::env::temp_dir().join(format!("pontoon-jepsen-{}", plan.seed)));

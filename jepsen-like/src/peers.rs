@@ -13,6 +13,7 @@ use crate::history::{Clock, Moment, Outage};
 use crate::nemesis::outside::Outside;
 use crate::nemesis::{clock, damage, disk, packets};
 use crate::network::{Links, Network};
+use crate::workload::floating;
 
 /// The largest cluster, without the guest.
 pub(crate) const PEERS_MAX: usize = 5;
@@ -75,6 +76,8 @@ pub(crate) struct Surroundings {
     pub(crate) clocks: Option<PathBuf>,
     /// Each store has a small disk of its own.
     pub(crate) disks: bool,
+    /// The peers have floating addresses.
+    pub(crate) floating: bool,
 }
 
 /// The peers of one cluster, and the folder that they live in.
@@ -262,7 +265,10 @@ impl Peers {
     fn add(&self, address: &Address, members: &str) -> anyhow::Result<PathBuf> {
         let home = self.folder.path().join(&address.name);
         std::fs::create_dir(&home)?;
-        let text = configuration(address, self.folder.path(), members, &self.surroundings.more);
+        let mut text = configuration(address, self.folder.path(), members, &self.surroundings.more);
+        if self.surroundings.floating {
+            text += &floating::startup(&address.name);
+        }
         std::fs::write(home.join("pontoon.yml"), text)?;
         std::fs::write(home.join("clock"), clock::RIGHT)?;
         Ok(home)

@@ -24,8 +24,8 @@ use crate::random::Random;
 use crate::schedule::{Length, Plan, Step};
 use crate::workload::guards::{self, Guard};
 use crate::workload::{
-    Setting, Workload, budgets, certificates, changes, documents, limits as limited, members,
-    provider, sessions, sets, traffic, watch,
+    Setting, Workload, budgets, certificates, changes, documents, floating, limits as limited,
+    members, provider, sessions, sets, traffic, watch,
 };
 use crate::{calm, liveness, output, report, server, stalls};
 
@@ -90,8 +90,8 @@ impl Load {
                 Workload::Budgets => budgets::start(&mut tasks, setting),
                 Workload::Plugin => guards::start(Guard::Plugin, &mut tasks, setting),
                 Workload::Firewall => guards::start(Guard::Firewall, &mut tasks, setting),
-                // Those that need more than a setting are started by `work`.
-                Workload::Certificates | Workload::Members => {}
+                // Those that need more than a setting are started by `run` or `work`.
+                Workload::Certificates | Workload::Members | Workload::Floating => {}
                 Workload::Provider => {
                     for peer in 0..plan.peers {
                         tasks.spawn(provider::run(peer, setting.clone()));
@@ -144,15 +144,13 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
     let program = peers::program()?;
     std::fs::create_dir_all(folder)
         .with_context(|| format!("creating the directory {}", folder.display()))?;
-    let faults: Vec<&str> = plan.faults.iter().map(|kind| kind.name()).collect();
-    let text = format!("{} peers, {:?}, faults: {}", plan.peers, plan.length, faults.join(", "));
-    output::line(&format!("seed {}, {text}, {}", plan.seed, program.display()));
+    announce(&plan, &program);
     let clock = Clock::start();
     let (mut servers, journal) = (JoinSet::new(), Arc::new(Journal::new(plan.clone())));
     let interrupt = Interrupt::watch(&mut servers);
     servers.spawn(stalls::record(clock, journal.clone()));
     let stop = CancellationToken::new();
-    let mut addresses = peers::addresses(plan.peers)?;
+    let mut addresses = network(&plan, clock, &journal, &mut servers).await?;
     let guest = addresses.pop();
     let authority = authority(&plan, &addresses).await?;
     let outside = Outside {
@@ -178,6 +176,7 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         outside,
         clocks: plan.kinds().any(|kind| kind == Kind::Clock).then(clock::library).flatten(),
         disks: plan.faults.iter().any(|kind| matches!(kind, Kind::Full | Kind::Power)),
+        floating: plan.has(Workload::Floating),
     };
     let mut peers = Peers::start(program, clock, &addresses, surroundings).await?;
     let setting = Setting {
@@ -219,6 +218,28 @@ struct Others {
     authority: Option<Arc<Authority>>,
     /// Where the peer is that comes and goes.
     guest: Option<Address>,
+}
+
+fn announce(plan: &Plan, program: &Path) {
+    let faults: Vec<&str> = plan.faults.iter().map(|kind| kind.name()).collect();
+    let text = format!("{} peers, {:?}, faults: {}", plan.peers, plan.length, faults.join(", "));
+    output::line(&format!("seed {}, {text}, {}", plan.seed, program.display()));
+}
+
+/// The addresses of the peers and the guest, and their interfaces if they need any.
+async fn network(
+    plan: &Plan,
+    clock: Clock,
+    journal: &Arc<Journal>,
+    servers: &mut JoinSet<()>,
+) -> anyhow::Result<Vec<Address>> {
+    if !plan.has(Workload::Floating) {
+        return peers::addresses(plan.peers);
+    }
+    floating::prepare().await?;
+    let addresses = peers::addresses(plan.peers)?;
+    floating::start(&addresses, clock, journal.clone(), servers).await?;
+    Ok(addresses)
 }
 
 async fn authority(plan: &Plan, addresses: &[Address]) -> anyhow::Result<Option<Arc<Authority>>> {

@@ -96,6 +96,12 @@ fn an_interrupted_run_is_judged() {
 /// What `tests/run --quick` leaves out: it needs root.
 mod real_peers {
     #[test]
+    fn a_floating_address_never_has_two_holders() {
+        let faults = ["--faults", "kill,partition,pause,restart", "--no-liveness"];
+        super::holds("5", &[&["--steps", "8", "--workloads", "floating"][..], &faults].concat());
+    }
+
+    #[test]
     fn nothing_acknowledged_is_lost_when_the_power_fails() {
         super::holds("3", &["--steps", "8", "--faults", "power", "--no-liveness"]);
     }

@@ -8,6 +8,7 @@ pub(crate) mod budgets;
 pub(crate) mod certificates;
 pub(crate) mod changes;
 pub(crate) mod excuses;
+pub(crate) mod floating;
 pub(crate) mod guards;
 pub(crate) mod limits;
 pub(crate) mod linearizable;
@@ -43,6 +44,7 @@ pub(crate) const CHECKERS: &[(&str, &str)] = &[
     ("budgets", "no team gets more than `onNoQuorum` allows, or far less; no text is duplicated"),
     ("plugin", "each request is served, and none without the plugin's mark"),
     ("firewall", "no forbidden request reaches the server, and every harmless one does"),
+    ("floating", "no floating address is on two peers at once"),
     (
         "liveness",
         "a majority accepts writes under a stable leader; other peers are current or not ready",
@@ -108,6 +110,9 @@ pub(crate) fn judge(history: &History) -> Vec<String> {
     }
     if has(Workload::Budgets) {
         say("budgets", budgets::check(history));
+    }
+    if has(Workload::Floating) {
+        say("floating", floating::check(&workload::floating::ADDRESSES, &history.holdings));
     }
     for guard in history.plan.workloads.iter().filter_map(|workload| workload.guard()) {
         let seen = history.guarded.get(&guard).cloned().unwrap_or_default();

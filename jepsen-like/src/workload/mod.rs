@@ -4,6 +4,7 @@ pub(crate) mod budgets;
 pub(crate) mod certificates;
 pub(crate) mod changes;
 pub(crate) mod documents;
+pub(crate) mod floating;
 pub(crate) mod guards;
 pub(crate) mod limits;
 pub(crate) mod members;
@@ -42,6 +43,7 @@ pub(crate) enum Workload {
     Budgets,
     Plugin,
     Firewall,
+    Floating,
 }
 
 /// Name and what it does.
@@ -87,6 +89,7 @@ pub(crate) const WORKLOADS: &[(Workload, &str, &str)] = &[
         "requests that a WebAssembly plugin marks, while its options change",
     ),
     (Workload::Firewall, "firewall", "harmless and forbidden requests, while the rules change"),
+    (Workload::Floating, "floating", "floating addresses; only if it is named, or with --all"),
 ];
 
 impl Workload {
@@ -102,6 +105,9 @@ impl Workload {
 
     /// What this machine lacks for it.
     pub(crate) fn lacks(self) -> Option<&'static str> {
+        if self == Self::Floating && !floating::is_possible() {
+            return Some("root, unshare and ip (Debian's package iproute2)");
+        }
         let lacks = self == Self::Certificates && !authority::is_here();
         lacks.then_some("pebble (Debian's package pebble)")
     }
