@@ -318,6 +318,7 @@ fn start_providers(
     tasks: &Group,
 ) -> Vec<&'static str> {
     let ControlPlane { store, providers: sources, readiness, .. } = plane;
+    let migration = control::acme::Migration(store.clone(), readiness.view.clone());
     let (providers, problems) = providers(startup);
     sources.set(&providers);
     let all_built = problems.is_empty();
@@ -350,6 +351,7 @@ fn start_providers(
         Arc::new(tickets::Rotation(store.clone())),
         Arc::new(leftovers),
         Arc::new(Members(store.clone())),
+        Arc::new(migration),
     ];
     duties.extend(resolvers.map(|resolvers| resolvers as Arc<dyn Duty>));
     tasks.spawn(tickets::follow(store.clone(), tasks.stop_token()));

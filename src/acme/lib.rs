@@ -19,7 +19,7 @@ mod keys;
 mod lanes;
 mod leaf;
 mod list;
-mod migration;
+pub mod migration;
 mod nonces;
 pub mod on_demand;
 pub mod operations;

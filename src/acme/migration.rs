@@ -1,18 +1,39 @@
 //! Moves certificates and orders from documents to records, once the cluster has them, and deletes unused chains.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use pontoon_state::command::Expected;
 use pontoon_state::records::{Kind, Write};
+use tracing::warn;
 
-use super::book::Batch;
+use super::book::{Batch, Book};
 use super::inventory::Inventory;
 use super::packed::Packed;
 use super::state::key_of;
 
+const RETRY: Duration = Duration::from_secs(2);
+
+/// Runs on the leader. It keeps watching, because an old backup may be restored.
+pub async fn run(book: &dyn Book) {
+    let mut watch = book.watch();
+    loop {
+        watch.borrow_and_update();
+        let batch = next(&book.inventory());
+        if batch.is_empty() {
+            if watch.changed().await.is_err() {
+                return;
+            }
+        } else if let Err(error) = book.commit(batch).await {
+            warn!(%error, "moving certificates to records failed; retrying");
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
 /// The next step; empty when nothing is left. A certificate is deleted from its document only after its record is stored, so
 /// it is served throughout, and any leader can continue.
-pub(crate) fn next(inventory: &Inventory) -> Batch {
+fn next(inventory: &Inventory) -> Batch {
     let mut batch = Batch::default();
     if !inventory.has_records() {
         return batch;
@@ -55,7 +76,6 @@ pub(crate) fn unused_chains(inventory: &Inventory) -> Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::book::Book as _;
     use crate::book::testing::{Memory, issued};
     use crate::state::Record;
 

@@ -96,23 +96,7 @@ impl Worker {
 
     /// Works until `stop`; what is on its way then is left to the next leader.
     pub async fn run(&self, stop: CancellationToken) {
-        stop.run_until_cancelled(async { tokio::join!(self.work(), self.migrate()) }).await;
-    }
-
-    async fn migrate(&self) {
-        let mut watch = self.book.watch();
-        loop {
-            watch.borrow_and_update();
-            let batch = migration::next(&self.book.inventory());
-            if batch.is_empty() {
-                if watch.changed().await.is_err() {
-                    return;
-                }
-            } else if let Err(error) = self.book.commit(batch).await {
-                warn!(%error, "moving certificates to records failed; retrying");
-                sleep(RETRY).await;
-            }
-        }
+        stop.run_until_cancelled(self.work()).await;
     }
 
     async fn work(&self) {

@@ -198,7 +198,9 @@ async fn take_over(
     let host = |url: &str| url.split('/').nth(2).map(str::to_owned);
     // As Traefik: an account of another authority is of no use.
     let account = stored.account.filter(|account| host(&account.url) == host(&options.ca_server));
-    if let Some(mut account) = account {
+    // The file's key is outdated after a rollover.
+    let is_stored = book.inventory().state().account(name, &options.ca_server).is_some();
+    if let Some(mut account) = account.filter(|_| !is_stored) {
         account.directory.clone_from(&options.ca_server);
         let key = Key::Account { resolver: name, directory: &account.directory };
         book.commit(Batch::of_entry(key, Some(encoded(&account)))).await?;
@@ -262,5 +264,20 @@ impl Duty for Resolvers {
             }
         }
         Worker::new(resolvers, book, self.counts.clone()).run(stop).await;
+    }
+}
+
+/// Moves certificates from documents to records, also those of resolvers that are not configured.
+pub struct Migration(pub Store, pub View);
+
+#[async_trait]
+impl Duty for Migration {
+    fn name(&self) -> &'static str {
+        "certificate migration"
+    }
+
+    async fn run(&self, term: u64, stop: CancellationToken) {
+        let shelf = Shelf::new(&self.0, &self.1, Some(term));
+        stop.run_until_cancelled(pontoon_acme::migration::run(&shelf)).await;
     }
 }
