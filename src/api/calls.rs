@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::{Method, StatusCode};
+use http::Method;
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::diagnosis::{self, cache::Diagnosis};
-use super::large_bodies::spool;
+use super::large_bodies::{check_size, spool, timed_out, too_large, unreadable};
 use super::list::Query;
 use super::parts::{Asked, Caller, Head, Inner, Parts, broken};
 use super::problem::Problem;
@@ -184,18 +184,12 @@ fn check_parameters(call: &Row, query: &Query) -> Result<(), Problem> {
 }
 
 pub(super) async fn gather(body: Body, limit: usize) -> Result<Bytes, Problem> {
-    let too_large = || {
-        let detail = format!("the body is larger than {limit} bytes");
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
-    };
-    if usize::try_from(body.size_hint().lower()).is_ok_and(|size| size > limit) {
-        return Err(too_large());
-    }
+    check_size(&body, limit)?;
     let collected = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, limit).collect()).await;
     match collected {
-        Err(_) => Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the body")),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-        Ok(Err(error)) => Err(Problem::bad_request(format!("reading the body: {error}"))),
+        Err(_) => Err(timed_out()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(limit)),
+        Ok(Err(error)) => Err(unreadable(&error)),
         Ok(Ok(body)) => Ok(body.to_bytes()),
     }
 }

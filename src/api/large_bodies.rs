@@ -74,15 +74,7 @@ pub(super) async fn spool(
     directory: PathBuf,
     control: &Handle,
 ) -> Result<(File, Bytes), Problem> {
-    let too_large = || {
-        Problem::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            format!("the body is larger than {limit} bytes"),
-        )
-    };
-    if usize::try_from(body.size_hint().lower()).is_ok_and(|size| size > limit) {
-        return Err(too_large());
-    }
+    check_size(&body, limit)?;
     let (sender, mut receiver) = mpsc::channel::<Bytes>(4);
     let writer = control.spawn_blocking(move || {
         let (mut file, mut digest) = (tempfile::tempfile_in(directory)?, Sha256::new());
@@ -95,16 +87,12 @@ pub(super) async fn spool(
     let mut bytes = 0;
     loop {
         let frame = tokio::time::timeout(IDLE_MAX, body.frame()).await;
-        let frame = frame.map_err(|_elapsed| {
-            Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the body")
-        })?;
-        let frame = frame
-            .transpose()
-            .map_err(|error| Problem::bad_request(format!("reading the body: {error}")))?;
+        let frame = frame.map_err(|_elapsed| timed_out())?;
+        let frame = frame.transpose().map_err(|error| unreadable(&error))?;
         let Some(data) = frame.and_then(|frame| frame.into_data().ok()) else { break };
         bytes += data.len();
         if bytes > limit {
-            return Err(too_large());
+            return Err(too_large(limit));
         }
         if sender.send(data).await.is_err() {
             break;
@@ -117,4 +105,24 @@ pub(super) async fn spool(
             format!("buffering the body in `dataDir`: {error}"),
         )
     })
+}
+
+/// Rejects a body whose announced size exceeds `limit`.
+pub(super) fn check_size(body: &Body, limit: usize) -> Result<(), Problem> {
+    if usize::try_from(body.size_hint().lower()).is_ok_and(|size| size > limit) {
+        return Err(too_large(limit));
+    }
+    Ok(())
+}
+
+pub(super) fn too_large(limit: usize) -> Problem {
+    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the body is larger than {limit} bytes"))
+}
+
+pub(super) fn timed_out() -> Problem {
+    Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the body")
+}
+
+pub(super) fn unreadable(error: &BodyError) -> Problem {
+    Problem::bad_request(format!("reading the body: {error}"))
 }
