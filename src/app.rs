@@ -3,6 +3,7 @@
 pub(crate) mod allocator;
 mod control_plane;
 mod extensions;
+mod limits;
 pub(crate) mod liveness;
 mod ports;
 mod presence;
@@ -30,7 +31,6 @@ use pontoon_control::acme::{Answers, Resolvers};
 use pontoon_control::documents::Store;
 use pontoon_control::follow::{self, Follower};
 use pontoon_control::leader::{self, Duty};
-use pontoon_control::limit_sync;
 use pontoon_control::members::Members;
 use pontoon_control::metrics::Numbers;
 use pontoon_control::ocsp::Stapler;
@@ -47,7 +47,6 @@ use pontoon_presence::helper::Helper;
 use pontoon_provider::Entries;
 use pontoon_provider::file::FileProvider;
 use pontoon_replica::challenges::Challenges;
-use pontoon_replica::limits::Limits;
 use pontoon_replica::sessions::Sessions;
 use pontoon_startup::{self as startup, Loaded, Startup};
 use pontoon_upstream::{self as upstream, Transport};
@@ -146,7 +145,7 @@ async fn serve(
     let draining = Draining::default();
     let plan = plan::Handle::default();
     let store = store(&startup, routes.as_ref()).await?;
-    let limits = shared_limits(&startup, &store, &tasks)?;
+    let limits = limits::start(&startup, &store, &tasks)?;
     let (shown, view) = follow::view();
     let resolvers = resolvers(&startup, &store, &view, &tasks).await?;
     let readiness = control_plane::readiness(&startup, &store, &draining, &view);
@@ -496,14 +495,6 @@ fn api_base_path(startup: &Startup) -> String {
 /// Without a slash at its end.
 fn base_path(path: &str) -> String {
     path.trim_end_matches('/').to_owned()
-}
-
-/// What limits count by, in line with the other peers where there are some.
-fn shared_limits(startup: &Startup, store: &Store, tasks: &Group) -> Result<Arc<Limits>> {
-    match (store.cluster(), &startup.cluster) {
-        (Some(cluster), Some(options)) => Ok(limit_sync::start(cluster, options, tasks)?),
-        _ => Ok(Limits::alone()),
-    }
 }
 
 /// Learned sessions, between requests and the other peers.

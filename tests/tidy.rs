@@ -19,7 +19,7 @@ const USERS: &[(&[&str], &[&str])] = &[
     (&["plugins", "waf", "wasm"], &["plugins", "api"]),
     (&["presence"], &["api"]),
     // A change to Raft does not rebuild the proxy.
-    (&["cluster"], &["control", "ai", "plugins", "presence", "api"]),
+    (&["cluster"], &["limits", "control", "ai", "plugins", "presence", "api"]),
     // Only the program needs the Kubernetes providers.
     (&["kubernetes"], &[]),
     // The data plane knows nothing of where its configuration comes from.

@@ -9,13 +9,12 @@ use futures_util::future::BoxFuture;
 use pontoon_ai_formats::json::{self, Query};
 use pontoon_ai_formats::{Call, Failure, Format, Progress, Usage};
 use pontoon_config::value;
+use pontoon_limits::quota::{Account, Budget, Budgets, RESERVED_WAIT, Refusal, Reservation};
 use pontoon_options::options;
 use pontoon_replica::limits::OnNoQuorum;
 use pontoon_service::ai::Price;
 use serde::{Deserialize, Serialize};
 
-use super::accounts::{Account, Budgets, RESERVED_WAIT, Refusal, Reservation};
-use super::ledger::Budget;
 use super::meter::Meter;
 use super::price::{self, PARTS, whole};
 

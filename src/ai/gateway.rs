@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::accounts::Budgets;
+use pontoon_limits::quota::Budgets;
+
 use super::cache::Cache;
 use super::keys::Keys;
 use super::statistics::Statistics;

@@ -1,6 +1,5 @@
 //! What the service `ai` and the middlewares of the AI gateway share. Formats are the business of `pontoon-ai-formats`.
 
-pub(crate) mod accounts;
 pub mod body;
 pub mod budget;
 pub(crate) mod cache;
@@ -9,7 +8,6 @@ pub(crate) mod caller;
 pub mod credentials;
 pub mod gateway;
 pub mod keys;
-pub(crate) mod ledger;
 pub(crate) mod meter;
 pub mod middleware;
 pub mod peers;

@@ -9,8 +9,6 @@ pub mod failing;
 pub mod follow;
 pub mod internal;
 pub mod leader;
-mod limit_shares;
-pub mod limit_sync;
 pub mod members;
 pub mod metrics;
 pub mod ocsp;

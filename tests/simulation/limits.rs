@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_base::task::Group;
-use pontoon_control::limit_sync::{self, Settings};
+use pontoon_limits::rate::{self, Settings};
 use pontoon_replica::limits::{Identity, Rate, Timing};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
@@ -48,7 +48,7 @@ async fn serve(client: Client, traffic: Shared, denies: bool) {
         peers: peers.try_into().unwrap_or(u32::MAX),
         seed: client.dice.number(),
     };
-    let limits = match limit_sync::start_with(&client.cluster, settings, &tasks) {
+    let limits = match rate::start(&client.cluster, settings, &tasks) {
         Ok(limits) => limits,
         Err(error) => {
             return client.ledger.lock().note(Err(Failure::new("starts", error.to_string())));

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_ai::peers::{Quota, Quotas, WallClock};
 use pontoon_base::task::Group;
 use pontoon_cluster::platform::Host as _;
+use pontoon_limits::quota::{Quota, Quotas, WallClock};
 use pontoon_replica::limits::OnNoQuorum;
 use tokio::runtime::Handle;
 use tokio::time::sleep;

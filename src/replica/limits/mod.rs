@@ -3,7 +3,7 @@
 //! Without news a peer's share is even: one part in as many as there are peers. Where a source is busy, the leader
 //! gives leases on other shares, so that nearly all of a limit is where its requests are. A lease on more than the even
 //! share ends early, one on less ends late, and nobody gets more before the others are known to have less. So the
-//! shares never add up to more than the whole, whatever is lost on the way (`control::limit_shares` is the leader's side).
+//! shares never add up to more than the whole, whatever is lost on the way (`pontoon_limits::rate` is the leader's side).
 //!
 //! A peer that is silent may still be serving, so its even share stays reserved. The exception is a limiter that *yields*: its
 //! peers give up their share when they lose the leader, which can then lend it to the others.

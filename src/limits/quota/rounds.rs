@@ -14,8 +14,8 @@ use pontoon_cluster::{Cluster, Status};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::{info, warn};
 
+use super::accounts::{Account, Budgets, Claim, Statement};
 use super::leases::Leases;
-use crate::accounts::{Account, Budgets, Claim, Statement};
 
 /// Of questions to other peers. It never changes: releases differ.
 const TOPIC: &str = "ai-budgets";

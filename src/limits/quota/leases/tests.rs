@@ -8,8 +8,8 @@ use pontoon_replica::limits::OnNoQuorum;
 use proptest::prelude::*;
 
 use super::*;
-use crate::accounts::Statement;
-use crate::ledger::Budget;
+use crate::quota::accounts::Statement;
+use crate::quota::ledger::Budget;
 
 const BUDGET: Budget = Budget { limit: 900, period_ms: 3_600_000, refills: false };
 const PERIOD: Duration = Duration::from_millis(BUDGET.period_ms);
@@ -69,7 +69,7 @@ impl World {
             BUDGET.limit,
             tokens..=tokens,
             OnNoQuorum::Deny,
-            crate::accounts::RESERVED_WAIT,
+            crate::quota::accounts::RESERVED_WAIT,
         );
         let Some(Ok(mut reservation)) = reserving.now_or_never() else { return false };
         reservation.spent = tokens;

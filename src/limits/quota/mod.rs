@@ -1,4 +1,10 @@
-//! Starts all that keeps budgets in line with the other peers. It has no clock or randomness of its own: a simulation can replay it.
+//! Quotas: limits on amounts, such as tokens or money, that hold across peers and restarts.
+
+mod accounts;
+mod checkpoints;
+mod leases;
+mod ledger;
+mod rounds;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,11 +14,10 @@ use pontoon_cluster::Cluster;
 use pontoon_cluster::known_fault::{self, KnownFault};
 use pontoon_replica::limits::OnNoQuorum;
 
-use super::checkpoints::WallClock;
-use super::leases::Leases;
-use super::{budgets, checkpoints};
-use crate::accounts::{Budgets, RESERVED_WAIT, Refusal};
-use crate::ledger::Budget;
+pub use self::accounts::{Account, Budgets, RESERVED_WAIT, Refusal, Reservation};
+pub use self::checkpoints::WallClock;
+use self::leases::Leases;
+pub use self::ledger::Budget;
 
 /// A sliding window of one source.
 #[derive(Debug, Clone, Copy)]
@@ -49,13 +54,14 @@ impl Quotas {
     }
 }
 
-pub(super) fn start(budgets: &Arc<Budgets>, cluster: &Cluster, clock: &WallClock, tasks: &Group) {
+/// Keeps `budgets` synchronized with the other peers, in `tasks`.
+pub fn start(budgets: &Arc<Budgets>, cluster: &Cluster, clock: &WallClock, tasks: &Group) {
     if !known_fault::has(KnownFault::ForgetfulQuota) {
         budgets.link.use_log();
     }
     let leases = Arc::new(Leases::new(cluster.clone(), budgets.clone()));
     checkpoints::start(budgets, cluster, clock, tasks);
-    budgets::start(budgets, cluster, leases.clone(), tasks);
+    rounds::start(budgets, cluster, leases.clone(), tasks);
     tasks.spawn_until_stopped(leases.clone().follow());
     tasks.spawn_until_stopped(leases.sweep());
 }

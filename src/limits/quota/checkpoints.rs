@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use pontoon_base::log_throttle;
 use pontoon_base::task::Group;
-use pontoon_cluster::{Cluster, Expected, PatchDocument, Reply, Revision};
-use pontoon_control::documents::Store;
+use pontoon_cluster::{
+    Cluster, Command, Document, Expected, PatchDocument, Replica, Reply, Revision,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::accounts::{Budgets, Statement};
-use crate::ledger::Ledger;
+use super::accounts::{Budgets, Statement};
+use super::ledger::Ledger;
 
 /// A peer's wall clock: the time since the Unix epoch.
 pub type WallClock = Arc<dyn Fn() -> Duration + Send + Sync>;
@@ -37,7 +38,7 @@ struct Checkpoint {
 
 /// Takes in the checkpoints that this peer has, and goes on in `tasks`.
 pub(super) fn start(budgets: &Arc<Budgets>, cluster: &Cluster, clock: &WallClock, tasks: &Group) {
-    let store = Store::from(cluster.clone());
+    let store = Replica::from(cluster.clone());
     tasks.spawn_until_stopped(write(budgets.clone(), cluster.clone(), clock.clone()));
     let mut applied = store.watch();
     let mut known = restore(budgets, &store, clock, Revision(0));
@@ -49,10 +50,13 @@ pub(super) fn start(budgets: &Arc<Budgets>, cluster: &Cluster, clock: &WallClock
     });
 }
 
+fn document(store: &Replica) -> Option<Arc<Document>> {
+    store.documents().documents.get(DOCUMENT).cloned()
+}
+
 /// Merges what was written after `known`, and gives the revision that is known now.
-fn restore(budgets: &Budgets, store: &Store, clock: &WallClock, known: Revision) -> Revision {
-    let Some(document) = store.document(DOCUMENT).filter(|document| document.revision != known)
-    else {
+fn restore(budgets: &Budgets, store: &Replica, clock: &WallClock, known: Revision) -> Revision {
+    let Some(document) = document(store).filter(|document| document.revision != known) else {
         return known;
     };
     for (name, entry) in document.entries.iter().filter(|(_, entry)| entry.revision > known) {
@@ -67,7 +71,7 @@ fn restore(budgets: &Budgets, store: &Store, clock: &WallClock, known: Revision)
 
 async fn write(budgets: Arc<Budgets>, cluster: Cluster, clock: WallClock) {
     let (leadership, mut unwritten) = (cluster.leadership(), BTreeMap::new());
-    let store = Store::from(cluster);
+    let store = Replica::from(cluster);
     loop {
         sleep(INTERVAL).await;
         let (leads, term) = (leadership.borrow().me, leadership.borrow().term);
@@ -81,7 +85,7 @@ async fn write(budgets: Arc<Budgets>, cluster: Cluster, clock: WallClock) {
             .filter(|account| !account.is_all_logged())
             .map(|account| (account.name.clone(), account))
             .collect();
-        let entries = &store.document(DOCUMENT).unwrap_or_default().entries.clone();
+        let entries = &document(&store).unwrap_or_default().entries.clone();
         for (name, account) in &accounts {
             let has_room =
                 entries.len() + unwritten.len() < ENTRIES_MAX || entries.contains_key(name);
@@ -113,7 +117,7 @@ async fn write(budgets: Arc<Budgets>, cluster: Cluster, clock: WallClock) {
         if patch.set.is_empty() && patch.delete.is_empty() {
             continue;
         }
-        match store.patch(patch, "budgets").await {
+        match store.propose(Command::patch(patch, "budgets")).await.map(|applied| applied.reply) {
             Ok(Reply::Stored { .. } | Reply::Unchanged) => unwritten.clear(),
             outcome if log_throttle::due(DOCUMENT, "unwritten").is_some() => {
                 warn!(?outcome, "AI budgets are not written to the log");

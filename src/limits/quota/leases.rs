@@ -19,8 +19,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
-use crate::accounts::{Account, Budgets};
-use crate::ledger::Ledger;
+use super::accounts::{Account, Budgets};
+use super::ledger::Ledger;
 
 /// By the digest of an account's name, and the name of a peer.
 const DOCUMENT: &str = ".leases";

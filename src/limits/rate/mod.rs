@@ -2,6 +2,8 @@
 //!
 //! No request waits for it. What is lost on the way costs a part of a limit for a moment, and never lets more pass.
 
+mod shares;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +14,10 @@ use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Question, Role, SecretError};
 use pontoon_replica::limits::message::{self, Grants};
 use pontoon_replica::limits::{INTERVAL_MAX, Limits, Protocol, Terms, Timing};
-use pontoon_startup as startup;
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
-use super::limit_shares::{Member, Shares};
+use self::shares::{Member, Shares};
 
 /// What the question is about.
 const TOPIC: &str = "limits";
@@ -35,22 +36,8 @@ pub struct Settings {
     pub seed: u64,
 }
 
-/// Starts the exchange, and gives what limiters count by.
+/// Starts the exchange, and returns the limits that limiters count by.
 pub fn start(
-    cluster: &Cluster,
-    options: &startup::Cluster,
-    tasks: &Group,
-) -> Result<Arc<Limits>, SecretError> {
-    let interval = options.sync_interval.positive().unwrap_or(Duration::from_millis(50));
-    // Peers before level 4 share limits only if they agree on this value, so it is their default and does not adapt.
-    let election = options.election_timeout.map_or(Duration::from_millis(500), Into::into);
-    let timing = Timing::new(interval, election);
-    let settings = Settings { timing, peers: expected(cluster, options), seed: rand::random() };
-    start_with(cluster, settings, tasks)
-}
-
-/// As [`start`], without a startup configuration or any randomness of its own: a simulation can replay it.
-pub fn start_with(
     cluster: &Cluster,
     Settings { timing, peers, seed }: Settings,
     tasks: &Group,
@@ -70,14 +57,6 @@ pub fn start_with(
     cluster.answer(TOPIC, Arc::new(move |question| desk.answer(question)));
     tasks.spawn_until_stopped(asking.run());
     Ok(limits)
-}
-
-/// How many peers there are, or will be: a new peer learns it from the log only after its limiters have begun.
-fn expected(cluster: &Cluster, options: &startup::Cluster) -> u32 {
-    let known = cluster.status().peers.len().max(options.initial_peers.len());
-    // Who joins is never alone.
-    let least = if options.join.is_empty() { 1 } else { 2 };
-    u32::try_from(known.max(least)).unwrap_or(u32::MAX)
 }
 
 /// Asks for shares.

@@ -20,9 +20,9 @@ const TERM_MS_MIN: u64 = 10_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Budget {
     pub limit: u64,
-    pub(crate) period_ms: u64,
+    pub period_ms: u64,
     /// A token bucket that fills within the period; otherwise a sliding window.
-    pub(crate) refills: bool,
+    pub refills: bool,
 }
 
 impl Budget {

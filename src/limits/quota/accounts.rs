@@ -1,10 +1,10 @@
 //! Limits on amounts that are known only afterwards: a request reserves an estimate, and settles it.
 //!
 //! It reserves from what its peer has on lease. A peer that wants more writes that into its ledger, shows the ledger to a majority, and
-//! keeps what fits beside all that they know (`peers::budgets`). Of two peers that do so at once, one at least hears of the
+//! keeps what fits beside all that they know (`rounds`). Of two peers that do so at once, one at least hears of the
 //! other, so leases never add up to more than is left. No leader takes part.
 //!
-//! That majority may restart and forget. With `onNoQuorum: deny` a lease therefore also has to be in the log (`peers::leases`).
+//! That majority may restart and forget. With `onNoQuorum: deny` a lease therefore also has to be in the log (`leases`).
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -26,7 +26,7 @@ const LEASE_WAIT: Duration = Duration::from_secs(4);
 /// Longest wait for a lease that goes through the log, which may need an election first.
 const LOGGED_LEASE_WAIT: Duration = Duration::from_secs(10);
 /// Longest wait of a request, over all its reservations, for what others have reserved: most give much of it back.
-pub(crate) const RESERVED_WAIT: Duration = Duration::from_secs(20);
+pub const RESERVED_WAIT: Duration = Duration::from_secs(20);
 /// Peers that want the last of a budget at once may all step back; each tries so often.
 const TRIES: u32 = 5;
 /// A lease that nobody draws on goes back after this time; one that is in use is told again.
@@ -46,12 +46,12 @@ pub enum Refusal {
 
 /// What accounts and the exchange with other peers tell each other.
 #[derive(Default)]
-pub struct Link {
+pub(crate) struct Link {
     /// Peers beside this one.
-    pub others: AtomicU64,
+    pub(crate) others: AtomicU64,
     /// No majority has answered for a while.
     pub(crate) is_isolated: AtomicBool,
-    pub wanted: Notify,
+    pub(crate) wanted: Notify,
     busy: Mutex<Vec<Weak<Account>>>,
     has_log: AtomicBool,
     /// The state of [`Self::random`].
@@ -74,7 +74,7 @@ impl Link {
 }
 
 pub struct Budgets {
-    pub link: Arc<Link>,
+    pub(crate) link: Arc<Link>,
     accounts: Mutex<HashMap<Arc<str>, Arc<Account>>>,
 }
 
@@ -93,8 +93,8 @@ pub(crate) struct Claim {
 
 /// A ledger on its way to another peer.
 #[derive(Serialize, Deserialize)]
-pub struct Statement {
-    pub account: Arc<str>,
+pub(crate) struct Statement {
+    pub(crate) account: Arc<str>,
     pub(crate) ledger: Ledger,
     /// Requests wait for more than is free: the others give back what they do not use.
     pub(crate) recalls: bool,
@@ -131,7 +131,7 @@ impl Budgets {
     }
 
     /// Accounts that other peers have to hear of, or will.
-    pub fn busy(&self) -> Vec<Arc<Account>> {
+    pub(crate) fn busy(&self) -> Vec<Arc<Account>> {
         let listed = std::mem::take(&mut *self.link.busy.lock());
         let stays = |account: &Arc<Account>| {
             let mut state = account.state();
@@ -148,7 +148,7 @@ impl Budgets {
     }
 
     /// Takes in what another peer knows, and gives all that is known here.
-    pub fn merge(&self, statement: Statement) -> Option<Statement> {
+    pub(crate) fn merge(&self, statement: Statement) -> Option<Statement> {
         let Statement { account: name, ledger, recalls } = statement;
         let account = self.account(&name, ledger.budget)?;
         let mut state = account.state();
@@ -164,7 +164,7 @@ impl Budgets {
     }
 
     /// Forgets accounts on which nothing counts; near the bound also those that have used least.
-    pub(crate) fn sweep(&self) {
+    pub fn sweep(&self) {
         let mut all: Vec<_> =
             self.all().iter().map(|account| (account.worth(), account.name.clone())).collect();
         all.sort_unstable();
@@ -330,7 +330,7 @@ impl Account {
     }
 
     /// Until all that is spent is back.
-    pub(crate) fn reset(&self) -> Duration {
+    pub fn reset(&self) -> Duration {
         self.state().ledger.wait_for(u64::MAX)
     }
 
@@ -362,7 +362,7 @@ impl Account {
 
     /// Reserves the end of `amount`, or what is left of `limit`, or half of that at least; never less than its start.
     /// `patience` is how long it tries again while others hold the rest.
-    pub(crate) async fn reserve(
+    pub async fn reserve(
         self: Arc<Self>,
         limit: u64,
         amount: RangeInclusive<u64>,
@@ -580,29 +580,29 @@ impl Account {
 }
 
 /// Settled with `spent` when it is dropped, however its request ends.
-pub(crate) struct Reservation {
+pub struct Reservation {
     pub account: Arc<Account>,
     amount: u64,
-    pub(crate) spent: u64,
+    pub spent: u64,
     /// What the ledger has of it already.
     settled: u64,
     /// For what others held.
-    pub(crate) waited: Duration,
+    pub waited: Duration,
 }
 
 impl Reservation {
     /// What its request may spend in all.
-    pub(crate) fn amount(&self) -> u64 {
+    pub fn amount(&self) -> u64 {
         self.settled + self.amount
     }
 
     /// Takes over another one of its account.
-    pub(crate) fn absorb(&mut self, mut more: Self) {
+    pub fn absorb(&mut self, mut more: Self) {
         self.amount += std::mem::take(&mut more.amount);
     }
 
     /// Writes `spent` into the ledger, and gives back the rest. A later call corrects it, either way.
-    pub(crate) fn settle(&mut self) {
+    pub fn settle(&mut self) {
         if self.amount == 0 && self.spent == self.settled {
             return;
         }

@@ -1,10 +1,5 @@
 //! Keeps the AI gateway of this peer in line with the others: keys by the log; budgets, rests and the cache between peers.
 
-mod budgets;
-mod checkpoints;
-mod leases;
-mod quotas;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,14 +8,12 @@ use std::time::Duration;
 use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Revision};
 use pontoon_control::documents::Store;
+use pontoon_limits::quota::{self, WallClock};
 use pontoon_startup::Startup;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
-pub use self::checkpoints::WallClock;
-pub use self::quotas::{Quota, Quotas};
-pub use crate::accounts::Refusal;
 use crate::gateway::Gateway;
 use crate::keys::KeyOptions;
 use crate::statistics::Summary;
@@ -67,7 +60,7 @@ pub fn start(gateway: &Arc<Gateway>, startup: &Startup, store: &Store, tasks: &G
         }
     });
     let clock: WallClock = Arc::new(pontoon_base::clock::now);
-    quotas::start(&gateway.budgets, cluster, &clock, tasks);
+    quota::start(&gateway.budgets, cluster, &clock, tasks);
     tasks.spawn_until_stopped(tell_rests(gateway.clone(), cluster.clone()));
 }
 

@@ -1,0 +1,7 @@
+//! The protocols by which peers share rate limits and quotas.
+//!
+//! They take their clocks and seeds as arguments and do not depend on the proxy, so that the simulation can build and replay
+//! them alone.
+
+pub mod quota;
+pub mod rate;
