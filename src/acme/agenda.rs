@@ -134,13 +134,16 @@ impl Agenda {
         uncovered.retain(|(_, names)| !names.iter().all(|name| is_covered(&is_listed, name)));
         let mut wanted = self.demanded(&records, &held, now);
         wanted.extend(uncovered.iter().cloned());
+        // A leader that stops right after storing a certificate leaves the satisfied request behind.
+        let mut requests = self.inventory.state().renewals.clone();
+        requests.retain(|(resolver, id), _| self.inventory.has_open_request(resolver, id));
         let decision = schedule::decide(&Facts {
             wanted: &wanted,
             asked: &self.asked,
             held: &held,
             records: &records,
             is_listed: &is_listed,
-            requests: &self.inventory.state().renewals,
+            requests: &requests,
             answers: &self.answers,
             running,
             policies: &self.policies,
@@ -286,6 +289,22 @@ mod tests {
         assert!(looked_at(&both, Some(NOW)).is_empty());
         assert_eq!(looked_at(&both, None), ["a.test"], "its renewal is next");
         assert_eq!(looked_at(&wanting(&["a.test"]), Some(NOW)), ["a.test", "b.test"]);
+    }
+
+    #[tokio::test]
+    async fn a_request_that_outlives_its_renewal_orders_nothing() {
+        let (book, asked) = (Memory::new(), wanting(&["a.test"]));
+        let due_for_a_new_leader = || {
+            let mut agenda = agenda();
+            agenda.follow(book.inventory(), asked.clone());
+            agenda.decide(&BTreeMap::new(), NOW).due.len()
+        };
+        book.add("le", "a.test", &issued(&["a.test"], 2080)).await;
+        let (key, value) = crate::state::renewal_wanted("le", "a.test", NOW);
+        book.commit(Batch::of_entry(key, Some(value))).await.unwrap();
+        assert_eq!(due_for_a_new_leader(), 1);
+        book.add("le", "a.test", &issued(&["a.test"], 2090)).await;
+        assert_eq!(due_for_a_new_leader(), 0);
     }
 
     #[tokio::test]

@@ -258,7 +258,9 @@ impl Desk {
         batch.certificate((resolver.name.clone(), job.id.clone()), issued, packed);
         // In the same write, so that no leader asks another CA about it.
         authority.directory.clone_into(&mut job.record.directory);
-        batch.order(&resolver.name, &job.id, Some(job.record.clone()));
+        // Nor does one renew it again for a request that it satisfies.
+        let record = Record { requested: false, ..job.record.clone() };
+        batch.order(&resolver.name, &job.id, Some(record));
         self.book.commit(batch).await?;
         Ok(Outcome::Issued)
     }

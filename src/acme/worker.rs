@@ -235,7 +235,7 @@ impl Worker {
             info!(resolver = place.0, ?names, renewal = held.is_some(), "certificate ordered");
             let mut job = Box::new(Job {
                 resolver: resolver.clone(),
-                is_requested: known.requested || inventory.state().renewals.contains_key(&place),
+                is_requested: known.requested || inventory.has_open_request(&place.0, &place.1),
                 id: place.1,
                 record: Record { names, ..known },
                 replaces: held.map(|certificate| certificate.leaf()),
