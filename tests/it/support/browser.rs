@@ -74,8 +74,15 @@ impl Page {
         page
     }
 
-    /// Calls the browser. Whatever the page throws, or tries against its content security policy, fails the test.
+    /// Calls the browser, which must not report an error.
     async fn call(&mut self, method: &str, parameters: Value) -> Value {
+        let response = self.exchange(method, parameters).await;
+        assert_eq!(response["error"], Value::Null, "{method}: {response}");
+        response["result"].clone()
+    }
+
+    /// The browser's response. Whatever the page throws, or tries against its content security policy, fails the test.
+    async fn exchange(&mut self, method: &str, parameters: Value) -> Value {
         self.asked += 1;
         let mut call = json!({ "id": self.asked, "method": method, "params": parameters });
         if let Some(session) = &self.session {
@@ -89,8 +96,7 @@ impl Page {
             assert_ne!(message["method"], "Runtime.exceptionThrown", "{message}");
             assert_ne!(message["params"]["entry"]["source"], "security", "{message}");
             if message["id"] == self.asked {
-                assert_eq!(message["error"], Value::Null, "{method}: {message}");
-                return message["result"].clone();
+                return message;
             }
         }
     }
@@ -153,7 +159,18 @@ impl Page {
     pub(crate) async fn reload(&mut self) {
         self.look("window.isOld = true").await;
         self.call("Page.reload", json!({})).await;
-        self.until("!window.isOld").await;
+        let deadline = tokio::time::Instant::now() + super::running::PATIENCE;
+        let mut tick = tokio::time::interval(std::time::Duration::from_millis(20));
+        loop {
+            tick.tick().await;
+            // An evaluation that coincides with the navigation ends with an error.
+            let probe = json!({ "expression": "!window.isOld" });
+            let response = self.exchange("Runtime.evaluate", probe).await;
+            if response["result"]["result"]["value"] == true {
+                return;
+            }
+            assert!(tokio::time::Instant::now() < deadline, "the page did not reload: {response}");
+        }
     }
 
     /// Goes to what follows `#/`.
