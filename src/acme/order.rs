@@ -256,9 +256,9 @@ impl Desk {
         let packed = Packed::new(&issued).map_err(|error| Failure::Unusable(error.to_string()))?;
         let mut batch = Batch::default();
         batch.certificate((resolver.name.clone(), job.id.clone()), issued, packed);
-        // In the same write, so that no leader asks another CA about it.
+        // The record is in the same write as the certificate. Otherwise, a leader that takes over
+        // between the two would ask the wrong CA about it, or renew it again for the same request.
         authority.directory.clone_into(&mut job.record.directory);
-        // Nor does one renew it again for a request that it satisfies.
         let record = Record { requested: false, ..job.record.clone() };
         batch.order(&resolver.name, &job.id, Some(record));
         self.book.commit(batch).await?;
