@@ -124,11 +124,20 @@ impl Page {
 
     /// What an expression is worth there.
     pub(crate) async fn look(&mut self, expression: &str) -> Value {
+        self.evaluate(expression).await.expect("the page does not navigate")
+    }
+
+    /// The value of an expression, or nothing if a navigation interrupts the evaluation.
+    async fn evaluate(&mut self, expression: &str) -> Option<Value> {
         let parameters =
             json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
-        let answer = self.call("Runtime.evaluate", parameters).await;
-        assert_eq!(answer["exceptionDetails"], Value::Null, "{expression}: {answer}");
-        answer["result"]["value"].clone()
+        let response = self.exchange("Runtime.evaluate", parameters).await;
+        if response["error"]["message"] == "Inspected target navigated or closed" {
+            return None;
+        }
+        let errors = [&response["error"], &response["result"]["exceptionDetails"]];
+        assert!(errors.iter().all(|error| error.is_null()), "{expression}: {response}");
+        Some(response["result"]["result"]["value"].clone())
     }
 
     /// Waits until an expression is worth something, and says what.
@@ -137,7 +146,7 @@ impl Page {
         let mut tick = tokio::time::interval(std::time::Duration::from_millis(20));
         loop {
             tick.tick().await;
-            let found = self.look(expression).await;
+            let found = self.evaluate(expression).await.unwrap_or_default();
             if !matches!(found, Value::Null | Value::Bool(false)) {
                 return found;
             }
@@ -159,18 +168,7 @@ impl Page {
     pub(crate) async fn reload(&mut self) {
         self.look("window.isOld = true").await;
         self.call("Page.reload", json!({})).await;
-        let deadline = tokio::time::Instant::now() + super::running::PATIENCE;
-        let mut tick = tokio::time::interval(std::time::Duration::from_millis(20));
-        loop {
-            tick.tick().await;
-            // An evaluation that coincides with the navigation ends with an error.
-            let probe = json!({ "expression": "!window.isOld" });
-            let response = self.exchange("Runtime.evaluate", probe).await;
-            if response["result"]["result"]["value"] == true {
-                return;
-            }
-            assert!(tokio::time::Instant::now() < deadline, "the page did not reload: {response}");
-        }
+        self.until("!window.isOld").await;
     }
 
     /// Goes to what follows `#/`.
