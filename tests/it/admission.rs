@@ -263,5 +263,5 @@ log: {level: WARN}
     assert_eq!((value(&usual, 1).unwrap_or(4096), value(&small, 1)), (4096, Some(256)));
     assert!(!usual.contains(&(8, 1)), "the extended CONNECT of RFC 8441");
     let said = "http2.maxEncoderHeaderTableSize cannot be changed";
-    assert_eq!(running.output().matches(said).count(), 1, "{}", running.output());
+    assert_eq!(running.output_with(said).await.matches(said).count(), 1, "{}", running.output());
 }

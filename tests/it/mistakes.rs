@@ -43,9 +43,8 @@ async fn a_mistake_costs_its_object_and_who_names_it() {
             "{path} must not be served by a wider router"
         );
     }
-    let output = running.output();
+    let output = running.output_with("did you mean `users`?").await;
     assert!(output.contains("app.yml:7:"), "{output}");
-    assert!(output.contains("did you mean `users`?"), "{output}");
     assert!(!output.contains("{SHA}") && !output.contains("caOptional"), "{output}");
 
     fs::write(running.path("dynamic/app.yml"), guarded(&address, "users", "")).unwrap();

@@ -462,8 +462,7 @@ accessLog: {filePath: access.log}",
 async fn an_access_log_that_cannot_be_opened_is_told_and_requests_are_served() {
     let (_backend, running) = observed("accessLog: {filePath: /proc/none/access.log}", "").await;
     assert_eq!(status(&running, "web", "/").await, 200);
-    let output = running.output();
-    assert!(output.contains("/proc/none/access.log"), "{output}");
+    running.logged("/proc/none/access.log").await;
 }
 
 /// `log.level`, `log.format`, `log.filePath`.
@@ -479,8 +478,8 @@ async fn the_log_has_its_level_its_format_and_its_file() {
     let (_backend, usual) = observed("", "").await;
     assert_eq!(usual.output(), "", "by default only errors are told");
     let (_backend, common) = observed("log: {level: INFO}", "").await;
-    let output = common.output();
-    assert!(output.contains(" INFO ") && !output.contains("DEBUG"), "{output}");
+    let output = common.output_with(" INFO ").await;
+    assert!(!output.contains("DEBUG"), "{output}");
     assert!(serde_json::from_str::<Value>(output.lines().next().unwrap()).is_err());
 }
 
@@ -488,8 +487,7 @@ async fn the_log_has_its_level_its_format_and_its_file() {
 #[tokio::test]
 async fn a_log_that_cannot_be_opened_goes_to_standard_output() {
     let (_backend, running) = observed("log: {filePath: /proc/none/own.log}", "").await;
-    let output = running.output();
-    assert!(output.contains("/proc/none/own.log"), "{output}");
+    running.logged("/proc/none/own.log").await;
 }
 
 /// Where nobody took its lines any more (a pager, a log driver that hangs), the proxy stood still, and not even SIGTERM

@@ -40,7 +40,7 @@ async fn idle_clients_make_room_where_open_files_are_few() {
         let client = timeout_at(deadline, served(&running, [127, 3, high, low.max(1)])).await;
         clients.push(client.expect("every client is served"));
     }
-    assert!(running.output().contains("the oldest connections"), "{}", running.output());
+    running.logged("the oldest connections").await;
     // Who came last has not been told to go.
     let last = clients.last_mut().unwrap();
     assert_eq!(ask(last, "/").await.unwrap().status, 200);

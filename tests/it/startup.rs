@@ -21,6 +21,7 @@ http:
     let folder = Running::prepare(&startup, &[("app.yml", &template)]);
     let running = Running::start_in(folder).await;
     running.until("/42", |answer| answer.status == 200).await;
+    running.logged("PathPrefix(`/42`)', service").await;
     let lines = |text: &str| running.output().matches(text).count();
     assert_eq!(lines("template content"), 1, "{}", running.output());
     assert_eq!(lines("PathPrefix(`/{{ add 40 2 }}`)"), 1, "{}", running.output());

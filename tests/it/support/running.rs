@@ -265,6 +265,12 @@ impl Running {
         eventually(&format!("`{text}` in the log"), find).await
     }
 
+    /// The whole log, once it has `text`. Lines are queued, so one may follow the event that it reports.
+    pub(crate) async fn output_with(&self, text: &str) -> String {
+        self.logged(text).await;
+        self.output()
+    }
+
     /// What `pontoon check` prints about the same installation.
     pub(crate) async fn checked(&self) -> String {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));

@@ -138,7 +138,7 @@ log:
         assert_eq!(collector.messages()[0].path, path);
         assert_eq!(collector.messages()[0].header("x-key").as_deref(), Some("secret"));
         assert!(is_from_north(&collector.messages()));
-        assert!(running.output().contains("listening"));
+        running.logged("listening").await;
     }
 }
 

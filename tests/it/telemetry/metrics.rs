@@ -173,7 +173,7 @@ metrics:
     };
     assert_eq!(histogram.data_points[0].explicit_bounds, [0.5, 20.0]);
     assert_eq!(histogram.data_points[0].bucket_counts, [1, 0, 0]);
-    let log = running.output();
+    let log = running.output_with("telemetry is delivered again").await;
     assert_eq!(log.matches("telemetry cannot be delivered").count(), 1, "{log}");
     assert_eq!(log.matches("telemetry is delivered again").count(), 1, "{log}");
 }
