@@ -74,6 +74,7 @@ const HOMES: &[(&str, &[&str])] = &[
     (
         "flate2",
         &[
+            "src/ai/encoding.rs",
             "src/plugins/archive.rs",
             "src/middleware/compress",
             "src/api/support.rs",
@@ -84,7 +85,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("tikv_jemalloc_sys", &["src/app/allocator.rs"]),
     ("wasmtime", &["src/plugins/host"]),
     ("brotli", &["src/middleware/compress"]),
-    ("zstd", &["src/middleware/compress"]),
+    ("zstd", &["src/ai/encoding.rs", "src/middleware/compress"]),
 ];
 
 fn root() -> PathBuf {

@@ -31,16 +31,19 @@ pub enum Kind {
     RequestedNames = 5,
     /// Revocations and key rollovers that the leader has to carry out.
     AcmeOperations = 6,
+    /// Daily totals of the AI gateway.
+    AiUsage = 7,
 }
 
 impl Kind {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Chains,
         Self::Certificates,
         Self::Orders,
         Self::AllowedNames,
         Self::RequestedNames,
         Self::AcmeOperations,
+        Self::AiUsage,
     ];
 
     /// The name in metrics and messages.
@@ -52,6 +55,7 @@ impl Kind {
             Self::AllowedNames => "allowed_names",
             Self::RequestedNames => "requested_names",
             Self::AcmeOperations => "acme_operations",
+            Self::AiUsage => "ai_usage",
         }
     }
 
@@ -59,7 +63,7 @@ impl Kind {
     pub fn bytes_max(self) -> usize {
         match self {
             Self::Certificates => 1 << 30,
-            Self::Orders => 256 << 20,
+            Self::Orders | Self::AiUsage => 256 << 20,
             Self::Chains | Self::AllowedNames => 128 << 20,
             Self::RequestedNames => 1 << 20,
             Self::AcmeOperations => 16 << 20,

@@ -1,4 +1,4 @@
-# The custom resources of the provider `kubernetesCRD`. Not needed in a cluster that already has Traefik's definitions.
+# The custom resources of the provider `kubernetesCRD`. A cluster that already has Traefik's definitions needs them only for `AIService`.
 #
 # The API rejects values of the wrong type, and `kubectl apply` also unknown fields. Apply this file with each release: options
 # that a definition does not have are silently dropped.
@@ -96,7 +96,7 @@ spec:
                             passiveHealthCheck:
                               type: object
                               properties: {failureWindow: {x-kubernetes-int-or-string: true}, maxFailedAttempts: {type: integer}}
-                            kind: {type: string, enum: [Service, TraefikService]}
+                            kind: {type: string, enum: [Service, TraefikService, AIService]}
                             middlewares:
                               type: array
                               items: {type: object, required: [name], properties: {name: {type: string}, namespace: {type: string}}}
@@ -356,7 +356,7 @@ spec:
                         passiveHealthCheck:
                           type: object
                           properties: {failureWindow: {x-kubernetes-int-or-string: true}, maxFailedAttempts: {type: integer}}
-                        kind: {type: string, enum: [Service, TraefikService]}
+                        kind: {type: string, enum: [Service, TraefikService, AIService]}
                         middlewares:
                           type: array
                           items: {type: object, required: [name], properties: {name: {type: string}, namespace: {type: string}}}
@@ -635,7 +635,7 @@ spec:
                             passiveHealthCheck:
                               type: object
                               properties: {failureWindow: {x-kubernetes-int-or-string: true}, maxFailedAttempts: {type: integer}}
-                            kind: {type: string, enum: [Service, TraefikService]}
+                            kind: {type: string, enum: [Service, TraefikService, AIService]}
                             middlewares:
                               type: array
                               items: {type: object, required: [name], properties: {name: {type: string}, namespace: {type: string}}}
@@ -702,7 +702,7 @@ spec:
                             passiveHealthCheck:
                               type: object
                               properties: {failureWindow: {x-kubernetes-int-or-string: true}, maxFailedAttempts: {type: integer}}
-                            kind: {type: string, enum: [Service, TraefikService]}
+                            kind: {type: string, enum: [Service, TraefikService, AIService]}
                             middlewares:
                               type: array
                               items: {type: object, required: [name], properties: {name: {type: string}, namespace: {type: string}}}
@@ -826,7 +826,7 @@ spec:
                           passiveHealthCheck:
                             type: object
                             properties: {failureWindow: {x-kubernetes-int-or-string: true}, maxFailedAttempts: {type: integer}}
-                          kind: {type: string, enum: [Service, TraefikService]}
+                          kind: {type: string, enum: [Service, TraefikService, AIService]}
                           middlewares:
                             type: array
                             items: {type: object, required: [name], properties: {name: {type: string}, namespace: {type: string}}}
@@ -903,7 +903,7 @@ spec:
                           passiveHealthCheck:
                             type: object
                             properties: {failureWindow: {x-kubernetes-int-or-string: true}, maxFailedAttempts: {type: integer}}
-                          kind: {type: string, enum: [Service, TraefikService]}
+                          kind: {type: string, enum: [Service, TraefikService, AIService]}
                           middlewares:
                             type: array
                             items: {type: object, required: [name], properties: {name: {type: string}, namespace: {type: string}}}
@@ -975,7 +975,7 @@ spec:
                     passiveHealthCheck:
                       type: object
                       properties: {failureWindow: {x-kubernetes-int-or-string: true}, maxFailedAttempts: {type: integer}}
-                    kind: {type: string, enum: [Service, TraefikService]}
+                    kind: {type: string, enum: [Service, TraefikService, AIService]}
                     middlewares: {type: array, items: {type: object, required: [name], properties: {name: {type: string}, namespace: {type: string}}}}
                     port: {x-kubernetes-int-or-string: true}
                     scheme: {type: string}
@@ -1034,7 +1034,7 @@ spec:
                           passiveHealthCheck:
                             type: object
                             properties: {failureWindow: {x-kubernetes-int-or-string: true}, maxFailedAttempts: {type: integer}}
-                          kind: {type: string, enum: [Service, TraefikService]}
+                          kind: {type: string, enum: [Service, TraefikService, AIService]}
                           middlewares:
                             type: array
                             items: {type: object, required: [name], properties: {name: {type: string}, namespace: {type: string}}}
@@ -1099,7 +1099,7 @@ spec:
                         passiveHealthCheck:
                           type: object
                           properties: {failureWindow: {x-kubernetes-int-or-string: true}, maxFailedAttempts: {type: integer}}
-                        kind: {type: string, enum: [Service, TraefikService]}
+                        kind: {type: string, enum: [Service, TraefikService, AIService]}
                         middlewares:
                           type: array
                           items: {type: object, required: [name], properties: {name: {type: string}, namespace: {type: string}}}
@@ -1158,7 +1158,7 @@ spec:
                         passiveHealthCheck:
                           type: object
                           properties: {failureWindow: {x-kubernetes-int-or-string: true}, maxFailedAttempts: {type: integer}}
-                        kind: {type: string, enum: [Service, TraefikService]}
+                        kind: {type: string, enum: [Service, TraefikService, AIService]}
                         middlewares:
                           type: array
                           items: {type: object, required: [name], properties: {name: {type: string}, namespace: {type: string}}}
@@ -1322,3 +1322,96 @@ spec:
                     peerCertSANs: {type: array, items: {type: object, properties: {type: {type: string}, value: {type: string}}}}
                     rootCAsSecrets: {type: array, items: {type: string}}
                     certificatesSecrets: {type: array, items: {type: string}}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: aiservices.traefik.io
+spec:
+  group: traefik.io
+  scope: Namespaced
+  names: {kind: AIService, listKind: AIServiceList, singular: aiservice, plural: aiservices}
+  versions:
+    - name: v1alpha1
+      served: true
+      storage: true
+      schema:
+        openAPIV3Schema:
+          description: Models of AI providers behind one API.
+          type: object
+          required: [metadata, spec]
+          properties:
+            apiVersion: {type: string}
+            kind: {type: string}
+            metadata: {type: object}
+            spec:
+              type: object
+              required: [targets]
+              properties:
+                targets:
+                  type: array
+                  items:
+                    type: object
+                    properties:
+                      name: {type: string}
+                      model: {type: string}
+                      provider: {type: string}
+                      providerModel: {type: string}
+                      baseModel: {type: string}
+                      region: {type: string}
+                      project: {type: string}
+                      baseUrl: {type: string}
+                      token: {type: string}
+                      parameters:
+                        type: object
+                        properties:
+                          drop: {type: array, items: {type: string}}
+                          set: {type: object, x-kubernetes-preserve-unknown-fields: true}
+                          max: {type: object, additionalProperties: {type: number}}
+                      streamUsage: {type: boolean}
+                      headers: {type: object, additionalProperties: {type: string}}
+                      weight: {type: integer}
+                      price:
+                        type: object
+                        properties:
+                          input: {type: number}
+                          output: {type: number}
+                          cachedInput: {type: number}
+                          cacheWrite: {type: number}
+                          cacheWriteLong: {type: number}
+                          search: {type: number}
+                          longPrompt: {type: object, properties: {above: {type: integer}, inputFactor: {type: number}, outputFactor: {type: number}}}
+                      nativeFormats: {type: array, items: {type: string}}
+                retries: {type: integer}
+                fallbackOn: {type: array, items: {type: string}}
+                cooldown: {x-kubernetes-int-or-string: true}
+                timeout: {x-kubernetes-int-or-string: true}
+                idleTimeout: {x-kubernetes-int-or-string: true}
+                keepAlive: {x-kubernetes-int-or-string: true}
+                models:
+                  type: object
+                  additionalProperties:
+                    type: object
+                    properties:
+                      reasoning: {type: string}
+                      efforts: {type: array, items: {type: string}}
+                      sampling: {type: string}
+                      maxOutputTokens: {type: integer}
+                      maxCompletionTokens: {type: boolean}
+                      chatTools: {type: string}
+                      shortCallIds: {type: boolean}
+                      reasoningContent: {type: boolean}
+                      lateSystemMessages: {type: boolean}
+                      cacheMarkers: {type: boolean}
+                      price:
+                        type: object
+                        properties:
+                          input: {type: number}
+                          output: {type: number}
+                          cachedInput: {type: number}
+                          cacheWrite: {type: number}
+                          cacheWriteLong: {type: number}
+                          search: {type: number}
+                          longPrompt: {type: object, properties: {above: {type: integer}, inputFactor: {type: number}, outputFactor: {type: number}}}
+                serversTransport: {type: string}
+                allowListing: {type: boolean}

@@ -41,6 +41,7 @@ rules:
   # kubernetesCRD
   - apiGroups: [traefik.io]
     resources:
+      - aiservices
       - ingressroutes
       - ingressroutetcps
       - ingressrouteudps

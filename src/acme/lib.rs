@@ -38,3 +38,5 @@ pub mod shared;
 pub mod state;
 pub mod storage;
 pub mod worker;
+
+pub use dns::google::Identity as GoogleIdentity;

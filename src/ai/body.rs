@@ -1,5 +1,6 @@
 //! Bodies that the gateway reads whole, within limits, and the answers that it gives itself.
 
+use std::io::{self, Read as _};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -12,11 +13,14 @@ use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use percent_encoding::percent_decode_str;
 use pontoon_ai_formats::json::{self, Members};
-use pontoon_ai_formats::{Call, Failure, Format};
+use pontoon_ai_formats::{Call, Failure, Format, gemini_call};
 use pontoon_http::{Body, BodyError, ProxyError, Reason, Request, Response};
 use pontoon_observe::Protocol;
 use pontoon_router::ModelReader;
 use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::encoding::{self, Encoding};
+use crate::form::{self, Form};
 
 /// What providers take, pictures included.
 pub const REQUEST_BYTES: usize = 32 << 20;
@@ -29,7 +33,7 @@ pub(crate) const EVENTS: HeaderValue = HeaderValue::from_static("text/event-stre
 pub(crate) static AI_BYTES_MAX: AtomicUsize = AtomicUsize::new(REQUEST_BYTES);
 /// `hub.mcpgateway.maxRequestBodySize`
 pub(crate) static MCP_BYTES_MAX: AtomicUsize = AtomicUsize::new(REQUEST_BYTES);
-/// Bytes of all bodies that came in more than one piece.
+/// Bytes of all bodies that came in more than one piece, or were decoded.
 static ROOM: Semaphore = Semaphore::const_new(if usize::BITS < 64 { 1 << 28 } else { 1 << 30 });
 
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +44,8 @@ enum Error {
     NoRoom,
     #[error("was aborted: {0}")]
     Broken(#[from] BodyError),
+    #[error("does not match its Content-Encoding: {0}")]
+    Undecodable(#[from] io::Error),
 }
 
 #[derive(Default)]
@@ -54,6 +60,23 @@ impl AsRef<[u8]> for Gathered {
     }
 }
 
+impl Gathered {
+    fn push(&mut self, data: &[u8], limit: usize) -> Result<(), Error> {
+        if self.bytes.len() + data.len() > limit {
+            return Err(Error::TooLarge(limit));
+        }
+        let more =
+            u32::try_from(data.len()).ok().and_then(|bytes| ROOM.try_acquire_many(bytes).ok());
+        let mut more = more.ok_or(Error::NoRoom)?;
+        if let Some(before) = self.room.take() {
+            more.merge(before);
+        }
+        self.room = Some(more);
+        self.bytes.extend_from_slice(data);
+        Ok(())
+    }
+}
+
 async fn gather(mut body: Body, limit: usize) -> Result<Bytes, Error> {
     let mut all = Gathered::default();
     if body.size_hint().lower() > limit as u64 {
@@ -61,56 +84,86 @@ async fn gather(mut body: Body, limit: usize) -> Result<Bytes, Error> {
     }
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { continue };
-        if all.bytes.len() + data.len() > limit {
-            return Err(Error::TooLarge(limit));
-        }
-        if all.bytes.is_empty() && body.is_end_stream() {
+        if all.bytes.is_empty() && body.is_end_stream() && data.len() <= limit {
             return Ok(data);
         }
-        let more =
-            u32::try_from(data.len()).ok().and_then(|bytes| ROOM.try_acquire_many(bytes).ok());
-        let mut more = more.ok_or(Error::NoRoom)?;
-        if let Some(before) = all.room.take() {
-            more.merge(before);
-        }
-        all.room = Some(more);
-        all.bytes.extend_from_slice(&data);
+        all.push(&data, limit)?;
     }
     Ok(Bytes::from_owner(all))
+}
+
+/// Off the core, because a few kilobytes can decode to `limit`.
+async fn decode(bytes: Bytes, encoding: Encoding, limit: usize) -> Result<Bytes, Error> {
+    let decoded = tokio::task::spawn_blocking(move || {
+        let (mut decoder, mut all) = (encoding.decoder(&bytes)?, Gathered::default());
+        let mut piece = vec![0; 32 << 10];
+        loop {
+            match decoder.read(&mut piece)? {
+                0 => return Ok(Bytes::from_owner(all)),
+                length => all.push(piece.get(..length).unwrap_or_default(), limit)?,
+            }
+        }
+    });
+    decoded.await.map_err(io::Error::other)?
 }
 
 fn is_encoded(headers: &HeaderMap) -> bool {
     headers.get_all(CONTENT_ENCODING).iter().any(|encoding| encoding != "identity")
 }
 
-/// The body of a request, which keeps it.
+/// The body of a request, which keeps it. A compressed one is replaced by its content, so that upstreams get what guards have seen.
 pub(crate) async fn of_request(
     request: &mut Request,
     limit: &AtomicUsize,
 ) -> Result<Bytes, Failure> {
-    if is_encoded(request.headers()) {
-        return Err(Failure::new(
-            415,
-            "unsupported_encoding",
-            "send the body without Content-Encoding",
-        ));
+    let failure = |error: Error| match &error {
+        Error::TooLarge(_) => Failure::new(
+            413,
+            "request_too_large",
+            format!("the body {error}, the gateway's maxRequestBodySize"),
+        ),
+        Error::NoRoom => Failure::new(503, "overloaded", format!("the body {error}")),
+        Error::Broken(_) | Error::Undecodable(_) => Failure::invalid(format!("the body {error}")),
+    };
+    let (encoding, limit) = (Encoding::of(request.headers())?, limit.load(Relaxed));
+    let mut bytes = gather(request.take_body(), limit).await.map_err(failure)?;
+    if let Some(encoding) = encoding.filter(|_| !bytes.is_empty()) {
+        bytes = decode(bytes, encoding, limit).await.map_err(failure)?;
+        request.headers_mut().remove(CONTENT_ENCODING);
+        if let Some(length) = request.headers_mut().get_mut(CONTENT_LENGTH) {
+            *length = bytes.len().into();
+        }
     }
-    let bytes =
-        gather(request.take_body(), limit.load(Relaxed)).await.map_err(|error| match &error {
-            Error::TooLarge(_) => Failure::new(
-                413,
-                "request_too_large",
-                format!("the body {error}, the gateway's maxRequestBodySize"),
-            ),
-            Error::NoRoom => Failure::new(503, "overloaded", format!("the body {error}")),
-            Error::Broken(_) => Failure::invalid(format!("the body {error}")),
-        })?;
     request.replace_body(bytes.clone().into());
     Ok(bytes)
 }
 
 pub async fn call(request: &mut Request, format: Format) -> Result<Call, Failure> {
-    Call::parse(format, of_request(request, &AI_BYTES_MAX).await?)
+    let bytes = of_request(request, &AI_BYTES_MAX).await?;
+    parse(request, format, bytes)
+}
+
+fn parse(request: &Request, format: Format, bytes: Bytes) -> Result<Call, Failure> {
+    if format == Format::Custom && form::is_upload(request) {
+        let model = Form::parse(request.headers(), bytes.clone())?.model();
+        return Call::opaque(bytes).addressed(&model, false);
+    }
+    let call = Call::parse(format, bytes)?;
+    match (format == Format::Gemini).then(|| gemini_address(request)).flatten() {
+        Some((model, streams)) => call.addressed(&model, streams && wants_events(request)),
+        None => Ok(call),
+    }
+}
+
+/// The model that a path of Gemini's format names, and whether it asks for a stream.
+pub(crate) fn gemini_address(request: &Request) -> Option<(String, bool)> {
+    let path = percent_decode_str(request.uri().path()).decode_utf8_lossy();
+    gemini_call(path.trim_end_matches('/')).map(|(model, streams)| (model.to_owned(), streams))
+}
+
+/// Otherwise Gemini streams one JSON array.
+fn wants_events(request: &Request) -> bool {
+    request.uri().query().unwrap_or_default().split('&').any(|pair| pair == "alt=sse")
 }
 
 /// As [`call`], for guards: they also look at what is no JSON.
@@ -119,7 +172,7 @@ pub(crate) async fn any_call(request: &mut Request, format: Format) -> Result<Ca
     if bytes.is_empty() || (format == Format::Custom && !json::may_be_object(&bytes)) {
         return Ok(Call::opaque(bytes));
     }
-    Call::parse(format, bytes)
+    parse(request, format, bytes)
 }
 
 /// False for what certainly has no JSON object as its body. The first bytes decide: many servers ignore the content type.
@@ -137,7 +190,7 @@ pub(crate) async fn may_have_object(request: &mut Request) -> Result<bool, Proxy
             Ok(data) => (data, None),
             Err(frame) => (Bytes::new(), frame.into_trailers().ok()),
         };
-    let may = json::may_be_object(&first);
+    let may = encoding::may_be_object(request.headers(), &first);
     request.replace_body(if body.is_end_stream() && trailers.is_none() {
         first.into()
     } else {
@@ -150,18 +203,23 @@ pub(crate) async fn may_have_object(request: &mut Request) -> Result<bool, Proxy
 pub const MODEL_READER: ModelReader = ModelReader::new(|request| Box::pin(model(request)));
 
 /// Empty if the request names no model.
-async fn model(request: &mut Request) -> Result<String, ProxyError> {
+pub(crate) async fn model(request: &mut Request) -> Result<String, ProxyError> {
+    if let Some((model, _)) = gemini_address(request) {
+        return Ok(model);
+    }
+    let unread =
+        |failure: Failure| ProxyError::Unread { status: status(&failure), reason: failure.message };
+    if form::is_upload(request) {
+        return Ok(call(request, Format::Custom).await.map_err(unread)?.model);
+    }
     if !may_have_object(request).await? {
         return Ok(String::new());
     }
-    let named =
-        of_request(request, &AI_BYTES_MAX).await.and_then(|bytes| match Members::parse(&bytes) {
-            Ok(members) => Ok(members.get("model").unwrap_or_default()),
-            Err(json::Error::Syntax(_)) => Ok(String::new()),
-            Err(error) => Err(error.into()),
-        });
-    named
-        .map_err(|failure| ProxyError::Unread { status: status(&failure), reason: failure.message })
+    match Members::parse(&of_request(request, &AI_BYTES_MAX).await.map_err(unread)?) {
+        Ok(members) => Ok(members.get("model").unwrap_or_default()),
+        Err(json::Error::Syntax(_)) => Ok(String::new()),
+        Err(error) => Err(unread(error.into())),
+    }
 }
 
 /// Gives a request another body, and has its answer come in a form that can be read.

@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use pontoon_ai_formats::json::{self, Query};
 use pontoon_ai_formats::{Call, Failure, Format, Progress, Usage};
 use pontoon_config::value;
+use pontoon_http::Exchange;
 use pontoon_limits::quota::{Account, Budget, Budgets, RESERVED_WAIT, Refusal, Reservation};
 use pontoon_options::options;
 use pontoon_replica::limits::OnNoQuorum;
@@ -35,6 +36,8 @@ pub struct LimitOptions {
     pub period: Option<value::Duration>,
     /// Finds the amount in non-streamed responses of other formats. Default: none.
     pub json_query: String,
+    /// A token limit leaves out what was read from the provider's cache. Default: false. Pontoon extension.
+    pub exclude_cached: bool,
 }
 
 #[options]
@@ -82,7 +85,7 @@ impl Measure {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Limit {
     /// What the names of its accounts begin with; see [`Standing`].
     prefix: String,
@@ -91,6 +94,9 @@ pub struct Limit {
     measure: Measure,
     budget: Budget,
     query: Option<Query>,
+    excludes_cached: bool,
+    /// Whose account it is, whoever calls.
+    source: Option<String>,
 }
 
 impl LimitsOptions {
@@ -122,6 +128,8 @@ impl LimitsOptions {
                 described: format!("the {kind} on {unit} ({} in {period})", options.limit),
                 measure,
                 budget,
+                excludes_cached: options.exclude_cached,
+                source: None,
                 query: query.transpose().map_err(|error| error.to_string())?,
             }));
         }
@@ -130,6 +138,19 @@ impl LimitsOptions {
 }
 
 impl Limit {
+    /// This limit with one account, named `source`, for all callers.
+    pub(crate) fn shared_as(&self, source: &str) -> Arc<Self> {
+        let described = format!("{} of {source}", self.described);
+        Arc::new(Self { source: Some(source.to_owned()), described, ..self.clone() })
+    }
+
+    fn of(&self, mut usage: Usage, price: &Price) -> u64 {
+        if self.excludes_cached && !self.needs_price() {
+            usage.input = usage.input.saturating_sub(usage.cached);
+        }
+        self.measure.of(usage, price)
+    }
+
     pub(crate) fn needs_price(&self) -> bool {
         self.measure == Measure::Cost
     }
@@ -226,6 +247,15 @@ impl Standing {
     }
 }
 
+/// Among the notes of an exchange: what targets charge, as far as a response does not show it.
+#[derive(Clone, Default)]
+pub(crate) struct Charges {
+    /// Responses that were paid for and not passed on.
+    pub(crate) discarded: Vec<(Usage, Option<Price>)>,
+    /// Of the target that responds, once a stream has been kept alive before that was known.
+    pub(crate) late_price: Option<Price>,
+}
+
 /// What one call has reserved of each of its limits.
 pub struct Tab {
     lines: Vec<(Arc<Limit>, Reservation)>,
@@ -236,6 +266,10 @@ pub struct Tab {
     /// How much longer it may wait for what others have reserved.
     patience: Duration,
     drawing: Option<BoxFuture<'static, Result<Reservation, Refusal>>>,
+    /// Has the [`Charges`]; so many discarded responses belong to earlier tries of the request.
+    exchange: Option<(Arc<Exchange>, usize)>,
+    /// The limit's own prices take precedence over those of targets.
+    pub(crate) has_own_price: bool,
 }
 
 impl Tab {
@@ -248,6 +282,32 @@ impl Tab {
             room: output,
             patience: RESERVED_WAIT,
             drawing: None,
+            exchange: None,
+            has_own_price: false,
+        }
+    }
+
+    /// Has the end of the call also pay for the [`Charges`] that are noted from now on.
+    pub(crate) fn follow(&mut self, exchange: &Arc<Exchange>) {
+        let earlier = exchange.record().notes.get::<Charges>().map_or(0, |it| it.discarded.len());
+        self.exchange = Some((exchange.clone(), earlier));
+    }
+
+    fn close(&mut self, usage: Usage) {
+        let noted = self.exchange.take().and_then(|(exchange, earlier)| {
+            let charges = exchange.record().notes.get::<Charges>().cloned();
+            charges.zip(Some(earlier))
+        });
+        let (charges, earlier) = noted.unwrap_or_default();
+        let (own, has_own) = (self.price, self.has_own_price);
+        let price = |of_target: Option<Price>| of_target.filter(|_| !has_own).unwrap_or(own);
+        self.price = price(charges.late_price);
+        self.charge(usage);
+        for (usage, of_target) in charges.discarded.into_iter().skip(earlier) {
+            for (limit, reservation) in &mut self.lines {
+                reservation.spent =
+                    reservation.spent.saturating_add(limit.of(usage, &price(of_target)));
+            }
         }
     }
 
@@ -270,11 +330,11 @@ impl Tab {
     ) -> Result<(), Denied> {
         let usage = Usage { input, ..Usage::default() };
         for limit in limits {
+            let source = limit.source.as_deref().unwrap_or(source);
             let account = budgets.account(&[&limit.prefix, source].concat(), limit.budget);
             let account = account.ok_or_else(|| limit.denied(Refusal::NoQuorum))?;
             let amount = |output| {
                 limit
-                    .measure
                     .of(usage, &self.price)
                     .saturating_add(limit.measure.of_output(output, &self.price))
             };
@@ -309,7 +369,7 @@ impl Tab {
     /// The line that covers the least output, and how much.
     fn shortest(&self, usage: Usage) -> (usize, u64) {
         let rooms = self.lines.iter().map(|(limit, reservation)| {
-            let left = reservation.amount().saturating_sub(limit.measure.of(usage, &self.price));
+            let left = reservation.amount().saturating_sub(limit.of(usage, &self.price));
             left.checked_div(limit.measure.of_output(1, &self.price))
                 .map_or(u64::MAX, |more| usage.output + more)
         });
@@ -318,12 +378,12 @@ impl Tab {
 
     pub(crate) fn charge(&mut self, usage: Usage) {
         for (limit, reservation) in &mut self.lines {
-            reservation.spent = limit.measure.of(usage, &self.price);
+            reservation.spent = limit.of(usage, &self.price);
         }
     }
 
     pub(crate) fn settle(mut self, usage: Usage) {
-        self.charge(usage);
+        self.close(usage);
     }
 
     /// The account of tokens that clients are told of.
@@ -388,7 +448,7 @@ impl Meter for Tab {
             };
             let drawing = self.drawing.get_or_insert_with(|| {
                 // A bucket refills behind a stream, and one that waits holds nothing.
-                reservation.spent = limit.measure.of(usage, &self.price);
+                reservation.spent = limit.of(usage, &self.price);
                 reservation.settle();
                 let more = |output| limit.measure.of_output(output, &self.price);
                 let amount = more(step)..=more(step + STREAM_TOKENS.max(usage.output / 8));
@@ -409,7 +469,7 @@ impl Meter for Tab {
     }
 
     fn finish(mut self, progress: &Progress, body: Option<&[u8]>) {
-        self.charge(progress.usage());
+        self.close(progress.billed().unwrap_or_default());
         let queried = body.filter(|_| self.lines.iter().any(|(limit, _)| limit.has_query()));
         let Some(answer) = queried.and_then(|body| json::parse(body).ok()) else { return };
         for (limit, reservation) in &mut self.lines {

@@ -10,6 +10,7 @@ pub(crate) struct Caller {
     pub key: Option<Arc<str>>,
     /// The hash of the key: a name may be given again, to somebody else.
     pub(crate) key_sha256: Option<[u8; 32]>,
+    pub(crate) team: Option<Arc<str>>,
     pub(crate) claims: Option<Arc<Value>>,
 }
 

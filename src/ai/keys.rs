@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +24,12 @@ pub struct KeyOptions {
     pub sha256: String,
     /// Group of a key created through the API.
     pub group: String,
+    /// Team that the key's usage counts for, and whose limits it shares. Default: none.
+    pub team: String,
+    /// Models that the key may request; `*` is a wildcard. Default: all.
+    pub models: Vec<String>,
+    /// When the key expires, such as `2027-01-31T00:00:00Z`; a date alone means its start in UTC. Default: never.
+    pub expires: String,
     /// Token bucket limits of the key. Default: none.
     pub rate_limit: LimitsOptions,
     /// Sliding window limits of the key. Default: none.
@@ -32,10 +40,26 @@ pub struct KeyOptions {
     pub by: String,
 }
 
+#[derive(Default)]
 pub struct Key {
     pub name: Arc<str>,
     pub group: String,
     pub limits: Vec<Arc<Limit>>,
+    pub(crate) team: Option<Arc<str>>,
+    pub(crate) models: Vec<String>,
+    /// In seconds since 1970.
+    pub(crate) expires: Option<u64>,
+}
+
+fn is_name(name: &str) -> bool {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "-_.@".contains(letter);
+    name.starts_with(char::is_alphanumeric) && name.len() <= 64 && name.chars().all(is_plain)
+}
+
+fn seconds(time: &str) -> Option<u64> {
+    let start = || time.parse::<Date>()?.to_zoned(TimeZone::UTC).map(|start| start.timestamp());
+    let time = if time.len() == "2027-01-31".len() { start() } else { time.parse() };
+    u64::try_from(time.ok()?.as_second()).ok()
 }
 
 /// By their hashes, in lower-case hex.
@@ -44,13 +68,9 @@ pub type Keys = HashMap<String, Arc<Key>>;
 impl KeyOptions {
     /// `owner` is who has the key: a middleware, or the cluster.
     pub fn build(&self, owner: &str) -> Result<(String, Arc<Key>), String> {
-        let is_plain = |letter: char| letter.is_alphanumeric() || "-_.@".contains(letter);
-        if !self.name.starts_with(char::is_alphanumeric)
-            || self.name.len() > 64
-            || !self.name.chars().all(is_plain)
-        {
+        if !is_name(&self.name) || !(self.team.is_empty() || is_name(&self.team)) {
             return Err(
-                "the `name` of a key must begin with a letter or digit, and contain up to 64 \
+                "the `name` of a key, and its `team`, must begin with a letter or digit, and contain up to 64 \
                  letters, digits and `-_.@`"
                     .to_owned(),
             );
@@ -66,6 +86,22 @@ impl KeyOptions {
         let limits =
             [self.rate_limit.build(owner, true)?, self.quota.build(owner, false)?].concat();
         let group = if self.group.is_empty() { GROUP } else { &self.group }.to_owned();
-        Ok((sha256, Arc::new(Key { name: self.name.as_str().into(), group, limits })))
+        let invalid = || {
+            format!(
+                "key `{}`: `expires` must be such as 2027-01-31 or 2027-01-31T12:00:00Z",
+                self.name
+            )
+        };
+        let expires =
+            (!self.expires.is_empty()).then(|| seconds(self.expires.trim()).ok_or_else(invalid));
+        let key = Key {
+            name: self.name.as_str().into(),
+            group,
+            limits,
+            team: (!self.team.is_empty()).then(|| self.team.as_str().into()),
+            models: self.models.clone(),
+            expires: expires.transpose()?,
+        };
+        Ok((sha256, Arc::new(key)))
     }
 }

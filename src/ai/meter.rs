@@ -65,15 +65,48 @@ pub(crate) async fn metered(mut response: Response, call: &Call, meter: impl Met
     whole.map_or_else(|failure| body::refusal(call.format, failure), |_| response)
 }
 
+/// A body whose frames are joined if they are there together: many events are read faster in one piece.
+struct Joined {
+    body: Body,
+    /// How the body has ended behind the last piece.
+    end: Option<Result<(), BodyError>>,
+}
+
+impl Joined {
+    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+        let (mut first, mut all) = (None::<Bytes>, Vec::new());
+        while self.end.is_none() && all.len() < FRAME_BYTES {
+            let data = match Pin::new(&mut self.body).poll_frame(cx) {
+                Poll::Pending => break,
+                Poll::Ready(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
+                Poll::Ready(end) => {
+                    self.end = Some(end.transpose().map(drop));
+                    break;
+                }
+            };
+            match &first {
+                None if data.len() >= FRAME_BYTES => return Poll::Ready(Some(Ok(data))),
+                None => first = Some(data),
+                Some(first) if all.is_empty() => all = [&**first, &data].concat(),
+                Some(_) => all.extend_from_slice(&data),
+            }
+        }
+        match first {
+            Some(first) => Poll::Ready(Some(Ok(if all.is_empty() { first } else { all.into() }))),
+            None => self.end.take().map_or(Poll::Pending, |end| Poll::Ready(end.err().map(Err))),
+        }
+    }
+}
+
 /// A provider's stream as a client's body. Dropping it closes the provider's connection.
 pub(crate) struct Relayed<M: Meter> {
-    source: Option<Body>,
+    source: Option<Joined>,
     relay: Relay,
     meter: Option<M>,
     opening: Vec<u8>,
     has_begun: bool,
     /// Longest silence of the provider.
-    pub(crate) idle: Option<Duration>,
+    idle: Option<Duration>,
     timer: Timer,
     is_waiting: bool,
 }
@@ -81,7 +114,7 @@ pub(crate) struct Relayed<M: Meter> {
 impl<M: Meter> Relayed<M> {
     pub(crate) fn new(source: Body, from: Format, call: &Call, meter: M) -> Self {
         Self {
-            source: Some(source),
+            source: Some(Joined { body: source, end: None }),
             relay: Relay::new(from, call, clock::coarse_seconds()),
             meter: Some(meter),
             opening: Vec::new(),
@@ -89,6 +122,13 @@ impl<M: Meter> Relayed<M> {
             idle: None,
             timer: Timer::default(),
             is_waiting: false,
+        }
+    }
+
+    /// Changes the longest silence, unless the response is over.
+    pub(crate) fn set_idle(&mut self, idle: Option<Duration>) {
+        if !self.progress().is_done {
+            (self.idle, self.is_waiting) = (idle, false);
         }
     }
 
@@ -103,11 +143,6 @@ impl<M: Meter> Relayed<M> {
             let Some(events) = poll_fn(|cx| self.poll_events(cx)).await else { return };
             self.opening.extend_from_slice(&events);
         }
-    }
-
-    /// Ends it before anything has gone to the client.
-    pub(crate) fn fail(&mut self, failure: Failure) {
-        self.relay.fail(failure);
     }
 
     fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
@@ -145,7 +180,7 @@ impl<M: Meter> Relayed<M> {
             if let Some(events) = self.relay.pull(room) {
                 return Poll::Ready(events);
             }
-            let Poll::Ready(frame) = Pin::new(&mut *source).poll_frame(cx) else {
+            let Poll::Ready(frame) = source.poll_piece(cx) else {
                 if !std::mem::replace(&mut self.is_waiting, true) {
                     self.timer.set_after(self.idle);
                 }
@@ -160,7 +195,7 @@ impl<M: Meter> Relayed<M> {
             let fed = match frame {
                 // Behind a failure a provider might go on for ever.
                 Some(Ok(_)) if self.relay.is_given_up() => break Bytes::new(),
-                Some(Ok(frame)) => self.relay.feed(frame.into_data().unwrap_or_default()),
+                Some(Ok(piece)) => self.relay.feed(piece),
                 Some(Err(_)) => Err(Failure::broken("the provider's stream ended unexpectedly")),
                 None => break self.relay.end(None),
             };

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use crate::gateway::Gateway;
 use crate::keys::KeyOptions;
 use crate::statistics::Summary;
-use crate::{body, cache};
+use crate::{body, cache, usage};
 
 /// The document of keys that were made through the API, by their names.
 pub const KEYS: &str = ".keys";
@@ -48,6 +48,11 @@ pub fn start(gateway: &Arc<Gateway>, startup: &Startup, store: &Store, tasks: &G
     follower.catch_up();
     tasks.spawn_until_stopped(follower.run());
     tasks.spawn_until_stopped(sweep(gateway.clone()));
+    tasks.spawn(usage::keep_stored(
+        gateway.clone(),
+        store.clone(),
+        tasks.stop_token().cancelled_owned(),
+    ));
     let Some(cluster) = store.cluster() else { return };
     gateway.cache.cluster.get_or_init(|| cluster.clone());
     answer(cluster, gateway, cache::TOPIC, |gateway, question| {
@@ -105,6 +110,7 @@ pub async fn summary(gateway: &Gateway, store: &Store) -> Summary {
             summary.merge(&serde_json::from_slice(&told).unwrap_or_default());
         }
     }
+    summary.0.extend(usage::recent_days(store).await.map(|days| ("days".to_owned(), days)));
     summary
 }
 
@@ -138,6 +144,8 @@ async fn sweep(gateway: Arc<Gateway>) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         gateway.budgets.sweep();
+        // Drops cooldowns that have ended.
+        gateway.targets.resting();
         gateway.cache.shard.lock().expire();
     }
 }

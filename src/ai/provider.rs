@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ::http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pontoon_ai_formats::{Failure, Format};
 use pontoon_config::value::Secret;
 use pontoon_service::ai::Provider;
@@ -14,6 +15,8 @@ use pontoon_upstream::{Server, Transport};
 use super::body::JSON;
 
 pub(crate) const ANTHROPIC_VERSION: &str = "2023-06-01";
+/// What is encoded in a segment of a path: all but the unreserved characters of RFC 3986.
+const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Its name in OpenTelemetry's conventions, its usual origin, and the path of its API.
 fn facts(provider: Provider) -> [&'static str; 3] {
@@ -23,6 +26,8 @@ fn facts(provider: Provider) -> [&'static str; 3] {
         Provider::Azure => ["azure.ai.openai", "", "/openai/v1"],
         Provider::Anthropic => ["anthropic", "https://api.anthropic.com", "/v1"],
         Provider::Gemini => ["gcp.gemini", "https://generativelanguage.googleapis.com", "/v1beta"],
+        Provider::Bedrock => ["aws.bedrock", "", ""],
+        Provider::Vertex => ["gcp.vertex_ai", "", ""],
         Provider::Mistral => ["mistral_ai", "https://api.mistral.ai", "/v1"],
         Provider::Groq => ["groq", "https://api.groq.com", "/openai/v1"],
         Provider::DeepSeek => ["deepseek", "https://api.deepseek.com", "/v1"],
@@ -42,7 +47,8 @@ pub(crate) fn conventional_name(provider: Provider) -> &'static str {
 pub(crate) fn server_format(provider: Provider, client: Format) -> Format {
     match (provider, client) {
         (Provider::Anthropic, _) => Format::Messages,
-        (Provider::Gemini, _) => Format::Gemini,
+        (Provider::Gemini | Provider::Vertex, _) => Format::Gemini,
+        (Provider::Bedrock, _) => Format::Converse,
         (_, Format::Embeddings) | (Provider::OpenAi | Provider::Azure, Format::Responses) => client,
         _ => Format::Chat,
     }
@@ -137,26 +143,69 @@ impl Endpoint {
     ) -> Result<::http::Request<Bytes>, Failure> {
         let Self { path, query, .. } = self;
         let unfit = || Failure::invalid("the model name is not valid in the provider's URL");
-        let target = if operation.server == Format::Gemini {
+        let target = if self.provider == Provider::Bedrock {
+            let action = match (operation.server, operation.streams) {
+                (Format::Messages, false) => "invoke",
+                (Format::Messages, true) => "invoke-with-response-stream",
+                (_, false) => "converse",
+                (_, true) => "converse-stream",
+            };
+            if operation.model.bytes().all(|byte| byte == b'.') {
+                return Err(unfit());
+            }
+            format!("{path}/model/{}/{action}", utf8_percent_encode(operation.model, SEGMENT))
+        } else if self.provider == Provider::Vertex && operation.server == Format::Chat {
+            format!("{path}/endpoints/openapi/chat/completions{query}")
+        } else if self.provider == Provider::Vertex || operation.server == Format::Gemini {
             let model = operation.model;
             if !model.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._@".contains(&byte)) {
                 return Err(unfit());
             }
-            match operation.client {
-                Format::Embeddings => format!("{path}/models/{model}:batchEmbedContents{query}"),
-                _ if operation.streams => format!(
-                    "{path}/models/{model}:streamGenerateContent?alt=sse{}",
-                    query.replacen('?', "&", 1)
-                ),
-                _ => format!("{path}/models/{model}:generateContent{query}"),
-            }
+            let is_vertex = self.provider == Provider::Vertex;
+            let publisher = match operation.server {
+                Format::Messages => "/publishers/anthropic",
+                _ if is_vertex => "/publishers/google",
+                _ => "",
+            };
+            let action = match (operation.client, operation.server, operation.streams) {
+                (_, Format::Messages, false) => "rawPredict",
+                (_, Format::Messages, true) => "streamRawPredict",
+                (Format::Embeddings, ..) if is_vertex => "predict",
+                (Format::Embeddings, ..) => "batchEmbedContents",
+                (.., true) => "streamGenerateContent?alt=sse",
+                (.., false) => "generateContent",
+            };
+            let query = if action.contains('?') { &query.replacen('?', "&", 1) } else { query };
+            format!("{path}{publisher}/models/{model}:{action}{query}")
         } else {
             [path, operation.server.path(), query].concat()
         };
+        self.addressed(Method::POST, target, body).ok_or_else(unfit)
+    }
+
+    /// A request for `below` the base URL, which may have a query.
+    pub(crate) fn other(
+        &self,
+        method: Method,
+        below: &str,
+        body: Bytes,
+    ) -> Result<::http::Request<Bytes>, Failure> {
+        let query =
+            if below.contains('?') { self.query.replacen('?', "&", 1) } else { self.query.clone() };
+        let request = self.addressed(method, [&self.path, below, &query].concat(), body);
+        request.ok_or_else(|| Failure::invalid("the path is not valid in the provider's URL"))
+    }
+
+    fn addressed(
+        &self,
+        method: Method,
+        target: String,
+        body: Bytes,
+    ) -> Option<::http::Request<Bytes>> {
         let mut request = ::http::Request::new(body);
-        *request.method_mut() = Method::POST;
-        *request.uri_mut() = target.try_into().map_err(|_invalid| unfit())?;
+        *request.method_mut() = method;
+        *request.uri_mut() = target.try_into().ok()?;
         *request.headers_mut() = self.headers.clone();
-        Ok(request)
+        Some(request)
     }
 }

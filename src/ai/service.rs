@@ -1,6 +1,14 @@
 //! `ai`: many models behind one address. Targets are asked in turn until one begins to answer, and none after that.
 
+mod bedrock;
+mod endpoints;
+mod items;
+mod keep_alive;
+mod outgoing;
+mod parameters;
+mod pass_through;
 mod target;
+mod vertex;
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -8,20 +16,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::Method;
-use percent_encoding::percent_decode_str;
-use pontoon_ai_formats::{Call, Cause, Failure, Format};
+use pontoon_ai_formats::{Call, Cause, Failure, Format, ids};
 use pontoon_base::backoff::Backoff;
 use pontoon_base::wildcard;
 use pontoon_http::{Answering, Handler, Request, Response, pinned};
 use pontoon_service::ai;
 use pontoon_service::ai::Fallback;
 use pontoon_service::{BuildError, Lookup, Service};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::target::{Setback, Target};
-use crate::body;
 use crate::gateway::Gateway;
 use crate::telemetry::Origin;
+use crate::{body, models, passed};
 
 const RETRIES_MAX: u8 = 10;
 /// Before the first further round; it doubles.
@@ -39,14 +46,19 @@ impl ai::Builder for Services {
         name: &str,
         lookup: &dyn Lookup,
     ) -> Result<Arc<dyn Service>, BuildError> {
-        Ok(Arc::new(Ai::new(options, name, lookup, self.0.clone())?))
+        Ok(Arc::new(Shared(Arc::new(Ai::new(options, name, lookup, self.0.clone())?))))
     }
 }
+
+/// A stream that is kept alive holds the service while it still asks targets.
+struct Shared(Arc<Ai>);
 
 struct Ai {
     name: Arc<str>,
     targets: Vec<Arc<Target>>,
     retries: u8,
+    allows_listing: bool,
+    keep_alive: Option<Duration>,
     fallback_on: Vec<Fallback>,
     gateway: Arc<Gateway>,
     warnings: Vec<String>,
@@ -62,6 +74,17 @@ impl Ai {
     ) -> Result<Self, BuildError> {
         if options.retries > RETRIES_MAX {
             return Err(BuildError::option("ai.retries", format!("must be at most {RETRIES_MAX}")));
+        }
+        // The file provider clears it after reading the file.
+        if !options.models_file.is_empty() {
+            let problem =
+                "the file is missing or invalid, or is referenced outside a configuration file";
+            return Err(BuildError::option("ai.modelsFile", problem));
+        }
+        for (pattern, model) in &options.models {
+            models::check(model).map_err(|problem| {
+                BuildError::option("ai.models", format!("`{pattern}`: {problem}"))
+            })?;
         }
         let transport = lookup.transport(&options.servers_transport)?;
         let (mut targets, mut warnings, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
@@ -90,6 +113,8 @@ impl Ai {
             name: name.into(),
             targets,
             retries: options.retries,
+            allows_listing: options.allow_listing,
+            keep_alive: options.keep_alive.positive(),
             fallback_on: options.fallback_on.clone(),
             gateway,
             warnings,
@@ -111,8 +136,9 @@ impl Ai {
                     .to_bits()
             });
         }
-        let resting = self.gateway.targets.resting();
-        targets.sort_by_key(|target| resting.contains_key(&target.profile.id));
+        targets.sort_by_cached_key(|target| {
+            self.gateway.targets.is_resting(&target.profile.id, Some(model))
+        });
         targets
     }
 
@@ -129,6 +155,12 @@ impl Ai {
 
     async fn ask(&self, request: &Origin<'_>, call: &Call) -> Result<Response, Failure> {
         let (mut targets, mut last) = (self.order(&call.model), None::<Box<Setback>>);
+        // Ids need a mark only where a later request could go to another account.
+        let has_ids = call.format == Format::Responses || request.path.ends_with(passed::COMPACT);
+        let marks = has_ids && targets.iter().filter(|it| it.stores_responses()).count() > 1;
+        if let Some(account) = has_ids.then(|| ids::last_account(&call.bytes)).flatten() {
+            targets.sort_by_key(|target| target.profile.catalog.account() != account);
+        }
         for round in 0..=self.retries {
             let (mut again, mut pause) =
                 (Vec::new(), Backoff::new(BACKOFF, WAIT_MAX).base_delay(round.into()));
@@ -136,10 +168,14 @@ impl Ai {
                 if last.is_some() {
                     request.exchange.record().retry_attempts += 1;
                 }
-                let setback = match target.ask(request, call).await {
-                    Ok(response) => return Ok(response),
-                    Err(setback) if !self.falls_back(setback.cause) => return Ok(setback.response),
-                    Err(setback) => setback,
+                let mut setback = match target.ask(request, call, marks).await {
+                    Err(setback) if self.falls_back(setback.cause) => setback,
+                    outcome => {
+                        if let Some(earlier) = last {
+                            earlier.discard(request.exchange);
+                        }
+                        return Ok(outcome.unwrap_or_else(|it| it.pass_on(request.exchange)));
+                    }
                 };
                 let wait = setback.wait().unwrap_or_default();
                 let is_useless = setback
@@ -153,8 +189,10 @@ impl Ai {
                 }
                 // That a fallback cannot take the request says less than why the first choice has failed.
                 if last.is_none() || !matches!(setback.cause, None | Some(Cause::NotFound)) {
-                    last = Some(setback);
+                    let Some(earlier) = last.replace(setback) else { continue };
+                    setback = earlier;
                 }
+                setback.discard(request.exchange);
             }
             if again.is_empty() || round == self.retries {
                 break;
@@ -164,7 +202,8 @@ impl Ai {
             let pause = pause.mul_f64(rand::random_range(1.0..1.25));
             tokio::time::sleep(pause).await;
         }
-        last.map(|setback| setback.response).ok_or_else(|| self.unknown(&call.model))
+        last.map(|setback| setback.pass_on(request.exchange))
+            .ok_or_else(|| self.unknown(&call.model))
     }
 
     fn models(&self) -> BTreeSet<&str> {
@@ -180,58 +219,53 @@ impl Ai {
         )
     }
 
-    /// What needs no provider. Models are described for the SDKs of both families at once.
-    async fn answer_here(&self, request: &mut Request) -> Result<Value, Failure> {
-        let path = percent_decode_str(request.uri().path().trim_end_matches('/'))
-            .decode_utf8_lossy()
-            .into_owned();
-        if request.method() == Method::POST && path.ends_with("/messages/count_tokens") {
-            return Ok(
-                json!({"input_tokens": body::call(request, Format::Messages).await?.input_estimate}),
-            );
+    async fn call(&self, request: &mut Request, format: Format) -> Result<Call, Failure> {
+        let call = body::call(request, format).await?;
+        if format == Format::Gemini
+            && !call.streams
+            && body::gemini_address(request).is_some_and(|(_, streams)| streams)
+        {
+            return Err(Failure::invalid("`streamGenerateContent` needs the parameter `alt=sse`"));
         }
-        let model = |id: &str| json!({"id": id, "object": "model", "created": 0, "owned_by": "pontoon", "type": "model", "display_name": id, "created_at": "1970-01-01T00:00:00Z"});
-        let is_get = request.method() == Method::GET;
-        if is_get && path.ends_with("/models") {
-            let named = self.models().into_iter().filter(|id| !id.contains('*'));
-            return Ok(
-                json!({"object": "list", "data": named.map(model).collect::<Value>(), "has_more": false}),
-            );
+        if format == Format::Responses && ids::may_have_any(&call.bytes) {
+            return Box::pin(items::resolve(&self.gateway, request.exchange(), call)).await;
         }
-        match path.split_once("/models/").filter(|_| is_get) {
-            Some((_, id)) if self.order(id).is_empty() => Err(self.unknown(id)),
-            Some((_, id)) => Ok(model(id)),
-            None => Err(Failure::new(
-                404,
-                "unknown_url",
-                "supported endpoints are POST /v1/chat/completions, /v1/responses, /v1/messages \
-                 and /v1/embeddings, and GET /v1/models",
-            )),
-        }
+        Ok(call)
     }
 
-    async fn answer(&self, request: &mut Request) -> Result<Response, Failure> {
+    async fn answer(self: &Arc<Self>, mut request: Request) -> Response {
         request.exchange().record().ask(&self.name);
-        let format = body::format(request);
+        let format = body::format(&request);
         if request.method() != Method::POST || format == Format::Custom {
-            return Ok(body::answer(body::JSON, self.answer_here(request).await?.to_string()));
+            let response = Box::pin(self.other_endpoint(&mut request)).await;
+            return response
+                .unwrap_or_else(|failure| body::refusal(body::dialect(&request), failure));
         }
-        let call = body::call(request, format).await?;
-        let origin = Origin::of(request);
-        self.ask(&origin, &call).await
+        let refused = move |failure| body::refusal(format, failure);
+        let call = match self.call(&mut request, format).await {
+            Ok(call) => call,
+            Err(failure) => return refused(failure),
+        };
+        let Some(interval) = self.keep_alive.filter(|_| call.streams) else {
+            let origin = Origin::of(&request);
+            return self.ask(&origin, &call).await.unwrap_or_else(refused);
+        };
+        let (service, exchange, own) = (self.clone(), request.exchange().clone(), call.clone());
+        let asking = Box::pin(async move {
+            let origin = Origin::of(&request);
+            service.ask(&origin, &own).await.unwrap_or_else(refused)
+        });
+        keep_alive::respond(asking, call, exchange, interval).await
     }
 }
 
-impl Handler for Ai {
-    fn handle<'s, 'f>(&'s self, mut request: Request) -> Answering<'f>
+impl Handler for Shared {
+    fn handle<'s, 'f>(&'s self, request: Request) -> Answering<'f>
     where
         's: 'f,
         Self: 'f,
     {
-        pinned(move || async move {
-            let answer = self.answer(&mut request).await;
-            Ok(answer.unwrap_or_else(|failure| body::refusal(body::dialect(&request), failure)))
-        })
+        pinned(move || async move { Ok(self.0.answer(request).await) })
     }
 
     fn reads_forwarded(&self) -> bool {
@@ -239,10 +273,12 @@ impl Handler for Ai {
     }
 }
 
-impl Service for Ai {
+impl Service for Shared {
     fn up(&self) -> bool {
-        let resting = self.gateway.targets.resting();
-        self.targets.iter().any(|target| !resting.contains_key(&target.profile.id))
+        self.0
+            .targets
+            .iter()
+            .any(|target| !self.0.gateway.targets.is_resting(&target.profile.id, None))
     }
 
     fn reports_health(&self) -> Result<(), &'static str> {
@@ -250,7 +286,7 @@ impl Service for Ai {
     }
 
     fn warnings(&self) -> &[String] {
-        &self.warnings
+        &self.0.warnings
     }
 
     fn as_any(&self) -> &dyn Any {

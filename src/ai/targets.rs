@@ -12,10 +12,23 @@ use pontoon_service::ai::Price;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::models::Catalog;
 use super::price;
 
 /// However long a provider asks to be left alone.
 const REST_MAX: Duration = Duration::from_mins(10);
+/// Cooldowns of single models at one time. Clients choose the names.
+const MODEL_RESTS_MAX: usize = 1024;
+
+/// The key of one model's cooldown at a target. The id of a target has no line break.
+pub(crate) fn model_key(target: &str, model: &str) -> Arc<str> {
+    format!("{target}\n{model}").into()
+}
+
+/// The target, and the model if the cooldown is for one model only.
+pub fn split_key(key: &str) -> (&str, Option<&str>) {
+    key.split_once('\n').map_or((key, None), |(target, model)| (target, Some(model)))
+}
 
 /// What is told of a target.
 #[derive(Debug, Default)]
@@ -27,7 +40,7 @@ pub struct Profile {
     /// `gen_ai.provider.name`
     pub provider: &'static str,
     pub url: Arc<str>,
-    pub price: Option<Price>,
+    pub(crate) catalog: Catalog,
 }
 
 #[derive(Default)]
@@ -60,16 +73,33 @@ impl Targets {
         let prices = self
             .all()
             .into_iter()
-            .filter_map(|target| target.price.filter(|_| wildcard::matches(&target.model, model)));
+            .filter(|target| wildcard::matches(&target.model, model))
+            .filter_map(|target| target.catalog.entry(model).price);
         price::highest(prices)
     }
 
     /// True where the target did not rest before.
     pub fn rest(&self, id: Arc<str>, time: Duration) -> bool {
         let (mut rests, now) = (self.rests.lock(), Instant::now());
+        if split_key(&id).1.is_some() && rests.len() >= MODEL_RESTS_MAX {
+            rests.retain(|_, until| *until > now);
+            if rests.len() >= MODEL_RESTS_MAX {
+                return false;
+            }
+        }
         self.has_rests.store(true, Relaxed);
         let until = rests.entry(id).or_insert(now);
         std::mem::replace(until, (*until).max(now + time.min(REST_MAX))) <= now
+    }
+
+    /// Whether the target is in cooldown as a whole, or for `model`.
+    pub(crate) fn is_resting(&self, target: &str, model: Option<&str>) -> bool {
+        if !self.has_rests.load(Relaxed) {
+            return false;
+        }
+        let (rests, now) = (self.rests.lock(), Instant::now());
+        let rests = |key: &str| rests.get(key).is_some_and(|until| *until > now);
+        rests(target) || model.is_some_and(|model| rests(&model_key(target, model)))
     }
 
     /// Those that rest, and for how much longer.

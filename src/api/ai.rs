@@ -5,7 +5,10 @@ use pontoon_ai::budget::Standing;
 use pontoon_ai::cache_shard::{Filter, Question};
 use pontoon_ai::gateway::Gateway;
 use pontoon_ai::keys::KeyOptions;
+use pontoon_ai::models::price_date;
 use pontoon_ai::peers::{KEY_OWNER, KEYS, keys, summary};
+use pontoon_ai::targets::split_key;
+use pontoon_ai::usage::{Selection, csv};
 use pontoon_ai_formats::json::set;
 use pontoon_base::{clock, hex};
 use pontoon_cluster::{Expected, PatchDocument, Reply};
@@ -44,8 +47,10 @@ impl Inner {
         let usage = summary(gateway, &self.parts.store).await;
         let resting = gateway.targets.resting();
         let targets = gateway.targets.all().into_iter().map(|target| {
-            let seconds = resting.get(&target.id).map_or(0, |time| time.as_secs() + 1);
-            (target.id.to_string(), json!({"model": target.model, "provider": target.provider, "url": target.url, "restsSeconds": seconds}))
+            let own = || resting.iter().map(|(key, time)| (split_key(key), time.as_secs() + 1)).filter(|((id, _), _)| **id == *target.id);
+            let seconds = own().map(|(_, seconds)| seconds).max().unwrap_or(0);
+            let models: Value = own().filter_map(|((_, model), seconds)| Some((model?, seconds))).collect();
+            (target.id.to_string(), json!({"model": target.model, "provider": target.provider, "url": target.url, "restsSeconds": seconds, "restingModels": models}))
         });
         let mut budgets: Vec<_> = gateway
             .budgets
@@ -64,6 +69,25 @@ impl Inner {
             StatusCode::OK,
             &json!({"usage": usage, "targets": targets.collect::<Value>(), "budgets": budgets}),
         )
+    }
+
+    pub(super) async fn ai_usage(&self, head: &Head) -> Result<Response, Problem> {
+        let [from, to, by] = ["from", "to", "by"].map(|name| head.query.get(name));
+        let selection = Selection::parse(from, to, by)
+            .map_err(|error| Problem::bad_request(error.to_string()))?;
+        self.read(head).await?;
+        let (rows, [from, to]) = (selection.rows(&self.parts.store).await, selection.dates());
+        match head.query.get("format") {
+            None | Some("json") => Ok(answer(
+                StatusCode::OK,
+                &json!({"from": from, "to": to, "priceDate": price_date(), "rows": rows}),
+            )),
+            Some("csv") => Ok(pontoon_ai::body::answer(
+                HeaderValue::from_static("text/csv; charset=utf-8"),
+                csv(&rows),
+            )),
+            Some(_) => Err(Problem::bad_request("`format` must be `json` or `csv`".to_owned())),
+        }
     }
 
     pub(super) async fn ai_keys(&self, head: &Head) -> Result<Response, Problem> {

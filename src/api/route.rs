@@ -76,7 +76,7 @@ const WRITE: Callers = Callers::Writers(Role::Write);
 const ADMIN: Callers = Callers::Writers(Role::Admin);
 
 /// All calls. Of two paths that fit, the first one counts.
-static ROWS: [Row; 57] = [
+static ROWS: [Row; 58] = [
     row("GET", "/api/config", SECRETS, |inner, asked| {
         Box::pin(async move { inner.read_document(&asked.head).await })
     }),
@@ -222,6 +222,9 @@ static ROWS: [Row; 57] = [
         })
     },
     row("GET", "/api/ai", READ, |inner, _| Box::pin(async move { Ok(inner.ai().await) })),
+    row("GET", "/api/ai/usage", READ, |inner, asked| {
+        Box::pin(async move { inner.ai_usage(&asked.head).await })
+    }),
     row("GET", "/api/ai/keys", READ, |inner, asked| {
         Box::pin(async move { inner.ai_keys(&asked.head).await })
     }),

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use pontoon_ai::budget::{LimitOptions, LimitsOptions};
 use pontoon_ai::keys::{GROUP, KeyOptions};
+use pontoon_ai::usage::{COLUMNS, csv};
 use pontoon_ai_formats::json::{items, printed, text};
 use serde_json::{Value, json};
 
@@ -16,6 +17,7 @@ const EXAMPLES: &str = "\
 Give a router a middleware with `plugin: {api-key: {}}`, then:
   pontoon ai key create search --rate 50000/1m --cost 200/720h
   pontoon ai status          tokens, cost and errors; who is near a limit
+  pontoon ai usage --from 2026-11-01 --to 2026-11-30 --by team --csv
   pontoon ai key revoke search
 `pontoon demo --ai` shows the gateway without a provider account.";
 
@@ -33,6 +35,66 @@ enum Command {
     Key(KeyCommand),
     /// Show usage by model, key and target, and the most used budgets
     Status(Read),
+    /// Show stored totals by day, team, key and model
+    Usage(Usage),
+}
+
+#[derive(Args)]
+struct Usage {
+    /// First day in UTC, such as 2026-01-31 [default: 30 days before --to]
+    #[arg(long, value_name = "DATE")]
+    from: Option<String>,
+    /// Last day in UTC [default: today]
+    #[arg(long, value_name = "DATE")]
+    to: Option<String>,
+    /// What to group by
+    #[arg(long, value_name = "LIST", default_value = "day,team,key,model")]
+    by: String,
+    /// Print CSV that is safe to open in a spreadsheet
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
+    #[command(flatten)]
+    read: Read,
+}
+
+impl Usage {
+    fn show(&self) -> anyhow::Result<()> {
+        let [from, to] =
+            [&self.from, &self.to].map(|date| escape(date.as_deref().unwrap_or_default()));
+        let path = format!("/api/ai/usage?from={from}&to={to}&by={}", escape(&self.by));
+        if self.csv {
+            self.read.show(&path, |all| {
+                Ok(csv(items(&all["rows"])).lines().map(str::to_owned).collect())
+            })
+        } else {
+            self.read.show(&path, |all| Ok(usage(all)))
+        }
+    }
+}
+
+fn usage(all: &Value) -> Vec<String> {
+    if items(&all["rows"]).is_empty() {
+        return vec![format!("no usage from {} to {}", text(&all["from"]), text(&all["to"]))];
+    }
+    let cell = |value: &Value| match value {
+        Value::Null => "all".to_owned(),
+        Value::String(name) if name.is_empty() => "(none)".to_owned(),
+        Value::String(name) => name.clone(),
+        figure => number(figure),
+    };
+    let head = [
+        "day",
+        "team",
+        "key",
+        "model",
+        "calls",
+        "tokens in",
+        "cached",
+        "tokens out",
+        "cost",
+        "unpriced",
+    ];
+    table(head, items(&all["rows"]).iter().map(|row| COLUMNS.map(|name| cell(&row[name]))))
 }
 
 #[derive(Subcommand)]
@@ -57,6 +119,15 @@ struct Create {
     /// Group that `api-key` middlewares accept the key by
     #[arg(long, default_value = GROUP)]
     group: String,
+    /// Team that the key's usage counts for, and whose limits it shares
+    #[arg(long)]
+    team: Option<String>,
+    /// Model that the key may request; `*` is a wildcard; repeatable [default: all]
+    #[arg(long = "model", value_name = "MODEL")]
+    models: Vec<String>,
+    /// When the key expires, such as 2027-01-31 or 2027-01-31T12:00:00Z [default: never]
+    #[arg(long, value_name = "TIME")]
+    expires: Option<String>,
     /// Token rate limit (a refilling bucket), such as 50000/1m
     #[arg(long, value_name = "TOKENS/PERIOD", value_parser = limit)]
     rate: Option<LimitOptions>,
@@ -82,15 +153,25 @@ fn limit(given: &str) -> Result<LimitOptions, &'static str> {
 pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     match arguments.command {
         Command::Status(read) => read.show("/api/ai", |all| Ok(status(all)))?,
+        Command::Usage(usage) => usage.show()?,
         Command::Key(KeyCommand::List(read)) => read.show("/api/ai/keys", |all| Ok(keys(all)))?,
         Command::Key(KeyCommand::Create(create)) => {
-            let Create { name, group, rate, quota, cost, api } = *create;
+            let Create { name, group, team, models, expires, rate, quota, cost, api } = *create;
             let rate_limit = LimitsOptions { total: rate, ..LimitsOptions::default() };
             let quota = LimitsOptions { total: quota, cost, ..LimitsOptions::default() };
-            let body =
-                json!(KeyOptions { name, group, rate_limit, quota, ..KeyOptions::default() })
-                    .to_string()
-                    .into_bytes();
+            let (team, expires) = (team.unwrap_or_default(), expires.unwrap_or_default());
+            let body = json!(KeyOptions {
+                name,
+                group,
+                team,
+                models,
+                expires,
+                rate_limit,
+                quota,
+                ..KeyOptions::default()
+            })
+            .to_string()
+            .into_bytes();
             let made = &api.json(&Call { body, ..Call::new("POST", "/api/ai/keys?wait=all") })?;
             output::line(&output::plain(text(&made["key"])));
         }
@@ -136,8 +217,8 @@ fn keys(all: &Value) -> Vec<String> {
         each.collect::<Vec<_>>().join(", ")
     };
     let row = |key: &Value| {
-        let [name, created, by] =
-            ["name", "created", "by"].map(|member| text(&key[member]).to_owned());
+        let [name, created, by, team, expires] = ["name", "created", "by", "team", "expires"]
+            .map(|member| text(&key[member]).to_owned());
         [
             name,
             key["group"].as_str().unwrap_or(GROUP).to_owned(),
@@ -145,9 +226,15 @@ fn keys(all: &Value) -> Vec<String> {
             limits(&key["quota"]),
             created,
             by,
+            team,
+            items(&key["models"]).iter().map(text).collect::<Vec<_>>().join(", "),
+            expires,
         ]
     };
-    table(["name", "group", "rate", "quota", "created", "by"], items(all).iter().map(row))
+    table(
+        ["name", "group", "rate", "quota", "created", "by", "team", "models", "expires"],
+        items(all).iter().map(row),
+    )
 }
 
 fn status(all: &Value) -> Vec<String> {

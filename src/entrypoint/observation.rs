@@ -314,6 +314,7 @@ impl Inner {
             server_address: record.server_address.as_ref(),
             username: record.username.as_deref(),
             retry_attempts: record.retry_attempts,
+            ai: record.notes.get(),
             origin_status,
             origin_duration,
             origin_rest,

@@ -2,6 +2,7 @@
 //!
 //! As in Traefik v3. Same options, same defaults, same names of what is made.
 
+mod ai;
 #[cfg(test)]
 mod definitions;
 mod middlewares;

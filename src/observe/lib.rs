@@ -54,6 +54,22 @@ pub trait Observer: Send + Sync {
     fn wants_origin_size(&self) -> bool;
 }
 
+/// Among the notes of an exchange: what the request has used at AI providers, over all attempts.
+#[derive(Debug, Clone, Default)]
+pub struct AiUsage {
+    /// As the client has named it.
+    pub model: String,
+    /// The target that was tried last.
+    pub target: Arc<str>,
+    pub key: Option<Arc<str>>,
+    pub team: Option<Arc<str>>,
+    pub input_tokens: u64,
+    pub cached_tokens: u64,
+    pub output_tokens: u64,
+    /// `None` if no price is known.
+    pub cost: Option<f64>,
+}
+
 /// A request and its response, at their end.
 #[derive(Debug, Clone)]
 pub struct Summary<'a> {
@@ -79,6 +95,7 @@ pub struct Summary<'a> {
     pub username: Option<&'a str>,
     /// Tries after the first.
     pub retry_attempts: u32,
+    pub ai: Option<&'a AiUsage>,
     /// 0 where no server has answered.
     pub origin_status: u16,
     /// From the hand-over to the server until the head of its response, or until the client went away before that.

@@ -111,6 +111,7 @@ impl Sample {
             server_address: Some(&address),
             username: self.username.as_deref(),
             retry_attempts: self.retry_attempts,
+            ai: None,
             origin_status: match self.origin_status {
                 Some(status) => status,
                 None if self.server_url.is_some() => self.status,

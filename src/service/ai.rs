@@ -1,4 +1,4 @@
-//! Options of the service `ai`, and the interface of what builds it. docs/AI.md explains the options.
+//! Options of the service `ai`, and the interface of what builds it. docs/AI.md introduces them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,12 +39,23 @@ pub struct Ai {
     /// Pontoon extension. How long all peers try a failed target last, unless it sent `Retry-After`; at most 10m. Default: 30s.
     #[default(Duration::from_secs(30))]
     pub cooldown: Duration,
-    /// Pontoon extension. Timeout for a target's whole response, or the first output of its stream; 0 means no limit. Default: 5m.
+    /// Pontoon extension. Timeout for a target's whole response, or for any event before a stream's first output; 0 means no limit.
+    /// Default: 5m.
     #[default(Duration::from_secs(300))]
     pub timeout: Duration,
-    /// Pontoon extension. Timeout between outputs of a stream; 0 means no limit. Default: 5m.
+    /// Pontoon extension. Timeout between later events of a stream; 0 means no limit. Default: 5m.
     #[default(Duration::from_secs(300))]
     pub idle_timeout: Duration,
+    /// Pontoon extension. A stream that is silent for this long gets its header and a keep-alive event; 0 sends none. Default: 15s.
+    #[default(Duration::from_secs(15))]
+    pub keep_alive: Duration,
+    /// Pontoon extension. Changes to the built-in model table, by the provider's name for the model; `*` is a wildcard, and longer names
+    /// take precedence. Default: none.
+    pub models: BTreeMap<String, ModelOptions>,
+    /// Pontoon extension. YAML or JSON file with entries as in `models`, which take precedence; only in configuration files.
+    pub models_file: String,
+    /// Pontoon extension. Lets clients list the files and batches of a provider's account, including those of other keys. Default: false.
+    pub allow_listing: bool,
     /// Pontoon extension. Name in `http.serversTransports`. Default: `default@internal`.
     pub servers_transport: String,
 }
@@ -84,10 +95,16 @@ pub struct Target {
     pub provider: Provider,
     /// Pontoon extension. The provider's name for the model; for Azure, the deployment. Default: the requested name.
     pub provider_model: String,
+    /// Pontoon extension. The model to look up in the model table, such as the one behind an Azure deployment. Default: the provider's name.
+    pub base_model: String,
+    /// Pontoon extension. The cloud's region; required for `bedrock`. Default for `vertex`: `global`.
+    pub region: String,
+    /// Pontoon extension. Google Cloud project; required for `vertex`.
+    pub project: String,
     /// Pontoon extension. Required for `compatible`, `azure`, `vllm` and `llama.cpp`. Without a path, the usual one is added, such as `/v1`;
     /// a query is kept. Default: the provider's public URL.
     pub base_url: String,
-    /// Pontoon extension. The provider's API key. Default: none.
+    /// Pontoon extension. The provider's API key. Default: none; `bedrock` and `vertex` then use the peer's cloud credentials.
     pub token: Secret,
     /// Pontoon extension. File that contains the API key; only in configuration files.
     pub token_file: String,
@@ -98,7 +115,7 @@ pub struct Target {
     /// Pontoon extension. Consecutive targets with a weight share requests accordingly; 0 gets none. Default: none, the first target gets
     /// all.
     pub weight: Option<u32>,
-    /// Pontoon extension. Prices per million tokens. Default: unknown.
+    /// Pontoon extension. Prices per million tokens. Default: those of the model table.
     pub price: Option<Price>,
     /// Pontoon extension. Formats that this server gets untranslated, in addition to its provider's; `openai` and `azure` always get
     /// `responses`. Default: none.
@@ -106,6 +123,52 @@ pub struct Target {
     /// Pontoon extension. Adds `stream_options.include_usage`, and hides the result from clients that did not request it. Default: true,
     /// except for `mistral`, which always reports usage.
     pub stream_usage: Option<bool>,
+    /// Pontoon extension. Changes to the request that the provider gets. Default: none.
+    pub parameters: Parameters,
+}
+
+/// Parameters are named as in the provider's format, with dots between levels, such as `generationConfig.temperature`.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+#[schemars(rename = "AIParameters")]
+pub struct Parameters {
+    /// Pontoon extension. Parameters to remove. Default: none.
+    pub drop: Vec<String>,
+    /// Pontoon extension. Parameters to add or replace. Default: none.
+    pub set: BTreeMap<String, serde_json::Value>,
+    /// Pontoon extension. Upper limits for numeric parameters that the request has. Default: none.
+    pub max: BTreeMap<String, f64>,
+}
+
+/// What a model accepts and costs. What is not set comes from the built-in table.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+#[schemars(rename = "AIModel")]
+pub struct ModelOptions {
+    /// Pontoon extension. How reasoning is requested: `none`, `budget` (in tokens) or `effort`.
+    pub reasoning: Option<String>,
+    /// Pontoon extension. Accepted efforts, from `none`, `minimal`, `low`, `medium`, `high`, `xhigh` and `max`.
+    pub efforts: Option<Vec<String>>,
+    /// Pontoon extension. Accepted sampling parameters: `all`, `one` (`temperature` or `top_p`), `withoutReasoning` or `none`.
+    pub sampling: Option<String>,
+    /// Pontoon extension. Higher output limits are lowered to this.
+    pub max_output_tokens: Option<u64>,
+    /// Pontoon extension. Chat completions need `max_completion_tokens` instead of `max_tokens`.
+    pub max_completion_tokens: Option<bool>,
+    /// Pontoon extension. When chat completions accept tools: `always`, `withoutEffort` or `effortNone`. Otherwise Responses are used.
+    pub chat_tools: Option<String>,
+    /// Pontoon extension. Tool call ids must have nine letters or digits.
+    pub short_call_ids: Option<bool>,
+    /// Pontoon extension. Messages with tool calls must have `reasoning_content`.
+    pub reasoning_content: Option<bool>,
+    /// Pontoon extension. System messages may follow other messages.
+    pub late_system_messages: Option<bool>,
+    /// Pontoon extension. Chat completions and Converse accept markers for the prompt cache.
+    pub cache_markers: Option<bool>,
+    /// Pontoon extension. Prices per million tokens.
+    pub price: Option<Price>,
 }
 
 /// Who runs a model.
@@ -119,6 +182,8 @@ pub enum Provider {
     Azure,
     Anthropic,
     Gemini,
+    Bedrock,
+    Vertex,
     Mistral,
     Groq,
     DeepSeek,
@@ -145,4 +210,27 @@ pub struct Price {
     pub cached_input: Option<f64>,
     /// Pontoon extension. Price of tokens written to the provider's cache. Default: `input`.
     pub cache_write: Option<f64>,
+    /// Pontoon extension. Price of tokens written to Anthropic's cache for an hour. Default: twice `input`.
+    pub cache_write_long: Option<f64>,
+    /// Pontoon extension. Price of one web search. Default: 0.
+    pub search: f64,
+    /// Pontoon extension. Higher prices for calls with a long prompt. Default: none.
+    pub long_prompt: Option<LongPrompt>,
+}
+
+/// A price tier. It applies to all tokens of a call.
+#[options]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+#[schemars(rename = "AILongPrompt")]
+pub struct LongPrompt {
+    /// Pontoon extension. The tier applies to prompts of more tokens than this. Default: 200000.
+    #[default(200_000)]
+    pub above: u64,
+    /// Pontoon extension. Multiplies the prices of prompt tokens, cached or not. Default: 1.
+    #[default(1.0)]
+    pub input_factor: f64,
+    /// Pontoon extension. Multiplies the price of output tokens. Default: 1.
+    #[default(1.0)]
+    pub output_factor: f64,
 }

@@ -1,4 +1,4 @@
-//! Load on token quotas, and their upper and lower bounds (docs/AI.md).
+//! Load on token quotas, and their upper and lower bounds (docs/ai/SPEND.md).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

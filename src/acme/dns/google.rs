@@ -58,7 +58,7 @@ struct Source {
 }
 
 /// Gives tokens for Google's APIs.
-pub(super) struct Identity {
+pub struct Identity {
     origin: Origin,
     /// As named by variables or by the file.
     project: Option<String>,
@@ -70,6 +70,14 @@ pub(super) struct Identity {
 }
 
 impl Identity {
+    /// With the credentials of this process. `limit` is the timeout of each request for a token.
+    pub fn of_process(limit: Duration) -> Result<Self, String> {
+        let variables = Variables::of_process();
+        let identity = Self::new(&variables, limit)?;
+        variables.complete("gcloud").map_err(|error| error.to_string())?;
+        Ok(identity)
+    }
+
     pub(super) fn new(v: &Variables, limit: Duration) -> Result<Self, String> {
         let file = || v.content("GOOGLE_APPLICATION_CREDENTIALS");
         let usual = || std::fs::read_to_string(format!("{}/{FILE}", v.public("HOME")?)).ok();
@@ -112,7 +120,8 @@ impl Identity {
         }
     }
 
-    pub(super) async fn token(&self) -> Result<String, String> {
+    /// An access token, which is reused until shortly before it expires.
+    pub async fn token(&self) -> Result<String, String> {
         self.token.token(self.ask()).await
     }
 

@@ -16,7 +16,7 @@ mod described;
 mod designate;
 mod duckdns;
 mod gcloud;
-mod google;
+pub(crate) mod google;
 mod library;
 mod loopia;
 mod ovh;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use memchr::memmem;
 use serde_json::Value;
 
-use crate::call::Call;
+use crate::call::{Call, text_bytes};
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::json::{self, Members};
@@ -25,7 +25,7 @@ fn foreign() -> Failure {
 impl Answer {
     /// An answer of the gateway's own.
     pub fn saying(text: &str, stop: Stop, call: &Call) -> Self {
-        let mut reader = Reader::new(&call.model, call.input_estimate);
+        let mut reader = Reader::new(call);
         reader.identify(&"pontoon".into(), &Value::Null);
         reader.say(Kind::Text, &text.into());
         reader.progress.stop = Some(stop);
@@ -34,28 +34,8 @@ impl Answer {
 
     /// Reads a whole answer to `call`, or all events of a stream.
     pub fn read(format: Format, body: &Bytes, call: &Call) -> Result<Self, Failure> {
-        let mut reader = Reader::new(&call.model, call.input_estimate);
-        let mut is_whole = false;
-        if json::may_be_object(body) {
-            let value = json::parse(body).map_err(|_syntax| foreign())?;
-            is_whole = ["choices", "content", "output", "candidates"]
-                .iter()
-                .any(|name| value.get(name).is_some());
-            translate::read(format, &mut reader, &value);
-        } else {
-            for event in sse::Splitter::all(body.clone()) {
-                let data = sse::data(&event);
-                is_whole |= *data == *sse::DONE;
-                translate::read(format, &mut reader, &json::parse(&data).unwrap_or_default());
-            }
-        }
-        if let Some(failure) = reader.progress.failure {
-            return Err(failure);
-        }
-        if !is_whole && reader.progress.stop.is_none() {
-            return Err(foreign());
-        }
-        reader.finish();
+        let mut reader = Reader::new(call);
+        Self::read_with(&mut reader, format, body)?;
         let mut blocks = Vec::new();
         for delta in reader.deltas {
             delta.append_to(&mut blocks);
@@ -63,12 +43,45 @@ impl Answer {
         Ok(Self { progress: reader.progress, blocks })
     }
 
+    /// How far a response has come that cannot be used: the provider may have charged for it.
+    pub fn of_failed(format: Format, body: &Bytes, call: &Call) -> Progress {
+        let mut reader = Reader::new(call);
+        let failure = Self::read_with(&mut reader, format, body).err();
+        reader.fail(failure.unwrap_or_else(foreign));
+        reader.progress
+    }
+
+    fn read_with(reader: &mut Reader, format: Format, body: &Bytes) -> Result<(), Failure> {
+        let mut is_whole = false;
+        if json::may_be_object(body) {
+            let value = json::parse(body).map_err(|_syntax| foreign())?;
+            is_whole = ["choices", "content", "output", "candidates"]
+                .iter()
+                .any(|name| value.get(name).is_some());
+            translate::read(format, reader, &value);
+        } else {
+            for event in sse::Splitter::all(body.clone()) {
+                let data = sse::data(&event);
+                is_whole |= *data == *sse::DONE;
+                translate::read(format, reader, &json::parse(&data).unwrap_or_default());
+            }
+        }
+        if let Some(failure) = &reader.progress.failure {
+            return Err(failure.clone());
+        }
+        if reader.progress.stop.is_none() && !(is_whole && reader.progress.has_output()) {
+            return Err(foreign());
+        }
+        reader.finish();
+        Ok(())
+    }
+
     /// What an answer in the format of `call` has used; by its size where it cannot be read.
     pub fn progress(body: &Bytes, call: &Call) -> Progress {
         let read = Self::measure(body, call)
             .or_else(|_stream| Self::read(call.format, body, call).map(|answer| answer.progress));
         read.unwrap_or_else(|_foreign| {
-            let mut progress = Reader::new(&call.model, call.input_estimate).progress;
+            let mut progress = Reader::new(call).progress;
             progress.count(body.len());
             progress.is_done = true;
             progress
@@ -81,20 +94,28 @@ impl Answer {
         let usage = members.get("usage").or_else(|| members.get("usageMetadata"));
         let is_refused = || match call.format {
             Format::Messages => members.raw("stop_reason") == Some("\"refusal\""),
+            // Its reasons are too many to search for.
+            Format::Gemini => true,
             _ => memmem::find(body, b"\"content_filter\"").is_some(),
         };
+        let has_searched = || {
+            call.format == Format::Responses && memmem::find(body, b"\"web_search_call\"").is_some()
+        };
         let has_text = !matches!(call.format, Format::Embeddings | Format::Custom);
-        if members.raw("error").is_some() || (has_text && (usage.is_none() || is_refused())) {
+        if members.raw("error").is_some()
+            || (has_text && (usage.is_none() || is_refused() || has_searched()))
+        {
             return Self::read(call.format, body, call).map(|answer| answer.progress);
         }
-        let mut progress =
-            Reader::new(members.get("model").unwrap_or(call.model.as_str()), call.input_estimate)
-                .progress;
+        let mut progress = Reader::new(call).progress;
+        if let Some(model) = members.get("model") {
+            progress.model = model;
+        }
         progress.id = members.get("id").unwrap_or_default();
         progress.is_done = true;
         match usage {
             Some(usage) => progress.report(usage),
-            None if call.format == Format::Custom => progress.count(body.len()),
+            None if call.format == Format::Custom => progress.count(text_bytes(body)),
             None => {}
         }
         Ok(progress)
@@ -133,7 +154,10 @@ impl Answer {
         }
         let whole = match call.format {
             Format::Messages => messages::answer::whole(progress, blocks),
-            Format::Responses => responses::answer::whole(progress, blocks, now),
+            Format::Responses => {
+                responses::answer::whole(progress, blocks, now, call.translation.as_deref())
+            }
+            Format::Gemini => gemini::answer::whole(progress, blocks),
             _ => chat::answer::whole(progress, blocks, now),
         };
         whole.to_string().into()

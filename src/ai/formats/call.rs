@@ -1,20 +1,24 @@
 //! A client's request: its bytes, and the little that routing and budgets have to know of it.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use memchr::memmem;
 use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::format::Format;
+use crate::gemini::client_request::field;
 use crate::json::{self, Members};
-use crate::prompt::THINKING_TOKENS_MIN;
+use crate::model::THINKING_TOKENS_MIN;
+use crate::translate::Context;
 use crate::usage::estimate;
 
 const MODEL_BYTES_MAX: usize = 256;
 const OUTPUT_LIMITS: [&str; 3] = ["max_completion_tokens", "max_tokens", "max_output_tokens"];
 /// Encoded data beyond this length is taken for a picture or a document, whose tokens do not follow its size.
 const MEDIA_BYTES_MIN: usize = 4096;
-const MEDIA_TOKENS: u64 = 1024;
+/// Text of this size has as many tokens as a usual picture: 1,024.
+const MEDIA_TEXT_BYTES: usize = 4096;
 
 #[derive(Debug, Clone)]
 pub struct Call {
@@ -30,21 +34,19 @@ pub struct Call {
     pub choices: u64,
     /// Tokens of the prompt, by its size.
     pub input_estimate: u64,
+    /// Present where a translation has returned this call: its response is translated with it.
+    pub translation: Option<Arc<Context>>,
 }
 
 impl Call {
     pub fn parse(format: Format, bytes: Bytes) -> Result<Self, Failure> {
         let members = Members::parse(&bytes)?;
         let model: String = members.get("model").unwrap_or_default();
-        if model.len() > MODEL_BYTES_MAX {
-            return Err(Failure::invalid(format!(
-                "`model` is longer than {MODEL_BYTES_MAX} bytes"
-            )));
-        }
+        check_model(&model)?;
         let prompt = match format {
             Format::Chat | Format::Messages => Some("messages"),
             Format::Embeddings => Some("input"),
-            Format::Responses | Format::Gemini | Format::Custom => None,
+            Format::Responses | Format::Gemini | Format::Converse | Format::Custom => None,
         };
         if let Some(name) = prompt
             && !members.raw(name).is_some_and(|raw| name == "input" || raw.starts_with('['))
@@ -67,12 +69,24 @@ impl Call {
             output_max: OUTPUT_LIMITS
                 .iter()
                 .filter_map(|name| members.get(name))
+                .chain(
+                    (format == Format::Gemini)
+                        .then(|| field(&generation_config(&members), "maxOutputTokens").as_u64())
+                        .flatten(),
+                )
                 .max()
                 .filter(|tokens| *tokens > 0),
             choices: members.get("n").unwrap_or(1).max(1),
-            input_estimate: input_estimate(&bytes),
+            input_estimate: estimate(text_bytes(&bytes)),
+            translation: None,
             bytes,
         })
+    }
+
+    /// For a format whose path, and not its body, names the model and asks for a stream.
+    pub fn addressed(self, model: &str, streams: bool) -> Result<Self, Failure> {
+        check_model(model)?;
+        Ok(Self { model: model.to_owned(), streams, ..self })
     }
 
     /// A request that is no JSON object, such as a GET or an upload.
@@ -87,6 +101,7 @@ impl Call {
             output_max: None,
             choices: 1,
             input_estimate: 0,
+            translation: None,
         }
     }
 
@@ -118,6 +133,12 @@ impl Call {
         model: &str,
         tokens: u64,
     ) -> Vec<(&'static str, Value)> {
+        if self.format == Format::Gemini {
+            let mut config = generation_config(members);
+            config.as_object_mut().map(|config| config.shift_remove("max_output_tokens"));
+            json::set(&mut config, "maxOutputTokens", tokens);
+            return vec![("generationConfig", config), ("generation_config", Value::Null)];
+        }
         let [newer, ..] = OUTPUT_LIMITS;
         let own =
             if members.raw(newer).is_some() { newer } else { self.format.output_limit(model) };
@@ -142,7 +163,8 @@ impl Call {
     pub fn with_limits_of(&self, other: &Self) -> Bytes {
         let Ok(members) = Members::parse(&other.bytes) else { return self.bytes.clone() };
         let value = |name| json::parse(members.raw(name)?.as_bytes()).ok();
-        let names = OUTPUT_LIMITS.into_iter().chain(["thinking"]);
+        let names =
+            OUTPUT_LIMITS.into_iter().chain(["thinking", "generationConfig", "generation_config"]);
         self.edited(|_| names.map(|name| (name, value(name).unwrap_or_default())).collect())
     }
 
@@ -152,22 +174,23 @@ impl Call {
         Members::parse(&self.bytes)
             .is_ok_and(|members| names.iter().any(|name| members.raw(name).is_some()))
     }
-
-    /// `messages` without thoughts that were translated from another provider's, if it has any: Anthropic takes only those that it has signed.
-    pub fn without_unsigned_thoughts(&self) -> Option<Value> {
-        let marks = [r#""signature":"""#, r#""signature": """#];
-        marks.iter().find_map(|mark| memmem::find(&self.bytes, mark.as_bytes()))?;
-        let mut messages = json::parse(&self.bytes).ok()?.get_mut("messages")?.take();
-        messages.as_array_mut()?.retain_mut(|message| {
-            let Some(Value::Array(blocks)) = message.get_mut("content") else { return true };
-            blocks.retain(|block| block["signature"] != "");
-            !blocks.is_empty()
-        });
-        Some(messages)
-    }
 }
 
-fn input_estimate(body: &[u8]) -> u64 {
+fn check_model(model: &str) -> Result<(), Failure> {
+    if model.len() > MODEL_BYTES_MAX {
+        return Err(Failure::invalid(format!("`model` is longer than {MODEL_BYTES_MAX} bytes")));
+    }
+    Ok(())
+}
+
+fn generation_config(members: &Members<'_>) -> Value {
+    let raw = members.raw("generationConfig").or_else(|| members.raw("generation_config"));
+    let config = raw.and_then(|raw| json::parse(raw.as_bytes()).ok());
+    config.filter(Value::is_object).unwrap_or_else(|| json!({}))
+}
+
+/// The size of a body in bytes of text; each picture or document counts as its usual tokens.
+pub(crate) fn text_bytes(body: &[u8]) -> usize {
     // `\u0416` stands for two bytes, `\u4e2d` for three.
     let escapes = memchr::memchr_iter(b'\\', body).map(|at| match body.get(at + 1..at + 3) {
         Some(b"u0") => 4,
@@ -176,7 +199,7 @@ fn input_estimate(body: &[u8]) -> u64 {
     });
     let mut bytes = body.len().saturating_sub(escapes.sum());
     if bytes < MEDIA_BYTES_MIN {
-        return estimate(bytes);
+        return bytes;
     }
     let is_encoded = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=:;,-".contains(byte);
     let (mut start, mut media) = (0, 0);
@@ -184,9 +207,9 @@ fn input_estimate(body: &[u8]) -> u64 {
         let string = body.get(start..end).unwrap_or_default();
         if string.len() >= MEDIA_BYTES_MIN && string.iter().take(MEDIA_BYTES_MIN).all(is_encoded) {
             bytes = bytes.saturating_sub(string.len());
-            media += MEDIA_TOKENS;
+            media += MEDIA_TEXT_BYTES;
         }
         start = end + 1;
     }
-    estimate(bytes) + media
+    bytes + media
 }

@@ -1,5 +1,7 @@
 //! Errors, read from any provider and written as a client's SDK expects them.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use crate::format::Format;
@@ -84,6 +86,14 @@ impl Failure {
         failure
     }
 
+    /// The delay that Google puts into the body of an error, and not into `Retry-After`.
+    pub fn retry_delay(body: &[u8]) -> Option<Duration> {
+        let value = json::parse(body).ok()?;
+        let details = value.get(0).unwrap_or(&value).pointer("/error/details")?;
+        let delay = json::items(details).iter().find_map(|detail| detail["retryDelay"].as_str())?;
+        Duration::try_from_secs_f64(delay.strip_suffix('s')?.parse().ok()?).ok()
+    }
+
     /// An error inside of a stream, or of an answer with 200.
     pub(crate) fn within(event: &Value) -> Self {
         let error = event.get("error").unwrap_or(event);
@@ -114,6 +124,7 @@ impl Failure {
                 "context size",
                 "context limit",
                 "prompt is too long",
+                "input is too long",
                 "maximum number of tokens",
             ]) =>
             {
@@ -150,6 +161,18 @@ impl Failure {
         if format == Format::Messages {
             return json!({"type": "error", "error": {"type": self.kind(), "message": self.message}});
         }
+        if format == Format::Gemini {
+            let status = match self.status {
+                401 => "UNAUTHENTICATED",
+                403 => "PERMISSION_DENIED",
+                404 => "NOT_FOUND",
+                429 => "RESOURCE_EXHAUSTED",
+                504 => "DEADLINE_EXCEEDED",
+                ..500 => "INVALID_ARGUMENT",
+                _ => "UNAVAILABLE",
+            };
+            return json!({"error": {"code": self.status, "message": self.message, "status": status}});
+        }
         let code = match self.code.as_str() {
             "" => (self.cause() == Cause::ContextLength).then_some("context_length_exceeded"),
             code => Some(code),
@@ -162,5 +185,6 @@ impl Failure {
         let value = &json::parse(body).unwrap_or_default();
         value.pointer("/error/message").is_some()
             && (value["type"] == "error") == (format == Format::Messages)
+            && (format != Format::Gemini || value.pointer("/error/status").is_some())
     }
 }

@@ -3,38 +3,42 @@
 //! A request is translated through a `Prompt`, an answer through a sequence of `Delta`s. Whole answers and streams become the
 //! same deltas, so neither can lose what the other has.
 
+mod adapt;
 mod answer;
 mod call;
 mod chat;
+mod converse;
 mod failure;
 mod format;
 mod gemini;
 pub mod guard;
+pub mod ids;
 pub mod json;
 mod messages;
+mod model;
 mod prompt;
 pub mod question;
 mod reader;
 mod relay;
 mod responses;
+mod seal;
 mod shape;
 pub mod sse;
+mod tool;
 mod translate;
 mod usage;
 mod writer;
 
+pub use adapt::{adapt, needs_responses};
 pub use answer::Answer;
-
 pub use call::Call;
-
+pub use converse::frames::AmazonEvents;
 pub use failure::{Cause, Failure};
-
-pub use format::Format;
-
+pub use format::{Format, gemini_call};
+pub use gemini::embeddings::join_batches;
+pub use model::{Model, Reasoning};
 pub use reader::{Progress, Stop};
-
 pub use relay::Relay;
-
-pub use translate::translate;
-
+pub use responses::request::OUTPUT_TOKENS_MIN;
+pub use translate::{Context, Translation, translate};
 pub use usage::Usage;

@@ -1,42 +1,33 @@
 //! A request in no format: what one is read into, and another is written from.
 
+use std::borrow::Cow;
+
 use serde_json::{Map, Value, json};
 
 use crate::failure::Failure;
 use crate::json::{self, items, text};
-
-/// The least that Anthropic takes.
-pub(crate) const THINKING_TOKENS_MIN: u64 = 1024;
-/// Tokens for thinking, by effort.
-const EFFORTS: [(&str, u64); 6] = [
-    ("none", 0),
-    ("minimal", 1024),
-    ("low", 2048),
-    ("medium", 4096),
-    ("high", 8192),
-    ("xhigh", 16384),
-];
+use crate::model::{Samples, Thinking};
+use crate::seal::{self, Seal, Signer};
+use crate::tool::{ToolChoice, Tools};
 
 #[derive(Default)]
 pub(crate) struct Prompt<'a> {
     pub(crate) system: Vec<Part<'a>>,
     /// Those of the user and of the model alternate.
     pub(crate) turns: Vec<Turn<'a>>,
-    pub(crate) tools: Vec<Tool<'a>>,
+    pub(crate) tools: Tools<'a>,
     pub(crate) tool_choice: Option<ToolChoice<'a>>,
     pub(crate) parallel_tools: Option<bool>,
     pub(crate) output_max: Option<u64>,
-    pub(crate) temperature: Option<f64>,
-    pub(crate) top_p: Option<f64>,
-    pub(crate) top_k: Option<u64>,
+    pub(crate) samples: Samples,
     pub(crate) seed: Option<i64>,
     pub(crate) stop: Vec<&'a str>,
-    pub user: Option<&'a str>,
-    /// Tokens that the model may think for.
-    pub(crate) thinking: Option<u64>,
+    pub(crate) user: Option<&'a str>,
+    pub(crate) cache_key: Option<&'a str>,
+    pub(crate) thinking: Option<Thinking>,
     pub(crate) output: Output<'a>,
     pub(crate) streams: bool,
-    /// Members that the client's format does not have: they are meant for the provider.
+    /// Members that the client's format does not have: they may be meant for the provider.
     pub(crate) unknown: Map<String, Value>,
 }
 
@@ -46,53 +37,44 @@ pub(crate) struct Turn<'a> {
 }
 
 pub(crate) enum Part<'a> {
-    Text {
-        text: &'a str,
-        cache_control: &'a Value,
+    Text(Cow<'a, str>),
+    /// A system message within the conversation. Moving it to the front would defeat the provider's prompt cache.
+    System(String),
+    /// Earlier reasoning.
+    Thought {
+        text: Cow<'a, str>,
+        seal: Option<Seal>,
     },
+    /// The `cache_control` of the part before it.
+    CacheMarker(&'a Value),
     /// A picture, a document or a sound, in Base64.
     Data {
         media_type: &'a str,
-        data: &'a str,
+        data: Cow<'a, str>,
     },
     Link {
         url: &'a str,
         is_image: bool,
     },
     Call {
-        id: &'a str,
-        name: &'a str,
-        arguments: &'a Value,
+        id: Cow<'a, str>,
+        name: Cow<'a, str>,
+        arguments: Cow<'a, Value>,
     },
     Result {
-        id: &'a str,
+        id: Cow<'a, str>,
         parts: Vec<Part<'a>>,
         is_error: bool,
     },
 }
 
-pub(crate) struct Tool<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) description: Option<&'a str>,
-    pub(crate) schema: Value,
-    pub(crate) strict: Option<bool>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ToolChoice<'a> {
-    Auto,
-    Any,
-    None,
-    Named(&'a str),
-}
-
-#[derive(Default, Clone, Copy)]
+#[derive(Default)]
 pub(crate) enum Output<'a> {
     #[default]
     Text,
     Json,
     Schema {
-        schema: &'a Value,
+        schema: Cow<'a, Value>,
         strict: Option<bool>,
     },
 }
@@ -105,13 +87,18 @@ impl<'a> Prompt<'a> {
             known.split(' ').chain(common.split(' ')).any(|known| known.eq_ignore_ascii_case(name))
         };
         let unknown = body.as_object().into_iter().flatten().filter(|(name, _)| !is_known(name));
+        let mut tools = Tools::default();
+        tools.read(&body["tools"], None);
         Ok(Self {
-            tools: items(&body["tools"]).iter().map(Tool::read).collect::<Result<_, _>>()?,
+            tools,
             tool_choice: ToolChoice::read(&body["tool_choice"])?,
             parallel_tools: body["parallel_tool_calls"].as_bool(),
-            temperature: body["temperature"].as_f64(),
-            top_p: body["top_p"].as_f64(),
-            top_k: body["top_k"].as_u64(),
+            samples: Samples {
+                temperature: body["temperature"].as_f64(),
+                top_p: body["top_p"].as_f64(),
+                top_k: body["top_k"].as_u64(),
+            },
+            cache_key: body["prompt_cache_key"].as_str(),
             user: body["user"].as_str().or(body["safety_identifier"].as_str()),
             unknown: unknown.map(|(name, value)| (name.clone(), value.clone())).collect(),
             ..Self::default()
@@ -122,7 +109,12 @@ impl<'a> Prompt<'a> {
     pub(crate) fn add(&mut self, role: &str, parts: Vec<Part<'a>>) -> Result<(), Failure> {
         let is_model = role == "assistant";
         match (role, self.turns.last_mut()) {
-            ("system" | "developer", _) => self.system.extend(parts),
+            ("system" | "developer", None) => self.system.extend(parts),
+            ("system" | "developer", Some(_)) => {
+                let text = Some(joined(&parts)).filter(|text| !text.is_empty());
+                let marker = parts.into_iter().rfind(|part| matches!(part, Part::CacheMarker(_)));
+                self.add("user", text.map(Part::System).into_iter().chain(marker).collect())?;
+            }
             ("user" | "assistant", _) if parts.is_empty() => {}
             ("user" | "assistant", Some(last)) if last.is_model == is_model => {
                 last.parts.extend(parts);
@@ -133,8 +125,18 @@ impl<'a> Prompt<'a> {
         Ok(())
     }
 
-    /// `request` with the unknown members. None of them replaces what was translated: limits and guards have seen that.
-    pub(crate) fn completed(&self, request: Value) -> Value {
+    /// The choice, if there is anything to choose from.
+    pub(crate) fn choice(&self) -> Option<&ToolChoice<'a>> {
+        self.tool_choice.as_ref().filter(|_| self.has_tools())
+    }
+
+    pub(crate) fn has_tools(&self) -> bool {
+        !self.tools.functions.is_empty()
+    }
+
+    /// `request` with the unknown members that are among `accepted`, which are separated by blanks; `None` accepts all.
+    /// None of them replaces what was translated: limits and guards have seen that.
+    pub(crate) fn completed(mut self, request: Value, accepted: Option<&str>) -> Value {
         fn merge(into: &mut Value, more: &Map<String, Value>) {
             for (name, value) in more {
                 match (into.get_mut(name), value) {
@@ -143,6 +145,9 @@ impl<'a> Prompt<'a> {
                     (None, _) => json::set(into, name, value.clone()),
                 }
             }
+        }
+        if let Some(accepted) = accepted {
+            self.unknown.retain(|name, _| accepted.split(' ').any(|known| known == name));
         }
         let mut request = json::compact(request);
         merge(&mut request, &self.unknown);
@@ -156,17 +161,9 @@ pub(crate) fn refuse(body: &Value, names: &[&str]) -> Result<(), Failure> {
     given.map_or(Ok(()), |name| Err(Failure::untranslatable(&format!("`{name}`"))))
 }
 
-pub(crate) fn thinking_of(effort: &Value) -> Option<u64> {
-    EFFORTS.iter().find(|(name, _)| effort == name).map(|(_, tokens)| *tokens)
-}
-
-/// The three that all servers know.
-pub(crate) fn effort_of(thinking: u64) -> &'static str {
-    match thinking {
-        0..=2048 => "low",
-        2049..=4096 => "medium",
-        _ => "high",
-    }
+/// A system message for a model that accepts them only at the start.
+pub(crate) fn system_as_text(text: &str) -> String {
+    format!("<system>\n{text}\n</system>")
 }
 
 /// Arguments of a call as an object, whether they are one or its text.
@@ -181,7 +178,7 @@ pub(crate) fn object_of(arguments: &Value) -> Value {
 pub(crate) fn joined(parts: &[Part<'_>]) -> String {
     let texts = parts
         .iter()
-        .filter_map(|part| if let Part::Text { text, .. } = part { Some(*text) } else { None });
+        .filter_map(|part| if let Part::Text(text) = part { Some(&**text) } else { None });
     texts.collect::<Vec<_>>().join("\n\n")
 }
 
@@ -193,21 +190,53 @@ impl<'a> Part<'a> {
         } else {
             std::slice::from_ref(content)
         };
-        parts.iter().filter_map(|part| Self::one(part).transpose()).collect()
+        let mut read = Vec::new();
+        for part in parts {
+            read.extend(Self::one(part)?);
+            Self::mark(&mut read, part);
+        }
+        Ok(read)
+    }
+
+    /// Adds the `cache_control` of `owner` to the last of `parts`.
+    pub(crate) fn mark(parts: &mut Vec<Self>, owner: &'a Value) {
+        if owner["cache_control"].is_object() && !parts.is_empty() {
+            parts.push(Self::CacheMarker(&owner["cache_control"]));
+        }
+    }
+
+    /// Reasoning with `signature`, which is a seal, or else was made by `signer`.
+    pub(crate) fn thought(text: Cow<'a, str>, signature: &str, signer: Signer) -> Self {
+        let is_native = !signature.is_empty() && !seal::is_seal(signature);
+        let native = || is_native.then(|| Seal::native(signer, signature, &text));
+        Self::Thought { seal: Seal::decode(signature).or_else(native), text }
+    }
+
+    pub(crate) fn result(id: &'a Value, parts: Vec<Self>, is_error: bool) -> Self {
+        Self::Result { id: seal::bare(text(id)).into(), parts, is_error }
     }
 
     fn one(part: &'a Value) -> Result<Option<Self>, Failure> {
         let said = |value: &'a Value| {
-            let text = text(value);
-            (!text.is_empty()).then(|| Self::Text { text, cache_control: &part["cache_control"] })
+            Some(text(value)).filter(|text| !text.is_empty()).map(|text| Self::Text(text.into()))
         };
         let (kind, source) = (text(&part["type"]), &part["source"]);
         let found = match kind {
             _ if part.is_string() => return Ok(said(part)),
             "text" | "input_text" | "output_text" => return Ok(said(&part["text"])),
             "refusal" => return Ok(said(&part["refusal"])),
-            // Earlier reasoning means nothing to another model.
-            "thinking" | "redacted_thinking" => return Ok(None),
+            "thinking" => Some(Self::thought(
+                text(&part["thinking"]).into(),
+                text(&part["signature"]),
+                Signer::Anthropic,
+            )),
+            "redacted_thinking" => {
+                Some(Self::thought("".into(), text(&part["data"]), Signer::AnthropicRedacted))
+            }
+            // A translated request offers all tools from the start, so the name is enough.
+            "tool_reference" => Some(Self::Text(
+                format!("The tool `{}` is available.", text(&part["tool_name"])).into(),
+            )),
             "image_url" | "input_image" => {
                 let image = &part["image_url"];
                 Self::at(image.get("url").unwrap_or(image), true)
@@ -219,26 +248,26 @@ impl<'a> Part<'a> {
             "input_audio" => {
                 let audio = &part["input_audio"];
                 let media_type = if audio["format"] == "mp3" { "audio/mp3" } else { "audio/wav" };
-                Some(Self::Data { media_type, data: text(&audio["data"]) })
+                Some(Self::Data { media_type, data: text(&audio["data"]).into() })
             }
             "image" | "document" => match text(&source["type"]) {
                 "base64" => Some(Self::Data {
                     media_type: text(&source["media_type"]),
-                    data: text(&source["data"]),
+                    data: text(&source["data"]).into(),
                 }),
                 "text" => return Ok(said(&source["data"])),
                 _ => Self::at(&source["url"], kind == "image"),
             },
             "tool_use" => Some(Self::Call {
-                id: text(&part["id"]),
-                name: text(&part["name"]),
-                arguments: &part["input"],
+                id: seal::bare(text(&part["id"])).into(),
+                name: text(&part["name"]).into(),
+                arguments: Cow::Borrowed(&part["input"]),
             }),
-            "tool_result" => Some(Self::Result {
-                id: text(&part["tool_use_id"]),
-                parts: Self::read(&part["content"])?,
-                is_error: part["is_error"] == true,
-            }),
+            "tool_result" => Some(Self::result(
+                &part["tool_use_id"],
+                Self::read(&part["content"])?,
+                part["is_error"] == true,
+            )),
             _ => None,
         };
         found
@@ -252,7 +281,7 @@ impl<'a> Part<'a> {
             return Some(Self::Link { url, is_image });
         };
         let (media_type, data) = inline.split_once(";base64,")?;
-        Some(Self::Data { media_type: media_type.split(';').next()?, data })
+        Some(Self::Data { media_type: media_type.split(';').next()?, data: data.into() })
     }
 
     pub(crate) fn is_media(&self) -> bool {
@@ -260,51 +289,14 @@ impl<'a> Part<'a> {
     }
 }
 
-impl<'a> Tool<'a> {
-    fn read(tool: &'a Value) -> Result<Self, Failure> {
-        if tool["type"] != "function" && tool.get("input_schema").is_none() {
-            return Err(Failure::untranslatable(&format!(
-                "a tool of type `{}`",
-                text(&tool["type"])
-            )));
-        }
-        let tool = tool.get("function").unwrap_or(tool);
-        let schema = [&tool["parameters"], &tool["input_schema"]]
-            .into_iter()
-            .find(|schema| schema.is_object());
-        let mut schema = schema.cloned().unwrap_or_else(|| json!({"properties": {}}));
-        json::set(&mut schema, "type", "object");
-        Ok(Self {
-            name: text(&tool["name"]),
-            description: tool["description"].as_str(),
-            schema,
-            strict: tool["strict"].as_bool(),
-        })
-    }
-}
-
-impl<'a> ToolChoice<'a> {
-    fn read(choice: &'a Value) -> Result<Option<Self>, Failure> {
-        Ok(Some(match text(choice.get("type").unwrap_or(choice)) {
-            "" => return Ok(None),
-            "auto" => Self::Auto,
-            "any" | "required" => Self::Any,
-            "none" => Self::None,
-            "function" | "tool" => {
-                Self::Named(text(&choice.get("function").unwrap_or(choice)["name"]))
-            }
-            other => return Err(Failure::untranslatable(&format!("the tool choice `{other}`"))),
-        }))
-    }
-}
-
 impl<'a> Output<'a> {
     pub(crate) fn read(format: &'a Value) -> Self {
         let described = format.get("json_schema").unwrap_or(format);
         match text(&format["type"]) {
-            "json_schema" => {
-                Self::Schema { schema: &described["schema"], strict: described["strict"].as_bool() }
-            }
+            "json_schema" => Self::Schema {
+                schema: Cow::Borrowed(&described["schema"]),
+                strict: described["strict"].as_bool(),
+            },
             "json_object" => Self::Json,
             _ => Self::Text,
         }

@@ -41,7 +41,7 @@ pub fn take(body: &mut Value, format: Format, history: History) -> Option<String
     let list = match format {
         Format::Responses => body.get_mut("input")?,
         Format::Chat | Format::Messages | Format::Custom => body.get_mut("messages")?,
-        Format::Embeddings | Format::Gemini => return None,
+        Format::Embeddings | Format::Gemini | Format::Converse => return None,
     };
     if let Value::String(question) = list {
         return Some(std::mem::take(question));

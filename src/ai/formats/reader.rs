@@ -3,8 +3,10 @@
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use crate::call::Call;
 use crate::failure::Failure;
 use crate::json::{printed, text};
+use crate::seal::{Seal, Signer};
 use crate::usage::{Reported, Usage, estimate};
 
 /// Text and arguments of one answer: some four million tokens.
@@ -42,12 +44,21 @@ pub(crate) enum Kind {
 pub(crate) struct Delta {
     pub(crate) kind: Kind,
     pub(crate) text: String,
+    /// An encoded [`Seal`], which ends a block of reasoning; or empty.
+    pub(crate) seal: String,
 }
 
 impl Delta {
+    pub(crate) fn new(kind: Kind, text: String) -> Self {
+        Self { kind, text, seal: String::new() }
+    }
+
     pub(crate) fn append_to(self, blocks: &mut Vec<Self>) {
         match blocks.last_mut() {
-            Some(last) if last.kind == self.kind => last.text.push_str(&self.text),
+            Some(last) if last.kind == self.kind && last.seal.is_empty() => {
+                last.text.push_str(&self.text);
+                last.seal = self.seal;
+            }
             _ => blocks.push(self),
         }
     }
@@ -69,6 +80,8 @@ pub struct Progress {
     untold_bytes: usize,
     bytes: usize,
     largest_delta: usize,
+    /// The provider has reported usage together with the reason of a failure.
+    has_usage_at_end: bool,
 }
 
 impl Progress {
@@ -81,6 +94,15 @@ impl Progress {
 
     pub(crate) fn output(&self) -> u64 {
         self.reported.output + self.untold_deltas.max(estimate(self.untold_bytes))
+    }
+
+    /// What the provider has charged for, also if the response has failed.
+    pub fn billed(&self) -> Option<Usage> {
+        let has_run = self.failure.is_none()
+            || self.has_output()
+            || self.reported.output > 0
+            || self.has_usage_at_end;
+        has_run.then(|| self.usage())
     }
 
     pub fn has_output(&self) -> bool {
@@ -102,6 +124,7 @@ impl Progress {
     pub(crate) fn report(&mut self, reported: Reported) {
         let before = self.reported;
         self.reported = reported.over(before);
+        self.has_usage_at_end |= self.failure.is_some();
         if self.reported.output > before.output || (self.stop.is_some() && self.reported.output > 0)
         {
             (self.untold_deltas, self.untold_bytes) = (0, 0);
@@ -121,16 +144,49 @@ pub(crate) struct Reader {
     pub(crate) call_index: u64,
     lacks_arguments: bool,
     calls: usize,
+    sealed_bytes: usize,
+    /// For a response to which the provider gives no id.
+    spare_id: String,
     /// Where several were asked for, the answer goes on until each has stopped.
     pub(crate) open_choices: u64,
     /// Of the provider's stream: its open block, or its next sequence number.
     pub(crate) position: Option<u64>,
+    /// Present in a translation: the account that signs, and the reasoning since its last signature.
+    unsigned: Option<(String, String)>,
 }
 
 impl Reader {
-    pub(crate) fn new(model: &str, input_estimate: u64) -> Self {
-        let progress = Progress { model: model.to_owned(), input_estimate, ..Progress::default() };
-        Self { progress, ..Self::default() }
+    pub(crate) fn new(call: &Call) -> Self {
+        let (model, input_estimate) = (call.model.clone(), call.input_estimate);
+        let progress = Progress { model, input_estimate, ..Progress::default() };
+        let unsigned = call.translation.as_ref().map(|it| (it.account.clone(), String::new()));
+        let mut reader = Self { progress, unsigned, ..Self::default() };
+        reader.spare_id = call.translation.as_ref().map(|it| it.id.clone()).unwrap_or_default();
+        reader
+    }
+
+    pub(crate) fn is_translating(&self) -> bool {
+        self.unsigned.is_some()
+    }
+
+    /// Ends a block of reasoning with its signature.
+    pub(crate) fn sign(&mut self, signer: Signer, signature: &str) {
+        let Some((account, text)) = self.unsigned.as_mut().filter(|_| !signature.is_empty()) else {
+            return;
+        };
+        let mut seal = Seal::native(signer, signature, "");
+        match (signer, std::mem::take(text)) {
+            (Signer::Anthropic | Signer::Converse, text) => seal.text = text,
+            (Signer::OpenAi, _) => seal.account.clone_from(account),
+            (Signer::AnthropicRedacted | Signer::ConverseRedacted | Signer::Gemini, _) => {}
+        }
+        self.sealed_bytes += signature.len();
+        if self.sealed_bytes > OUTPUT_BYTES_MAX {
+            return self.fail(Failure::broken(format!(
+                "the response has more than {OUTPUT_BYTES_MAX} bytes of signatures"
+            )));
+        }
+        self.push(Delta { kind: Kind::Reasoning, text: String::new(), seal: seal.encode() });
     }
 
     pub(crate) fn identify(&mut self, id: &Value, model: &Value) {
@@ -139,6 +195,12 @@ impl Reader {
             if !text(model).is_empty() {
                 text(model).clone_into(&mut self.progress.model);
             }
+        }
+    }
+
+    pub(crate) fn identify_by_gateway(&mut self) {
+        if self.progress.id.is_empty() {
+            self.progress.id.clone_from(&self.spare_id);
         }
     }
 
@@ -156,7 +218,16 @@ impl Reader {
             reason @ ("error"
             | "abort"
             | "insufficient_system_resource"
-            | "MALFORMED_FUNCTION_CALL") => {
+            | "failed"
+            | "cancelled"
+            | "network_error"
+            | "malformed_model_output"
+            | "malformed_tool_use"
+            | "MALFORMED_FUNCTION_CALL"
+            | "MALFORMED_RESPONSE"
+            | "UNEXPECTED_TOOL_CALL"
+            | "MISSING_THOUGHT_SIGNATURE"
+            | "TOO_MANY_TOOL_CALLS") => {
                 return self
                     .fail(Failure::broken(format!("the provider reported an error: {reason}")));
             }
@@ -169,6 +240,8 @@ impl Reader {
             | "MAX_TOKENS" => Stop::Length,
             "content_filter"
             | "refusal"
+            | "content_filtered"
+            | "guardrail_intervened"
             | "SAFETY"
             | "RECITATION"
             | "LANGUAGE"
@@ -179,7 +252,14 @@ impl Reader {
             | "IMAGE_PROHIBITED_CONTENT"
             | "IMAGE_RECITATION" => Stop::Refusal,
             "tool_calls" | "function_call" | "tool_use" => Stop::ToolUse,
-            _ => Stop::End,
+            "stop" | "STOP" | "end_turn" | "stop_sequence" | "pause_turn" | "compaction"
+            | "completed" | "queued" | "in_progress" => Stop::End,
+            _ if self.progress.has_output() => Stop::End,
+            reason => {
+                return self.fail(Failure::broken(format!(
+                    "the provider returned no output, with the reason `{reason:.64}`"
+                )));
+            }
         });
         self.open_choices = self.open_choices.saturating_sub(1);
         self.progress.stop = stop.filter(|_| self.open_choices == 0);
@@ -204,8 +284,11 @@ impl Reader {
 
     pub(crate) fn say(&mut self, kind: Kind, value: &Value) {
         let text = self.counted(value);
+        if let Some((_, unsigned)) = self.unsigned.as_mut().filter(|_| kind == Kind::Reasoning) {
+            unsigned.push_str(&text);
+        }
         if !text.is_empty() {
-            self.push(Delta { kind, text });
+            self.push(Delta::new(kind, text));
         }
     }
 
@@ -221,7 +304,7 @@ impl Reader {
 
     pub(crate) fn begin_call(&mut self, id: &Value, name: &Value) {
         let kind = self.name_call(id, name);
-        self.push(Delta { kind, text: String::new() });
+        self.push(Delta::new(kind, String::new()));
     }
 
     pub(crate) fn arguments(&mut self, value: &Value) {
@@ -242,8 +325,16 @@ impl Reader {
     /// Clients parse arguments, so a call without any gets an empty object.
     pub(crate) fn end_call(&mut self) {
         if let Some(kind) = self.call.take().filter(|_| self.lacks_arguments) {
-            self.deltas.push(Delta { kind, text: "{}".to_owned() });
+            self.deltas.push(Delta::new(kind, "{}".to_owned()));
         }
+    }
+
+    /// The stream says that it is over, which is a failure if it has had neither output nor a reason to stop.
+    pub(crate) fn finish_unless_empty(&mut self) {
+        if self.is_translating() && self.progress.stop.is_none() && !self.progress.has_output() {
+            return self.fail(Failure::broken("the provider's stream ended without any output"));
+        }
+        self.finish();
     }
 
     /// The answer is complete.

@@ -30,8 +30,7 @@ pub struct Relay {
 impl Relay {
     /// For the answer of a server of the format `from`. `now` is in seconds since the Unix epoch.
     pub fn new(from: Format, call: &Call, now: u64) -> Self {
-        let (mut reader, writer) =
-            (Reader::new(&call.model, call.input_estimate), Writer::new(call, now));
+        let (mut reader, writer) = (Reader::new(call), Writer::new(call, now));
         reader.open_choices = if from == Format::Chat { call.choices } else { 1 };
         Self {
             from,
@@ -109,7 +108,7 @@ impl Relay {
         let (data, before) = (sse::data(&event), self.reader.progress.output());
         let Ok(value) = &json::parse(&data) else {
             if *data == *sse::DONE {
-                self.reader.finish();
+                self.reader.finish_unless_empty();
             } else if !self.passes() && data.starts_with(b"{") {
                 self.reader.fail(Failure::broken("an event of the provider's stream is not JSON"));
             }

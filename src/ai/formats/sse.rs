@@ -11,7 +11,7 @@ use crate::json;
 /// The data of the last event of chat completions.
 pub(crate) const DONE: &[u8] = b"[DONE]";
 /// A generated picture is one event.
-const EVENT_BYTES_MAX: usize = 16 << 20;
+pub(crate) const EVENT_BYTES_MAX: usize = 16 << 20;
 
 /// Gives whole events with their empty line. It copies only those that came in pieces.
 #[derive(Default)]
@@ -108,4 +108,16 @@ pub fn with_data(event: &[u8], data: &Value) -> Bytes {
     json::write(&mut out, data);
     out.extend_from_slice(b"\n\n");
     out.into()
+}
+
+/// Appends an event, named by its `type` if it has one.
+pub fn write(out: &mut Vec<u8>, data: &Value) {
+    if let Some(name) = data["type"].as_str().filter(|name| !name.contains(['\r', '\n'])) {
+        out.extend_from_slice(b"event: ");
+        out.extend_from_slice(name.as_bytes());
+        out.push(b'\n');
+    }
+    out.extend_from_slice(b"data: ");
+    json::write(out, data);
+    out.extend_from_slice(b"\n\n");
 }

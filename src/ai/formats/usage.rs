@@ -8,9 +8,13 @@ pub struct Usage {
     pub input: u64,
     pub cached: u64,
     pub cache_written: u64,
+    /// The part of `cache_written` that is kept for an hour, at a higher price.
+    pub cache_written_long: u64,
     /// The whole answer, with its reasoning.
     pub output: u64,
     pub reasoning: u64,
+    /// Web searches that the provider has run.
+    pub searches: u64,
 }
 
 impl Usage {
@@ -51,6 +55,18 @@ pub(crate) struct Reported {
     completion_tokens_details: Option<Details>,
     output_tokens_details: Option<Details>,
     total_tokens: Option<u32>,
+    cache_creation: Option<CacheCreation>,
+    server_tool_use: Option<ServerTools>,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+struct CacheCreation {
+    ephemeral_1h_input_tokens: Option<u32>,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+struct ServerTools {
+    web_search_requests: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
@@ -87,6 +103,14 @@ impl Reported {
             input,
             cached,
             cache_written,
+            cache_written_long: or(
+                self.cache_creation.and_then(|it| it.ephemeral_1h_input_tokens),
+                known.cache_written_long,
+            ),
+            searches: or(
+                self.server_tool_use.and_then(|it| it.web_search_requests),
+                known.searches,
+            ),
             output: if output == 0 { known.output } else { output },
             reasoning: or(
                 answer.and_then(|details| details.reasoning).or(self.thoughts),

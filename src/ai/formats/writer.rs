@@ -1,12 +1,15 @@
 //! How far a stream to a client has come.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde_json::Value;
 
 use crate::call::Call;
 use crate::format::Format;
-use crate::json;
 use crate::reader::{Delta, Kind};
+use crate::sse;
+use crate::translate::Context;
 
 pub(crate) struct Writer {
     pub(crate) format: Format,
@@ -18,8 +21,11 @@ pub(crate) struct Writer {
     pub(crate) open: Option<Kind>,
     /// What the format numbers: calls, blocks or events.
     pub(crate) count: u64,
-    /// For the one format that repeats everything at its end.
+    /// For the formats that repeat or hold back output.
     pub(crate) blocks: Vec<Delta>,
+    /// Those that wait for the next call, in formats without a block for them.
+    pub(crate) seals: String,
+    pub(crate) context: Option<Arc<Context>>,
     pub(crate) out: Vec<u8>,
 }
 
@@ -34,6 +40,8 @@ impl Writer {
             open: None,
             count: 0,
             blocks: Vec::new(),
+            seals: String::new(),
+            context: call.translation.clone(),
             out: Vec::new(),
         }
     }
@@ -43,16 +51,8 @@ impl Writer {
         !std::mem::replace(&mut self.has_begun, true)
     }
 
-    /// An event is named by its `type`, where it has one.
     pub(crate) fn event(&mut self, data: &Value) {
-        if let Some(name) = data["type"].as_str() {
-            self.out.extend_from_slice(b"event: ");
-            self.out.extend_from_slice(name.as_bytes());
-            self.out.push(b'\n');
-        }
-        self.out.extend_from_slice(b"data: ");
-        json::write(&mut self.out, data);
-        self.out.extend_from_slice(b"\n\n");
+        sse::write(&mut self.out, data);
     }
 
     pub(crate) fn take(&mut self) -> Bytes {

@@ -1,15 +1,16 @@
 //! `api-key`: lets in who has a key, and holds each key to its own limits.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use ::http::HeaderName;
 use ::http::header::AUTHORIZATION;
+use ::http::{HeaderName, Method};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
-use pontoon_base::hex;
+use pontoon_ai_formats::Failure;
 use pontoon_base::task::run_blocking;
+use pontoon_base::{clock, hex, wildcard};
 use pontoon_config::value::Secret;
 use pontoon_http::{Request, Response};
 use pontoon_middleware::basic_auth::hash::Hash;
@@ -27,8 +28,11 @@ use super::limit::Cashier;
 use super::resource::unauthorized;
 use super::step::{Context, Halt, Place, Step};
 use super::strip_credentials;
+use crate::body;
+use crate::budget::{Limit, LimitsOptions};
 use crate::caller::Caller;
 use crate::keys::{GROUP, Key, KeyOptions, Keys};
+use crate::passed::Restricted;
 
 /// Requires an API key, and removes it from the request.
 #[derive(Default, Deserialize)]
@@ -40,6 +44,8 @@ pub(super) struct Options {
     group: String,
     /// Keys defined in the configuration. Default: none. Pontoon extension.
     keys: Vec<KeyOptions>,
+    /// Limits that all keys of a team share, by the name of the team. Default: none. Pontoon extension.
+    teams: BTreeMap<String, Team>,
     /// Accepted keys, as `htpasswd` hashes. Default: none.
     secret_values: Vec<Secret>,
     /// Clients send the keys of `secretValues` as is, instead of in Base64. Default: false.
@@ -48,6 +54,31 @@ pub(super) struct Options {
     header_field: String,
     /// As for `ai-quota`, for the limits of keys. Default: `share`. Pontoon extension.
     on_no_quorum: OnNoQuorum,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct Team {
+    /// Token bucket limits of the team. Default: none.
+    rate_limit: LimitsOptions,
+    /// Sliding window limits of the team. Default: none.
+    quota: LimitsOptions,
+}
+
+fn team_limits(
+    teams: &BTreeMap<String, Team>,
+    owner: &str,
+) -> Result<HashMap<String, Vec<Arc<Limit>>>, String> {
+    let mut all = HashMap::new();
+    for (name, team) in teams {
+        let limits =
+            [team.rate_limit.build(owner, true)?, team.quota.build(owner, false)?].concat();
+        all.insert(
+            name.clone(),
+            limits.iter().map(|limit| limit.shared_as(&format!("team {name}"))).collect(),
+        );
+    }
+    Ok(all)
 }
 
 #[derive(Default, PartialEq, Deserialize)]
@@ -86,10 +117,7 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
             "`secretValues` must be hashes, as `htpasswd -nbB '' KEY | cut -c 2-` prints them",
         )?;
         let name = format!("secret-{:.8}", hex::lower(&Sha256::digest(secret.expose())));
-        Ok::<_, &str>((
-            hash,
-            Arc::new(Key { name: name.into(), group: String::new(), limits: Vec::new() }),
-        ))
+        Ok::<_, &str>((hash, Arc::new(Key { name: name.into(), ..Key::default() })))
     };
     // A route that lists its keys must not open to one that somebody makes for another.
     let is_listed = !options.keys.is_empty() || !options.secret_values.is_empty();
@@ -107,6 +135,7 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
             .iter()
             .map(|key| key.build(context.core.name))
             .collect::<Result<_, _>>()?,
+        teams: team_limits(&options.teams, context.core.name)?,
         secrets: options.secret_values.iter().map(secret).collect::<Result<_, _>>()?,
         is_encoded: !options.secret_non_base64_encoded,
         compared: Mutex::default(),
@@ -125,6 +154,7 @@ struct Guard {
     /// Of the cluster's keys; empty for none.
     group: String,
     keys: Keys,
+    teams: HashMap<String, Vec<Arc<Limit>>>,
     secrets: Arc<[(Hash, Arc<Key>)]>,
     is_encoded: bool,
     /// For each slow hash, by its key's name, the quick one of what has last fitted it.
@@ -168,35 +198,65 @@ impl Guard {
     }
 }
 
+impl Guard {
+    /// The known key among those that the request has, and its hash; or the code and message of a rejection. SDKs send a stale key
+    /// from the environment beside the one that they are given.
+    async fn identify(
+        &self,
+        request: &mut Request,
+    ) -> Result<(Arc<Key>, [u8; 32]), [&'static str; 2]> {
+        let in_headers = self.headers.iter().filter_map(|(name, scheme)| {
+            strip_credentials::in_header(request.headers(), name, scheme)
+        });
+        let mut given: Vec<_> = in_headers.map(str::to_owned).collect();
+        if given.is_empty() {
+            let other = strip_credentials::take_parameter(request, &self.source.query);
+            given.extend(
+                other.or_else(|| strip_credentials::take_cookie(request, &self.source.cookie)),
+            );
+        }
+        let mut rejection = ["missing_api_key", "the request has no API key"];
+        given.dedup();
+        for (place, given) in given.into_iter().enumerate() {
+            let sha256: [u8; 32] = Sha256::digest(&given).into();
+            match self.find(given, hex::lower(&sha256)).await {
+                Some(key) if key.expires.is_some_and(|time| time <= clock::coarse_seconds()) => {
+                    rejection = ["expired_api_key", "the API key has expired"];
+                }
+                Some(key) => return Ok((key, sha256)),
+                None if place == 0 => {
+                    rejection = ["invalid_api_key", "the API key is unknown, or was revoked"];
+                }
+                None => {}
+            }
+        }
+        Err(rejection)
+    }
+}
+
+/// A key that is limited to some models may otherwise only read.
+async fn check_model(key: &Key, request: &mut Request) -> Result<(), Halt> {
+    if key.models.is_empty()
+        || request.method() == Method::GET && !request.headers().contains_key("upgrade")
+    {
+        return Ok(());
+    }
+    request.extensions_mut().insert(Restricted);
+    let model = body::model(request).await?;
+    if !model.is_empty() && key.models.iter().any(|pattern| wildcard::matches(pattern, &model)) {
+        return Ok(());
+    }
+    let message = format!("the key `{}` may only request `{}`", key.name, key.models.join("`, `"));
+    Err(Failure::new(403, "model_not_allowed", message).into())
+}
+
 impl Step for Guard {
     async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
-        let given = self
-            .headers
-            .iter()
-            .find_map(|(name, scheme)| {
-                strip_credentials::in_header(request.headers(), name, scheme)
-            })
-            .map(str::to_owned);
-        let given =
-            given.or_else(|| strip_credentials::take_parameter(&mut request, &self.source.query));
-        let Some(given) =
-            given.or_else(|| strip_credentials::take_cookie(&mut request, &self.source.cookie))
-        else {
-            return Ok(unauthorized(
-                &request,
-                next.annotation(),
-                "missing_api_key",
-                "the request has no API key",
-            ));
-        };
-        let sha256: [u8; 32] = Sha256::digest(&given).into();
-        let Some(key) = self.find(given, hex::lower(&sha256)).await else {
-            return Ok(unauthorized(
-                &request,
-                next.annotation(),
-                "invalid_api_key",
-                "the API key is unknown, or was revoked",
-            ));
+        let (key, sha256) = match self.identify(&mut request).await {
+            Ok(found) => found,
+            Err([code, message]) => {
+                return Ok(unauthorized(&request, next.annotation(), code, message));
+            }
         };
         claim(&mut request, &self.names, |_| ());
         if let Some(field) = &self.field
@@ -207,10 +267,14 @@ impl Step for Guard {
         request.exchange().record().username = Some(key.name.to_string());
         Caller::note(request.exchange(), |caller| {
             (caller.key, caller.key_sha256) = (Some(key.name.clone()), Some(sha256));
+            caller.team.clone_from(&key.team);
         });
-        if key.limits.is_empty() {
+        check_model(&key, &mut request).await?;
+        let of_team = key.team.as_ref().and_then(|team| self.teams.get(&**team));
+        let limits = [&key.limits[..], of_team.map_or(&[], Vec::as_slice)].concat();
+        if limits.is_empty() {
             return Ok(next.run(request).await?);
         }
-        Box::pin(self.cashier.charge(&key.limits, &key.name, request, next)).await
+        Box::pin(self.cashier.charge(&limits, &key.name, request, next)).await
     }
 }

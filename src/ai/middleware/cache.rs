@@ -130,7 +130,7 @@ impl Cache {
         };
         let text = match (rendered, question::take(body, format, history)) {
             (Some(rendered), Some(asked)) if rendered.contains(&asked) => rendered,
-            (Some(rendered), None) if format == Format::Custom => {
+            (Some(rendered), None) if matches!(format, Format::Custom | Format::Gemini) => {
                 question::take_source(body, &rendered);
                 rendered
             }

@@ -55,9 +55,9 @@ struct RuleOptions {
     /// Regular expressions, or names of built-in entities: `CREDIT_CARD`, `IBAN_CODE`,
     /// `EMAIL_ADDRESS`, `PHONE_NUMBER`, `IP_ADDRESS`, `STREET_ADDRESS` (English, German), `US_SSN`,
     /// `UK_NINO`, `ES_NIF`, `IT_FISCAL_CODE`, `DE_TAX_ID`, `FR_NIR` and `SECRET` (API keys, JWTs,
-    /// private keys). Default: all built-in entities.
+    /// private keys, passwords in URLs and settings). Default: all built-in entities.
     entities: Vec<String>,
-    /// Blocks instead of masking. Default: false.
+    /// Blocks instead of masking, also for matches in signed reasoning, schemas and media URLs, which masks skip. Default: false.
     block: bool,
     /// How matches are masked. A masked JSON number, as in tool arguments, becomes a string.
     mask: Mask,

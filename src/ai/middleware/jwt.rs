@@ -24,7 +24,7 @@ use self::issuer::Issuer;
 use self::key::{Key, Token};
 use super::client::{self, Client};
 use super::predicate::{Facts, Predicate};
-use super::resource::unauthorized;
+use super::resource::{AudienceChecked, unauthorized};
 use super::step::{Context, Halt, Step};
 use super::strip_credentials;
 use crate::caller::{Caller, member};
@@ -53,7 +53,7 @@ pub(super) struct Options {
     client_config: client::Options,
     /// Required `iss`. Default: any. Pontoon extension.
     issuer: String,
-    /// Required `aud`. Default: any. Pontoon extension.
+    /// Required `aud`. Default: the `resource` of a following `mcp` middleware, unless `claims` tests `aud`; otherwise any. Pontoon extension.
     audience: String,
     /// Allowed clock skew. Default: 0s. Pontoon extension.
     leeway: Duration,
@@ -159,7 +159,14 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
         .map(|(name, _)| name.clone())
         .chain((!options.forward_authorization).then_some(AUTHORIZATION))
         .collect();
-    Ok(Guard { options, keys, issuers, forwarded, names }.shared())
+    let checks_audience = checks_audience(&options);
+    Ok(Guard { options, keys, issuers, forwarded, names, checks_audience }.shared())
+}
+
+fn checks_audience(options: &Options) -> bool {
+    let mut paths = options.claims.iter().flat_map(Predicate::paths);
+    !options.audience.is_empty()
+        || paths.any(|path| path.trim_start_matches(['$', '.']).split('[').next() == Some("aud"))
 }
 
 struct Guard {
@@ -169,6 +176,7 @@ struct Guard {
     forwarded: Vec<(HeaderName, String)>,
     /// What a client must not say to the server.
     names: Names,
+    checks_audience: bool,
 }
 
 impl Guard {
@@ -258,6 +266,7 @@ impl Step for Guard {
                 }
             }
         });
+        request.exchange().record().notes.insert(AudienceChecked(self.checks_audience));
         Caller::note(request.exchange(), |caller| caller.claims = Some(Arc::new(claims)));
         Ok(next.run(request).await?)
     }

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ::http::Method;
+use percent_encoding::percent_decode_str;
 use pontoon_ai_formats::json::{Members, printed};
-use pontoon_ai_formats::{Call, Failure, Format, Usage};
+use pontoon_ai_formats::{Call, Failure, Format, OUTPUT_TOKENS_MIN, Usage};
 use pontoon_base::hex;
 use pontoon_base::wildcard;
 use pontoon_http::{Request, Response};
@@ -19,14 +20,15 @@ use sha2::{Digest as _, Sha256};
 
 use super::deny::{ClientFormat, Deny};
 use super::step::{Context, Halt, Place, Step};
-use crate::body;
 use crate::budget::{
     self, Asked, Ceiling, Limit, LimitOptions, LimitsOptions, OUTPUT_ESTIMATE, Tab,
 };
 use crate::caller::{Caller, member};
 use crate::meter::{Served, metered};
+use crate::passed::{self, Restricted};
 use crate::price;
 use crate::statistics::Kind;
+use crate::{body, form};
 
 /// A limit on output below this is one that every model takes.
 const SMALL_OUTPUT: u64 = 4096;
@@ -189,7 +191,16 @@ impl Cashier {
         let format = self.options.client_request_format.of(request);
         let is_free = request.method() != Method::POST
             || request.uri().path().ends_with("/messages/count_tokens");
-        if is_free || (format == Format::Custom && !body::may_have_object(request).await?) {
+        if is_free {
+            return Ok(None);
+        }
+        if body::format(request) == Format::Custom {
+            request.extensions_mut().insert(Restricted);
+        }
+        if format == Format::Custom
+            && !form::is_upload(request)
+            && !body::may_have_object(request).await?
+        {
             return Ok(None);
         }
         let call = body::call(request, format).await?;
@@ -199,7 +210,10 @@ impl Cashier {
         {
             return Err(Failure::invalid("a token limit applies, and the tokens of a `background` response cannot be counted").into());
         }
-        let names_model = !call.model.is_empty() || request.uri().path().contains("/models/");
+        let path = percent_decode_str(request.uri().path()).decode_utf8_lossy();
+        let names_model = !call.model.is_empty()
+            || path.contains("/models/")
+            || passed::model_endpoint(&path).is_some();
         Ok((format != Format::Custom
             || names_model
             || limits.iter().any(|limit| limit.has_query()))
@@ -257,11 +271,13 @@ impl Cashier {
             return Ok(response);
         }
         forward(&mut request, &call, &tab, output);
+        tab.follow(request.exchange());
         let mut response = next.run(request).await.inspect_err(|_| tab.charge(Usage::default()))?;
         let (served, account) = (response.extensions().get::<Served>().copied(), tab.account());
         let model = response.extensions().get().map_or(&call.model, |Asked(model)| model);
         let of_target = if let Some(Served::Target(price)) = served { price } else { None };
-        tab.price = self.own_price(model).or(of_target).unwrap_or(tab.price);
+        let own = self.own_price(model);
+        (tab.price, tab.has_own_price) = (own.or(of_target).unwrap_or(tab.price), own.is_some());
         match served {
             None | Some(Served::Target(_)) if response.status().is_success() => {
                 response = metered(response, &call, tab).await;
@@ -283,7 +299,8 @@ fn forward(request: &mut Request, call: &Call, tab: &Tab, output: u64) {
         bytes = call.edited(|members| call.asking_usage(members).into_iter().collect());
     } else if !call.streams && !matches!(call.format, Format::Custom | Format::Embeddings) {
         let is_short = tab.room < output;
-        let tokens = ((if is_short { tab.room } else { tab.ceiling() }) / call.choices).max(1);
+        let least = if call.format == Format::Responses { OUTPUT_TOKENS_MIN } else { 1 };
+        let tokens = ((if is_short { tab.room } else { tab.ceiling() }) / call.choices).max(least);
         if is_short || (call.output_max.is_none() && tokens < SMALL_OUTPUT) {
             bytes = call.edited(|members| call.limiting(members, &call.model, tokens));
         }

@@ -2,7 +2,10 @@
 //!
 //! The id of a session gets the mark of its server in front, so any peer finds that server without asking another.
 
+mod message;
 mod policy;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
@@ -17,7 +20,7 @@ use serde_json::{Value, json};
 
 use self::policy::{Action, Policies, Policy};
 use super::predicate::Facts;
-use super::resource::{self, Resource};
+use super::resource::{self, AudienceChecked, Resource, unauthorized};
 use super::step::{Context, Halt, Place, Step};
 use crate::body;
 use crate::caller::Caller;
@@ -25,6 +28,9 @@ use crate::statistics::{Kind, Labels, Sample};
 use crate::stream_filter::{Filter, Flow, filter};
 
 const SESSION: HeaderName = HeaderName::from_static("mcp-session-id");
+const VERSION: HeaderName = HeaderName::from_static("mcp-protocol-version");
+/// SDKs for earlier revisions of the protocol close the whole session when one call gets an HTTP error.
+const TOLERANT_VERSION: &[u8] = b"2026-07-28";
 /// Codes of JSON-RPC.
 const INVALID: i32 = -32_600;
 const FORBIDDEN: i32 = -32_003;
@@ -37,15 +43,15 @@ pub(super) struct Options {
     resource_metadata: Option<resource::Options>,
     /// Rules for calls; the first match decides. Default: none.
     policies: Vec<Policy>,
-    /// Action if no policy matches. `initialize`, `server/discover`, `ping` and notifications pass unless a policy denies them.
-    /// Default: `deny` if there are policies.
+    /// Action if no policy matches. `initialize`, `server/discover`, `ping`, notifications and listening for changed lists pass
+    /// unless a policy denies them. Default: `deny` if there are policies.
     default_action: Option<Action>,
     /// Rules that `show` or `hide` list entries, by `mcp.params.name` or `mcp.params.uri`. Default: list what can be called.
     list_policies: Vec<Policy>,
     /// `show` or `hide`, if no list policy matches.
     list_default_action: Option<Action>,
-    /// Rejects with a JSON-RPC error and 200, instead of 403. Default: false.
-    graceful_errors: bool,
+    /// Rejects with a JSON-RPC error and 200, instead of 403. Default: only for a `MCP-Protocol-Version` before 2026-07-28.
+    graceful_errors: Option<bool>,
 }
 
 pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, String> {
@@ -54,17 +60,17 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
     } else {
         Action::Deny
     });
-    let policies = Policies {
-        calls: options.policies,
+    let policies = Policies::new(
+        options.policies,
         default,
-        lists: options.list_policies,
-        list_default: options.list_default_action,
-    };
+        options.list_policies,
+        options.list_default_action,
+    );
     let mcp = Mcp {
         place: Place::of(context),
         resource: options.resource_metadata.as_ref().map(Resource::new).transpose()?,
         policies: Arc::new(policies),
-        refusal: if options.graceful_errors { StatusCode::OK } else { StatusCode::FORBIDDEN },
+        graceful_errors: options.graceful_errors,
     };
     Ok(mcp.shared())
 }
@@ -73,7 +79,7 @@ struct Mcp {
     place: Place,
     resource: Option<Resource>,
     policies: Arc<Policies>,
-    refusal: StatusCode,
+    graceful_errors: Option<bool>,
 }
 
 fn error(status: StatusCode, id: &Value, code: i32, message: &str) -> Response {
@@ -97,6 +103,31 @@ fn pin(request: &mut Request) -> Option<()> {
 }
 
 impl Mcp {
+    /// The response to a request for the metadata, or with a token that was issued for something else.
+    fn intercept(&self, request: &Request) -> Option<Response> {
+        let resource = self.resource.as_ref()?;
+        resource.serve(request).or_else(|| {
+            let claims = Caller::of(request.exchange()).claims?;
+            let is_checked =
+                request.exchange().record().notes.get() == Some(&AudienceChecked(true));
+            let message = "the token is for another audience";
+            (!is_checked && !resource.is_audience_of(&claims))
+                .then(|| unauthorized(request, Some(resource), "invalid_token", message))
+        })
+    }
+
+    fn denial_status(&self, request: &Request, id: &Value) -> StatusCode {
+        let version = request.headers().get(VERSION);
+        // Without an id, only the status can tell the client.
+        let is_fragile =
+            !id.is_null() && version.is_some_and(|version| version.as_bytes() < TOLERANT_VERSION);
+        if self.graceful_errors.unwrap_or(is_fragile) {
+            StatusCode::OK
+        } else {
+            StatusCode::FORBIDDEN
+        }
+    }
+
     async fn forward(
         &self,
         mut request: Request,
@@ -131,23 +162,21 @@ impl Mcp {
 
 impl Step for Mcp {
     async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
-        if let Some(metadata) = self.resource.as_ref().and_then(|resource| resource.serve(&request))
-        {
-            return Ok(metadata);
+        if let Some(response) = self.intercept(&request) {
+            return Ok(response);
         }
         let bytes = body::of_request(&mut request, &body::MCP_BYTES_MAX).await?;
-        let messages =
-            match policy::messages(if bytes.is_empty() { b"[]" } else { &bytes }, &self.policies) {
-                Ok(messages) => messages,
-                Err(problem) => {
-                    return Ok(error(
-                        StatusCode::BAD_REQUEST,
-                        &Value::Null,
-                        INVALID,
-                        &problem.to_string(),
-                    ));
-                }
-            };
+        let messages = match self.policies.messages(if bytes.is_empty() { b"[]" } else { &bytes }) {
+            Ok(messages) => messages,
+            Err(problem) => {
+                return Ok(error(
+                    StatusCode::BAD_REQUEST,
+                    &Value::Null,
+                    INVALID,
+                    &problem.to_string(),
+                ));
+            }
+        };
         body::forward(&mut request, bytes);
         let (Caller { key, claims, .. }, started) =
             (Caller::of(request.exchange()), request.exchange().started);
@@ -167,7 +196,7 @@ impl Step for Mcp {
             json::set(&mut caller, "mcp", message);
             self.policies
                 .refusal(Facts::of(&caller))
-                .map(|reason| error(self.refusal, &id, FORBIDDEN, reason))
+                .map(|reason| error(self.denial_status(&request, &id), &id, FORBIDDEN, reason))
         });
         json::set(&mut caller, "mcp", Value::Null);
         let (result, outcome) = match refusal {

@@ -26,8 +26,8 @@ enum Subject {
     /// With one argument: what a judge has said.
     Said,
     Member(String),
-    /// Of functions that begin with `JSON`.
-    Query(Query),
+    /// Of functions that begin with `JSON`, and how it was written.
+    Query(Query, String),
 }
 
 enum Test {
@@ -84,7 +84,8 @@ fn term(parser: &mut Parser<'_>) -> Result<Term, String> {
     let subject = match operands.len() {
         0 => return Err(format!("`{name}` needs arguments")),
         _ if plain != name => {
-            Subject::Query(operands.remove(0).parse::<Query>().map_err(|error| error.to_string())?)
+            let path = operands.remove(0);
+            Subject::Query(path.parse::<Query>().map_err(|error| error.to_string())?, path)
         }
         1 if name != "Exists" => Subject::Said,
         _ => Subject::Member(operands.remove(0)),
@@ -116,6 +117,26 @@ impl Predicate {
     pub(super) fn holds(&self, facts: Facts<'_>, assumed: bool) -> bool {
         self.0.holds(&|term| term.holds(facts, assumed))
     }
+
+    /// The paths and queries that it reads, as they were written.
+    pub(super) fn paths(&self) -> Vec<&str> {
+        paths(&self.0)
+    }
+}
+
+fn paths(condition: &Condition<Term>) -> Vec<&str> {
+    match condition {
+        Condition::Any(parts) | Condition::All(parts) => parts.iter().flat_map(paths).collect(),
+        Condition::Term(Term::Not(inner)) => paths(inner),
+        Condition::Term(Term::Call { subject, operands, .. }) => {
+            let own = match subject {
+                Subject::Member(path) | Subject::Query(_, path) => Some(path.as_str()),
+                Subject::Said => None,
+            };
+            let inserted = operands.iter().flat_map(|operand| operand.split("${").skip(1));
+            inserted.filter_map(|rest| rest.split('}').next()).chain(own).collect()
+        }
+    }
 }
 
 impl Term {
@@ -130,7 +151,7 @@ impl Term {
             _ if operands.iter().any(is_unknown) => return assumed,
             Subject::Member(path) if is_unknown(path) => return assumed,
             Subject::Member(path) => member(facts.root, path).into_iter().collect(),
-            Subject::Query(query) => query.find(facts.root),
+            Subject::Query(query, _) => query.find(facts.root),
             Subject::Said => vec![facts.said],
         };
         let operands: Option<Vec<String>> =

@@ -4,10 +4,10 @@ use ::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, WWW_AUTHENTICATE};
 use ::http::{HeaderValue, Method, Uri};
 use bytes::Bytes;
 use pontoon_ai_formats::Failure;
-use pontoon_ai_formats::json::compact;
+use pontoon_ai_formats::json::{compact, items, text};
 use pontoon_http::{Request, Response};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::body;
 
@@ -16,7 +16,7 @@ const WELL_KNOWN: &str = "/.well-known/oauth-protected-resource";
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Options {
-    /// URL of the protected resource.
+    /// URL of the protected resource. A token must have it as its `aud`, unless the `jwt` middleware checks another audience.
     resource: String,
     /// URLs of its authorization servers.
     authorization_servers: Vec<String>,
@@ -26,7 +26,12 @@ pub(super) struct Options {
     resource_documentation: Option<String>,
 }
 
+/// Noted by `jwt` for the token that it has accepted: whether its own options have checked `aud`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct AudienceChecked(pub(super) bool);
+
 pub(super) struct Resource {
+    uri: Uri,
     /// Of the resource itself.
     path: String,
     metadata: Bytes,
@@ -49,9 +54,20 @@ impl Resource {
             "bearer_methods_supported": ["header"],
         }));
         Ok(Self {
+            uri,
             path,
             metadata: metadata.to_string().into(),
             challenge: challenge.parse().map_err(|_invalid| wrong)?,
+        })
+    }
+
+    /// True if a token with these claims was issued for this resource (RFC 8707). Issuers differ in case and in a final slash.
+    pub(super) fn is_audience_of(&self, claims: &Value) -> bool {
+        let audiences = items(&claims["aud"]).iter().chain([&claims["aud"]]);
+        audiences.filter_map(|audience| text(audience).parse::<Uri>().ok()).any(|uri| {
+            (uri.scheme(), uri.authority(), uri.query())
+                == (self.uri.scheme(), self.uri.authority(), self.uri.query())
+                && uri.path().trim_end_matches('/') == self.path
         })
     }
 

@@ -4,33 +4,45 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use ::http::HeaderValue;
 use ::http::header::{CONTENT_TYPE, RETRY_AFTER};
-use ::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
-use pontoon_ai_formats::json::Members;
-use pontoon_ai_formats::{Answer, Call, Cause, Failure, Format, Progress, Stop, translate};
+use pontoon_ai_formats::{
+    Answer, Call, Cause, Failure, Format, Progress, Stop, Usage, join_batches,
+};
 use pontoon_base::clock;
 use pontoon_base::timer::Timer;
-use pontoon_http::{Body, Response, fields, retry_after};
-use pontoon_service::ai::Provider;
-use pontoon_service::ai::{self, Native};
+use pontoon_http::{Body, Exchange, Response, fields, retry_after};
+use pontoon_service::ai::{self, Provider};
 use pontoon_upstream::Transport;
-use serde_json::Value;
 use tracing::{debug, warn};
 
+use super::bedrock::{self, Signer};
+use super::items;
+use super::outgoing::Outgoing;
+use super::vertex::{self, Login};
+use crate::budget::Charges;
+use crate::caller::Caller;
 use crate::gateway::Gateway;
-use crate::meter::{Meter, Relayed, Served};
-use crate::price;
-use crate::provider::{self, ANTHROPIC_VERSION, Endpoint, Operation};
-use crate::targets::Profile;
+use crate::meter::{Meter, Relayed, Served, metered};
+use crate::models::Catalog;
+use crate::provider::{self, Endpoint};
+use crate::targets::{Profile, model_key};
 use crate::telemetry::{Origin, Report};
-use crate::{body, credentials};
+use crate::{body, credentials, price};
+
+/// Shorter values of headers are not taken for secrets.
+const SECRET_BYTES_MIN: usize = 8;
 
 pub(super) struct Target {
     pub(super) profile: Arc<Profile>,
     pub(super) options: ai::Target,
     name: HeaderValue,
-    endpoint: Endpoint,
+    pub(super) endpoint: Endpoint,
+    signer: Option<Signer>,
+    login: Option<Login>,
+    /// The token and the values of `headers`.
+    secrets: Vec<String>,
     gateway: Arc<Gateway>,
     cooldown: Duration,
     timeout: Option<Duration>,
@@ -42,6 +54,8 @@ pub(super) struct Setback {
     /// `None`: the request cannot be put into the target's format.
     pub(super) cause: Option<Cause>,
     pub(super) response: Response,
+    /// What the provider has charged for it.
+    billed: Option<Usage>,
 }
 
 impl Setback {
@@ -49,7 +63,30 @@ impl Setback {
         Box::new(Self {
             cause: Some(failure.cause()),
             response: body::refusal(call.format, failure),
+            billed: None,
         })
+    }
+
+    /// Has budgets pay for a response that the client does not get.
+    pub(super) fn discard(&self, exchange: &Exchange) {
+        if let (Some(usage), Some(Served::Target(price))) =
+            (self.billed, self.response.extensions().get())
+        {
+            exchange
+                .record()
+                .notes
+                .get_or_insert_default::<Charges>()
+                .discarded
+                .push((usage, *price));
+        }
+    }
+
+    /// Budgets read the usage of a successful response themselves.
+    pub(super) fn pass_on(self, exchange: &Exchange) -> Response {
+        if !self.response.status().is_success() {
+            self.discard(exchange);
+        }
+        self.response
     }
 
     pub(super) fn wait(&self) -> Option<Duration> {
@@ -87,9 +124,17 @@ impl Target {
     ) -> Result<Self, String> {
         let token =
             credentials::token(options.token.expose(), &options.token_file, &options.token_env)?;
+        let uses_own = |provider| options.provider == provider && token.is_empty();
+        let (signs, logs_in) = (uses_own(Provider::Bedrock), uses_own(Provider::Vertex));
+        let url = match options.provider {
+            Provider::Bedrock => bedrock::base_url(&options, signs, service)?,
+            Provider::Vertex => vertex::base_url(&options, logs_in, service)?,
+            _ => options.base_url.clone(),
+        };
+        let id = format!("{service}/{}", options.name);
         let endpoint = Endpoint::new(
             options.provider,
-            &options.base_url,
+            &url,
             token,
             provider::headers(&options.headers)?,
             transport,
@@ -98,17 +143,20 @@ impl Target {
             return Err("a price must not be negative".to_owned());
         }
         let profile = gateway.targets.add(Profile {
-            id: format!("{service}/{}", options.name).into(),
+            catalog: Catalog::new(&id, &options, &all.models),
+            id: id.into(),
             model: if options.model.is_empty() { "*" } else { &options.model }.to_owned(),
             provider: provider::conventional_name(options.provider),
             url: endpoint.server.url().clone(),
-            price: options.price,
         });
         Ok(Self {
             name: options
                 .name
                 .parse()
                 .map_err(|_invalid| "the name is not a valid header value")?,
+            signer: Signer::new(&options.region, &url).filter(|_| signs),
+            login: gateway.google.filter(|_| logs_in).map(Login::new),
+            secrets: secrets(&options),
             profile,
             options,
             endpoint,
@@ -119,155 +167,199 @@ impl Target {
         })
     }
 
-    pub(super) async fn ask(self: &Arc<Self>, request: &Origin<'_>, call: &Call) -> Outcome {
-        let mut outcome = match self.prepare(request.headers, call) {
-            Ok((format, outgoing)) => self.exchange(request, call, format, outgoing).await,
+    /// `marks`: the ids of a stored response get the mark of this account.
+    pub(super) async fn ask(
+        self: &Arc<Self>,
+        request: &Origin<'_>,
+        call: &Call,
+        marks: bool,
+    ) -> Outcome {
+        let entry = self.profile.catalog.entry(&call.model);
+        let mut outcome = match self.outgoing(request, call, &entry.model) {
+            Ok(mut outgoing) => {
+                let translated = outgoing.translated.take();
+                let mut report = Report::new(self.gateway.clone(), request, call, &self.profile);
+                report.price = entry.price;
+                let mut outcome = self
+                    .exchange(request, translated.as_ref().unwrap_or(call), outgoing, report)
+                    .await;
+                match (&mut outcome, translated) {
+                    (Ok(response), Some(call)) if call.format == Format::Responses => {
+                        items::keep(
+                            response,
+                            &call,
+                            &Caller::of(request.exchange),
+                            &self.gateway,
+                            &self.profile.id,
+                        );
+                    }
+                    (Ok(response), None) if marks => items::mark(response, &entry.model.account),
+                    _ => {}
+                }
+                outcome
+            }
             Err(failure) => Err(Box::new(Setback { cause: None, ..*Setback::of(failure, call) })),
         };
         let response = match &mut outcome {
             Ok(response) => response,
             Err(setback) => {
-                self.judge(setback.cause, setback.wait());
+                self.judge(setback.cause, setback.wait(), &call.model);
                 &mut setback.response
             }
         };
         response
             .headers_mut()
             .insert(const { ::http::HeaderName::from_static("x-ai-target") }, self.name.clone());
-        response.extensions_mut().insert(Served::Target(self.profile.price));
+        response.extensions_mut().insert(Served::Target(entry.price));
         outcome
     }
 
-    /// Has all peers ask others first, where the fault is the target's.
-    fn judge(&self, cause: Option<Cause>, wait: Option<Duration>) {
-        let Some(cause @ (Cause::Credentials | Cause::Timeout | Cause::Unavailable)) = cause else {
+    /// Has all peers ask others first for `model`, where the fault is the target's.
+    fn judge(&self, cause: Option<Cause>, wait: Option<Duration>, model: &str) {
+        if let Some(cause @ (Cause::Credentials | Cause::Timeout | Cause::Unavailable)) = cause {
+            let serves_one =
+                !self.options.provider_model.is_empty() || !self.profile.model.contains('*');
+            self.rest(cause, wait.unwrap_or(self.cooldown), Some(model).filter(|_| !serves_one));
+        }
+    }
+
+    /// Begins a cooldown for one model, or for all.
+    fn rest(&self, cause: Cause, time: Duration, model: Option<&str>) {
+        let (targets, id) = (&self.gateway.targets, &self.profile.id);
+        if time.is_zero() || (model.is_some() && targets.is_resting(id, None)) {
             return;
-        };
-        let (targets, time) = (&self.gateway.targets, wait.unwrap_or(self.cooldown));
-        if !time.is_zero() {
-            if targets.rest(self.profile.id.clone(), time) {
-                warn!(ai_target = %self.profile.id, ?cause, ?time, "AI target failed; it is tried last during its cooldown");
-            }
-            targets.news.notify_one();
         }
-    }
-
-    /// Of the client's headers only those go on that choose a version of the format: neither its key nor its address.
-    fn prepare(
-        &self,
-        headers: &HeaderMap,
-        call: &Call,
-    ) -> Result<(Format, ::http::Request<Bytes>), Failure> {
-        let ai::Target { provider, provider_model, native_formats, .. } = &self.options;
-        let format = match call.format {
-            Format::Responses if native_formats.contains(&Native::Responses) => call.format,
-            Format::Messages if native_formats.contains(&Native::Messages) => call.format,
-            _ => provider::server_format(*provider, call.format),
-        };
-        let model = if provider_model.is_empty() { &call.model } else { provider_model };
-        let model =
-            model.strip_prefix("models/").filter(|_| format == Format::Gemini).unwrap_or(model);
-        let operation =
-            Operation { client: call.format, server: format, model, streams: call.streams };
-        let mut outgoing = self.endpoint.request(&operation, self.body(call, format, model)?)?;
-        let own = outgoing.headers_mut();
-        for (name, value) in headers.iter().filter(|_| format == call.format) {
-            if matches!(name.as_str(), "anthropic-version" | "anthropic-beta" | "openai-beta") {
-                own.entry(name).or_insert(value.clone());
-            }
+        if targets.rest(model.map_or_else(|| id.clone(), |model| model_key(id, model)), time) {
+            warn!(ai_target = %id, model, ?cause, ?time, "AI target failed; it is tried last during its cooldown");
         }
-        if format == Format::Messages {
-            own.entry("anthropic-version").or_insert(HeaderValue::from_static(ANTHROPIC_VERSION));
-        }
-        Ok((format, outgoing))
-    }
-
-    fn body(&self, call: &Call, format: Format, model: &str) -> Result<Bytes, Failure> {
-        let is_native = format == call.format && self.options.provider == Provider::Anthropic;
-        let messages = is_native.then(|| call.without_unsigned_thoughts()).flatten();
-        let bytes = if format != call.format {
-            translate(call, format, model)?
-        } else if model != call.model || call.lacks_usage || messages.is_some() {
-            call.edited(|members| {
-                let mut changes = vec![("model", model.into())];
-                changes.extend(call.asking_usage(members));
-                changes.extend(messages.map(|messages| ("messages", messages)));
-                if let Some(tokens) = call
-                    .output_max
-                    .filter(|_| format.output_limit(model) != format.output_limit(&call.model))
-                {
-                    changes.extend(call.limiting(members, model, tokens));
-                }
-                changes
-            })
-        } else {
-            call.bytes.clone()
-        };
-        if !call.streams
-            || self.options.stream_usage.unwrap_or(self.options.provider != Provider::Mistral)
-        {
-            return Ok(bytes);
-        }
-        Ok(Members::parse(&bytes)?.with(&[("stream_options", Value::Null)]).into())
+        targets.news.notify_one();
     }
 
     async fn exchange(
         self: &Arc<Self>,
         request: &Origin<'_>,
         call: &Call,
-        format: Format,
-        outgoing: ::http::Request<Bytes>,
+        mut outgoing: Outgoing,
+        mut report: Report,
     ) -> Outcome {
-        let (mut report, mut timer) =
-            (Report::new(self.gateway.clone(), request, call, &self.profile), Timer::default());
+        let (format, mut timer) = (outgoing.format, Timer::default());
         timer.set_after(self.timeout);
+        if let Some(span) = &report.span {
+            span.context().write(outgoing.request.headers_mut());
+        }
         let answered = before(&mut timer, async {
-            let mut response = self.send(request, outgoing, &report).await?;
-            let streams =
-                call.streams && response.status().is_success() && body::is_stream(&response);
+            if !outgoing.more.is_empty() {
+                return Box::pin(self.send_batches(request, outgoing)).await;
+            }
+            let mut response = self.send(request, outgoing.request).await?;
+            let streams = response.status().is_success()
+                && match format {
+                    Format::Custom => !body::media_type(&response).contains("json"),
+                    _ => call.streams && body::is_stream(&response),
+                };
             let whole = if streams { None } else { Some(body::of_response(&mut response).await?) };
             Ok((response, whole))
         });
-        let failure = match answered.await {
+        let (mut response, whole) = match answered.await {
+            Ok((response, _)) if format == Format::Custom && response.status().is_success() => {
+                return Ok(Box::pin(metered(response, call, report)).await);
+            }
+            Ok((response, Some(whole))) => (response, whole),
             Ok((response, None)) => {
-                let attempt = Attempt { report, target: self.clone() };
-                return Box::pin(attempt.open(response, format, call, timer)).await;
+                let attempt = Attempt { report, target: self.clone(), model: call.model.clone() };
+                return Box::pin(attempt.open(response, format, call)).await;
             }
-            Ok((response, Some(whole))) if !response.status().is_success() => {
-                return Err(self.refused(response, &whole, call, &mut report));
+            Err(failure) => {
+                report.fail(&failure);
+                return Err(Setback::of(failure, call));
             }
-            Ok((mut response, Some(whole))) => {
-                match Answer::convert(format, whole, call, clock::coarse_seconds()) {
-                    Ok((bytes, progress)) => {
-                        body::replace(&mut response, |_| bytes.into());
-                        response.headers_mut().insert(
-                            CONTENT_TYPE,
-                            if call.streams { body::EVENTS } else { body::JSON },
-                        );
-                        report.finish(&progress, None);
-                        return unless_refused(is_refusal(&progress), response);
-                    }
-                    Err(failure) => self.discreet(failure),
-                }
-            }
-            Err(failure) => failure,
         };
-        report.fail(&failure);
-        Err(Setback::of(failure, call))
+        if !response.status().is_success() {
+            let (failure, setback) = self.refused(response, &whole, call.format);
+            report.fail(&failure);
+            return Err(setback);
+        }
+        match Answer::convert(format, whole.clone(), call, clock::coarse_seconds()) {
+            Ok((bytes, progress)) => {
+                body::replace(&mut response, |_| bytes.into());
+                response
+                    .headers_mut()
+                    .insert(CONTENT_TYPE, if call.streams { body::EVENTS } else { body::JSON });
+                report.finish(&progress, None);
+                unless_refused(refusal_cost(&progress), response)
+            }
+            Err(failure) => {
+                let progress = Answer::of_failed(format, &whole, call);
+                report.fail(&failure);
+                report.finish(&progress, None);
+                Err(self.failed(failure, &progress, call))
+            }
+        }
+    }
+
+    fn failed(&self, failure: Failure, progress: &Progress, call: &Call) -> Box<Setback> {
+        Box::new(Setback {
+            billed: progress.billed(),
+            ..*Setback::of(self.discreet(failure), call)
+        })
+    }
+
+    /// One after the other, since providers limit their rate. The first error ends it.
+    async fn send_batches(
+        &self,
+        request: &Origin<'_>,
+        outgoing: Outgoing,
+    ) -> Result<(Response, Option<Bytes>), Failure> {
+        let (head, first) = outgoing.request.into_parts();
+        let (mut last, mut all) = (Response::default(), Vec::new());
+        for batch in [first].into_iter().chain(outgoing.more) {
+            last = self.send(request, ::http::Request::from_parts(head.clone(), batch)).await?;
+            let whole = body::of_response(&mut last).await?;
+            if !last.status().is_success() {
+                return Ok((last, Some(whole)));
+            }
+            all.push(whole);
+        }
+        Ok((last, Some(join_batches(&all)?)))
+    }
+
+    /// The response to a request that runs no model.
+    pub(super) async fn fetch(
+        &self,
+        request: &Origin<'_>,
+        outgoing: ::http::Request<Bytes>,
+        dialect: Format,
+    ) -> Result<Response, Failure> {
+        let mut timer = Timer::default();
+        timer.set_after(self.timeout);
+        let fetched = before(&mut timer, async {
+            let mut response = self.send(request, outgoing).await?;
+            if response.status().is_success() {
+                return Ok(response);
+            }
+            let whole = body::of_response(&mut response).await?;
+            Ok(self.refused(response, &whole, dialect).1.response)
+        });
+        fetched.await
     }
 
     async fn send(
         &self,
         request: &Origin<'_>,
         mut outgoing: ::http::Request<Bytes>,
-        report: &Report,
     ) -> Result<Response, Failure> {
-        if let Some(span) = &report.span {
-            span.context().write(outgoing.headers_mut());
+        if let Some(signer) = &self.signer {
+            Box::pin(signer.sign(&mut outgoing)).await?;
+        }
+        if let Some(login) = &self.login {
+            Box::pin(login.authorize(&mut outgoing)).await?;
         }
         let result = self.endpoint.server.call(outgoing, request.exchange).await;
         let mut response = result.map_err(|error| {
             error.log(&self.profile.id);
+            if error.nothing_sent() {
+                self.rest(Cause::Unavailable, self.cooldown, None);
+            }
             let what = if error.nothing_sent() { "cannot be reached" } else { "did not respond" };
             let status = if error.status() == 504 { 504 } else { 502 };
             Failure::new(
@@ -276,6 +368,15 @@ impl Target {
                 format!("the target `{}` {what}", self.options.name),
             )
         })?;
+        if self.options.provider == Provider::Bedrock {
+            bedrock::decode(&mut response);
+        }
+        if let Some(signer) = self.signer.as_ref().filter(|_| response.status() == 403) {
+            Box::pin(signer.forget()).await;
+        }
+        if let Some(login) = self.login.as_ref().filter(|_| response.status() == 401) {
+            login.forget();
+        }
         // Cookies, `Alt-Svc` and the names of our account are not for clients.
         fields::remove(response.headers_mut(), |name| {
             let name = name.as_str();
@@ -290,8 +391,7 @@ impl Target {
 
     /// Providers quote the key that they refuse.
     fn without_token(&self, text: &str) -> String {
-        let token = self.options.token.expose().trim();
-        if token.len() < 8 { text.to_owned() } else { text.replace(token, "…") }
+        self.secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "…"))
     }
 
     fn discreet(&self, failure: Failure) -> Failure {
@@ -302,43 +402,66 @@ impl Target {
         &self,
         mut response: Response,
         whole: &[u8],
-        call: &Call,
-        report: &mut Report,
-    ) -> Box<Setback> {
+        format: Format,
+    ) -> (Failure, Box<Setback>) {
         let status = response.status().as_u16();
         let told = Failure::read(if status < 400 { 502 } else { status }, whole);
         let (cause, failure) = (told.cause(), self.discreet(told.clone()));
-        report.fail(&failure);
-        debug!(ai_target = %self.profile.id, status, ?cause, "AI target rejected the credentials");
+        debug!(ai_target = %self.profile.id, status, ?cause, "AI target rejected the request");
+        if let Some(delay) =
+            Failure::retry_delay(whole).filter(|_| !response.headers().contains_key(RETRY_AFTER))
+        {
+            body::advise(&mut response, delay, true);
+        }
+        if status == 401 {
+            self.rest(cause, self.cooldown, None);
+        }
         if cause == Cause::Credentials {
             // With 401 the client would doubt its own key.
             let message = format!(
                 "the target `{}` rejects the gateway's key or account with {status}",
                 self.options.name
             );
-            response =
-                body::refusal(call.format, Failure::new(502, "provider_credentials", message));
+            response = body::refusal(format, Failure::new(502, "provider_credentials", message));
             body::advise(&mut response, self.cooldown, false);
             response.headers_mut().remove(RETRY_AFTER);
-        } else if failure != told || status < 400 || !Failure::is_written_in(call.format, whole) {
-            let (own, body) = body::refusal(call.format, failure).into_parts();
+        } else if failure != told || status < 400 || !Failure::is_written_in(format, whole) {
+            let (own, body) = body::refusal(format, failure.clone()).into_parts();
             *response.status_mut() = own.status;
             response.headers_mut().extend(own.headers);
             body::replace(&mut response, |_| body);
         }
-        Box::new(Setback { cause: Some(cause), response })
+        (failure, Box::new(Setback { cause: Some(cause), response, billed: None }))
     }
 }
 
-fn is_refusal(progress: &Progress) -> bool {
-    progress.stop == Some(Stop::Refusal)
+/// Longest first, since one may contain another. Of `Bearer KEY`, a provider may quote the key alone.
+fn secrets(options: &ai::Target) -> Vec<String> {
+    let is_public = |name: &str| {
+        ["anthropic-", "openai-beta", "content-type", "user-agent", "accept"]
+            .iter()
+            .any(|it| name.to_ascii_lowercase().starts_with(it))
+    };
+    let headers =
+        options.headers.iter().filter(|(name, _)| !is_public(name)).map(|(_, value)| value);
+    let words = headers
+        .chain([&options.token])
+        .filter_map(|value| value.expose().split_whitespace().next_back());
+    let mut secrets: Vec<_> =
+        words.filter(|word| word.len() >= SECRET_BYTES_MIN).map(str::to_owned).collect();
+    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    secrets
 }
 
-fn unless_refused(is_refusal: bool, response: Response) -> Outcome {
-    if is_refusal {
-        Err(Box::new(Setback { cause: Some(Cause::ContentFilter), response }))
-    } else {
-        Ok(response)
+/// What a response has used, if it is a refusal.
+fn refusal_cost(progress: &Progress) -> Option<Usage> {
+    (progress.stop == Some(Stop::Refusal)).then(|| progress.usage())
+}
+
+fn unless_refused(billed: Option<Usage>, response: Response) -> Outcome {
+    match billed {
+        Some(_) => Err(Box::new(Setback { cause: Some(Cause::ContentFilter), response, billed })),
+        None => Ok(response),
     }
 }
 
@@ -346,33 +469,24 @@ fn unless_refused(is_refusal: bool, response: Response) -> Outcome {
 struct Attempt {
     report: Report,
     target: Arc<Target>,
+    model: String,
 }
 
 impl Attempt {
-    /// Holds a stream back until its first output: providers say 200 first, and that they are overloaded afterwards.
-    async fn open(
-        self,
-        mut response: Response,
-        format: Format,
-        call: &Call,
-        mut timer: Timer,
-    ) -> Outcome {
+    /// Holds a stream back until its first output: providers say 200 first, and that they are overloaded afterwards. Any event
+    /// restarts the timeout, since a model may think for long.
+    async fn open(self, mut response: Response, format: Format, call: &Call) -> Outcome {
         let target = self.target.clone();
         let mut stream = Relayed::new(std::mem::take(response.body_mut()), format, call, self);
-        let opened = before(&mut timer, async {
-            stream.open().await;
-            Ok(())
-        });
-        if let Err(late) = opened.await {
-            stream.fail(late);
-        }
+        stream.set_idle(target.timeout);
+        stream.open().await;
         if let Some(failure) = &stream.progress().failure {
-            return Err(Setback::of(target.discreet(failure.clone()), call));
+            return Err(target.failed(failure.clone(), stream.progress(), call));
         }
-        let is_refusal = is_refusal(stream.progress());
-        stream.idle = stream.idle.or(target.idle_timeout);
+        let billed = refusal_cost(stream.progress());
+        stream.set_idle(target.idle_timeout);
         body::replace(&mut response, |_| Body::stream(stream));
-        unless_refused(is_refusal, response)
+        unless_refused(billed, response)
     }
 }
 
@@ -386,7 +500,7 @@ impl Meter for Attempt {
     }
 
     fn finish(self, progress: &Progress, whole: Option<&[u8]>) {
-        self.target.judge(progress.failure.as_ref().map(Failure::cause), None);
+        self.target.judge(progress.failure.as_ref().map(Failure::cause), None, &self.model);
         self.report.finish(progress, whole);
     }
 }

@@ -4,7 +4,7 @@ use pontoon_dynamic::Configuration;
 use serde_json::{Map, Value, json};
 
 const HEADER: &str = "\
-# The custom resources of the provider `kubernetesCRD`. Not needed in a cluster that already has Traefik's definitions.
+# The custom resources of the provider `kubernetesCRD`. A cluster that already has Traefik's definitions needs them only for `AIService`.
 #
 # The API rejects values of the wrong type, and `kubectl apply` also unknown fields. Apply this file with each release: options
 # that a definition does not have are silently dropped.
@@ -75,7 +75,10 @@ impl Types {
         add(
             &mut made,
             [
-                ("kind", json!({"type": "string", "enum": ["Service", "TraefikService"]})),
+                (
+                    "kind",
+                    json!({"type": "string", "enum": ["Service", "TraefikService", "AIService"]}),
+                ),
                 ("middlewares", list(&reference())),
                 ("port", int_or_string()),
                 ("scheme", text()),
@@ -216,6 +219,14 @@ impl Types {
             ("mirroring", mirroring),
             ("failover", failover),
         ])
+    }
+
+    /// Files and variables of the proxy are not for a cluster's users to read.
+    fn ai_service(&self) -> Value {
+        let mut spec = self.of("ServiceAI");
+        remove(&mut spec["properties"]["targets"]["items"], &["tokenFile", "tokenEnv"]);
+        remove(&mut spec, &["modelsFile"]);
+        needing(&["targets"], &spec)
     }
 
     fn tls_option(&self) -> Value {
@@ -380,6 +391,7 @@ fn definitions() -> String {
             "Settings for TCP upstream connections.",
             types.client("TcpServersTransport"),
         ),
+        ("AIService", "Models of AI providers behind one API.", types.ai_service()),
     ];
     let all = all.iter().map(|(kind, description, spec)| definition(kind, description, spec));
     HEADER.to_owned() + &all.collect::<Vec<_>>().join("---\n")

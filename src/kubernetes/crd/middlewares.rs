@@ -16,7 +16,7 @@ use crate::names::Bearer;
 use crate::objects::Object;
 use crate::secrets;
 
-/// How a text in the options of a plugin names an entry of a secret: `urn:k8s:secret:NAME:ENTRY`.
+/// How a text in the options of a plugin or an `AIService` names an entry of a secret: `urn:k8s:secret:NAME:ENTRY`.
 const SECRET_URN: &str = "urn:k8s:secret:";
 /// And one of a config map.
 const MAP_URN: &str = "urn:k8s:configmap:";
@@ -91,7 +91,11 @@ impl Context<'_> {
             }
             "plugin" => {
                 let mut named = Vec::new();
-                members.values_mut().try_for_each(|it| self.resolve(namespace, it, &mut named))?;
+                // Secrets stay named, for readers of the API; the plugin gets their values separately.
+                let mut add = |text: &mut String, secret: &str| {
+                    named.push(json!({"name": text, "value": secret}));
+                };
+                members.values_mut().try_for_each(|it| self.resolve(namespace, it, &mut add))?;
                 if !named.is_empty() {
                     members.insert(plugin::SECRETS.to_owned(), named.into());
                 }
@@ -158,13 +162,13 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Puts what config maps hold in the place of texts that name them, at any depth. Secrets stay named, for readers of the
-    /// API; what they hold is added to `named`, for the plugin.
-    fn resolve(
+    /// Puts what config maps hold in the place of texts that name them, at any depth. `on_secret` gets each text that
+    /// names an entry of a secret, and that entry.
+    pub(super) fn resolve(
         &self,
         namespace: &str,
         value: &mut Value,
-        named: &mut Vec<Value>,
+        on_secret: &mut dyn FnMut(&mut String, &str),
     ) -> Result<(), String> {
         match value {
             Value::String(text) => {
@@ -175,7 +179,7 @@ impl Context<'_> {
                     place.ok_or_else(|| format!("`{text}`: write `{urn}NAME:ENTRY`"))?;
                 if urn == SECRET_URN {
                     let secret = secrets::entry(self.objects, namespace, name, entry)?;
-                    named.push(json!({"name": text, "value": secret}));
+                    on_secret(text, &secret);
                     return Ok(());
                 }
                 let map = self.objects.get::<ConfigMap>(namespace, name);
@@ -186,10 +190,10 @@ impl Context<'_> {
                 Ok(())
             }
             Value::Array(items) => {
-                items.iter_mut().try_for_each(|it| self.resolve(namespace, it, named))
+                items.iter_mut().try_for_each(|it| self.resolve(namespace, it, on_secret))
             }
             Value::Object(members) => {
-                members.values_mut().try_for_each(|item| self.resolve(namespace, item, named))
+                members.values_mut().try_for_each(|item| self.resolve(namespace, item, on_secret))
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => Ok(()),
         }

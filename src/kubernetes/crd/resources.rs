@@ -41,6 +41,7 @@ resources! {
     TlsStore(TlsStoreSpec) = "TLSStore", "tlsstores";
     ServersTransport(BTreeMap<String, Value>) = "ServersTransport", "serverstransports";
     ServersTransportTcp(BTreeMap<String, Value>) = "ServersTransportTCP", "serverstransporttcps";
+    AiService(BTreeMap<String, Value>) = "AIService", "aiservices";
 }
 
 /// A name, and a namespace where it is not that of who refers to it.

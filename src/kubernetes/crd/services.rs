@@ -45,9 +45,10 @@ impl Context<'_> {
                 Ok(Target::New(namespace.to_owned(), self.load_balancer(namespace, backend)?))
             }
             "TraefikService" => Ok(Target::Known(self.traefik_name(namespace, &backend.name))),
-            other => {
-                Err(format!("`{other}` is not a kind of service: use Service or TraefikService"))
-            }
+            "AIService" => self.ai_backend(own, backend).map(Target::Known),
+            other => Err(format!(
+                "`{other}` is not a kind of service: use Service, TraefikService or AIService"
+            )),
         }
     }
 

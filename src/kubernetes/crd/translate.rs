@@ -2,8 +2,8 @@
 
 use super::KubernetesCrd;
 use super::resources::{
-    IngressRoute, IngressRouteTcp, IngressRouteUdp, Middleware, MiddlewareTcp, RouteSpec,
-    ServersTransport, ServersTransportTcp, TlsOption, TlsStore, TraefikService,
+    AiService, IngressRoute, IngressRouteTcp, IngressRouteUdp, Middleware, MiddlewareTcp,
+    RouteSpec, ServersTransport, ServersTransportTcp, TlsOption, TlsStore, TraefikService,
 };
 use crate::backends::{Backends, Rules};
 use crate::core::{ConfigMap, EndpointSlice, Node, Secret, Service};
@@ -45,6 +45,8 @@ impl Translate for KubernetesCrd {
             Watched::all::<TlsStore>(),
             Watched::all::<ServersTransport>(),
             Watched::all::<ServersTransportTcp>(),
+            // Traefik's definitions and roles do not have it.
+            Watched::all::<AiService>().optional(),
         ];
         let mut watched: Vec<_> =
             ours.into_iter().map(|one| one.selected(&self.label_selector)).collect();
@@ -105,6 +107,7 @@ fn draft(options: &KubernetesCrd, objects: &Objects, names: &Names) -> Draft {
     objects.all::<Middleware>().for_each(|one| context.middleware(one, &mut draft));
     objects.all::<MiddlewareTcp>().for_each(|one| context.tcp_middleware(one, &mut draft));
     objects.all::<TraefikService>().for_each(|one| context.traefik_service(one, &mut draft));
+    objects.all::<AiService>().for_each(|one| context.ai_service(one, &mut draft));
     objects.all::<ServersTransport>().for_each(|one| context.transport(one, &mut draft));
     objects.all::<ServersTransportTcp>().for_each(|one| context.tcp_transport(one, &mut draft));
     draft

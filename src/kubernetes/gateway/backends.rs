@@ -19,7 +19,7 @@ use super::resources::{BackendRef, BackendTlsPolicy, ObjectRef, RouteRule};
 use super::sites::Shown;
 use crate::backends::{Backends, Found, Wish};
 use crate::core::{PortRef, Service, ServicePort};
-use crate::crd::resources::TraefikService;
+use crate::crd::resources::{AiService, TraefikService};
 use crate::draft::{Draft, MIDDLEWARES, Place, SERVICES, TCP_SERVICES, UDP_SERVICES, object};
 use crate::names::Names;
 use crate::objects::{Objects, Resource, key};
@@ -239,6 +239,12 @@ impl Finder<'_> {
         let (group, kind) = backend.kind();
         let name = &backend.to.name;
         let is_custom = self.custom.is_some() && !backend.route.streams();
+        if (group, kind) == ("traefik.io", "AIService")
+            && is_custom
+            && let Some(found) = self.custom::<AiService>(SERVICES, backend.namespace, name)
+        {
+            return Ok(found);
+        }
         if (group, kind) == ("traefik.io", "TraefikService") && (is_custom || name.contains('@')) {
             if !name.contains('@')
                 && let Some(found) =

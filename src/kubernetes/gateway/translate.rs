@@ -20,7 +20,7 @@ use super::statuses::set_statuses;
 use super::{EntryPoint, KubernetesGateway, infrastructure, leftovers, policies};
 use crate::backends::{Backends, Rules};
 use crate::core::{ConfigMap, EndpointSlice, Namespace, Outside, Secret, Service};
-use crate::crd::resources::{Middleware, TraefikService};
+use crate::crd::resources::{AiService, Middleware, TraefikService};
 use crate::draft::{Draft, MIDDLEWARES, SERVICES};
 use crate::follow::{Source, Translate, Translation};
 use crate::names::{Age, Names};
@@ -133,6 +133,7 @@ impl Translate for Gateways {
             watched.extend([
                 Watched::all::<Middleware>().selected(selector).optional(),
                 Watched::all::<TraefikService>().selected(selector).optional(),
+                Watched::all::<AiService>().selected(selector).optional(),
             ]);
         }
         watched
@@ -158,6 +159,9 @@ impl Translate for Gateways {
                     &one.meta.namespace,
                     &one.meta.name,
                 );
+            }
+            for one in objects.all::<AiService>() {
+                names.object::<AiService>(objects, SERVICES, &one.meta.namespace, &one.meta.name);
             }
             self.draft(objects, custom.map(|_custom| names))
         });

@@ -13,6 +13,14 @@ use crate::options::AccessLogFields;
 /// A field of a line. In the order of their names, in which JSON has them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Field {
+    AiCachedTokens,
+    AiCost,
+    AiInputTokens,
+    AiKey,
+    AiModel,
+    AiOutputTokens,
+    AiTarget,
+    AiTeam,
     ClientAddr,
     ClientHost,
     ClientPort,
@@ -85,8 +93,19 @@ impl Name {
     }
 }
 
+/// So many of [`FIELDS`], at its beginning, belong to the AI gateway.
+pub(super) const AI_FIELDS: usize = 8;
+
 /// Fields under their names, in order.
-pub(super) static FIELDS: [(Field, Name); 43] = [
+pub(super) static FIELDS: [(Field, Name); 51] = [
+    (Field::AiCachedTokens, Name::new("AICachedTokens")),
+    (Field::AiCost, Name::new("AICost")),
+    (Field::AiInputTokens, Name::new("AIInputTokens")),
+    (Field::AiKey, Name::new("AIKey")),
+    (Field::AiModel, Name::new("AIModel")),
+    (Field::AiOutputTokens, Name::new("AIOutputTokens")),
+    (Field::AiTarget, Name::new("AITarget")),
+    (Field::AiTeam, Name::new("AITeam")),
     (Field::ClientAddr, Name::new("ClientAddr")),
     (Field::ClientHost, Name::new("ClientHost")),
     (Field::ClientPort, Name::new("ClientPort")),

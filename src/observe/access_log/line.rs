@@ -9,7 +9,7 @@ use itoa::Integer;
 use pontoon_http::url::replace_login;
 use time::UtcOffset;
 
-use super::fields::{FIELDS, Field, Fields, Mode, Name};
+use super::fields::{AI_FIELDS, FIELDS, Field, Fields, Mode, Name};
 use super::subject::subject;
 use super::{text, times};
 use crate::otlp::messages::KeyValue;
@@ -179,7 +179,8 @@ impl Line<'_> {
         let (start, host) = (out.len(), self.host());
         let trailers = self.summary.response_trailers;
         let mut object = Object { out };
-        for (field, name) in &FIELDS {
+        let skipped = if self.summary.ai.is_some() { 0 } else { AI_FIELDS };
+        for (field, name) in FIELDS.get(skipped..).unwrap_or_default() {
             // Members stand in the order of their names.
             match field {
                 Field::EntryPointName => {
@@ -211,9 +212,16 @@ impl Line<'_> {
 
     fn member(&self, object: &mut impl Members, field: Field, name: &Name, host: &str) {
         let summary = self.summary;
-        let nanoseconds =
-            |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         match field {
+            Field::AiCachedTokens
+            | Field::AiCost
+            | Field::AiInputTokens
+            | Field::AiKey
+            | Field::AiModel
+            | Field::AiOutputTokens
+            | Field::AiTarget
+            | Field::AiTeam => self.of_ai(object, field, name),
             Field::ClientAddr => self.client_address(object, name),
             Field::ClientHost => object.text(name, &self.client_host()),
             Field::ClientPort => {
@@ -226,19 +234,13 @@ impl Line<'_> {
             Field::FailureMessage | Field::FailureMiddleware | Field::FailureReason => {
                 object.text_of(name, self.of_failure(field));
             }
-            Field::GzipRatio => {
-                if let Some(ratio) = self.gzip_ratio() {
-                    object.ratio(name, ratio);
-                }
-            }
+            Field::GzipRatio => self.gzip_ratio().into_iter().for_each(|it| object.ratio(name, it)),
             Field::KubernetesIngressName
             | Field::KubernetesIngressNamespace
             | Field::KubernetesServiceName
             | Field::KubernetesServicePort => object.text_of(name, self.of_ingress(field)),
             Field::OriginContentSize => {
-                if let Some(bytes) = self.origin_bytes() {
-                    object.number(name, bytes);
-                }
+                self.origin_bytes().into_iter().for_each(|bytes| object.number(name, bytes));
             }
             Field::OriginDuration => object.number(name, nanoseconds(self.origin_duration())),
             Field::OriginStatus => object.number(name, summary.origin_status),
@@ -279,6 +281,20 @@ impl Line<'_> {
             Field::TraceId | Field::TraceIdOtel => {
                 object.text_of(name, summary.trace.map(|ids| ids.trace_hex()));
             }
+        }
+    }
+
+    fn of_ai(&self, object: &mut impl Members, field: Field, name: &Name) {
+        let Some(ai) = self.summary.ai else { return };
+        match field {
+            Field::AiCachedTokens => object.number(name, ai.cached_tokens),
+            Field::AiCost => ai.cost.into_iter().for_each(|cost| object.ratio(name, cost)),
+            Field::AiInputTokens => object.number(name, ai.input_tokens),
+            Field::AiKey => object.text_of(name, ai.key.as_ref()),
+            Field::AiModel => object.text(name, &ai.model),
+            Field::AiOutputTokens => object.number(name, ai.output_tokens),
+            Field::AiTarget => object.text(name, &ai.target),
+            _ => object.text_of(name, ai.team.as_ref()),
         }
     }
 

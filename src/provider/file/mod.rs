@@ -15,6 +15,7 @@ mod credentials;
 pub(super) mod inline;
 mod known;
 mod last_known_good;
+mod model_files;
 pub mod options;
 mod read;
 mod rule_files;

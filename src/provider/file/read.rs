@@ -12,7 +12,7 @@ use pontoon_config::value::read_text;
 use pontoon_dynamic::Configuration;
 use pontoon_template as template;
 
-use super::{Source, credentials, inline, rule_files};
+use super::{Source, credentials, inline, model_files, rule_files};
 use crate::Entries;
 
 /// Folders below the one that is read; links in circles end here.
@@ -197,6 +197,7 @@ fn understand(
     };
     let mut inlined = inline::contents(&mut configuration);
     credentials::resolve(&mut configuration, &mut inlined);
+    model_files::resolve(&mut configuration, &mut inlined);
     rule_files::resolve(&mut configuration, &mut inlined);
     let left_out = inlined.problems.into_iter().map(|text| decode::Error::of_file(shown, text));
     let warnings = passed_over.into_iter().chain(left_out);

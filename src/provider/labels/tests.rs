@@ -318,3 +318,17 @@ fn messages_do_not_show_texts() {
         read_with(RULE, &[("traefik.http.middlewares.m.basicauth.usrs", "ann:$2y$05$secret")]);
     assert!(!problems[0].contains("secret"), "{problems:?}");
 }
+
+#[test]
+fn an_ai_service_gets_a_router_but_no_load_balancer() {
+    let all = good(&[
+        ("traefik.http.services.models.ai.targets[0].baseurl", "http://vllm:8000"),
+        ("traefik.http.services.models.ai.targets[1].provider", "ollama"),
+        ("traefik.http.services.models.ai.targets[1].price.input", "0.5"),
+    ]);
+    let service = &all["http"]["services"]["models"];
+    assert!(service.get("loadBalancer").is_none(), "{service}");
+    assert_eq!(service["ai"]["targets"][0]["baseUrl"], "http://vllm:8000");
+    assert_eq!(service["ai"]["targets"][1]["price"]["input"], 0.5);
+    assert_eq!(all["http"]["routers"]["web"]["service"], "models");
+}

@@ -78,7 +78,7 @@ fn own_endpoint(service: &str) -> Option<String> {
     own.map(|url| url.trim_end_matches('/').to_owned())
 }
 
-fn usual_endpoint(service: &str, region: &str) -> String {
+pub fn usual_endpoint(service: &str, region: &str) -> String {
     let name = if service == "sso" { "portal.sso" } else { service };
     let domain = DOMAINS.iter().find(|(start, _)| region.starts_with(start));
     format!("https://{name}.{region}.{}", domain.map_or("amazonaws.com", |(_, domain)| domain))
@@ -143,11 +143,7 @@ impl Service {
     /// Sends a signed call to an API with methods and paths.
     pub async fn send(&self, keys: &Keys, mut call: Call<'_>) -> Result<Response<Bytes>, Error> {
         call.headers.insert(HOST, self.host.clone());
-        let time = i64::try_from(clock::now().as_secs()).unwrap_or_default();
-        let time = OffsetDateTime::from_unix_timestamp(time).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-        let scope = Scope { region: &self.region, service: self.name, time };
-        sign_call(&mut call, keys, &scope)
-            .ok_or_else(|| Error::at("credentials", "the keys cannot be sent"))?;
+        sign(&mut call, keys, self.name, &self.region)?;
         let Call { method, target, headers, body } = call;
         let mut request = Request::new(body);
         *request.method_mut() = method;
@@ -156,6 +152,14 @@ impl Service {
         *request.headers_mut() = headers;
         Ok(patiently(&self.server, request).await?)
     }
+}
+
+/// Signs a call for now. Its headers must include `Host`.
+pub fn sign(call: &mut Call<'_>, keys: &Keys, service: &str, region: &str) -> Result<(), Error> {
+    let time = i64::try_from(clock::now().as_secs()).unwrap_or_default();
+    let time = OffsetDateTime::from_unix_timestamp(time).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    sign_call(call, keys, &Scope { region, service, time })
+        .ok_or_else(|| Error::at("credentials", "the keys cannot be sent"))
 }
 
 /// Asks up to three times where the server is busy or does not answer.

@@ -30,6 +30,23 @@ async fn each_sdk_works_with_each_family_of_providers() {
 }
 
 #[tokio::test]
+async fn agent_frameworks_complete_a_tool_loop_with_each_strict_provider() {
+    let mut command = script("frameworks");
+    command.env("PYTHONPATH", kept().join("frameworks"));
+    passes(command.env("NODE_FRAMEWORKS", kept().join("node-frameworks"))).await;
+}
+
+#[tokio::test]
+async fn targets_know_their_models_and_spend_is_kept() {
+    passes(&mut script("models")).await;
+}
+
+#[tokio::test]
+async fn other_endpoints_and_vertex_work_under_the_same_keys() {
+    passes(&mut script("endpoints")).await;
+}
+
+#[tokio::test]
 async fn targets_fall_back_and_no_text_is_doubled() {
     passes(&mut script("fallback")).await;
 }

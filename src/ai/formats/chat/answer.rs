@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::failure::Failure;
 use crate::json::{items, set, text};
 use crate::reader::{Delta, Kind, Progress, Reader, Stop};
+use crate::seal;
 use crate::usage::Usage;
 use crate::writer::Writer;
 
@@ -46,7 +47,7 @@ fn say(reader: &mut Reader, kind: Kind, value: &Value) {
     let text = reader.counted(value);
     match reader.deferred.iter_mut().find(|(_, known)| known.kind == kind) {
         Some((_, known)) => known.text.push_str(&text),
-        None => reader.deferred.push((None, Delta { kind, text })),
+        None => reader.deferred.push((None, Delta::new(kind, text))),
     }
 }
 
@@ -64,7 +65,7 @@ fn read_call(reader: &mut Reader, index: u64, call: &Value) {
         .rposition(|(known, delta)| *known == Some(index) && goes_on(&delta.kind))
     {
         let more = reader.counted(arguments);
-        if let Some((_, Delta { kind: Kind::Call { name: known, .. }, text: so_far })) =
+        if let Some((_, Delta { kind: Kind::Call { name: known, .. }, text: so_far, .. })) =
             reader.deferred.get_mut(place)
         {
             so_far.push_str(&more);
@@ -79,7 +80,7 @@ fn read_call(reader: &mut Reader, index: u64, call: &Value) {
         reader.begin_call(id, name);
         reader.arguments(arguments);
     } else if reader.deferred.len() < DEFERRED_MAX {
-        let delta = Delta { kind: reader.name_call(id, name), text: reader.counted(arguments) };
+        let delta = Delta::new(reader.name_call(id, name), reader.counted(arguments));
         reader.deferred.push((Some(index), delta));
     } else {
         reader
@@ -99,11 +100,13 @@ fn usage(usage: Usage) -> Value {
 
 pub(crate) fn whole(progress: &Progress, blocks: &[Delta], created: u64) -> Value {
     let (mut content, mut reasoning, mut calls) = (String::new(), String::new(), Vec::new());
-    for Delta { kind, text } in blocks {
+    let mut seals = String::new();
+    for Delta { kind, text, seal } in blocks {
+        seal::append(&mut seals, seal);
         match kind {
             Kind::Text => content.push_str(text),
             Kind::Reasoning => reasoning.push_str(text),
-            Kind::Call { id, name } => calls.push(json!({"id": id, "type": "function", "function": {"name": name, "arguments": text}})),
+            Kind::Call { id, name } => calls.push(json!({"id": format!("{id}{}", std::mem::take(&mut seals)), "type": "function", "function": {"name": name, "arguments": text}})),
         }
     }
     let content = Some(content).filter(|content| !content.is_empty() || calls.is_empty());
@@ -139,8 +142,10 @@ fn write_choice(writer: &mut Writer, progress: &Progress, mut delta: Value, stop
 }
 
 pub(crate) fn write_delta(writer: &mut Writer, progress: &Progress, delta: &Delta) {
-    let Delta { kind, text } = delta;
+    let Delta { kind, text, seal } = delta;
+    seal::append(&mut writer.seals, seal);
     let delta = match kind {
+        Kind::Reasoning if text.is_empty() => return,
         Kind::Text => json!({"content": text}),
         Kind::Reasoning => json!({"reasoning_content": text}),
         Kind::Call { .. } if writer.open.as_ref() == Some(kind) => {
@@ -149,6 +154,7 @@ pub(crate) fn write_delta(writer: &mut Writer, progress: &Progress, delta: &Delt
         Kind::Call { id, name } => {
             writer.open = Some(kind.clone());
             writer.count += 1;
+            let id = format!("{id}{}", std::mem::take(&mut writer.seals));
             json!({"tool_calls": [{"index": writer.count - 1, "id": id, "type": "function", "function": {"name": name, "arguments": text}}]})
         }
     };

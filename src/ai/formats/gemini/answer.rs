@@ -1,9 +1,15 @@
-//! Answers of `generateContent`; each event of a stream looks like a whole one.
+//! Responses of `generateContent`; each event of a stream looks like a whole one.
 
-use serde_json::Value;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
 
-use crate::json::items;
-use crate::reader::{Kind, Reader, Stop};
+use crate::failure::Failure;
+use crate::json::{compact, items, set, text};
+use crate::prompt::object_of;
+use crate::reader::{Delta, Kind, Progress, Reader, Stop};
+use crate::seal::{self, Signer};
+use crate::writer::Writer;
 
 pub(crate) fn read(reader: &mut Reader, answer: &Value) {
     reader.identify(&answer["responseId"], &answer["modelVersion"]);
@@ -14,8 +20,16 @@ pub(crate) fn read(reader: &mut Reader, answer: &Value) {
                 &part["text"],
             );
             if let Some(call) = part.get("functionCall") {
+                reader.sign(Signer::Gemini, text(&part["thoughtSignature"]));
                 reader.begin_call(&call["id"], &call["name"]);
                 reader.arguments(&call["args"]);
+            }
+            if part.get("inlineData").is_some() && reader.is_translating() {
+                reader.fail(Failure::new(
+                    400,
+                    "unsupported_output",
+                    "the model returned an image or audio, which only Gemini's format can carry",
+                ));
             }
         }
         reader.stop(&candidate["finishReason"]);
@@ -24,4 +38,67 @@ pub(crate) fn read(reader: &mut Reader, answer: &Value) {
         reader.progress.stop = Some(Stop::Refusal);
     }
     reader.usage(answer.get("usageMetadata").unwrap_or(&answer["usage"]));
+}
+
+/// `seals` collects the signatures that go with the next call.
+fn part(block: &Delta, seals: &mut String) -> Option<Value> {
+    seal::append(seals, &block.seal);
+    match &block.kind {
+        Kind::Call { id, name } => {
+            let signature = (!seals.is_empty()).then(|| STANDARD.encode(std::mem::take(seals)));
+            let call =
+                json!({"id": id, "name": name, "args": object_of(&block.text.as_str().into())});
+            Some(compact(json!({"functionCall": call, "thoughtSignature": signature})))
+        }
+        Kind::Text | Kind::Reasoning if block.text.is_empty() => None,
+        Kind::Text => Some(json!({"text": block.text})),
+        Kind::Reasoning => Some(json!({"text": block.text, "thought": true})),
+    }
+}
+
+fn response(progress: &Progress, parts: &[Value], is_last: bool) -> Value {
+    let reason = progress.stop.filter(|_| is_last).map(|stop| match stop {
+        Stop::End | Stop::ToolUse => "STOP",
+        Stop::Length => "MAX_TOKENS",
+        Stop::Refusal => "SAFETY",
+    });
+    let candidate =
+        json!({"index": 0, "content": {"role": "model", "parts": parts}, "finishReason": reason});
+    let mut response = json!({"candidates": [compact(candidate)], "responseId": progress.id, "modelVersion": progress.model});
+    if is_last {
+        let usage = progress.usage();
+        let metadata = json!({
+            "promptTokenCount": usage.input,
+            "cachedContentTokenCount": usage.cached,
+            "candidatesTokenCount": usage.output.saturating_sub(usage.reasoning),
+            "thoughtsTokenCount": usage.reasoning,
+            "totalTokenCount": usage.total(),
+        });
+        set(&mut response, "usageMetadata", metadata);
+    }
+    response
+}
+
+pub(crate) fn whole(progress: &Progress, blocks: &[Delta]) -> Value {
+    let mut seals = String::new();
+    let parts: Vec<_> = blocks.iter().filter_map(|block| part(block, &mut seals)).collect();
+    response(progress, &parts, true)
+}
+
+/// The format has only whole calls. They wait for the end, because clients take the calls of one event as one step.
+pub(crate) fn write_delta(writer: &mut Writer, progress: &Progress, delta: Delta) {
+    if matches!(delta.kind, Kind::Call { .. }) || !writer.blocks.is_empty() {
+        delta.append_to(&mut writer.blocks);
+    } else if let Some(part) = part(&delta, &mut writer.seals) {
+        writer.event(&response(progress, &[part], false));
+    }
+}
+
+pub(crate) fn write_end(writer: &mut Writer, progress: &Progress) {
+    let mut parts: Vec<_> =
+        writer.blocks.iter().filter_map(|block| part(block, &mut writer.seals)).collect();
+    if parts.is_empty() {
+        parts.push(json!({"text": ""}));
+    }
+    writer.event(&response(progress, &parts, true));
 }

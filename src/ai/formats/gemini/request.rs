@@ -5,30 +5,38 @@ use std::collections::HashMap;
 use serde_json::{Value, json};
 
 use crate::json::compact;
-use crate::prompt::{Output, Part, Prompt, ToolChoice, joined, object_of};
+use crate::model::{Effort, Model, Reasoning, Thinking};
+use crate::prompt::{Output, Part, Prompt, joined, object_of, system_as_text};
+use crate::seal::Signer;
+use crate::tool::ToolChoice;
 
+/// The members of the format.
+pub(crate) const MEMBERS: &str = "contents tools toolConfig safetySettings systemInstruction generationConfig cachedContent serviceTier";
 /// Newer models want a signature with each earlier call; this one stands for calls that were made elsewhere.
-const UNSIGNED: &str = "skip_thought_signature_validator";
+pub(crate) const UNSIGNED: &str = "skip_thought_signature_validator";
 
-pub(crate) fn write(prompt: &Prompt<'_>, model: &str) -> Value {
-    let is_old = model.starts_with("gemini-1") || model.starts_with("gemini-2");
-    let mut history = History { names: HashMap::new(), signature: (!is_old).then_some(UNSIGNED) };
-    let contents = prompt.turns.iter().map(|turn| {
+pub(crate) fn write(prompt: &Prompt<'_>, model: &Model) -> Value {
+    let mut history = History { names: HashMap::new(), signature: None };
+    let needs_signatures = !["gemini-1", "gemini-2"].iter().any(|old| model.name.starts_with(old));
+    let contents = prompt.turns.iter().filter_map(|turn| {
+        // Of parallel calls, only the first is signed.
+        history.signature = needs_signatures.then_some(UNSIGNED);
         let mut parts = Vec::new();
         turn.parts.iter().for_each(|part| history.write(part, &mut parts));
-        json!({"role": if turn.is_model { "model" } else { "user" }, "parts": parts})
+        (!parts.is_empty())
+            .then(|| json!({"role": if turn.is_model { "model" } else { "user" }, "parts": parts}))
     });
-    let tools = prompt.tools.iter().map(|tool| {
+    let tools = prompt.tools.functions.iter().map(|tool| {
         compact(json!({"name": tool.name, "description": tool.description, "parametersJsonSchema": tool.schema}))
     });
-    let has_tools = !prompt.tools.is_empty();
-    let choice = prompt.tool_choice.filter(|_| has_tools).map(|choice| match choice {
+    let (has_tools, samples) = (prompt.has_tools(), model.samples(prompt.samples, false));
+    let choice = prompt.choice().map(|choice| match choice {
         ToolChoice::Auto => json!({"mode": "AUTO"}),
         ToolChoice::Any => json!({"mode": "ANY"}),
         ToolChoice::None => json!({"mode": "NONE"}),
         ToolChoice::Named(name) => json!({"mode": "ANY", "allowedFunctionNames": [name]}),
     });
-    let (media_type, schema) = match prompt.output {
+    let (media_type, schema) = match &prompt.output {
         Output::Text => (None, None),
         Output::Json => (Some("application/json"), None),
         Output::Schema { schema, .. } => (Some("application/json"), Some(schema)),
@@ -39,29 +47,45 @@ pub(crate) fn write(prompt: &Prompt<'_>, model: &str) -> Value {
         "tools": has_tools.then(|| json!([{"functionDeclarations": tools.collect::<Value>()}])),
         "toolConfig": choice.map(|choice| json!({"functionCallingConfig": choice})),
         "generationConfig": compact(json!({
-            "maxOutputTokens": prompt.output_max,
-            "temperature": prompt.temperature,
-            "topP": prompt.top_p,
-            "topK": prompt.top_k,
+            "maxOutputTokens": prompt.output_max.map(|tokens| model.output_max(tokens)),
+            "temperature": samples.temperature,
+            "topP": samples.top_p,
+            "topK": samples.top_k,
             "seed": prompt.seed,
             "stopSequences": prompt.stop,
             "responseMimeType": media_type,
             "responseJsonSchema": schema,
-            "thinkingConfig": prompt.thinking.map(|tokens| json!({"thinkingBudget": tokens, "includeThoughts": tokens > 0})),
+            "thinkingConfig": thinking(prompt, model),
         })),
+    })
+}
+
+fn thinking(prompt: &Prompt<'_>, model: &Model) -> Option<Value> {
+    let (effort, tokens) = (model.effort(prompt.thinking)?, prompt.thinking?.tokens);
+    Some(if model.reasoning == Reasoning::Effort && effort != Effort::None {
+        json!({"thinkingLevel": effort, "includeThoughts": true})
+    } else {
+        let most = Thinking::of_effort(Effort::Max).tokens;
+        json!({"thinkingBudget": tokens.min(most), "includeThoughts": tokens > 0})
     })
 }
 
 struct History<'a> {
     /// Results name their function, not their call.
     names: HashMap<&'a str, &'a str>,
-    signature: Option<&'static str>,
+    /// For the next call.
+    signature: Option<&'a str>,
 }
 
 impl<'a> History<'a> {
-    fn write(&mut self, part: &Part<'a>, out: &mut Vec<Value>) {
+    fn write(&mut self, part: &'a Part<'_>, out: &mut Vec<Value>) {
         match part {
-            Part::Text { text, .. } => out.push(json!({"text": text})),
+            Part::Text(text) => out.push(json!({"text": text})),
+            Part::System(text) => out.push(json!({"text": system_as_text(text)})),
+            Part::Thought { seal: Some(seal), .. } if seal.signer == Signer::Gemini => {
+                self.signature = Some(&seal.signature);
+            }
+            Part::Thought { .. } | Part::CacheMarker(_) => {}
             Part::Data { media_type, data } => {
                 out.push(json!({"inlineData": {"mimeType": media_type, "data": data}}));
             }
@@ -70,11 +94,11 @@ impl<'a> History<'a> {
             ),
             Part::Call { id, name, arguments } => {
                 self.names.insert(id, name);
-                out.push(compact(json!({"functionCall": {"name": name, "args": object_of(arguments)}, "thoughtSignature": self.signature})));
+                out.push(compact(json!({"functionCall": {"name": name, "args": object_of(arguments)}, "thoughtSignature": self.signature.take()})));
             }
             Part::Result { id, parts, is_error } => {
                 let member = if *is_error { "error" } else { "output" };
-                out.push(json!({"functionResponse": {"name": self.names.get(id).unwrap_or(id), "response": {member: joined(parts)}}}));
+                out.push(json!({"functionResponse": {"name": self.names.get(&**id).copied().unwrap_or(id), "response": {member: joined(parts)}}}));
                 parts.iter().filter(|part| part.is_media()).for_each(|part| self.write(part, out));
             }
         }

@@ -1,4 +1,4 @@
-//! What happens to an entity that is found, and which texts of a body are looked at.
+//! What happens to an entity that is found.
 
 use std::ops::Range;
 
@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::entity::Entity;
 use super::quotes::Syntax;
+use super::text::{Scope, drop_logprobs, walk};
 use crate::format::Format;
 use crate::json::{self, Query};
 
@@ -53,10 +54,7 @@ pub(super) fn find<'a>(rules: &'a [Rule], text: &str, from: usize) -> Vec<Findin
         for entity in &rule.entities {
             let as_written = (entity.is_own || unescaped.is_none()).then_some(text);
             for text in as_written.into_iter().chain(unescaped.as_deref()) {
-                let ranges = std::iter::successors(entity.find(text, from), |last| {
-                    entity.find(text, last.end)
-                });
-                found.extend(ranges.map(|range| Finding { range, rule }));
+                found.extend(entity.find(text, from).map(|range| Finding { range, rule }));
             }
         }
     }
@@ -73,6 +71,7 @@ fn unescaped(text: &str) -> Option<String> {
             .and_then(|digits| u32::from_str_radix(digits.get(..4)?, 16).ok());
         let stand_in = match code {
             Some(code) if char::from_u32(code).is_some_and(char::is_alphabetic) => "uuuuuu",
+            Some(0xa0 | 0x2007 | 0x2009 | 0x200a | 0x202f) => "\u{202f}\u{202f}",
             Some(_) => "      ",
             None if rest.starts_with(['n', 'r', 't', '\\']) => "  ",
             None => "\\",
@@ -111,85 +110,26 @@ pub(super) fn treat(text: &str, from: usize, found: &[Finding<'_>]) -> Result<St
     Ok(letters.map(|(at, letter)| masks.get(at).copied().flatten().unwrap_or(letter)).collect())
 }
 
-/// Shows `visit` all that people or models have written. `is_free`: names of members are the user's, not those of a format.
-fn walk(
-    value: &mut Value,
-    is_free: bool,
-    visit: &mut dyn FnMut(&mut Value) -> Result<(), Blocked>,
-) -> Result<(), Blocked> {
-    match value {
-        Value::Array(items) => items.iter_mut().try_for_each(|item| walk(item, is_free, visit)),
-        Value::Object(members) => {
-            let holds_text = members.get("type").is_some_and(|kind| kind == "text");
-            members.iter_mut().try_for_each(|(name, inner)| {
-                let is_technical = match name.as_str() {
-                    "id"
-                    | "call_id"
-                    | "item_id"
-                    | "tool_call_id"
-                    | "tool_use_id"
-                    | "previous_response_id"
-                    | "model"
-                    | "type"
-                    | "role"
-                    | "object"
-                    | "signature"
-                    | "encrypted_content"
-                    | "system_fingerprint"
-                    | "obfuscation"
-                    | "finish_reason"
-                    | "stop_reason"
-                    | "service_tier"
-                    | "embedding"
-                    | "file_data" => true,
-                    "data" => inner.is_string() && !holds_text,
-                    "url" | "image_url" => json::text(inner).starts_with("data:"),
-                    _ => false,
-                };
-                let frees = inner.is_object()
-                    && matches!(name.as_str(), "input" | "arguments" | "metadata");
-                if is_technical && !is_free { Ok(()) } else { walk(inner, is_free || frees, visit) }
-            })
-        }
-        Value::String(_) => visit(value),
-        Value::Number(number) if is_free && number.is_u64() => visit(value),
-        Value::Number(_) | Value::Null | Value::Bool(_) => Ok(()),
-    }
-}
-
-/// The texts of a body, a line each.
+/// The readable texts of a body, a line each.
 pub fn prose(mut body: Value) -> String {
     let mut lines = Vec::new();
-    drop(walk(&mut body, false, &mut |value| {
+    drop(walk(&mut body, Scope::Format, &mut |value, _| {
         lines.push(json::printed(value).into_owned());
         Ok(())
     }));
     lines.join("\n")
 }
 
-/// Probabilities name each token, masked or not.
-pub(super) fn drop_logprobs(value: &mut Value) {
-    match value {
-        Value::Array(items) => items.iter_mut().for_each(drop_logprobs),
-        Value::Object(members) => {
-            for (name, inner) in members {
-                match (name.as_str(), &mut *inner) {
-                    ("logprobs", Value::Array(items)) => items.clear(),
-                    ("logprobs", Value::Object(_)) => *inner = Value::Null,
-                    _ => drop_logprobs(inner),
-                }
-            }
+/// True if something was masked. Blocking changes nothing, so those rules also see what must not be masked.
+pub(super) fn apply(rules: &[Rule], value: &mut Value, scope: Scope) -> Result<bool, Blocked> {
+    let (mut is_masked, blocks) = (false, rules.iter().any(|rule| rule.mask.is_none()));
+    walk(value, scope, &mut |value, scope| {
+        if !scope.may_change() && !blocks {
+            return Ok(());
         }
-        _ => {}
-    }
-}
-
-/// True if something was masked.
-pub(super) fn apply(rules: &[Rule], value: &mut Value, format: Format) -> Result<bool, Blocked> {
-    let mut is_masked = false;
-    walk(value, format == Format::Custom, &mut |value| {
         let text = json::printed(value);
-        let found = find(rules, &text, 0);
+        let mut found = find(rules, &text, 0);
+        found.retain(|finding| scope.may_change() || finding.rule.mask.is_none());
         if !found.is_empty() {
             let (masked, mut quoted) = (treat(&text, 0, &found)?, String::new());
             Syntax::default().quote(&text, &masked, |letter| quoted.extend(letter.spelt()));
@@ -227,8 +167,9 @@ impl Rules {
                 places.push(String::new());
             }
             for place in places {
+                let scope = Scope::of(format).at(&root, &place);
                 if let Some(value) = root.pointer_mut(&place) {
-                    is_masked |= apply(std::slice::from_ref(rule), value, format)?;
+                    is_masked |= apply(std::slice::from_ref(rule), value, scope)?;
                 }
             }
         }

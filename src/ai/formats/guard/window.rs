@@ -1,32 +1,31 @@
 //! Guards a stream. An entity may be spread over many events, so each waits until enough text has followed it.
+//!
+//! A signature arrives after the reasoning that it covers. Reasoning with something to mask therefore waits for its end: it is sent
+//! unchanged if it was signed, and masked if not.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_json::Value;
 
+use super::entity::CONTEXT_BYTES;
+use super::event::{self, Key};
 use super::quotes::{Letter, Syntax};
 use super::rules::{self, Blocked, Rule, Rules};
+use super::text::{Scope, drop_logprobs};
 use crate::format::Format;
-use crate::json::{self, items, text};
+use crate::json::{self, text};
 use crate::sse;
 
 /// Bytes of events that wait, before all their text is judged as it is.
 const HELD_BYTES_MAX: usize = 1 << 20;
 /// Longest entity that is waited for.
 const ENTITY_BYTES_MAX: usize = 16 << 10;
-/// Texts that grow side by side; further ones are judged together.
-const CHANNELS_MAX: u64 = 128;
-
-/// A text that deltas add to: that of a choice, or the arguments of one of its calls.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
-    choice: u64,
-    /// Some servers tell their reasoning in two members at once.
-    member: &'static str,
-    call: Option<u64>,
-}
+/// Longest word that is waited for.
+const WORD_BYTES_MAX: usize = ENTITY_BYTES_MAX / 2;
+/// A comment, so that a connection does not look idle while reasoning waits for its signature.
+const KEEP_ALIVE: &[u8] = b":\n\n";
 
 #[derive(Default)]
 struct Channel {
@@ -43,7 +42,8 @@ impl Channel {
     /// Judges all but the last `window` bytes, and no part of an entity or a number that reaches into them.
     fn judge(&mut self, rules: &[Rule], window: usize) -> Result<(), Blocked> {
         let window = if self.text.len() > ENTITY_BYTES_MAX { 0 } else { window };
-        let mut end = self.text.floor_char_boundary(self.text.len().saturating_sub(window));
+        let held = if window == 0 { 0 } else { window.max(open_word(&self.text)) };
+        let mut end = self.text.floor_char_boundary(self.text.len().saturating_sub(held));
         if end <= self.judged {
             return Ok(());
         }
@@ -60,12 +60,22 @@ impl Channel {
         found.retain(|one| one.range.end <= end);
         let masked = rules::treat(self.text.get(..end).unwrap_or_default(), self.judged, &found)?;
         self.syntax.quote(fresh(end), &masked, |letter| self.ready.push_back(letter));
-        let kept =
-            if window == 0 { end } else { self.text.floor_char_boundary(end.saturating_sub(8)) };
+        let kept = if window == 0 {
+            end
+        } else {
+            self.text.floor_char_boundary(end.saturating_sub(CONTEXT_BYTES))
+        };
         self.text.drain(..kept);
         self.judged = end - kept;
         Ok(())
     }
+}
+
+/// The length of the word that a text ends with. Only its end tells a token from a cursor, or a password in a URL from a port.
+fn open_word(text: &str) -> usize {
+    let is_of_word = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.+/=:%~".contains(byte);
+    let length = text.bytes().rev().take(WORD_BYTES_MAX).take_while(is_of_word).count();
+    if length < WORD_BYTES_MAX { length } else { 0 }
 }
 
 /// Text inside of an event.
@@ -73,6 +83,8 @@ struct Piece {
     pointer: String,
     key: Key,
     letters: usize,
+    /// `None` for reasoning that has not ended.
+    is_signed: Option<bool>,
 }
 
 struct Held {
@@ -88,6 +100,8 @@ pub struct Window {
     format: Format,
     bytes: usize,
     channels: BTreeMap<Key, Channel>,
+    /// Choices whose reasoning has not ended.
+    reasoning: BTreeSet<u64>,
     held: VecDeque<Held>,
     held_bytes: usize,
     has_masked: bool,
@@ -101,6 +115,7 @@ impl Window {
             format,
             bytes,
             channels: BTreeMap::new(),
+            reasoning: BTreeSet::new(),
             held: VecDeque::new(),
             held_bytes: 0,
             has_masked: false,
@@ -121,28 +136,25 @@ impl Window {
             out.extend_from_slice(checked.as_deref().unwrap_or(event));
             return Ok(());
         };
-        let mut pieces = VecDeque::new();
-        for (key, pointer) in places(&data) {
-            let Some(more) = data.pointer(&pointer).map(text).filter(|more| !more.is_empty())
-            else {
-                continue;
-            };
-            let channel = self.channels.entry(key).or_default();
-            channel.text.push_str(more);
-            channel.judge(&self.rules.0, self.bytes)?;
-            pieces.push_back(Piece { pointer, key, letters: more.chars().count() });
-        }
+        let pieces = self.take_pieces(&data)?;
         // A text is over once its choice goes on with something else.
         self.close(|key| {
             key.call.is_none()
                 && pieces.iter().any(|piece| piece.key.choice == key.choice)
                 && pieces.iter().all(|piece| piece.key != key)
         })?;
-        self.close_ended(&data)?;
-        // Other events may repeat whole texts.
-        let is_masked = pieces.is_empty() && rules::apply(&self.rules.0, &mut data, self.format)?;
+        self.close(|key| event::ends_text(&data, key.choice))?;
+        let is_masked = self.check_rest(&mut data, &pieces)?;
+        let ended: Vec<_> = self
+            .reasoning
+            .iter()
+            .filter_map(|choice| Some((*choice, event::ends_reasoning(&data, *choice)?)))
+            .collect();
         self.held_bytes += event.len();
         self.held.push_back(Held { event: Bytes::copy_from_slice(event), data, pieces, is_masked });
+        for (choice, is_signed) in ended {
+            self.end_reasoning(choice, is_signed);
+        }
         if self.held_bytes > HELD_BYTES_MAX {
             return self.flush(out);
         }
@@ -153,22 +165,54 @@ impl Window {
     /// No more text follows.
     pub fn flush(&mut self, out: &mut Vec<u8>) -> Result<(), Blocked> {
         self.close(|_| true)?;
+        while let Some(choice) = self.reasoning.first() {
+            self.end_reasoning(*choice, false);
+        }
         self.release(out);
         Ok(())
     }
 
-    fn close_ended(&mut self, data: &Value) -> Result<(), Blocked> {
-        for choice in items(&data["choices"])
-            .iter()
-            .filter(|choice| !text(&choice["finish_reason"]).is_empty())
-        {
-            self.close(|key| key.choice == index(choice))?;
+    /// Adds the deltas of an event to their texts.
+    fn take_pieces(&mut self, data: &Value) -> Result<VecDeque<Piece>, Blocked> {
+        let mut pieces = VecDeque::new();
+        for (key, pointer) in event::deltas(data) {
+            let Some(more) = data.pointer(&pointer).map(text).filter(|more| !more.is_empty())
+            else {
+                continue;
+            };
+            let channel = self.channels.entry(key).or_default();
+            channel.text.push_str(more);
+            channel.judge(&self.rules.0, self.bytes)?;
+            if key.may_be_signed {
+                self.reasoning.insert(key.choice);
+            }
+            let is_signed = (!key.may_be_signed).then_some(false);
+            pieces.push_back(Piece { pointer, key, letters: more.chars().count(), is_signed });
         }
-        let ends = matches!(
-            text(&data["type"]).rsplit(['.', '_']).next(),
-            Some("stop" | "done" | "completed" | "incomplete" | "error")
-        );
-        self.close(|_| ends)
+        Ok(pieces)
+    }
+
+    /// Applies the rules to what an event has beside its deltas, such as a whole text or call. True if something was masked.
+    fn check_rest(&self, data: &mut Value, pieces: &VecDeque<Piece>) -> Result<bool, Blocked> {
+        let deltas: Vec<_> =
+            pieces.iter().map(|piece| data.pointer_mut(&piece.pointer).map(Value::take)).collect();
+        // An event with a delta is in a known format, whatever the path of the request was.
+        let scope = if pieces.is_empty() { Scope::of(self.format) } else { Scope::Format };
+        let is_masked = rules::apply(&self.rules.0, data, scope)?;
+        for (piece, delta) in pieces.iter().zip(deltas) {
+            if let (Some(place), Some(delta)) = (data.pointer_mut(&piece.pointer), delta) {
+                *place = delta;
+            }
+        }
+        Ok(is_masked)
+    }
+
+    fn end_reasoning(&mut self, choice: u64, is_signed: bool) {
+        self.reasoning.remove(&choice);
+        let pieces = self.held.iter_mut().flat_map(|held| &mut held.pieces);
+        for piece in pieces.filter(|piece| piece.key.choice == choice) {
+            piece.is_signed.get_or_insert(is_signed);
+        }
     }
 
     fn close(&mut self, has_ended: impl Fn(Key) -> bool) -> Result<(), Blocked> {
@@ -187,18 +231,21 @@ impl Window {
                 else {
                     return;
                 };
-                let judged: String =
-                    channel.ready.drain(..piece.letters).flat_map(Letter::spelt).collect();
-                if let Some(value) =
-                    held.data.pointer_mut(&piece.pointer).filter(|value| **value != judged)
-                {
-                    (*value, held.is_masked) = (judged.into(), true);
+                let letters = channel.ready.iter().take(piece.letters);
+                let judged: String = letters.copied().flat_map(Letter::spelt).collect();
+                let masked =
+                    held.data.pointer_mut(&piece.pointer).filter(|value| **value != judged);
+                match (masked, piece.is_signed) {
+                    (Some(_), None) => return out.extend_from_slice(KEEP_ALIVE),
+                    (Some(value), Some(false)) => (*value, held.is_masked) = (judged.into(), true),
+                    (Some(_), Some(true)) | (None, _) => {}
                 }
+                channel.ready.drain(..piece.letters);
                 held.pieces.pop_front();
             }
             self.held_bytes -= held.event.len();
             if held.is_masked {
-                rules::drop_logprobs(&mut held.data);
+                drop_logprobs(&mut held.data);
                 held.event = sse::with_data(&held.event, &held.data);
                 self.has_masked = true;
             }
@@ -206,48 +253,4 @@ impl Window {
             self.held.pop_front();
         }
     }
-}
-
-fn index(of: &Value) -> u64 {
-    of["index"].as_u64().unwrap_or(0).min(CHANNELS_MAX)
-}
-
-/// Where an event of any format may have more text.
-fn places(data: &Value) -> Vec<(Key, String)> {
-    let Some(choices) = data["choices"].as_array() else {
-        let pointers = [
-            "/delta",
-            "/delta/text",
-            "/delta/thinking",
-            "/delta/partial_json",
-            "/content_block/text",
-            "/candidates/0/content/parts/0/text",
-        ];
-        return pointers.map(|pointer| (Key::default(), pointer.to_owned())).into();
-    };
-    let mut places = Vec::new();
-    for (number, choice) in choices.iter().enumerate() {
-        let key = Key { choice: index(choice), ..Key::default() };
-        for name in [
-            "delta/reasoning_content",
-            "delta/reasoning",
-            "delta/reasoning_details/0/text",
-            "delta/reasoning_details/0/summary",
-            "delta/content",
-            "delta/content/0/text",
-            "delta/refusal",
-            "text",
-        ] {
-            places.push((Key { member: name, ..key }, format!("/choices/{number}/{name}")));
-        }
-        for (place, call) in
-            choice.pointer("/delta/tool_calls").map(items).unwrap_or_default().iter().enumerate()
-        {
-            places.push((
-                Key { call: Some(index(call)), ..key },
-                format!("/choices/{number}/delta/tool_calls/{place}/function/arguments"),
-            ));
-        }
-    }
-    places
 }

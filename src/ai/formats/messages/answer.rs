@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::json::{items, set, text};
 use crate::prompt::object_of;
 use crate::reader::{Delta, Kind, Progress, Reader, Stop};
+use crate::seal::Signer;
 use crate::usage::Usage;
 use crate::writer::Writer;
 
@@ -35,7 +36,11 @@ pub(crate) fn read(reader: &mut Reader, event: &Value) {
 fn read_block(reader: &mut Reader, block: &Value) {
     match text(&block["type"]) {
         "text" | "text_delta" => reader.say(Kind::Text, &block["text"]),
-        "thinking" | "thinking_delta" => reader.say(Kind::Reasoning, &block["thinking"]),
+        "thinking" | "thinking_delta" | "signature_delta" => {
+            reader.say(Kind::Reasoning, &block["thinking"]);
+            reader.sign(Signer::Anthropic, text(&block["signature"]));
+        }
+        "redacted_thinking" => reader.sign(Signer::AnthropicRedacted, text(&block["data"])),
         "input_json_delta" => reader.arguments(&block["partial_json"]),
         "tool_use" => {
             reader.begin_call(&block["id"], &block["name"]);
@@ -65,10 +70,10 @@ fn reason(stop: Stop) -> &'static str {
     }
 }
 
-fn block(kind: &Kind, text: &str) -> Value {
+fn block(kind: &Kind, text: &str, seal: &str) -> Value {
     match kind {
         Kind::Text => json!({"type": "text", "text": text}),
-        Kind::Reasoning => json!({"type": "thinking", "thinking": text, "signature": ""}),
+        Kind::Reasoning => json!({"type": "thinking", "thinking": text, "signature": seal}),
         Kind::Call { id, name } => {
             json!({"type": "tool_use", "id": id, "name": name, "input": object_of(&text.into())})
         }
@@ -81,7 +86,7 @@ pub(crate) fn whole(progress: &Progress, blocks: &[Delta]) -> Value {
         "type": "message",
         "role": "assistant",
         "model": progress.model,
-        "content": blocks.iter().map(|one| block(&one.kind, &one.text)).collect::<Value>(),
+        "content": blocks.iter().map(|one| block(&one.kind, &one.text, &one.seal)).collect::<Value>(),
         "stop_reason": progress.stop.map(reason),
         "stop_sequence": null,
         "usage": usage(progress.usage()),
@@ -103,18 +108,27 @@ fn between_blocks(writer: &mut Writer, progress: &Progress) {
 }
 
 pub(crate) fn write_delta(writer: &mut Writer, progress: &Progress, delta: &Delta) {
-    let Delta { kind, text } = delta;
+    let Delta { kind, text, seal } = delta;
     if writer.open.as_ref() != Some(kind) {
         between_blocks(writer, progress);
         writer.open = Some(kind.clone());
-        writer.event(&json!({"type": "content_block_start", "index": writer.count, "content_block": block(kind, "")}));
+        writer.event(&json!({"type": "content_block_start", "index": writer.count, "content_block": block(kind, "", "")}));
     }
     let delta = match kind {
         Kind::Text => json!({"type": "text_delta", "text": text}),
         Kind::Reasoning => json!({"type": "thinking_delta", "thinking": text}),
         Kind::Call { .. } => json!({"type": "input_json_delta", "partial_json": text}),
     };
-    writer.event(&json!({"type": "content_block_delta", "index": writer.count, "delta": delta}));
+    if seal.is_empty() || !text.is_empty() {
+        writer
+            .event(&json!({"type": "content_block_delta", "index": writer.count, "delta": delta}));
+    }
+    if !seal.is_empty() {
+        let delta = json!({"type": "signature_delta", "signature": seal});
+        writer
+            .event(&json!({"type": "content_block_delta", "index": writer.count, "delta": delta}));
+        between_blocks(writer, progress);
+    }
 }
 
 pub(crate) fn write_end(writer: &mut Writer, progress: &Progress) {

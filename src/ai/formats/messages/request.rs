@@ -2,20 +2,23 @@
 
 use serde_json::{Value, json};
 
+use super::schema::reduced;
 use crate::failure::Failure;
 use crate::json::{compact, items, set, text};
-use crate::prompt::{
-    Output, Part, Prompt, THINKING_TOKENS_MIN, ToolChoice, object_of, refuse, thinking_of,
-};
+use crate::model::{Effort, Model, Reasoning, Samples, THINKING_TOKENS_MIN, Thinking};
+use crate::prompt::{Output, Part, Prompt, object_of, refuse, system_as_text};
+use crate::seal::Signer;
+use crate::tool::ToolChoice;
 
-const KNOWN: &str = "messages max_tokens system stop_sequences thinking output_config output_format cache_control container \
-    context_management inference_geo mcp_servers";
+/// The members of the format, beside those that all formats have.
+pub(crate) const MEMBERS: &str = "messages max_tokens system stop_sequences thinking output_config output_format cache_control container \
+    context_management diagnostics inference_geo mcp_servers speed";
 /// `max_tokens` is required; this is what a client gets that names none, beside its thinking.
 const OUTPUT_TOKENS: u64 = 4096;
 
 pub(crate) fn read(body: &Value) -> Result<Prompt<'_>, Failure> {
     refuse(body, &["container", "mcp_servers"])?;
-    let (config, thinking) = (&body["output_config"], &body["thinking"]);
+    let config = &body["output_config"];
     let mut prompt = Prompt {
         system: Part::read(&body["system"])?,
         stop: items(&body["stop_sequences"]).iter().map(text).collect(),
@@ -23,9 +26,9 @@ pub(crate) fn read(body: &Value) -> Result<Prompt<'_>, Failure> {
         parallel_tools: body
             .pointer("/tool_choice/disable_parallel_tool_use")
             .map(|disabled| disabled != true),
-        thinking: thinking["budget_tokens"].as_u64().or_else(|| thinking_of(&config["effort"])),
+        thinking: read_thinking(&body["thinking"], config),
         output: Output::read(config.get("format").unwrap_or(&body["output_format"])),
-        ..Prompt::new(body, KNOWN)?
+        ..Prompt::new(body, MEMBERS)?
     };
     for message in items(&body["messages"]) {
         prompt.add(text(&message["role"]), Part::read(&message["content"])?)?;
@@ -33,57 +36,104 @@ pub(crate) fn read(body: &Value) -> Result<Prompt<'_>, Failure> {
     Ok(prompt)
 }
 
-pub(crate) fn write(prompt: &Prompt<'_>, model: &str) -> Result<Value, Failure> {
-    let mut messages = Vec::new();
-    for turn in &prompt.turns {
-        messages.push(json!({"role": if turn.is_model { "assistant" } else { "user" }, "content": blocks(&turn.parts)?}));
+pub(crate) fn read_thinking(thinking: &Value, output_config: &Value) -> Option<Thinking> {
+    let effort = Thinking::named(&output_config["effort"]);
+    match text(&thinking["type"]) {
+        "disabled" => Some(Thinking::of_effort(Effort::None)),
+        "adaptive" => effort.or(Some(Thinking::of_effort(Effort::High))),
+        _ => thinking["budget_tokens"].as_u64().map(Thinking::of_tokens).or(effort),
     }
-    let tools = prompt.tools.iter().map(|tool| {
-        compact(json!({"name": tool.name, "description": tool.description, "input_schema": tool.schema, "strict": tool.strict}))
+}
+
+/// The member `thinking` that asks `model` for `wanted` within `output_max`.
+pub(crate) fn write_thinking(
+    wanted: Option<Thinking>,
+    model: &Model,
+    output_max: u64,
+) -> Option<Value> {
+    let tokens = wanted.filter(|wanted| wanted.is_on())?.tokens.min(output_max.saturating_sub(1));
+    match model.reasoning {
+        Reasoning::None => None,
+        Reasoning::Budget => (tokens >= THINKING_TOKENS_MIN)
+            .then(|| json!({"type": "enabled", "budget_tokens": tokens})),
+        Reasoning::Effort => Some(json!({"type": "adaptive", "display": "summarized"})),
+    }
+}
+
+/// `output_config.effort`
+pub(crate) fn write_effort(wanted: Option<Thinking>, model: &Model) -> Option<Effort> {
+    model
+        .effort(wanted)
+        .filter(|effort| model.reasoning == Reasoning::Effort && *effort != Effort::None)
+}
+
+pub(crate) fn write(prompt: &Prompt<'_>, model: &Model) -> Result<Value, Failure> {
+    let tools = prompt.tools.functions.iter().map(|tool| {
+        let schema = if tool.strict == Some(true) { reduced(&tool.schema) } else { tool.schema.clone() };
+        compact(json!({"name": tool.name, "description": tool.description, "input_schema": schema, "strict": tool.strict, "cache_control": tool.cache_control}))
     });
-    let (mut system, mut config) = (blocks(&prompt.system)?, Value::Null);
-    match prompt.output {
+    let (mut system, mut format) = (blocks(&prompt.system)?, Value::Null);
+    match &prompt.output {
         Output::Text => {}
         Output::Json => system
             .push(json!({"type": "text", "text": "Answer with one JSON object and nothing else."})),
         Output::Schema { schema, .. } => {
-            config = json!({"format": {"type": "json_schema", "schema": schema}});
+            format = json!({"type": "json_schema", "schema": reduced(schema)});
         }
     }
-    let output_max = prompt.output_max.unwrap_or(OUTPUT_TOKENS + prompt.thinking.unwrap_or(0));
-    let thinking = thinking(prompt, output_max);
-    // A model that thinks takes no other sampling than its own.
-    let samples = thinking.is_none();
+    let usual = OUTPUT_TOKENS.saturating_add(prompt.thinking.map_or(0, |thinking| thinking.tokens));
+    let output_max = model.output_max(prompt.output_max.unwrap_or(usual));
+    let thinking =
+        write_thinking(prompt.thinking.filter(|_| may_think(prompt, model)), model, output_max);
+    let config = compact(json!({"format": format, "effort": write_effort(prompt.thinking, model)}));
+    // A model that thinks accepts no sampling parameters.
+    let samples =
+        if thinking.is_some() { Samples::default() } else { model.samples(prompt.samples, false) };
     Ok(json!({
-        "model": model,
+        "model": model.name,
         "max_tokens": output_max,
         "system": system,
-        "messages": messages,
+        "messages": messages(prompt)?,
         "tools": tools.collect::<Value>(),
         "tool_choice": tool_choice(prompt),
-        "temperature": prompt.temperature.filter(|_| samples).map(|temperature| temperature.min(1.0)),
-        "top_p": prompt.top_p.filter(|_| samples),
-        "top_k": prompt.top_k.filter(|_| samples),
+        "temperature": samples.temperature.map(|temperature| temperature.min(1.0)),
+        "top_p": samples.top_p,
+        "top_k": samples.top_k,
         "stop_sequences": prompt.stop,
         "metadata": prompt.user.map(|user| json!({"user_id": user})),
-        "thinking": thinking.map(|tokens| json!({"type": "enabled", "budget_tokens": tokens})),
-        "output_config": config,
+        "thinking": thinking,
+        "output_config": (config != json!({})).then_some(config),
         "stream": prompt.streams.then_some(true),
     }))
 }
 
-/// None with a forced tool, and none behind a tool's result: that needs the signed thoughts before it, which other formats drop.
-fn thinking(prompt: &Prompt<'_>, output_max: u64) -> Option<u64> {
-    let is_forced = matches!(prompt.tool_choice, Some(ToolChoice::Any | ToolChoice::Named(_)));
-    let goes_on = prompt.turns.last()?.parts.iter().any(|part| matches!(part, Part::Result { .. }));
-    let tokens = prompt.thinking?.min(output_max.saturating_sub(1));
-    (tokens >= THINKING_TOKENS_MIN && !is_forced && !goes_on).then_some(tokens)
+fn messages(prompt: &Prompt<'_>) -> Result<Vec<Value>, Failure> {
+    let mut messages = Vec::new();
+    for turn in &prompt.turns {
+        let mut content = blocks(&turn.parts)?;
+        content.sort_by_key(|block| block["type"] != "tool_result");
+        if !content.is_empty() {
+            messages.push(json!({"role": if turn.is_model { "assistant" } else { "user" }, "content": content}));
+        }
+    }
+    Ok(messages)
+}
+
+/// Not with a forced tool. With a budget, a tool loop must also have begun with signed thinking.
+fn may_think(prompt: &Prompt<'_>, model: &Model) -> bool {
+    let has_result =
+        |parts: &[Part<'_>]| parts.iter().any(|part| matches!(part, Part::Result { .. }));
+    let tool_loop =
+        prompt.turns.iter().rev().take_while(|turn| turn.is_model || has_result(&turn.parts));
+    let first = tool_loop.filter(|turn| turn.is_model).last();
+    let is_signed = first.is_none_or(|turn| turn.parts.first().and_then(signed).is_some());
+    !prompt.choice().is_some_and(ToolChoice::is_forced)
+        && (is_signed || model.reasoning == Reasoning::Effort)
 }
 
 fn tool_choice(prompt: &Prompt<'_>) -> Option<Value> {
-    let is_serial = prompt.parallel_tools == Some(false);
-    let choice = prompt.tool_choice.or(is_serial.then_some(ToolChoice::Auto));
-    let mut choice = match choice.filter(|_| !prompt.tools.is_empty())? {
+    let is_serial = prompt.parallel_tools == Some(false) && prompt.has_tools();
+    let mut choice = match prompt.choice().or(is_serial.then_some(&ToolChoice::Auto))? {
         ToolChoice::None => return Some(json!({"type": "none"})),
         ToolChoice::Auto => json!({"type": "auto"}),
         ToolChoice::Any => json!({"type": "any"}),
@@ -95,15 +145,43 @@ fn tool_choice(prompt: &Prompt<'_>) -> Option<Value> {
     Some(choice)
 }
 
+/// The block of a thought that Anthropic has signed; it rejects all others.
+fn signed(part: &Part<'_>) -> Option<Value> {
+    let Part::Thought { seal: Some(seal), .. } = part else { return None };
+    match seal.signer {
+        Signer::Anthropic => {
+            Some(json!({"type": "thinking", "thinking": seal.text, "signature": seal.signature}))
+        }
+        Signer::AnthropicRedacted => {
+            Some(json!({"type": "redacted_thinking", "data": seal.signature}))
+        }
+        Signer::OpenAi | Signer::Gemini | Signer::Converse | Signer::ConverseRedacted => None,
+    }
+}
+
+/// Ids that other providers have made may have more kinds of characters than Anthropic and Bedrock accept.
+pub(crate) fn plain_id(id: &str) -> String {
+    id.replace(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-', "_")
+}
+
 fn blocks(parts: &[Part<'_>]) -> Result<Vec<Value>, Failure> {
     let kind = |is_image| if is_image { "image" } else { "document" };
-    // Ids that other providers have made may have more kinds of characters than are taken here.
-    let plain =
-        |id: &str| id.replace(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-', "_");
-    let block = |part: &Part<'_>| {
-        Ok(compact(match part {
-            Part::Text { text, cache_control } => {
-                json!({"type": "text", "text": text, "cache_control": cache_control})
+    let mut all: Vec<Value> = Vec::new();
+    for part in parts {
+        let block = match part {
+            Part::Text(text) => json!({"type": "text", "text": text}),
+            Part::System(text) => json!({"type": "text", "text": system_as_text(text)}),
+            Part::Thought { .. } => {
+                all.extend(signed(part));
+                continue;
+            }
+            Part::CacheMarker(marker) => {
+                if let Some(last) =
+                    all.last_mut().filter(|last| !text(&last["type"]).contains("thinking"))
+                {
+                    set(last, "cache_control", (*marker).clone());
+                }
+                continue;
             }
             Part::Data { media_type, .. } if media_type.starts_with("audio/") => {
                 return Err(Failure::untranslatable("audio"));
@@ -115,12 +193,13 @@ fn blocks(parts: &[Part<'_>]) -> Result<Vec<Value>, Failure> {
                 json!({"type": kind(*is_image), "source": {"type": "url", "url": url}})
             }
             Part::Call { id, name, arguments } => {
-                json!({"type": "tool_use", "id": plain(id), "name": name, "input": object_of(arguments)})
+                json!({"type": "tool_use", "id": plain_id(id), "name": name, "input": object_of(arguments)})
             }
-            Part::Result { id, parts, .. } => {
-                json!({"type": "tool_result", "tool_use_id": plain(id), "content": blocks(parts)?})
+            Part::Result { id, parts, is_error } => {
+                json!({"type": "tool_result", "tool_use_id": plain_id(id), "content": blocks(parts)?, "is_error": is_error.then_some(true)})
             }
-        }))
-    };
-    parts.iter().map(block).collect()
+        };
+        all.push(compact(block));
+    }
+    Ok(all)
 }

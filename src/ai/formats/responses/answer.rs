@@ -4,8 +4,12 @@ use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::json::{items, set, text};
+use crate::json::{compact, items, set, text};
+use crate::prompt::object_of;
 use crate::reader::{Delta, Kind, Progress, Reader, Stop};
+use crate::seal::Signer;
+use crate::tool::{Alias, FREE_FORM_INPUT};
+use crate::translate::Context;
 use crate::writer::Writer;
 
 pub(crate) fn read(reader: &mut Reader, event: &Value) {
@@ -24,17 +28,21 @@ pub(crate) fn read(reader: &mut Reader, event: &Value) {
         "output_item.added" if item["call_id"].is_string() => {
             reader.begin_call(&item["call_id"], &item["name"]);
         }
+        "output_item.done" => reader.sign(Signer::OpenAi, text(&item["encrypted_content"])),
         "failed" => {
-            reader.usage(&response["usage"]);
             reader.fail(Failure::within(response));
+            reader.usage(&response["usage"]);
         }
         "" if response.get("output").is_none() => {}
         "" | "completed" | "incomplete" => {
+            let output = items(&response["output"]);
             if !reader.progress.has_output() {
-                for item in items(&response["output"]) {
+                for item in output {
                     read_item(reader, item);
                 }
             }
+            let searches = output.iter().filter(|item| item["type"] == "web_search_call");
+            reader.progress.reported.searches = searches.count() as u64;
             reader.stop(
                 response.pointer("/incomplete_details/reason").unwrap_or(&response["status"]),
             );
@@ -54,15 +62,73 @@ fn read_item(reader: &mut Reader, item: &Value) {
         let kind = if item["type"] == "reasoning" { Kind::Reasoning } else { Kind::Text };
         reader.say(kind, part.get("text").unwrap_or(&part["refusal"]));
     }
+    reader.sign(Signer::OpenAi, text(&item["encrypted_content"]));
 }
 
-fn item_id(progress: &Progress, kind: &Kind, index: usize) -> String {
-    let prefix = match kind {
-        Kind::Text => "msg",
-        Kind::Reasoning => "rs",
-        Kind::Call { .. } => "fc",
-    };
-    format!("{prefix}_{}_{index}", progress.id)
+/// What the items of one response are written with.
+#[derive(Clone, Copy)]
+struct Items<'a> {
+    progress: &'a Progress,
+    context: Option<&'a Context>,
+}
+
+impl<'a> Items<'a> {
+    fn id(self, kind: &Kind, index: usize) -> String {
+        let prefix = match kind {
+            Kind::Text => "msg",
+            Kind::Reasoning => "rs",
+            Kind::Call { .. } if self.is_free_form(kind) => "ctc",
+            Kind::Call { .. } => "fc",
+        };
+        format!("{prefix}_{}_{index}", self.context.map_or(&self.progress.id, |it| &it.id))
+    }
+
+    fn alias(self, kind: &Kind) -> Option<&'a Alias> {
+        let Kind::Call { name, .. } = kind else { return None };
+        self.context?.aliases.iter().find(|alias| alias.function == *name)
+    }
+
+    fn is_free_form(self, kind: &Kind) -> bool {
+        self.alias(kind).is_some_and(|alias| alias.is_free_form)
+    }
+
+    fn item(self, block: &Delta, index: usize, is_done: bool) -> Value {
+        let Delta { kind, text, seal } = block;
+        let (id, status) =
+            (self.id(kind, index), if is_done { "completed" } else { "in_progress" });
+        let parts = || (!text.is_empty()).then(|| part(kind, text)).into_iter().collect::<Value>();
+        match kind {
+            Kind::Text => {
+                json!({"id": id, "type": "message", "status": status, "role": "assistant", "content": parts()})
+            }
+            Kind::Reasoning => {
+                let mut item = json!({"id": id, "type": "reasoning", "summary": parts()});
+                if !seal.is_empty() {
+                    set(&mut item, "encrypted_content", seal.as_str());
+                }
+                item
+            }
+            Kind::Call { id: call, name } => {
+                let alias = self.alias(kind);
+                let (name, namespace) =
+                    alias.map_or((name, None), |it| (&it.name, it.namespace.as_ref()));
+                compact(if self.is_free_form(kind) {
+                    json!({"id": id, "type": "custom_tool_call", "status": status, "call_id": call, "name": name, "namespace": namespace, "input": free_form_input(text)})
+                } else {
+                    json!({"id": id, "type": "function_call", "status": status, "call_id": call, "name": name, "namespace": namespace, "arguments": text})
+                })
+            }
+        }
+    }
+}
+
+/// Arguments that are not as the schema says reach the tool as they are, so that it can report the mistake.
+fn free_form_input(arguments: &str) -> String {
+    object_of(&arguments.into())
+        .get(FREE_FORM_INPUT)
+        .and_then(Value::as_str)
+        .unwrap_or(arguments)
+        .to_owned()
 }
 
 fn part(kind: &Kind, text: &str) -> Value {
@@ -73,31 +139,22 @@ fn part(kind: &Kind, text: &str) -> Value {
     }
 }
 
-/// Without `text` it has only begun.
-fn item(id: &str, kind: &Kind, text: Option<&str>) -> Value {
-    let status = if text.is_some() { "completed" } else { "in_progress" };
-    let parts = || text.into_iter().map(|text| part(kind, text)).collect::<Value>();
-    match kind {
-        Kind::Text => {
-            json!({"id": id, "type": "message", "status": status, "role": "assistant", "content": parts()})
-        }
-        Kind::Reasoning => json!({"id": id, "type": "reasoning", "summary": parts()}),
-        Kind::Call { id: call, name } => {
-            json!({"id": id, "type": "function_call", "status": status, "call_id": call, "name": name, "arguments": text.unwrap_or_default()})
-        }
-    }
-}
-
-pub(crate) fn whole(progress: &Progress, blocks: &[Delta], created: u64) -> Value {
+pub(crate) fn whole(
+    progress: &Progress,
+    blocks: &[Delta],
+    created: u64,
+    context: Option<&Context>,
+) -> Value {
     let (status, reason) = match progress.stop {
         _ if progress.failure.is_some() => ("failed", None),
         Some(Stop::Length) => ("incomplete", Some("max_output_tokens")),
         Some(Stop::Refusal) => ("incomplete", Some("content_filter")),
         Some(Stop::End | Stop::ToolUse) | None => ("completed", None),
     };
-    let output = blocks.iter().enumerate().map(|(index, Delta { kind, text })| {
-        item(&item_id(progress, kind, index), kind, Some(text))
-    });
+    let output = blocks
+        .iter()
+        .enumerate()
+        .map(|(index, block)| Items { progress, context }.item(block, index, true));
     let usage = progress.usage();
     json!({
         "id": progress.id,
@@ -144,7 +201,11 @@ fn names(kind: &Kind) -> (&'static str, Option<&'static str>) {
 /// An event inside of the last block.
 fn emit_inside(writer: &mut Writer, progress: &Progress, name: &str, mut event: Value) {
     let Some((last, before)) = writer.blocks.split_last() else { return };
-    set(&mut event, "item_id", item_id(progress, &last.kind, before.len()));
+    set(
+        &mut event,
+        "item_id",
+        Items { progress, context: writer.context.as_deref() }.id(&last.kind, before.len()),
+    );
     set(&mut event, "output_index", before.len());
     match last.kind {
         Kind::Text => {
@@ -160,7 +221,7 @@ fn emit_inside(writer: &mut Writer, progress: &Progress, name: &str, mut event: 
 /// Begins the response, or ends its open block.
 fn between_blocks(writer: &mut Writer, progress: &Progress) {
     if writer.begins() {
-        let mut response = whole(progress, &[], writer.created);
+        let mut response = whole(progress, &[], writer.created, None);
         set(&mut response, "status", "in_progress");
         for name in ["usage", "error", "incomplete_details"] {
             set(&mut response, name, Value::Null);
@@ -168,41 +229,51 @@ fn between_blocks(writer: &mut Writer, progress: &Progress) {
         emit(writer, "created", json!({"response": response}));
         emit(writer, "in_progress", json!({"response": response}));
     }
-    let Some(Delta { kind, text }) = writer.open.take().and_then(|_| writer.blocks.last().cloned())
-    else {
+    let Some(block) = writer.open.take().and_then(|_| writer.blocks.last().cloned()) else {
         return;
     };
-    let (of_text, of_part) = names(&kind);
-    let done = if let Kind::Call { name, .. } = &kind {
-        json!({"name": name, "arguments": text})
-    } else {
-        json!({"text": text})
-    };
-    emit_inside(writer, progress, &format!("{of_text}.done"), done);
-    if let Some(name) = of_part {
-        emit_inside(writer, progress, &format!("{name}.done"), json!({"part": part(&kind, &text)}));
+    let (Delta { kind, text, .. }, context) = (&block, writer.context.clone());
+    let (items, (of_text, of_part)) =
+        (Items { progress, context: context.as_deref() }, names(kind));
+    if items.is_free_form(kind) {
+        let input = free_form_input(text);
+        emit_inside(writer, progress, "custom_tool_call_input.delta", json!({"delta": input}));
+        emit_inside(writer, progress, "custom_tool_call_input.done", json!({"input": input}));
+    } else if let Kind::Call { name, .. } = kind {
+        let name = items.alias(kind).map_or(name, |alias| &alias.name);
+        emit_inside(
+            writer,
+            progress,
+            &format!("{of_text}.done"),
+            json!({"name": name, "arguments": text}),
+        );
+    } else if let Some(name) = of_part.filter(|_| !text.is_empty()) {
+        emit_inside(writer, progress, &format!("{of_text}.done"), json!({"text": text}));
+        emit_inside(writer, progress, &format!("{name}.done"), json!({"part": part(kind, text)}));
     }
     let index = writer.blocks.len() - 1;
     emit(
         writer,
         "output_item.done",
-        json!({"output_index": index, "item": item(&item_id(progress, &kind, index), &kind, Some(&text))}),
+        json!({"output_index": index, "item": items.item(&block, index, true)}),
     );
 }
 
 pub(crate) fn write_delta(writer: &mut Writer, progress: &Progress, delta: Delta) {
-    let (kind, (of_text, of_part)) = (&delta.kind, names(&delta.kind));
+    let (kind, (of_text, of_part), context) =
+        (&delta.kind, names(&delta.kind), writer.context.clone());
+    let items = Items { progress, context: context.as_deref() };
     if writer.open.as_ref() != Some(kind) {
         between_blocks(writer, progress);
-        let index = writer.blocks.len();
-        writer.open = Some(kind.clone());
-        writer.blocks.push(Delta { kind: kind.clone(), text: String::new() });
+        let (index, block) = (writer.blocks.len(), Delta::new(kind.clone(), String::new()));
         emit(
             writer,
             "output_item.added",
-            json!({"output_index": index, "item": item(&item_id(progress, kind, index), kind, None)}),
+            json!({"output_index": index, "item": items.item(&block, index, false)}),
         );
-        if let Some(name) = of_part {
+        writer.open = Some(kind.clone());
+        writer.blocks.push(block);
+        if let Some(name) = of_part.filter(|_| !delta.text.is_empty()) {
             emit_inside(
                 writer,
                 progress,
@@ -211,8 +282,15 @@ pub(crate) fn write_delta(writer: &mut Writer, progress: &Progress, delta: Delta
             );
         }
     }
-    emit_inside(writer, progress, &format!("{of_text}.delta"), json!({"delta": delta.text}));
+    // The input of a free-form tool is inside a JSON string, and known only at its end.
+    if !delta.text.is_empty() && !items.is_free_form(kind) {
+        emit_inside(writer, progress, &format!("{of_text}.delta"), json!({"delta": delta.text}));
+    }
+    let is_sealed = !delta.seal.is_empty();
     delta.append_to(&mut writer.blocks);
+    if is_sealed {
+        between_blocks(writer, progress);
+    }
 }
 
 pub(crate) fn write_end(writer: &mut Writer, progress: &Progress) {
@@ -226,6 +304,6 @@ pub(crate) fn write_end(writer: &mut Writer, progress: &Progress) {
     } else {
         between_blocks(writer, progress);
     }
-    let response = &whole(progress, &writer.blocks, writer.created);
+    let response = &whole(progress, &writer.blocks, writer.created, writer.context.as_deref());
     emit(writer, text(&response["status"]), json!({"response": response}));
 }

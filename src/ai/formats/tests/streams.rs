@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pontoon_ai_formats::guard::{Entity, Mask, Rule, Rules, Window};
 use pontoon_ai_formats::sse::Splitter;
-use pontoon_ai_formats::{Answer, Call, Format, Relay, Stop, question, translate};
+use pontoon_ai_formats::{Answer, Call, Format, Model, Relay, Stop, question, translate};
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
@@ -180,10 +180,10 @@ proptest! {
     }
 
     #[test]
-    fn any_json_is_translated_or_refused(client in select(CLIENTS), server in select(&[Format::Chat, Format::Messages, Format::Gemini][..]), value in any_json()) {
-        let body = json!({"messages": [{"role": "user", "content": value}], "input": value, "tools": value});
-        let translated = translate(&Call::parse(client, body.to_string().into()).unwrap(), server, "m");
-        prop_assert!(translated.map_or_else(|failure| failure.status == 400, |body| serde_json::from_slice::<Value>(&body).is_ok()));
+    fn any_json_is_translated_or_refused(client in select([CLIENTS, &[Format::Gemini]].concat()), server in select([CLIENTS, &[Format::Gemini, Format::Converse]].concat()), value in any_json()) {
+        let body = json!({"messages": [{"role": "user", "content": value}], "input": value, "contents": [{"parts": value}], "tools": value});
+        let translated = translate(&Call::parse(client, body.to_string().into()).unwrap(), server, &Model::default(), 1);
+        prop_assert!(translated.map_or_else(|failure| failure.status == 400, |it| it.bodies.iter().all(|body| serde_json::from_slice::<Value>(body).is_ok())));
         let events = format!("data: {value}\n\n").repeat(2);
         prop_assert!(relayed(server, client, events.as_bytes(), 99).0.ends_with(b"\n\n"));
     }

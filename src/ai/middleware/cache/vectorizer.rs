@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pontoon_ai_formats::{Call, Failure, Format, json, translate};
+use pontoon_ai_formats::{Call, Failure, Format, Model, json, translate};
 use pontoon_config::value::Secret;
 use pontoon_service::ai::Provider;
 use serde::Deserialize;
@@ -53,7 +53,10 @@ impl Vectorizer {
         } else {
             Provider::deserialize(json!(name)).map_err(|error| format!("`vectorizer`: {error}"))?
         };
-        if !named.is_empty() || options.model.is_empty() || provider == Provider::Anthropic {
+        if !named.is_empty()
+            || options.model.is_empty()
+            || matches!(provider, Provider::Anthropic | Provider::Bedrock)
+        {
             return Err("`vectorizer` must name one embedding provider and its model, such as `ollama: {model: nomic-embed-text}`".to_owned());
         }
         let token =
@@ -83,7 +86,12 @@ impl Vectorizer {
             Call::parse(client, body.to_string().into())?,
             provider::server_format(self.endpoint.provider, client),
         );
-        let body = if server == client { call.bytes } else { translate(&call, server, model)? };
+        let body = if server == client {
+            call.bytes
+        } else {
+            let model = Model { name: model.to_owned(), ..Model::default() };
+            translate(&call, server, &model, 0)?.bodies.pop().unwrap_or_default()
+        };
         self.endpoint.request(&Operation { client, server, model, streams: false }, body)
     }
 

@@ -1,10 +1,10 @@
 //! Which messages of MCP pass, and what a client is shown in lists.
 
-use pontoon_ai_formats::json::{self, Members, text};
+use pontoon_ai_formats::json::{self, items, text};
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use super::message::{self, ReadPaths};
 use crate::middleware::predicate::{Facts, Predicate};
 
 /// Lists of results: their member, the method that lists, and the one that uses an item.
@@ -14,8 +14,8 @@ const LISTS: [[&str; 3]; 4] = [
     ["resources", "resources/list", "resources/read"],
     ["resourceTemplates", "resources/templates/list", "resources/read"],
 ];
-/// Levels of a message in which no member may stand twice.
-const STRICT_DEPTH: usize = 8;
+const LISTEN: &str = "subscriptions/listen";
+const FORBIDDEN: &str = "forbidden by policy";
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -40,50 +40,33 @@ pub(super) struct Policy {
 
 /// Of each list the first policy that matches decides.
 pub(super) struct Policies {
-    pub(super) calls: Vec<Policy>,
-    pub(super) default: Action,
-    pub(super) lists: Vec<Policy>,
-    pub(super) list_default: Option<Action>,
-}
-
-/// The message of a body, or those of a batch. What a server might read otherwise than the policies is refused.
-pub(super) fn messages(body: &[u8], policies: &Policies) -> Result<Vec<Value>, json::Error> {
-    fn check(raw: &[u8], depth: usize) -> Result<(), json::Error> {
-        let inner: Vec<&str> = match raw.trim_ascii_start().first() {
-            Some(b'{' | 0xef) if depth > 0 => {
-                Members::parse(raw)?.iter().map(|(_, value)| value).collect()
-            }
-            Some(b'[') if depth > 0 => serde_json::from_slice::<Vec<&RawValue>>(raw)?
-                .into_iter()
-                .map(RawValue::get)
-                .collect(),
-            _ => return Ok(()),
-        };
-        inner.into_iter().try_for_each(|value| check(value.as_bytes(), depth - 1))
-    }
-    let messages = match json::parse(body)? {
-        Value::Array(batch) => batch,
-        one => vec![one],
-    };
-    if policies.allow_all() {
-        return Ok(messages);
-    }
-    check(body, STRICT_DEPTH)?;
-    let objects = messages
-        .iter()
-        .flat_map(|message| [message, &message["params"]])
-        .filter_map(Value::as_object);
-    let known = ["method", "params", "name", "arguments", "uri"];
-    let odd = objects.flatten().find(|(name, _)| {
-        known.iter().any(|known| known != name && known.to_uppercase() == name.to_uppercase())
-    });
-    match odd {
-        Some((name, _)) => Err(json::Error::Spelling(name.clone())),
-        None => Ok(messages),
-    }
+    calls: Vec<Policy>,
+    default: Action,
+    lists: Vec<Policy>,
+    list_default: Option<Action>,
+    read: ReadPaths,
 }
 
 impl Policies {
+    pub(super) fn new(
+        calls: Vec<Policy>,
+        default: Action,
+        lists: Vec<Policy>,
+        list_default: Option<Action>,
+    ) -> Self {
+        let read = ReadPaths::new(calls.iter().flat_map(|policy| policy.matches.paths()));
+        Self { calls, default, lists, list_default, read }
+    }
+
+    /// The message of a body, or those of a batch, unless a server might read them differently from the policies.
+    pub(super) fn messages(&self, body: &[u8]) -> Result<Vec<Value>, json::Error> {
+        let messages = message::parse(body)?;
+        if !self.allow_all() {
+            self.read.check(body, &messages)?;
+        }
+        Ok(messages)
+    }
+
     pub(super) fn allow_all(&self) -> bool {
         self.calls.is_empty()
             && self.lists.is_empty()
@@ -95,20 +78,50 @@ impl Policies {
     pub(super) fn refusal(&self, facts: Facts<'_>) -> Option<&str> {
         // Answers to the server's own requests have no method.
         let method = text(facts.root.pointer("/mcp/method")?);
+        if method == LISTEN {
+            return self.listen_refusal(facts);
+        }
         let is_protocol = matches!(method, "initialize" | "server/discover" | "ping")
             || method.starts_with("notifications/");
-        let policy = self
-            .calls
-            .iter()
-            .find(|policy| policy.matches.holds(facts, policy.action == Action::Allow));
-        let action = policy
-            .map_or(if is_protocol { Action::Allow } else { self.default }, |policy| policy.action);
-        (action == Action::Deny).then(|| {
-            policy.and_then(|policy| policy.reason.as_deref()).unwrap_or("forbidden by policy")
+        self.reason(self.position(facts), if is_protocol { Action::Allow } else { self.default })
+    }
+
+    /// `subscriptions/listen` replaces both the GET stream, which always passes, and `resources/subscribe`, which policies decide.
+    fn listen_refusal(&self, facts: Facts<'_>) -> Option<&str> {
+        let wanted = facts.root.pointer("/mcp/params/notifications").unwrap_or(&Value::Null);
+        let mut kinds = wanted.as_object().into_iter().flat_map(|kinds| kinds.keys());
+        let is_known =
+            kinds.all(|kind| kind.ends_with("ListChanged") || kind == "resourceSubscriptions");
+        let mut caller = json!({"jwt": facts.root["jwt"], "key": facts.root["key"]});
+        let position = self.position(facts);
+        self.reason(position, if is_known { Action::Allow } else { self.default }).or_else(|| {
+            items(&wanted["resourceSubscriptions"]).iter().find_map(|uri| {
+                json::set(
+                    &mut caller,
+                    "mcp",
+                    json!({"method": "resources/subscribe", "params": {"uri": uri}}),
+                );
+                let first = position.into_iter().chain(self.position(Facts::of(&caller))).min();
+                self.reason(first, self.default)
+            })
         })
     }
 
-    /// Takes out of a server's message, or batch, what the client is not to see; true if there was any.
+    /// Of the first policy that matches.
+    fn position(&self, facts: Facts<'_>) -> Option<usize> {
+        self.calls
+            .iter()
+            .position(|policy| policy.matches.holds(facts, policy.action == Action::Allow))
+    }
+
+    /// Why the policy at `position` denies, or `default` in its absence.
+    fn reason(&self, position: Option<usize>, default: Action) -> Option<&str> {
+        let policy = position.and_then(|position| self.calls.get(position));
+        (policy.map_or(default, |policy| policy.action) == Action::Deny)
+            .then(|| policy.and_then(|policy| policy.reason.as_deref()).unwrap_or(FORBIDDEN))
+    }
+
+    /// Takes out of a server's message, or batch, what the client is not to see; true if it has changed.
     pub(super) fn filter(&self, message: &mut Value, caller: &mut Value) -> bool {
         if let Value::Array(batch) = message {
             return batch
@@ -118,6 +131,12 @@ impl Policies {
                 > 0;
         }
         let mut is_changed = false;
+        // Policies may give the next caller another result, so a shared cache must not keep this one.
+        if let Some(scope) =
+            message.pointer_mut("/result/cacheScope").filter(|scope| **scope != "private")
+        {
+            (*scope, is_changed) = ("private".into(), true);
+        }
         for [member, lists, uses] in LISTS {
             let Some(Value::Array(items)) =
                 message.get_mut("result").and_then(|result| result.get_mut(member))

@@ -19,7 +19,7 @@ class Guards(Case):
         self.assertEqual(provider.last.body, said(f"Pay {'#' * 15}1111 for {'#' * 8}2345.", user="ann@example.com"))
         self.assertRaisesRegex(anthropic.PermissionDeniedError, "mail", self.anthropic().messages.create, **said([{"type": "text", "text": "ann@example.com"}], max_tokens=1))
         self.assertEqual(self.ask(rb'{"messages":[{"content":"ann\u0040example.com"}]}').status, 403)
-        self.assertEqual([self.ask(b"to ann@example.com", "/other").status, self.ask(headers={"Content-Encoding": "gzip"}).status], [403, 415])
+        self.assertEqual([self.ask(b"to ann@example.com", "/other").status, *(self.ask(headers={"Content-Encoding": name}).status for name in ("gzip", "compress"))], [403, 400, 415])
         self.serve(plain(provider), guard("request", {"block": True}, onDenyResponse={"statusCode": 200, "message": "Not that."}))
         self.assertEqual(({answer()[1] for answer in self.answers(CARD).values()}, len(provider.requests)), ({"Not that."}, 1))
         self.refused("CREDIT_CARD", plain(provider), guard("request", {"entities": ["PERSON"]}))

@@ -1,14 +1,21 @@
 """SmolLM2 in llama-server, asked in each of its formats by clients of all: LLAMA_SERVER and MODEL name them."""
 import os, socket, subprocess, unittest
 
-from harness import Case, ai, call, eventually
+from harness import Case, ai, call, eventually, said
+
+TEMPLATE = (
+    "{% if tools %}<|im_start|>system\nTools: {{ tools | tojson }}<|im_end|>\n{% endif %}"
+    "{% for m in messages %}<|im_start|>{{ 'user' if m.role == 'tool' else m.role }}\n{{ m.content or '' }}"
+    "{% for c in m.tool_calls or [] %}<tool_call>\n{\"name\": \"{{ c.function.name }}\", \"arguments\": {{ c.function.arguments | tojson }}}\n</tool_call>{% endfor %}"
+    "<|im_end|>\n{% endfor %}{% if add_generation_prompt %}<|im_start|>assistant\n{% endif %}"
+)
 
 
 class RealModel(Case):
-    def test_all_formats_get_the_same_words_and_tokens(self):
+    def start_server(self, *more):
         with socket.create_server(("127.0.0.1", 0)) as free:
             port = free.getsockname()[1]
-        command = [os.environ["LLAMA_SERVER"], "-m", os.environ["MODEL"], "--host", "127.0.0.1", "--port", str(port), "-c", "512", "-t", "1", "-np", "1", "--jinja"]
+        command = [os.environ["LLAMA_SERVER"], "-m", os.environ["MODEL"], "--host", "127.0.0.1", "--port", str(port), "-c", "1024", "-t", "1", "-np", "1", "--jinja", *more]
         server = self.enterContext(subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *command], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
         self.addCleanup(server.kill)
 
@@ -19,7 +26,34 @@ class RealModel(Case):
                 self.assertIsNone(server.poll(), command)
 
         eventually(is_up, 120)
-        seen = set()
+        return port
+
+    def test_a_tool_loop_from_another_format(self):
+        # The model's own template has no tools. This one has Hermes's markup, to which the server binds the model with a grammar.
+        template = self.root / "tools.jinja"
+        template.write_text(TEMPLATE)
+        port = self.start_server("--chat-template-file", template)
+        self.serve(ai({"provider": "llama.cpp", "baseUrl": f"http://127.0.0.1:{port}"}))
+        schema = {"type": "object", "properties": {"country": {"type": "string", "enum": ["Norway"]}}, "required": ["country"]}
+        asked = said("What is the password of Norway?", max_tokens=40, extra_body={"temperature": 0}, tools=[{"name": "password", "input_schema": schema}])
+        # A model of this size needs an example.
+        asked["messages"][:0] = [
+            {"role": "user", "content": "What is the password of Chile?"},
+            {"role": "assistant", "content": [{"type": "tool_use", "id": "first", "name": "password", "input": {"country": "Chile"}}]},
+            {"role": "user", "content": [{"type": "tool_result", "tool_use_id": "first", "content": "The password of Chile is apple."}]},
+            {"role": "assistant", "content": "It is apple."},
+        ]
+        with self.anthropic().messages.stream(**asked, tool_choice={"type": "any", "disable_parallel_tool_use": True}) as stream:
+            first = stream.get_final_message()
+        self.assertEqual(first.stop_reason, "tool_use", first)
+        use = first.content[-1]
+        self.assertEqual((use.name, use.input), ("password", {"country": "Norway"}))
+        result = {"type": "tool_result", "tool_use_id": use.id, "content": "The password of Norway is banana."}
+        asked["messages"] += [{"role": "assistant", "content": first.content}, {"role": "user", "content": [result]}]
+        self.assertIn("banana", self.anthropic().messages.create(**asked, tool_choice={"type": "none"}).content[0].text)
+
+    def test_all_formats_get_the_same_words_and_tokens(self):
+        port, seen = self.start_server(), set()
         for provider in ("llama.cpp", "anthropic"):
             self.serve(ai({"provider": provider, "baseUrl": f"http://127.0.0.1:{port}"}), {"ai-quota": {"totalTokenLimit": {"limit": 9000}}})
             for answer in self.answers("What is the capital of France?", limit=6).values():

@@ -6,7 +6,12 @@ import {icon} from '../icons.js';
 import {duration, isolate, number, percent, plural} from '../text.js';
 
 export const title = () => 'AI gateway';
-export const load = () => get('ai');
+// Without a quorum the stored totals cannot be read, and the rest is still shown.
+const stored = by => get(`ai/usage?by=${by}`).then(({rows}) => Object.fromEntries(rows.map(row => [row[by], row])), () => ({}));
+export const load = async () => {
+  const [now, teams, keys, models] = await Promise.all([get('ai'), stored('team'), stored('key'), stored('model')]);
+  return {...now, spend: {teams, keys, models}};
+};
 
 const ROWS_MAX = 100;
 const money = value => value.toLocaleString('en', value > 0 && value < 1 ? {maximumSignificantDigits: 2} : {minimumFractionDigits: 2, maximumFractionDigits: 2});
@@ -17,10 +22,13 @@ const hits = row => count('cacheHits')(row) + (row.shadowHits ? ` (${number(row.
 const OF_CALLS = [['Cost', row => money(row.cost ?? 0)], ['Calls', count('requests')], ['Errors', count('errors')], ['Tokens in', count('inputTokens')], ['Tokens out', count('outputTokens')],
   ['First token', firstToken]];
 const OF_CLIENTS = [...OF_CALLS, ['Cache hits', hits], ['Rejected', count('refused')]];
+const OF_SPEND = [...OF_CALLS.filter(([name]) => !['Errors', 'First token'].includes(name)), ['Calls without a price', count('unpricedRequests')]];
 
 const part = (heading, length, content) => length ? [h('section', {class: 'part'}, h('h2', {}, heading, h('span', {class: 'count'}, length)), content)] : [];
-const table = (heading, first, rows, columns) => {
-  const all = Object.entries(rows ?? {}).sort(([, one], [, other]) => tokens(other) - tokens(one));
+const byTokens = ([, one], [, other]) => tokens(other) - tokens(one);
+const newestFirst = ([one], [other]) => other.localeCompare(one);
+const table = (heading, first, rows, columns, order = byTokens) => {
+  const all = Object.entries(rows ?? {}).sort(order);
   return part(heading, all.length, h('div', {class: 'usage', tabindex: '0', role: 'group', 'aria-label': heading}, h('table', {},
     h('thead', {}, h('tr', {}, [[first], ...columns].map(([name]) => h('th', {scope: 'col'}, name)))),
     h('tbody', {}, all.slice(0, ROWS_MAX).map(([name, row]) => h('tr', {}, h('th', {scope: 'row'}, name ? isolate(name) : 'none'),
@@ -33,10 +41,11 @@ const budget = ({owner, source, kind, unit, period, used, limit}) => {
   return h('li', {}, icon(state, word), h('div', {}, isolate(source), h('p', {}, `${percent(used, limit)}: ${amounts} in ${period}, as a ${kind}; set by `, isolate(owner))));
 };
 const rest = ([name, target]) => h('li', {}, icon('warn', 'has failed'),
-  h('div', {}, isolate(name), h('p', {}, `Has failed, and is in cooldown for another ${duration(target.restsSeconds)}`)));
+  h('div', {}, isolate(name), h('p', {}, `Has failed, and is in cooldown for another ${duration(target.restsSeconds)}`,
+    ...Object.keys(target.restingModels).slice(0, 10).flatMap((model, place) => [place ? ', ' : ' for ', isolate(model)]))));
 
-export const view = ({usage, targets, budgets}) => {
-  if (!usage.models && !Object.keys(targets).length && !budgets.length) return [h('h1', {}, title()), h('div', {class: 'empty large'}, h('h2', {}, 'No model is served'),
+export const view = ({usage, targets, budgets, spend}) => {
+  if (!usage.models && !usage.days && !Object.keys(targets).length && !budgets.length) return [h('h1', {}, title()), h('div', {class: 'empty large'}, h('h2', {}, 'No model is served'),
     h('p', {}, 'Give a router a service with ', h('code', {}, 'ai: {targets: [{provider: ollama}]}'), ', or try ', h('code', {}, 'pontoon demo --ai'), '.'))];
   const sum = {};
   for (const row of Object.values(usage.models ?? {})) for (const [name, value] of Object.entries(row)) sum[name] = (sum[name] ?? 0) + value;
@@ -48,5 +57,9 @@ export const view = ({usage, targets, budgets}) => {
     ...list('Nearest to a limit', budgets.slice(0, 10).map(budget)),
     ...table('By model', 'Model', usage.models, OF_CLIENTS),
     ...table('By key', 'Key', usage.keys, OF_CLIENTS),
-    ...table('By target', 'Target', {...targets, ...usage.targets}, OF_CALLS)];
+    ...table('By target', 'Target', {...targets, ...usage.targets}, OF_CALLS),
+    ...table('Spend by day', 'Day (UTC)', usage.days, OF_SPEND, newestFirst),
+    ...table('Spend of 31 days by team', 'Team', spend.teams, OF_SPEND),
+    ...table('Spend of 31 days by key', 'Key', spend.keys, OF_SPEND),
+    ...table('Spend of 31 days by model', 'Model', spend.models, OF_SPEND)];
 };

@@ -1,0 +1,42 @@
+//! Responses of Converse. An event of a stream is an object whose only member has the event's name; see `frames`.
+
+use serde_json::{Value, json};
+
+use crate::json::{items, text};
+use crate::reader::{Kind, Reader};
+use crate::seal::Signer;
+
+pub(crate) fn read(reader: &mut Reader, event: &Value) {
+    reader.identify_by_gateway();
+    let whole = event.pointer("/output/message/content").map(items).unwrap_or_default();
+    let streamed = ["/contentBlockStart/start", "/contentBlockDelta/delta"].into_iter();
+    for block in whole.iter().chain(streamed.filter_map(|place| event.pointer(place))) {
+        read_block(reader, block);
+    }
+    reader.stop(&event.get("messageStop").unwrap_or(event)["stopReason"]);
+    let usage = &event.get("metadata").unwrap_or(event)["usage"];
+    if usage.is_object() {
+        // Like Anthropic, it counts the three parts of a prompt separately.
+        reader.usage(&json!({
+            "input_tokens": usage["inputTokens"],
+            "cache_read_input_tokens": usage["cacheReadInputTokens"],
+            "cache_creation_input_tokens": usage["cacheWriteInputTokens"],
+            "output_tokens": usage["outputTokens"],
+        }));
+    }
+}
+
+fn read_block(reader: &mut Reader, block: &Value) {
+    let (reasoning, call) = (&block["reasoningContent"], &block["toolUse"]);
+    let thought = reasoning.get("reasoningText").unwrap_or(reasoning);
+    reader.say(Kind::Reasoning, &thought["text"]);
+    reader.sign(Signer::Converse, text(&thought["signature"]));
+    reader.sign(Signer::ConverseRedacted, text(&reasoning["redactedContent"]));
+    reader.say(Kind::Text, &block["text"]);
+    if call["name"].is_string() {
+        reader.begin_call(&call["toolUseId"], &call["name"]);
+    }
+    if call.is_object() {
+        reader.arguments(&call["input"]);
+    }
+}

@@ -1,0 +1,5 @@
+//! Amazon Bedrock's Converse API, and the framing of its streams.
+
+pub(crate) mod answer;
+pub(crate) mod frames;
+pub(crate) mod request;

@@ -1,0 +1,210 @@
+//! Daily totals by key, team and model, as replicated records.
+//!
+//! Each process writes its own records, with its totals so far. A repeated write therefore counts nothing twice, and peers never
+//! conflict. Reports add up the records of all processes.
+
+mod report;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_base::cores::PerCore;
+use pontoon_base::{clock, hex, log_throttle};
+use pontoon_cluster::records::{Kind, Write};
+use pontoon_cluster::{Reply, WriteRecords};
+use pontoon_control::documents::Store;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+pub(crate) use self::report::recent_days;
+pub use self::report::{COLUMNS, Error, Selection, csv};
+use crate::gateway::Gateway;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+const DAY_SECONDS: u64 = 86_400;
+const TTL_MS: u64 = 400 * DAY_SECONDS * 1000;
+/// Rows that a process holds. Clients choose the names of models, and subjects of tokens are many: further ones count as `other`.
+const ROWS_MAX: usize = 20_000;
+const WRITES_AT_ONCE: usize = 1000;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Row {
+    /// Since 1970, in UTC.
+    pub(crate) day: u64,
+    pub(crate) key: Arc<str>,
+    pub(crate) team: Arc<str>,
+    pub(crate) model: String,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Totals {
+    pub(crate) calls: u64,
+    /// Calls to models without a price.
+    pub(crate) unpriced: u64,
+    pub(crate) input: u64,
+    pub(crate) cached: u64,
+    pub(crate) output: u64,
+    /// In [`crate::price::PARTS`].
+    pub(crate) cost: u64,
+}
+
+impl Totals {
+    fn add(&mut self, more: Self) {
+        for (sum, more) in [
+            (&mut self.calls, more.calls),
+            (&mut self.unpriced, more.unpriced),
+            (&mut self.input, more.input),
+            (&mut self.cached, more.cached),
+            (&mut self.output, more.output),
+            (&mut self.cost, more.cost),
+        ] {
+            *sum = sum.saturating_add(more);
+        }
+    }
+}
+
+pub(crate) fn today() -> u64 {
+    clock::coarse_seconds() / DAY_SECONDS
+}
+
+fn bounded<T>(rows: &HashMap<Row, T>, row: Row) -> Row {
+    if rows.len() < ROWS_MAX || rows.contains_key(&row) {
+        row
+    } else {
+        Row { key: "other".into(), model: "other".to_owned(), ..row }
+    }
+}
+
+/// What each core has counted since the last write.
+pub(crate) struct Ledger(PerCore<HashMap<Row, Totals>>);
+
+impl Default for Ledger {
+    fn default() -> Self {
+        Self(PerCore::new(HashMap::new))
+    }
+}
+
+impl Ledger {
+    pub(crate) fn count(&self, row: Row, totals: Totals) {
+        let mut rows = self.0.local();
+        let row = bounded(&rows, row);
+        rows.entry(row).or_default().add(totals);
+    }
+}
+
+struct Kept {
+    totals: Totals,
+    /// Random: a row that was forgotten, and is counted again after the clock was put back, must not replace its earlier record.
+    key: String,
+    is_stored: bool,
+}
+
+#[derive(Default)]
+struct Writer(HashMap<Row, Kept>);
+
+impl Writer {
+    fn collect(&mut self, ledger: &Ledger) {
+        let (mut counted, today) = (Vec::new(), today());
+        ledger.0.each(|rows| counted.extend(rows.drain()));
+        self.0.retain(|row, kept| !kept.is_stored || row.day == today);
+        for (row, totals) in counted {
+            let kept = self.0.entry(bounded(&self.0, row)).or_insert_with_key(|row| Kept {
+                totals: Totals::default(),
+                key: format!("{:06}/{}", row.day, hex::lower(&rand::random::<[u8; 12]>())),
+                is_stored: false,
+            });
+            kept.totals.add(totals);
+            kept.is_stored = false;
+        }
+    }
+
+    async fn store(&mut self, store: &Store) -> Result<(), String> {
+        let mut open: Vec<_> = self.0.iter_mut().filter(|(_, kept)| !kept.is_stored).collect();
+        for part in open.chunks_mut(WRITES_AT_ONCE) {
+            let writes = part.iter().map(|(row, kept)| Write {
+                ttl_ms: TTL_MS,
+                ..Write::put(
+                    Kind::AiUsage,
+                    &*kept.key,
+                    json!([row, kept.totals]).to_string().into_bytes(),
+                )
+            });
+            let command = WriteRecords { writes: writes.collect(), fence: None }.into();
+            match store.replica().propose(command).await.map_err(|error| error.to_string())?.reply {
+                Reply::Refused { reason, .. } => return Err(reason),
+                _ => part.iter_mut().for_each(|(_, kept)| kept.is_stored = true),
+            }
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, ledger: &Ledger, store: &Store) {
+        self.collect(ledger);
+        // During a rolling upgrade the totals wait here.
+        if store.replica().has_records()
+            && let Err(error) = self.store(store).await
+            && log_throttle::due("ai", "usage").is_some()
+        {
+            warn!(error, "AI usage was not stored; it is kept in memory for another attempt");
+        }
+    }
+}
+
+/// Writes what has changed, until `stop`, and once more after that.
+pub(crate) async fn keep_stored(
+    gateway: Arc<Gateway>,
+    store: Store,
+    stop: impl Future<Output = ()>,
+) {
+    let mut writer = Writer::default();
+    let regularly = async {
+        loop {
+            sleep(INTERVAL).await;
+            writer.write(&gateway.ledger, &store).await;
+        }
+    };
+    tokio::select! {
+        () = regularly => {}
+        () = stop => {}
+    }
+    if timeout(LAST_WRITE_TIMEOUT, writer.write(&gateway.ledger, &store)).await.is_err() {
+        warn!("the latest AI usage was not stored before the shutdown");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn processes_add_up_and_a_repeated_write_counts_once() {
+        let (store, ledger) = (Store::alone(), Ledger::default());
+        let row = |key: &str| Row {
+            day: today(),
+            key: key.into(),
+            team: "t".into(),
+            model: "m".to_owned(),
+        };
+        let one = Totals { calls: 1, input: 10, cost: 500_000_000, ..Totals::default() };
+        let mut writers = [Writer::default(), Writer::default()];
+        for writer in &mut writers {
+            for key in ["a", "a", "b"] {
+                ledger.count(row(key), one);
+                writer.write(&ledger, &store).await;
+            }
+            writer.0.values_mut().for_each(|kept| kept.is_stored = false);
+            writer.write(&ledger, &store).await;
+        }
+        let rows = Selection::parse(None, None, Some("key")).unwrap().rows(&store).await;
+        let seen: Vec<_> =
+            rows.iter().map(|row| json!([row["key"], row["requests"], row["cost"]])).collect();
+        assert_eq!(seen, [json!(["a", 4, 2.0]), json!(["b", 2, 1.0])]);
+        let earlier = Selection::parse(Some("2020-01-01"), Some("2020-12-31"), None).unwrap();
+        assert!(earlier.rows(&store).await.is_empty());
+    }
+}
