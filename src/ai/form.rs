@@ -1,6 +1,6 @@
 //! Uploads to a model, as `multipart/form-data`.
 //!
-//! A form is always written anew, so that the provider cannot find another `model` in it than keys and budgets have seen.
+//! A form is always rewritten, so that the provider cannot find another `model` in it than keys and budgets have seen.
 
 use std::convert::Infallible;
 
