@@ -1,7 +1,13 @@
 //! gtlsclient of ngtcp2, with nghttp3: HTTP/3 by others than quinn and h3; also on a bad network.
 
-use super::{output, program};
+use std::time::Duration;
+
+use super::{output, output_within, program};
 use crate::support::running::{CERTIFICATE, Running, STARTUP, echo, everything_to};
+
+/// If the first response of the handshake is lost, the client measures a round trip of 1 s, and every later timeout of its own doubles
+/// from there. Most transfers take 2 s, but one in sixty takes over 10 s.
+const LOSSY_TRANSFER_MAX: Duration = Duration::from_secs(180);
 
 #[tokio::test]
 async fn gtlsclient_gets_every_answer_also_where_packets_are_lost() {
@@ -13,7 +19,12 @@ async fn gtlsclient_gets_every_answer_also_where_packets_are_lost() {
     let port = running.address("secure").port().to_string();
     let client = || {
         let mut client = program("gtlsclient", "ngtcp2-client");
-        client.args(["-q", "--exit-on-all-streams-close"]);
+        client.args([
+            "-q",
+            "--exit-on-all-streams-close",
+            "--handshake-timeout=60s",
+            "--timeout=60s",
+        ]);
         client
     };
 
@@ -27,7 +38,8 @@ async fn gtlsclient_gets_every_answer_also_where_packets_are_lost() {
         let folder = running.path("download");
         std::fs::create_dir_all(&folder).unwrap();
         let url = format!("https://localhost:{port}/__bytes/1000000");
-        output(
+        output_within(
+            LOSSY_TRANSFER_MAX,
             client()
                 .args(["-t", loss, "-r", loss, "127.0.0.1", &port, &url])
                 .arg(format!("--download={}", folder.display())),
@@ -41,11 +53,14 @@ async fn gtlsclient_gets_every_answer_also_where_packets_are_lost() {
         std::fs::write(&upload, "b".repeat(1_000_000)).unwrap();
         let mark = backend.count();
         let url = format!("https://localhost:{port}/upload");
-        output(client().args(["-m", "POST", "-t", loss, "-r", loss, "-d"]).arg(&upload).args([
-            "127.0.0.1",
-            &port,
-            &url,
-        ]))
+        output_within(
+            LOSSY_TRANSFER_MAX,
+            client().args(["-m", "POST", "-t", loss, "-r", loss, "-d"]).arg(&upload).args([
+                "127.0.0.1",
+                &port,
+                &url,
+            ]),
+        )
         .await;
         assert_eq!(backend.all(mark)[0].body.len(), 1_000_000, "with a loss of {loss}");
     }
