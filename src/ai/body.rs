@@ -1,5 +1,6 @@
 //! Bodies that the gateway reads whole, within limits, and the answers that it gives itself.
 
+use std::borrow::Cow;
 use std::io::{self, Read as _};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -157,8 +158,8 @@ fn parse(request: &Request, format: Format, bytes: Bytes) -> Result<Call, Failur
 
 /// The model that a path of Gemini's format names, and whether it asks for a stream.
 pub(crate) fn gemini_address(request: &Request) -> Option<(String, bool)> {
-    let path = percent_decode_str(request.uri().path()).decode_utf8_lossy();
-    gemini_call(path.trim_end_matches('/')).map(|(model, streams)| (model.to_owned(), streams))
+    gemini_call(path(request).trim_end_matches('/'))
+        .map(|(model, streams)| (model.to_owned(), streams))
 }
 
 /// Otherwise Gemini streams one JSON array.
@@ -261,9 +262,13 @@ pub(crate) fn is_stream(response: &Response) -> bool {
         && !is_encoded(response.headers())
 }
 
-/// By its path as servers read it.
+/// The path as servers read it.
+pub(crate) fn path(request: &Request) -> Cow<'_, str> {
+    percent_decode_str(request.uri().path()).decode_utf8_lossy()
+}
+
 pub fn format(request: &Request) -> Format {
-    Format::of_path(&percent_decode_str(request.uri().path()).decode_utf8_lossy())
+    Format::of_path(&path(request))
 }
 
 /// The format in which a client expects errors.

@@ -8,11 +8,10 @@ use ::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use ::http::{HeaderMap, HeaderValue, Method};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use percent_encoding::percent_decode_str;
 use pontoon_ai_formats::Failure;
 use pontoon_http::Request;
 
-use crate::passed;
+use crate::{body, passed};
 
 const FIELDS_MAX: usize = 256;
 
@@ -34,8 +33,7 @@ pub(crate) fn is_form(headers: &HeaderMap) -> bool {
 pub(crate) fn is_upload(request: &Request) -> bool {
     request.method() == Method::POST
         && is_form(request.headers())
-        && passed::model_endpoint(&percent_decode_str(request.uri().path()).decode_utf8_lossy())
-            .is_some()
+        && passed::model_endpoint(&body::path(request)).is_some()
 }
 
 fn invalid(problem: impl std::fmt::Display) -> Failure {

@@ -1,5 +1,6 @@
 //! `api-key`: lets in who has a key, and holds each key to its own limits.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -271,7 +272,10 @@ impl Step for Guard {
         });
         check_model(&key, &mut request).await?;
         let of_team = key.team.as_ref().and_then(|team| self.teams.get(&**team));
-        let limits = [&key.limits[..], of_team.map_or(&[], Vec::as_slice)].concat();
+        let limits = match of_team {
+            Some(of_team) => Cow::Owned([&key.limits[..], &of_team[..]].concat()),
+            None => Cow::Borrowed(&key.limits[..]),
+        };
         if limits.is_empty() {
             return Ok(next.run(request).await?);
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ::http::Method;
-use percent_encoding::percent_decode_str;
 use pontoon_ai_formats::json::{Members, printed};
 use pontoon_ai_formats::{Call, Failure, Format, OUTPUT_TOKENS_MIN, Usage};
 use pontoon_base::hex;
@@ -210,7 +209,7 @@ impl Cashier {
         {
             return Err(Failure::invalid("a token limit applies, and the tokens of a `background` response cannot be counted").into());
         }
-        let path = percent_decode_str(request.uri().path()).decode_utf8_lossy();
+        let path = body::path(request);
         let names_model = !call.model.is_empty()
             || path.contains("/models/")
             || passed::model_endpoint(&path).is_some();

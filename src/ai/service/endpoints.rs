@@ -2,7 +2,6 @@
 
 use ::http::Method;
 use bytes::Bytes;
-use percent_encoding::percent_decode_str;
 use pontoon_ai_formats::{Failure, Format, ids};
 use pontoon_http::{Request, Response};
 use serde_json::{Value, json};
@@ -32,9 +31,7 @@ fn stored_response(path: &str) -> Option<(&str, &str)> {
 
 impl Ai {
     pub(super) async fn other_endpoint(&self, request: &mut Request) -> Result<Response, Failure> {
-        let path = percent_decode_str(request.uri().path().trim_end_matches('/'))
-            .decode_utf8_lossy()
-            .into_owned();
+        let path = body::path(request).trim_end_matches('/').to_owned();
         let method = request.method().clone();
         if method == Method::POST && path.ends_with("/messages/count_tokens") {
             return self.count_tokens(request).await;

@@ -41,6 +41,11 @@ pub(super) fn pass_versions(client: &HeaderMap, own: &mut HeaderMap) {
     }
 }
 
+/// Anthropic rejects a request that names no version.
+pub(super) fn default_version(headers: &mut HeaderMap) {
+    headers.entry("anthropic-version").or_insert(HeaderValue::from_static(ANTHROPIC_VERSION));
+}
+
 fn betas(headers: &HeaderMap) -> Vec<String> {
     let lists = headers.get_all(BETA).iter().filter_map(|value| value.to_str().ok());
     lists
@@ -124,10 +129,7 @@ impl Target {
             *request.body_mut() = vertex::envelope(request.body())?;
             request.headers_mut().remove("anthropic-version");
         } else if format == Format::Messages {
-            request
-                .headers_mut()
-                .entry("anthropic-version")
-                .or_insert(HeaderValue::from_static(ANTHROPIC_VERSION));
+            default_version(request.headers_mut());
         }
         let more =
             more.into_iter().map(|body| self.finished(body, call)).collect::<Result<_, _>>()?;
@@ -158,10 +160,7 @@ impl Target {
         let body = adapt(call, &entry.model, true).ok()?;
         let mut request = self.endpoint.other(Method::POST, "/messages/count_tokens", body).ok()?;
         pass_versions(origin.headers, request.headers_mut());
-        request
-            .headers_mut()
-            .entry("anthropic-version")
-            .or_insert(HeaderValue::from_static(ANTHROPIC_VERSION));
+        default_version(request.headers_mut());
         Some(request)
     }
 }

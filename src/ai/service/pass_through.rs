@@ -9,12 +9,11 @@ use pontoon_http::{Request, Response};
 use pontoon_service::ai::Provider;
 
 use super::Ai;
-use super::outgoing::pass_versions;
+use super::outgoing::{default_version, pass_versions};
 use super::target::Target;
 use crate::body;
 use crate::form::{self, Form};
 use crate::passed::{self, Restricted};
-use crate::provider::ANTHROPIC_VERSION;
 use crate::telemetry::Origin;
 
 impl Target {
@@ -97,9 +96,7 @@ impl Ai {
             }
             pass_versions(origin.headers, headers);
             if dialect == Format::Messages {
-                headers
-                    .entry("anthropic-version")
-                    .or_insert(HeaderValue::from_static(ANTHROPIC_VERSION));
+                default_version(headers);
             }
             let response = target.fetch(&origin, outgoing, dialect).await?;
             if response.status() != 404 {
