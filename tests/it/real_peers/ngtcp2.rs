@@ -7,7 +7,7 @@ use crate::support::running::{CERTIFICATE, Running, STARTUP, echo, everything_to
 
 /// If the first response of the handshake is lost, the client measures a round trip of 1 s, and every later timeout of its own doubles
 /// from there. Most transfers take 2 s, but one in sixty takes over 10 s.
-const LOSSY_TRANSFER_MAX: Duration = Duration::from_secs(180);
+const LOSSY_TRANSFER_MAX: Duration = Duration::from_mins(3);
 
 #[tokio::test]
 async fn gtlsclient_gets_every_answer_also_where_packets_are_lost() {
