@@ -17,9 +17,11 @@ const USERS: &[(&[&str], &[&str])] = &[
     // The core does not import features.
     (&["ai", "ai-formats"], &["ai", "api"]),
     (&["plugins", "waf", "wasm"], &["plugins", "api"]),
+    (&["adapters"], &["plugins"]),
+    (&["bans"], &["adapters", "plugins", "api"]),
     (&["presence"], &["api"]),
     // A change to Raft does not rebuild the proxy.
-    (&["cluster"], &["limits", "control", "ai", "plugins", "presence", "api"]),
+    (&["cluster"], &["limits", "control", "ai", "bans", "adapters", "plugins", "presence", "api"]),
     // Only the program needs the Kubernetes providers.
     (&["kubernetes"], &[]),
     // The data plane knows nothing of where its configuration comes from.
@@ -37,6 +39,8 @@ const USERS: &[(&[&str], &[&str])] = &[
             "startup",
             "control",
             "ai",
+            "bans",
+            "adapters",
             "plugins",
             "api",
         ],
@@ -83,6 +87,7 @@ const HOMES: &[(&str, &[&str])] = &[
         ],
     ),
     ("tikv_jemalloc_sys", &["src/app/allocator.rs"]),
+    ("maxminddb", &["src/plugins/geo.rs"]),
     ("wasmtime", &["src/plugins/host"]),
     ("brotli", &["src/middleware/compress"]),
     ("zstd", &["src/ai/encoding.rs", "src/middleware/compress"]),

@@ -33,10 +33,14 @@ pub enum Kind {
     AcmeOperations = 6,
     /// Daily totals of the AI gateway.
     AiUsage = 7,
+    /// Banned addresses and networks.
+    Bans = 8,
+    /// What the leader has fetched from `CrowdSec`, and solved captchas.
+    Decisions = 9,
 }
 
 impl Kind {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::Chains,
         Self::Certificates,
         Self::Orders,
@@ -44,6 +48,8 @@ impl Kind {
         Self::RequestedNames,
         Self::AcmeOperations,
         Self::AiUsage,
+        Self::Bans,
+        Self::Decisions,
     ];
 
     /// The name in metrics and messages.
@@ -56,6 +62,8 @@ impl Kind {
             Self::RequestedNames => "requested_names",
             Self::AcmeOperations => "acme_operations",
             Self::AiUsage => "ai_usage",
+            Self::Bans => "bans",
+            Self::Decisions => "decisions",
         }
     }
 
@@ -64,7 +72,8 @@ impl Kind {
         match self {
             Self::Certificates => 1 << 30,
             Self::Orders | Self::AiUsage => 256 << 20,
-            Self::Chains | Self::AllowedNames => 128 << 20,
+            Self::Chains | Self::AllowedNames | Self::Decisions => 128 << 20,
+            Self::Bans => 64 << 20,
             Self::RequestedNames => 1 << 20,
             Self::AcmeOperations => 16 << 20,
         }

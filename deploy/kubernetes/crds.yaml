@@ -90,6 +90,8 @@ spec:
                                 interval: {x-kubernetes-int-or-string: true}
                                 unhealthyInterval: {x-kubernetes-int-or-string: true}
                                 timeout: {x-kubernetes-int-or-string: true}
+                                rise: {type: integer}
+                                fall: {type: integer}
                                 hostname: {type: string}
                                 followRedirects: {type: boolean}
                                 headers: {type: object, additionalProperties: {type: string}}
@@ -254,6 +256,16 @@ spec:
               type: object
               properties:
                 addPrefix: {type: object, properties: {prefix: {type: string}}}
+                ban:
+                  type: object
+                  properties:
+                    status: {type: array, items: {type: string}}
+                    rejectedBy: {type: array, items: {type: string}}
+                    maxFailures: {type: integer}
+                    window: {x-kubernetes-int-or-string: true}
+                    duration: {x-kubernetes-int-or-string: true}
+                    exempt: {type: array, items: {type: string}}
+                    rejectStatusCode: {type: integer}
                 basicAuth:
                   type: object
                   properties: {headerField: {type: string}, removeHeader: {type: boolean}, realm: {type: string}, secret: {type: string}}
@@ -350,6 +362,8 @@ spec:
                             interval: {x-kubernetes-int-or-string: true}
                             unhealthyInterval: {x-kubernetes-int-or-string: true}
                             timeout: {x-kubernetes-int-or-string: true}
+                            rise: {type: integer}
+                            fall: {type: integer}
                             hostname: {type: string}
                             followRedirects: {type: boolean}
                             headers: {type: object, additionalProperties: {type: string}}
@@ -391,12 +405,26 @@ spec:
                     preserveLocationHeader: {type: boolean}
                     preserveRequestMethod: {type: boolean}
                     authSigninURL: {type: string}
+                geoIP:
+                  type: object
+                  properties:
+                    allowCountries: {type: array, items: {type: string}}
+                    denyCountries: {type: array, items: {type: string}}
+                    allowASNs: {type: array, items: {type: integer}}
+                    denyASNs: {type: array, items: {type: integer}}
+                    allowUnknown: {type: boolean}
+                    allowPrivate: {type: boolean}
+                    exempt: {type: array, items: {type: string}}
+                    countryHeader: {type: string}
+                    asnHeader: {type: string}
+                    rejectStatusCode: {type: integer}
                 grpcWeb: {type: object, properties: {allowOrigins: {type: array, items: {type: string}}}}
                 headers:
                   type: object
                   properties:
                     customRequestHeaders: {type: object, additionalProperties: {type: string}}
                     customResponseHeaders: {type: object, additionalProperties: {type: string}}
+                    variables: {type: boolean}
                     accessControlAllowCredentials: {type: boolean}
                     accessControlAllowHeaders: {type: array, items: {type: string}}
                     accessControlAllowMethods: {type: array, items: {type: string}}
@@ -446,6 +474,18 @@ spec:
                         requestHost: {type: boolean}
                     scope: {type: string, enum: [peer, cluster]}
                 ipAllowList:
+                  type: object
+                  properties:
+                    sourceRange: {type: array, items: {type: string}}
+                    ipStrategy:
+                      type: object
+                      properties:
+                        depth: {type: integer}
+                        excludedIPs: {type: array, items: {type: string}}
+                        ipv6Subnet: {type: integer}
+                        address: {type: string, enum: [client, connection]}
+                    rejectStatusCode: {type: integer}
+                ipDenyList:
                   type: object
                   properties:
                     sourceRange: {type: array, items: {type: string}}
@@ -540,6 +580,8 @@ spec:
                         secret: {type: string}
                     scope: {type: string, enum: [peer, cluster]}
                     onNoQuorum: {type: string, enum: [share, allow, deny]}
+                    exempt: {type: array, items: {type: string}}
+                    responseHeaders: {type: boolean}
                 redirectRegex: {type: object, properties: {regex: {type: string}, replacement: {type: string}, permanent: {type: boolean}}}
                 redirectScheme: {type: object, properties: {scheme: {type: string}, port: {type: string}, permanent: {type: boolean}}}
                 replacePath: {type: object, properties: {path: {type: string}}}
@@ -550,6 +592,7 @@ spec:
                     set: {type: object, additionalProperties: {type: string}}
                     add: {type: object, additionalProperties: {type: string}}
                     remove: {type: array, items: {type: string}}
+                requestId: {type: object, properties: {header: {type: string}, keep: {type: boolean}}}
                 requestRedirect:
                   type: object
                   properties:
@@ -576,6 +619,12 @@ spec:
                     status: {type: array, items: {type: string}}
                     disableRetryOnNetworkError: {type: boolean}
                     retryNonIdempotentMethod: {type: boolean}
+                rewriteBody:
+                  type: object
+                  properties:
+                    rewrites: {type: array, items: {type: object, properties: {regex: {type: string}, replacement: {type: string}}}}
+                    contentTypes: {type: array, items: {type: string}}
+                    lastModified: {type: boolean}
                 serverName: {type: object, properties: {names: {type: array, items: {type: string}}, except: {type: array, items: {type: string}}}}
                 stripPrefix: {type: object, properties: {prefixes: {type: array, items: {type: string}}, forceSlash: {type: boolean}}}
                 stripPrefixRegex: {type: object, properties: {regex: {type: array, items: {type: string}}}}
@@ -629,6 +678,8 @@ spec:
                                 interval: {x-kubernetes-int-or-string: true}
                                 unhealthyInterval: {x-kubernetes-int-or-string: true}
                                 timeout: {x-kubernetes-int-or-string: true}
+                                rise: {type: integer}
+                                fall: {type: integer}
                                 hostname: {type: string}
                                 followRedirects: {type: boolean}
                                 headers: {type: object, additionalProperties: {type: string}}
@@ -696,6 +747,8 @@ spec:
                                 interval: {x-kubernetes-int-or-string: true}
                                 unhealthyInterval: {x-kubernetes-int-or-string: true}
                                 timeout: {x-kubernetes-int-or-string: true}
+                                rise: {type: integer}
+                                fall: {type: integer}
                                 hostname: {type: string}
                                 followRedirects: {type: boolean}
                                 headers: {type: object, additionalProperties: {type: string}}
@@ -820,6 +873,8 @@ spec:
                               interval: {x-kubernetes-int-or-string: true}
                               unhealthyInterval: {x-kubernetes-int-or-string: true}
                               timeout: {x-kubernetes-int-or-string: true}
+                              rise: {type: integer}
+                              fall: {type: integer}
                               hostname: {type: string}
                               followRedirects: {type: boolean}
                               headers: {type: object, additionalProperties: {type: string}}
@@ -897,6 +952,8 @@ spec:
                               interval: {x-kubernetes-int-or-string: true}
                               unhealthyInterval: {x-kubernetes-int-or-string: true}
                               timeout: {x-kubernetes-int-or-string: true}
+                              rise: {type: integer}
+                              fall: {type: integer}
                               hostname: {type: string}
                               followRedirects: {type: boolean}
                               headers: {type: object, additionalProperties: {type: string}}
@@ -969,6 +1026,8 @@ spec:
                         interval: {x-kubernetes-int-or-string: true}
                         unhealthyInterval: {x-kubernetes-int-or-string: true}
                         timeout: {x-kubernetes-int-or-string: true}
+                        rise: {type: integer}
+                        fall: {type: integer}
                         hostname: {type: string}
                         followRedirects: {type: boolean}
                         headers: {type: object, additionalProperties: {type: string}}
@@ -1028,6 +1087,8 @@ spec:
                               interval: {x-kubernetes-int-or-string: true}
                               unhealthyInterval: {x-kubernetes-int-or-string: true}
                               timeout: {x-kubernetes-int-or-string: true}
+                              rise: {type: integer}
+                              fall: {type: integer}
                               hostname: {type: string}
                               followRedirects: {type: boolean}
                               headers: {type: object, additionalProperties: {type: string}}
@@ -1093,6 +1154,8 @@ spec:
                             interval: {x-kubernetes-int-or-string: true}
                             unhealthyInterval: {x-kubernetes-int-or-string: true}
                             timeout: {x-kubernetes-int-or-string: true}
+                            rise: {type: integer}
+                            fall: {type: integer}
                             hostname: {type: string}
                             followRedirects: {type: boolean}
                             headers: {type: object, additionalProperties: {type: string}}
@@ -1152,6 +1215,8 @@ spec:
                             interval: {x-kubernetes-int-or-string: true}
                             unhealthyInterval: {x-kubernetes-int-or-string: true}
                             timeout: {x-kubernetes-int-or-string: true}
+                            rise: {type: integer}
+                            fall: {type: integer}
                             hostname: {type: string}
                             followRedirects: {type: boolean}
                             headers: {type: object, additionalProperties: {type: string}}
@@ -1197,7 +1262,12 @@ spec:
                 maxVersion: {type: string}
                 cipherSuites: {type: array, items: {type: string}}
                 curvePreferences: {type: array, items: {type: string}}
-                clientAuth: {type: object, properties: {clientAuthType: {type: string}, secretNames: {type: array, items: {type: string}}}}
+                clientAuth:
+                  type: object
+                  properties:
+                    crlFiles: {type: array, items: {type: string}}
+                    clientAuthType: {type: string}
+                    secretNames: {type: array, items: {type: string}}
                 sniStrict: {type: boolean}
                 alpnProtocols: {type: array, items: {type: string}}
                 disableSessionTickets: {type: boolean}

@@ -15,10 +15,11 @@ use http_body_util::BodyExt as _;
 use percent_encoding::percent_decode_str;
 use pontoon_ai_formats::json::{self, Members};
 use pontoon_ai_formats::{Call, Failure, Format, gemini_call};
+use pontoon_http::held::{Held, NoRoom};
 use pontoon_http::{Body, BodyError, ProxyError, Reason, Request, Response};
 use pontoon_observe::Protocol;
 use pontoon_router::ModelReader;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 
 use crate::encoding::{self, Encoding};
 use crate::form::{self, Form};
@@ -49,59 +50,37 @@ enum Error {
     Undecodable(#[from] io::Error),
 }
 
-#[derive(Default)]
-struct Gathered {
-    bytes: Vec<u8>,
-    room: Option<SemaphorePermit<'static>>,
-}
-
-impl AsRef<[u8]> for Gathered {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
+fn push(all: &mut Held, data: &[u8], limit: usize) -> Result<(), Error> {
+    if all.size() + data.len() > limit {
+        return Err(Error::TooLarge(limit));
     }
-}
-
-impl Gathered {
-    fn push(&mut self, data: &[u8], limit: usize) -> Result<(), Error> {
-        if self.bytes.len() + data.len() > limit {
-            return Err(Error::TooLarge(limit));
-        }
-        let more =
-            u32::try_from(data.len()).ok().and_then(|bytes| ROOM.try_acquire_many(bytes).ok());
-        let mut more = more.ok_or(Error::NoRoom)?;
-        if let Some(before) = self.room.take() {
-            more.merge(before);
-        }
-        self.room = Some(more);
-        self.bytes.extend_from_slice(data);
-        Ok(())
-    }
+    all.push(data).map_err(|NoRoom| Error::NoRoom)
 }
 
 async fn gather(mut body: Body, limit: usize) -> Result<Bytes, Error> {
-    let mut all = Gathered::default();
+    let mut all = Held::new(&ROOM);
     if body.size_hint().lower() > limit as u64 {
         return Err(Error::TooLarge(limit));
     }
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { continue };
-        if all.bytes.is_empty() && body.is_end_stream() && data.len() <= limit {
+        if all.size() == 0 && body.is_end_stream() && data.len() <= limit {
             return Ok(data);
         }
-        all.push(&data, limit)?;
+        push(&mut all, &data, limit)?;
     }
-    Ok(Bytes::from_owner(all))
+    Ok(all.into_bytes())
 }
 
 /// Off the core, because a few kilobytes can decode to `limit`.
 async fn decode(bytes: Bytes, encoding: Encoding, limit: usize) -> Result<Bytes, Error> {
     let decoded = tokio::task::spawn_blocking(move || {
-        let (mut decoder, mut all) = (encoding.decoder(&bytes)?, Gathered::default());
+        let (mut decoder, mut all) = (encoding.decoder(&bytes)?, Held::new(&ROOM));
         let mut piece = vec![0; 32 << 10];
         loop {
             match decoder.read(&mut piece)? {
-                0 => return Ok(Bytes::from_owner(all)),
-                length => all.push(piece.get(..length).unwrap_or_default(), limit)?,
+                0 => return Ok(all.into_bytes()),
+                length => push(&mut all, piece.get(..length).unwrap_or_default(), limit)?,
             }
         }
     });

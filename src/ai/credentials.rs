@@ -8,6 +8,19 @@ use sha2::{Digest as _, Sha256};
 
 const SECRETS: [&str; 7] =
     ["token", "apiKey", "headers", "signingSecret", "secretValues", "password", "jwksFile"];
+/// Options of the built-in Go plugins, which the user may have given any name.
+const OF_ADAPTERS: [&str; 10] = [
+    "bypassHeaders",
+    "captchaSecretKey",
+    "crowdsecAppsecKey",
+    "crowdsecAppsecTLSCertificateBouncerKey",
+    "crowdsecCapiPassword",
+    "crowdsecLapiKey",
+    "crowdsecLapiTLSCertificateBouncerKey",
+    "jwksHeaders",
+    "keys",
+    "redisCachePassword",
+];
 const PLACEHOLDER: &str = "hidden:";
 
 /// False for what may be the key itself, written where the name of its file or variable belongs.
@@ -71,6 +84,13 @@ pub fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut Value)) 
     match (kind, options) {
         ("ai", options) => walk(options, false, visit),
         ("plugin", Value::Object(plugins)) => {
+            let others = plugins.iter_mut().filter(|(name, _)| !hub_names::has_credentials(name));
+            for (name, value) in others.filter_map(|(_, options)| options.as_object_mut()).flatten()
+            {
+                if OF_ADAPTERS.iter().any(|secret| secret.eq_ignore_ascii_case(name)) {
+                    walk(value, true, visit);
+                }
+            }
             for (_, options) in
                 plugins.iter_mut().filter(|(name, _)| hub_names::has_credentials(name))
             {

@@ -59,6 +59,7 @@ files! {
     "js/pages/explain.js"
     "js/pages/firewall.js"
     "js/pages/ai.js"
+    "js/pages/bans.js"
     "js/pages/first.js"
     "js/pages/history.js"
     "js/pages/incident.js"

@@ -3,6 +3,7 @@
 //! Every path is served by the one handler behind `api@internal`; encoded path segments are kept while matching.
 
 mod ai;
+mod bans;
 pub mod calls;
 mod certificate_actions;
 mod certificates;
@@ -22,6 +23,7 @@ mod index;
 mod items;
 mod large_bodies;
 mod list;
+mod maintenance;
 mod mask;
 mod members;
 mod on_demand;
@@ -265,6 +267,9 @@ fn is_ours(method: &Method, segments: &[&str]) -> bool {
                     | "ready"
                     | "plugins"
                     | "waf"
+                    | "bans"
+                    | "geoip"
+                    | "maintenance"
                     | "ai"
                     | "problems"
                     | "requests"

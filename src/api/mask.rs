@@ -26,7 +26,8 @@ const OPTIONS: &str = "\
     responseHeaderTimeout retryExpression rule ruleSyntax sameSite sans scheme scope serverName serversTransport service \
     sourceRange sslHost status stores strategy terminationDelay timeout traceVerbosity trustDomain ttl type \
     unhealthyInterval url writeTimeout cooldown fallbackOn idleTimeout model nativeFormats provider providerModel \
-    baseModel chatTools drop efforts keepAlive reasoning region sampling";
+    baseModel chatTools drop efforts keepAlive reasoning region sampling allowCountries asnHeader contentTypes countryHeader \
+    denyCountries duration exempt index precompressed rejectedBy root window";
 /// Headers whose values are shown.
 const HEADERS: &str = "\
     Accept Accept-Encoding Access-Control-Allow-Origin Cache-Control Content-Security-Policy Content-Type Host \

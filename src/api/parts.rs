@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use pontoon_ai::gateway::Gateway;
-use pontoon_cluster::{Cluster, Replica};
+use pontoon_cluster::{Cluster, Replica, Revision};
 use pontoon_compile::Settings;
 use pontoon_compile::validation::Verdict;
 use pontoon_control::admission::Admission;
@@ -239,6 +239,32 @@ impl Inner {
                           a cluster may have one peer";
             Problem::new(StatusCode::CONFLICT, detail)
         })
+    }
+
+    /// `body` with the revision of a write, once that is active: here, or with `wait=all` on all peers.
+    pub(super) async fn with_progress(
+        &self,
+        head: &Head,
+        revision: Revision,
+        mut body: Value,
+    ) -> Value {
+        let (timeout, mut set) = (self.parts.timeout, |name: &str, value| {
+            super::certificates::set(&mut body, name, value);
+        });
+        set("revision", json!(revision));
+        if let Some(cluster) =
+            self.parts.store.cluster().filter(|_| head.query.get("wait") == Some("all"))
+        {
+            let peers = cluster.wait_all(revision, timeout).await;
+            set("applied", json!(peers.iter().all(|(_, done)| *done)));
+            set(
+                "peers",
+                peers.iter().map(|(name, done)| json!({"name": name, "applied": done})).collect(),
+            );
+        } else {
+            set("applied", json!(self.parts.readiness.view.reached(revision, timeout).await));
+        }
+        body
     }
 
     pub(super) fn replica(&self) -> &Replica {

@@ -1,14 +1,14 @@
-//! `/api/plugins` and `/api/waf`: what plugins and firewalls do on all peers, and the installation of a rule set.
+//! `/api/plugins`, `/api/waf` and `/api/geoip`: what plugins and firewalls do on all peers, and the installation of their files.
 
 use http::StatusCode;
 use pontoon_control::documents::PublishError;
-use pontoon_http::Response;
-use pontoon_plugins::Error;
+use pontoon_http::{Response, geo};
+use pontoon_plugins::{Error, Upload};
 use serde_json::json;
 
-use super::answer;
-use super::parts::{Asked, Inner};
+use super::parts::{Asked, Head, Inner};
 use super::problem::Problem;
+use super::{answer, certificates};
 
 impl Inner {
     pub(super) async fn plugins(&self) -> Response {
@@ -34,30 +34,65 @@ impl Inner {
     }
 
     pub(super) async fn install_rules(&self, asked: &Asked) -> Result<Response, Problem> {
-        let (head, plugins) = (&asked.head, &self.parts.plugins);
-        let url = head.query.get("url");
-        let Some(sha256) =
-            head.query.get("sha256").filter(|_| url.is_some() == asked.body.is_empty())
-        else {
-            return Err(Problem::bad_request(
-                "give `sha256`, and either `url` or the archive as the body",
-            ));
-        };
-        let set = plugins
-            .install(sha256.to_owned().try_into()?, url, asked.body.clone(), &head.author)
-            .await?;
+        let plugins = &self.parts.plugins;
+        let set = plugins.install(upload(asked)?).await?;
         Ok(answer(
             StatusCode::OK,
             &json!({"ruleSet": set.describe(), "applied": plugins.has_rule_set(&set.origin)}),
         ))
     }
+
+    /// The databases of this peer, and with `address` what they say about that.
+    pub(super) fn databases(&self, head: &Head) -> Result<Response, Problem> {
+        let databases = &self.parts.plugins.loaded.databases;
+        let mut all = json!({"databases": databases.describe(), "errors": databases.errors()});
+        if let Some(text) = head.query.get("address") {
+            let address = text
+                .trim()
+                .parse()
+                .map_err(|_error| Problem::bad_request(format!("`{text}` is not an IP address")))?;
+            let country = geo::COUNTRIES.get(address);
+            certificates::set(
+                &mut all,
+                "found",
+                json!({"country": country.as_ref().map(geo::Country::as_str), "asn": geo::NETWORKS.get(address)}),
+            );
+        }
+        Ok(answer(StatusCode::OK, &all))
+    }
+
+    pub(super) async fn install_database(&self, asked: &Asked) -> Result<Response, Problem> {
+        let plugins = &self.parts.plugins;
+        let applied = plugins.install_database(upload(asked)?).await?;
+        Ok(answer(
+            StatusCode::OK,
+            &json!({"databases": plugins.loaded.databases.describe(), "applied": applied}),
+        ))
+    }
+}
+
+fn upload(asked: &Asked) -> Result<Upload<'_>, Problem> {
+    let url = asked.head.query.get("url");
+    let Some(sha256) =
+        asked.head.query.get("sha256").filter(|_| url.is_some() == asked.body.is_empty())
+    else {
+        return Err(Problem::bad_request(
+            "give `sha256`, and either `url` or the file as the body",
+        ));
+    };
+    Ok(Upload {
+        sha256: sha256.to_owned().try_into()?,
+        url,
+        sent: asked.body.clone(),
+        author: &asked.head.author,
+    })
 }
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
         let status = match error {
             Error::Publish(PublishError::Propose(error)) => return error.into(),
-            Error::OwnRules => StatusCode::CONFLICT,
+            Error::OwnRules | Error::OwnDatabases => StatusCode::CONFLICT,
             Error::Download { .. } => StatusCode::BAD_GATEWAY,
             _ => StatusCode::UNPROCESSABLE_ENTITY,
         };

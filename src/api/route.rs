@@ -76,7 +76,7 @@ const WRITE: Callers = Callers::Writers(Role::Write);
 const ADMIN: Callers = Callers::Writers(Role::Admin);
 
 /// All calls. Of two paths that fit, the first one counts.
-static ROWS: [Row; 58] = [
+static ROWS: [Row; 67] = [
     row("GET", "/api/config", SECRETS, |inner, asked| {
         Box::pin(async move { inner.read_document(&asked.head).await })
     }),
@@ -221,6 +221,37 @@ static ROWS: [Row; 58] = [
             Box::pin(async move { inner.install_rules(&asked).await })
         })
     },
+    row("GET", "/api/geoip", READ, |inner, asked| {
+        Box::pin(async move { inner.databases(&asked.head) })
+    }),
+    Row {
+        parameters: &["url", "sha256"],
+        body_bytes_max: artifacts::BYTES_MAX,
+        ..action("PUT", "/api/geoip/database", ADMIN, |inner, asked| {
+            Box::pin(async move { inner.install_database(&asked).await })
+        })
+    },
+    row("GET", "/api/bans", READ, |inner, asked| {
+        Box::pin(blocking(move || Ok(inner.bans(&asked.head))))
+    }),
+    action("POST", "/api/bans", WRITE, |inner, asked| {
+        Box::pin(async move { inner.add_bans(&asked).await })
+    }),
+    action("DELETE", "/api/bans/{address}", WRITE, |inner, asked| {
+        Box::pin(async move { inner.remove_bans(&asked).await })
+    }),
+    action("DELETE", "/api/bans/{address}/{bits}", WRITE, |inner, asked| {
+        Box::pin(async move { inner.remove_bans(&asked).await })
+    }),
+    row("GET", "/api/maintenance", READ, |inner, _| {
+        Box::pin(async move { Ok(inner.maintenance()) })
+    }),
+    action("PUT", "/api/maintenance/{router}", WRITE, |inner, asked| {
+        Box::pin(async move { inner.switch_maintenance(&asked, true).await })
+    }),
+    action("DELETE", "/api/maintenance/{router}", WRITE, |inner, asked| {
+        Box::pin(async move { inner.switch_maintenance(&asked, false).await })
+    }),
     row("GET", "/api/ai", READ, |inner, _| Box::pin(async move { Ok(inner.ai().await) })),
     row("GET", "/api/ai/usage", READ, |inner, asked| {
         Box::pin(async move { inner.ai_usage(&asked.head).await })

@@ -320,29 +320,18 @@ impl Inner {
             found.decision = (state != State::Ready).then_some(decision);
         }
         let mut answered = found.to_json();
-        let mut add = |name: &str, value: Value| {
-            answered.as_object_mut().map(|fields| fields.insert(name.to_owned(), value));
-        };
-        add("revision", json!(revision));
-        add("term", json!(store.replica().term()));
-        let timeout = self.parts.timeout;
-        match store.cluster().filter(|_| head.query.get("wait") == Some("all")) {
-            _ if dry => add("dryRun", json!(true)),
-            Some(cluster) => {
-                let peers = cluster.wait_all(revision, timeout).await;
-                add("applied", json!(peers.iter().all(|(_, done)| *done)));
-                let shown = peers.iter().map(|(name, done)| json!({"name": name, "applied": done}));
-                add("peers", shown.collect());
-            }
-            None => {
-                add("applied", json!(self.parts.readiness.view.reached(revision, timeout).await));
-            }
+        if dry {
+            certificates::set(&mut answered, "revision", json!(revision));
+            certificates::set(&mut answered, "dryRun", json!(true));
+        } else {
+            answered = self.with_progress(head, revision, answered).await;
         }
+        certificates::set(&mut answered, "term", json!(store.replica().term()));
         if state != State::Ready && !self.takes_new(&found) {
             let service = &found.service;
             let warning =
                 format!("no server of `{service}` accepts new sessions now: they get 503");
-            add("warnings", json!([warning]));
+            certificates::set(&mut answered, "warnings", json!([warning]));
         }
         Ok(answer(StatusCode::OK, &answered))
     }

@@ -494,22 +494,13 @@ impl Inner {
                 (applied.revision, *before, false)
             }
         };
-        let mut body = json!({ "revision": revision, "term": applied.term, "changes": changes });
+        let body = json!({ "revision": revision, "term": applied.term, "changes": changes });
+        let mut body = self.with_progress(head, revision, body).await;
         let mut add = |name: &str, value: Value| {
             if let Some(fields) = body.as_object_mut() {
                 fields.insert(name.to_owned(), value);
             }
         };
-        let all = Some("all") == head.query.get("wait");
-        if let Some(cluster) = self.parts.store.cluster().filter(|_| all) {
-            let peers = cluster.wait_all(revision, self.parts.timeout).await;
-            let shown = peers.iter().map(|(name, done)| json!({ "name": name, "applied": done }));
-            add("peers", shown.collect());
-            add("applied", json!(peers.iter().all(|(_, done)| *done)));
-        } else {
-            let here = self.parts.readiness.view.reached(revision, self.parts.timeout).await;
-            add("applied", json!(here));
-        }
         add("durable", json!(self.parts.store.cluster().is_some()));
         if !warnings.is_empty() {
             add("warnings", json!(warnings));

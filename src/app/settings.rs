@@ -66,6 +66,7 @@ pub(super) fn settings_with(
         traced: startup.tracing.is_some(),
         limits: Limits::alone(),
         plugins: extensions.registry(),
+        maintenance: Default::default(),
         ai: Some(extensions.ai_services()),
         model_reader: Extensions::MODEL_READER,
         resolvers: startup.certificates_resolvers.keys().cloned().collect(),

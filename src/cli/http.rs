@@ -53,6 +53,17 @@ pub(super) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
+    /// With a body in JSON.
+    pub(super) fn json(
+        method: &'static str,
+        path: impl Into<String>,
+        body: &serde_json::Value,
+    ) -> Self {
+        let mut call = Self { body: body.to_string().into(), ..Self::new(method, path) };
+        call.headers.push(("Content-Type", "application/json".to_owned()));
+        call
+    }
+
     pub(super) fn new(method: &'a str, path: impl Into<String>) -> Self {
         Self { method, path: path.into(), ..Self::default() }
     }

@@ -1,6 +1,7 @@
 //! The command line: one file a command. Without a command the proxy runs, with Traefik's flags.
 
 mod ai;
+mod ban;
 mod certificate;
 mod check;
 mod client;
@@ -9,8 +10,11 @@ mod completion;
 mod config;
 mod demo;
 mod explain;
+mod geoip;
 mod healthcheck;
 mod http;
+mod list_file;
+mod maintenance;
 mod man;
 mod members;
 mod output;
@@ -24,6 +28,7 @@ mod server;
 mod setup;
 mod tail;
 mod token;
+mod upload;
 mod waf;
 
 use std::process::ExitCode;
@@ -86,6 +91,12 @@ enum Command {
     Plugin(plugin::Arguments),
     /// Manage the firewall: install rules, explain a blocked request, propose exclusions
     Waf(waf::Arguments),
+    /// Ban addresses and networks on all peers, list bans, and lift them
+    Ban(ban::Arguments),
+    /// Install and query the databases of countries and autonomous systems
+    Geoip(geoip::Arguments),
+    /// Take a router out of service on all peers, and put it back
+    Maintenance(maintenance::Arguments),
     /// Manage the AI gateway: client keys, usage and budgets
     Ai(ai::Arguments),
     /// List upstream servers, drain them, and put them back into rotation
@@ -168,6 +179,9 @@ fn command(command: Command) -> anyhow::Result<ExitCode> {
         Command::Plugin(arguments) => plugin::run(&arguments),
         Command::Ai(arguments) => ai::run(arguments),
         Command::Waf(arguments) => waf::run(&arguments),
+        Command::Ban(arguments) => ban::run(&arguments),
+        Command::Geoip(arguments) => geoip::run(&arguments),
+        Command::Maintenance(arguments) => maintenance::run(&arguments),
         Command::Server(arguments) => server::run(&arguments),
         Command::Tail(arguments) => tail::run(&arguments),
         Command::Token(arguments) => token::run(&arguments),
@@ -220,6 +234,12 @@ fn read_bounded(path: &std::path::Path) -> std::io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Otherwise clap finds a name that is used twice only when its command is run.
+    #[test]
+    fn all_commands_are_well_formed() {
+        Arguments::command().debug_assert();
+    }
 
     /// Prose is wrapped; an example that is wrapped goes on in the first column, and cannot be copied.
     #[test]

@@ -70,6 +70,26 @@ pub(super) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Notes the warnings in the response to a write, and the peers that have not applied it.
+pub(super) fn caveats(answer: &serde_json::Value) {
+    let list =
+        |name: &str| answer.get(name).and_then(serde_json::Value::as_array).into_iter().flatten();
+    for warning in list("warnings").filter_map(serde_json::Value::as_str) {
+        note(&format!("warning: {}", one_line(warning)));
+    }
+    for peer in list("peers").filter(|peer| peer["applied"] == false) {
+        note(&format!(
+            "warning: {} has not applied it yet, and will when it returns",
+            one_line(peer["name"].as_str().unwrap_or_default())
+        ));
+    }
+}
+
+/// A member of a response, for one cell or line.
+pub(super) fn member(object: &serde_json::Value, name: &str) -> String {
+    one_line(object[name].as_str().unwrap_or("-"))
+}
+
 /// A line of progress, which stays out of what scripts read.
 pub(super) fn note(text: &str) {
     drop(writeln!(std::io::stderr(), "{text}"));

@@ -1,18 +1,14 @@
 //! `pontoon waf`: installs the firewall's rule set, and tells what the firewall has found.
 
-use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use pontoon_plugins::artifacts::{self, Digest};
 use pontoon_plugins::firewall::incidents::{Incident, Proposal};
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::client::{Api, Read, escape};
-use super::http::Call;
-use super::output;
+use super::{output, upload};
 
 const EXAMPLES: &str = "\
 To set up a firewall:
@@ -67,18 +63,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 }
 
 fn install(archive: &str, sha256: Option<&str>, api: &Api) -> anyhow::Result<()> {
-    let call = if archive.contains("://") {
-        let sha256 =
-            sha256.context("a URL needs --sha256: what `sha256sum` prints for the archive")?;
-        Call::new(
-            "PUT",
-            format!("/api/waf/rules?sha256={}&url={}", escape(sha256), escape(archive)),
-        )
-    } else {
-        let body = artifacts::read(Path::new(archive))?.to_vec();
-        let sha256 = sha256.map_or_else(|| Digest::of(&body).to_string(), escape);
-        Call { body, ..Call::new("PUT", format!("/api/waf/rules?sha256={sha256}")) }
-    };
+    let call = upload::call("/api/waf/rules", archive, sha256)?;
     output::line("checking the archive and compiling its rules");
     let answer = &api.json(&call)?;
     output::line(&output::plain(&rule_set(&answer["ruleSet"])));

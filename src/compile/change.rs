@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
+use pontoon_middleware::maintenance;
 
 use super::source::{Objects, Source, Sources};
 
@@ -96,6 +97,18 @@ impl Changes {
             self.objects
                 .extend(plugins.map(|(name, _)| Key::middleware(format!("{name}@{provider}"))));
         }
+    }
+
+    /// Routers whose maintenance has begun, ended or changed.
+    pub(crate) fn add_maintenance(
+        &mut self,
+        old: &maintenance::Routers,
+        new: &maintenance::Routers,
+    ) {
+        let is_same = |name: &Arc<str>| {
+            old.get(name).zip(new.get(name)).is_some_and(|(old, new)| Arc::ptr_eq(old, new))
+        };
+        self.routers.extend(old.keys().chain(new.keys()).filter(|name| !is_same(name)).cloned());
     }
 
     /// Objects that have a mistake now, or had one: whoever names them is told so.

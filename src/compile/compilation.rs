@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+use pontoon_middleware::maintenance;
 use pontoon_plan::Plan;
 use pontoon_service::health::Checker;
 
@@ -36,6 +37,7 @@ pub(super) struct Memory {
     pub(super) sources: Sources,
     /// The generation of the registry of plugins.
     plugins: u64,
+    maintenance: Arc<maintenance::Routers>,
     pub(super) objects: objects::Built,
     pub(super) tls: Arc<tls::Tls>,
     pub(super) routers: routers::all::All,
@@ -43,6 +45,22 @@ pub(super) struct Memory {
     tables: tables::Kept,
     digest: digest::Sum,
     advice: OnceLock<BTreeSet<Advice>>,
+}
+
+impl Memory {
+    fn changes(
+        &self,
+        sources: &Sources,
+        plugins: u64,
+        maintenance: &maintenance::Routers,
+    ) -> change::Changes {
+        let mut changes = change::Changes::between(&self.sources, sources);
+        if plugins != self.plugins {
+            changes.add_plugins(sources);
+        }
+        changes.add_maintenance(&self.maintenance, maintenance);
+        changes
+    }
 }
 
 impl Compiled {
@@ -72,11 +90,8 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
     let memory = &previous.memory;
     let mut sources = sources.clone();
     sources.insert(source::INTERNAL.into(), settings.internal.clone());
-    let mut changes = change::Changes::between(&memory.sources, &sources);
-    let plugins = settings.plugins.generation();
-    if plugins != memory.plugins {
-        changes.add_plugins(&sources);
-    }
+    let (plugins, maintenance) = (settings.plugins.generation(), settings.maintenance.load_full());
+    let changes = memory.changes(&sources, plugins, &maintenance);
     let tls = if changes.tls || memory.sources.is_empty() {
         Arc::new(tls::Tls::compile(&sources, settings, &memory.tls))
     } else {
@@ -84,8 +99,13 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
     };
     let dirty = memory.objects.dirty(&changes);
     let objects = objects::Objects::new(&sources, settings, &memory.objects, &dirty);
-    let context =
-        routers::draft::Context { sources: &sources, settings, tls: &tls, objects: &objects };
+    let context = routers::draft::Context {
+        sources: &sources,
+        settings,
+        tls: &tls,
+        objects: &objects,
+        maintenance: &maintenance,
+    };
     let before =
         routers::Previous { routers: &memory.routers, tls: &memory.tls, objects: &memory.objects };
     let routers = routers::compile(&context, &changes, &dirty, &before);
@@ -114,11 +134,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
     let routed =
         tables::Routed { routers: &routers, streams: &streams, tls: &tls, same_streams, same_tls };
     let (plan, tables) = tables::make(&routed, settings, &memory.tables, generation);
-    let (certificates, listed_certificates) = if same_tls {
-        (previous.certificates.clone(), previous.listed_certificates.clone())
-    } else {
-        (tls.pairs().cloned().collect(), tls.listed().cloned().collect())
-    };
+    let [certificates, listed_certificates] = certificates(&tls, same_tls.then_some(previous));
     Compiled {
         plan: Arc::new(plan),
         digest: digest.text(&report.problems, &streams.digest),
@@ -129,6 +145,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
         memory: Arc::new(Memory {
             sources,
             plugins,
+            maintenance,
             objects: built,
             tls,
             routers: routers.all,
@@ -137,5 +154,16 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
             digest,
             advice: OnceLock::new(),
         }),
+    }
+}
+
+/// All configured certificates, and those that are listed. `unchanged` has the same.
+fn certificates(
+    tls: &tls::Tls,
+    unchanged: Option<&Compiled>,
+) -> [Arc<[Arc<pontoon_tls::Pair>]>; 2] {
+    match unchanged {
+        Some(it) => [it.certificates.clone(), it.listed_certificates.clone()],
+        None => [tls.pairs().cloned().collect(), tls.listed().cloned().collect()],
     }
 }

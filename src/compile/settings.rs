@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
 
+use arc_swap::ArcSwap;
 use pontoon_config::decode::nearest_of;
 use pontoon_entrypoint::ports;
 use pontoon_http::SharedHandler;
 use pontoon_http::client_address::Proxies;
+use pontoon_middleware::maintenance;
 use pontoon_middleware::plugin::Registry;
 use pontoon_plan as plan;
 use pontoon_replica::limits::Limits;
@@ -46,6 +48,8 @@ pub struct Settings {
     pub limits: Arc<Limits>,
     /// What `plugin` middlewares can name.
     pub plugins: Arc<Registry>,
+    /// The routers that are in maintenance. The control plane replaces them, and then compiles.
+    pub maintenance: ArcSwap<maintenance::Routers>,
     /// Builds services of the type `ai`.
     pub ai: Option<Arc<dyn pontoon_service::ai::Builder>>,
     /// Reads what the matcher `Model` compares, for nested routers.

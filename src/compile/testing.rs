@@ -36,6 +36,7 @@ pub fn settings() -> Settings {
         internal: Arc::default(),
         internal_services: HashMap::new(),
         plugins: Arc::default(),
+        maintenance: Default::default(),
         ai: None,
         model_reader: router::ModelReader::default(),
         default_transport: Transport::build(&pontoon_upstream::Options::default()).unwrap(),

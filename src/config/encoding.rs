@@ -3,6 +3,12 @@
 use std::io;
 use std::path::Path;
 
+/// The lines of a list file, without blank ones and comments after `#`.
+pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.split(['\r', '\n']).filter_map(|line| line.split('#').next()).map(str::trim);
+    lines.filter(|line| !line.is_empty())
+}
+
 /// The text of a file: see [`text_of`].
 pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     text_of(&std::fs::read(path)?)

@@ -7,7 +7,7 @@ use pontoon_options::options;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::encoding::lines_of;
-pub use super::encoding::{read_text, text_of};
+pub use super::encoding::{list_items, read_text, text_of};
 
 /// A length of time. An integer means seconds; a string is Go's notation (`1h2m3s4ms`), which may be negative.
 /// Written as Go writes it (`1m40s`).

@@ -18,8 +18,8 @@ use tracing::{error, info};
 
 use super::acme::Answers;
 use super::documents::Store;
-use super::record_limits;
 use super::servers::Obeyed;
+use super::{maintenance, record_limits};
 
 /// Longest wait for requests to end that began under an older plan; those that take longer pay for it themselves.
 const RETIRE_MAX: Duration = Duration::from_mins(1);
@@ -93,6 +93,7 @@ pub struct Follower {
     tasks: Group,
     documents: Arc<Documents>,
     obeyed: Obeyed,
+    maintenance: maintenance::Applied,
     full_records: record_limits::Warnings,
     checkers: HashMap<usize, (Arc<Checker>, CancellationToken)>,
     /// Lines that were logged last, so that each is logged once.
@@ -111,6 +112,7 @@ impl Follower {
             tasks,
             documents: Arc::default(),
             obeyed: Obeyed::default(),
+            maintenance: maintenance::Applied::default(),
             full_records: record_limits::Warnings::default(),
             checkers: HashMap::new(),
             told: HashSet::new(),
@@ -147,7 +149,8 @@ impl Follower {
         self.answers.follow(self.store.inventory().state());
         self.full_records.follow(&self.store.replica().records());
         let before = self.shown.now.load_full();
-        if before.plans > 0
+        if !self.maintenance.follow(&documents, &self.settings)
+            && before.plans > 0
             && same(&documents, &self.documents)
             && before.compiled.has_plugins_of(&self.settings)
         {

@@ -9,6 +9,7 @@ pub mod failing;
 pub mod follow;
 pub mod internal;
 pub mod leader;
+pub mod maintenance;
 pub mod members;
 pub mod metrics;
 pub mod ocsp;

@@ -14,9 +14,12 @@ impl Configuration {
                 each(&place, "keyFile", &mut pair.key_file);
             }
             for (name, options) in &mut tls.options {
-                for file in options.client_auth.iter_mut().flat_map(|auth| &mut auth.ca_files) {
-                    each(&format!("tls.options.{name}"), "clientAuth.caFiles", file);
-                }
+                let Some(auth) = &mut options.client_auth else { continue };
+                let place = format!("tls.options.{name}");
+                auth.ca_files.iter_mut().for_each(|file| each(&place, "clientAuth.caFiles", file));
+                auth.crl_files
+                    .iter_mut()
+                    .for_each(|file| each(&place, "clientAuth.crlFiles", file));
             }
             for (name, store) in &mut tls.stores {
                 if let Some(pair) = &mut store.default_certificate {

@@ -227,13 +227,14 @@ impl Requests {
         request: &mut Request,
         model: Option<&str>,
     ) -> Option<Result<Arc<Routed>, ProxyError>> {
-        let late = Late { model, ..Late::default() };
-        let mut route = self.route(request, &late);
-        if request.defers_forwarded && late.wants_forwarded.get() {
+        loop {
+            let late = Late { model, exchange: Some(request.exchange()), ..Late::default() };
+            let route = self.route(request, &late);
+            if !(request.defers_forwarded && late.wants_forwarded.get()) {
+                return (!late.wants_model.get()).then(|| late.check().and(route));
+            }
             request.insert_forwarded();
-            route = self.route(request, &late);
         }
-        (!late.wants_model.get()).then_some(route)
     }
 
     fn enter(&self, route: Result<Arc<Routed>, ProxyError>, mut request: Request) -> Traced {
@@ -303,13 +304,14 @@ impl Requests {
     }
 }
 
-/// Records why a request has failed. For its router, a status below 500 is no failure.
+/// Records why a request has failed. For its router, a status below 500 is no failure, unless a guard's server is down.
 #[cold]
 fn failed(observation: &mut Observation, route: Option<&Routed>, response: &Response) {
     let failure = observation.failed(route, response);
     debug!(?failure, "request failed");
     let Some(route) = route.filter(|route| !route.value.internal) else { return };
-    match failure.filter(|_| response.status().is_server_error()) {
+    let is_outage = |kind| kind == pontoon_http::FailureKind::AuthenticatorFailed;
+    match failure.filter(|it| response.status().is_server_error() || is_outage(it.kind)) {
         Some(failure) => {
             route.value.outcomes.failed(|| Subject::Router(route.name.clone()), failure);
         }

@@ -315,6 +315,7 @@ impl Inner {
             username: record.username.as_deref(),
             retry_attempts: record.retry_attempts,
             ai: record.notes.get(),
+            request_id: record.notes.get(),
             origin_status,
             origin_duration,
             origin_rest,

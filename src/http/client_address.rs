@@ -14,7 +14,7 @@ use ::http::{HeaderMap, HeaderName};
 use super::networks::{Networks, address};
 use super::{Exchange, Request};
 
-static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// The senders that may name the client: `insecure` and `trustedIPs` of an entry point.
 #[derive(Debug, Clone, Default)]
@@ -62,20 +62,26 @@ impl Exchange {
         self.forwarded_client = proxies.client_in(headers);
     }
 
+    /// Replaces the client's address, for a middleware that has verified the proxy which reports it. The first call counts.
+    pub fn name_client(&self, address: IpAddr) {
+        self.named_client.get_or_init(|| address.to_canonical());
+    }
+
     /// The client's address, never IPv4-mapped. Middlewares that edit headers do not change it.
     pub fn client(&self) -> IpAddr {
-        self.forwarded_client.unwrap_or_else(|| self.connection.remote.ip().to_canonical())
+        self.forwarded_client().unwrap_or_else(|| self.connection.remote.ip().to_canonical())
     }
 
     /// [`Self::client`] with its port, which is 0 behind an HTTP proxy.
     pub fn client_socket(&self) -> SocketAddr {
-        let port = if self.forwarded_client.is_some() { 0 } else { self.connection.remote.port() };
+        let port =
+            if self.forwarded_client().is_some() { 0 } else { self.connection.remote.port() };
         SocketAddr::new(self.client(), port)
     }
 
     /// [`Self::client`] if an HTTP proxy has named it, for callers that have the connection's address as text already.
     pub fn forwarded_client(&self) -> Option<IpAddr> {
-        self.forwarded_client
+        self.named_client.get().copied().or(self.forwarded_client)
     }
 
     /// An address of this request as text; that of the connection is not formatted again.
@@ -92,8 +98,10 @@ impl Exchange {
 pub enum Strategy {
     /// [`Exchange::client`].
     Client,
-    /// The connection's address, whatever HTTP proxies say: Traefik's default.
+    /// The connection's address, whatever HTTP proxies say.
     Connection,
+    /// The connection's address as in Traefik, unless a middleware has [named the client](Exchange::name_client).
+    Default,
     /// The entry of `X-Forwarded-For` at this position from the right, counted from 1.
     Depth(usize),
     /// The rightmost entry of `X-Forwarded-For` outside these networks.
@@ -113,9 +121,13 @@ impl Strategy {
     pub fn of<'a>(&self, request: &'a Request) -> Option<Found<'a>> {
         let found = |entry: &'a [u8]| parse(entry).map_or(Found::Text(entry), Found::Ip);
         let exchange = request.exchange();
+        let remote = || exchange.connection.remote.ip().to_canonical();
         match self {
             Self::Client => Some(Found::Ip(exchange.client())),
-            Self::Connection => Some(Found::Ip(exchange.connection.remote.ip().to_canonical())),
+            Self::Connection => Some(Found::Ip(remote())),
+            Self::Default => {
+                Some(Found::Ip(exchange.named_client.get().copied().unwrap_or_else(remote)))
+            }
             Self::Depth(depth) => entries(request.headers()).nth(depth.checked_sub(1)?).map(found),
             Self::Excluding(networks) => entries(request.headers())
                 .filter(|entry| !entry.is_empty())
@@ -126,13 +138,21 @@ impl Strategy {
 }
 
 /// The entries of `X-Forwarded-For`, from the right. They stay bytes, so that a prefix that is not text hides nothing.
-fn entries(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
-    let lines = headers.get_all(&FORWARDED_FOR).into_iter().rev();
+pub fn entries(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    entries_of(headers, &FORWARDED_FOR)
+}
+
+/// As [`entries`], of another header.
+pub fn entries_of<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let lines = headers.get_all(name).into_iter().rev();
     lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',').map(<[u8]>::trim_ascii))
 }
 
 /// The address in an entry. Some proxies, such as Azure's, add the port or brackets.
-fn parse(entry: &[u8]) -> Option<IpAddr> {
+pub fn parse(entry: &[u8]) -> Option<IpAddr> {
     let text = str::from_utf8(entry).ok()?;
     address(text).or_else(|| {
         let host = match text.rsplit_once(':') {

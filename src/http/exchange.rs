@@ -18,6 +18,8 @@ pub struct Exchange {
     pub connection: Arc<Connection>,
     /// The client, if a trusted HTTP proxy has named it: see [`Self::client`].
     pub(crate) forwarded_client: Option<IpAddr>,
+    /// The client, if a middleware has named it: see [`Self::name_client`].
+    pub(crate) named_client: OnceLock<IpAddr>,
     pub started: Instant,
     record: Mutex<Record>,
     request_bytes: AtomicU64,
@@ -126,6 +128,7 @@ impl Exchange {
         Self {
             connection,
             forwarded_client: None,
+            named_client: OnceLock::new(),
             started,
             record: Mutex::default(),
             request_bytes: AtomicU64::new(0),

@@ -9,6 +9,7 @@ mod cancel_limit;
 pub mod client_address;
 mod client_resources;
 mod connection;
+pub mod cookies;
 mod date;
 mod drain;
 mod edited;
@@ -17,10 +18,12 @@ mod exchange;
 mod failure;
 pub mod fields;
 pub mod forwarded;
+pub mod geo;
 pub mod grpc;
 pub mod h1;
 pub mod h2;
 pub mod h3;
+pub mod held;
 mod huffman;
 mod informational;
 mod interim;
@@ -109,9 +112,17 @@ pub struct Semicolons {
     pub written: PathAndQuery,
 }
 
+/// Among a request's extensions: the token that the next `jwt` middleware checks instead of looking for one.
+#[derive(Debug, Clone)]
+pub struct FoundToken(pub String);
+
 /// Among a response's extensions: why a middleware has answered itself. The message of its span, in Traefik's words.
 #[derive(Debug, Clone)]
 pub struct Reason(pub Cow<'static, str>);
+
+/// Among the notes of a [`Record`]: the id that the request has in logs and at servers.
+#[derive(Debug, Clone)]
+pub struct RequestId(pub Arc<str>);
 
 /// A response on its way to the client.
 pub type Response = ::http::Response<Body>;

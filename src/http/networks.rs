@@ -2,14 +2,63 @@
 
 use std::net::IpAddr;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 /// The length of the prefix `::ffff:0:0/96`.
 const MAPPED_BITS: u8 = 96;
 
 /// A list of addresses and networks.
 #[derive(Debug, Clone, Default)]
-pub struct Networks(Vec<IpNet>);
+pub struct Networks {
+    listed: Vec<IpNet>,
+    ranges: Ranges,
+}
+
+/// A set of addresses as sorted, disjoint ranges, so that a long list costs a binary search.
+#[derive(Debug, Clone, Default)]
+pub struct Ranges {
+    v4: Box<[[u32; 2]]>,
+    v6: Box<[[u128; 2]]>,
+}
+
+impl Ranges {
+    pub fn contains(&self, address: IpAddr) -> bool {
+        match address.to_canonical() {
+            IpAddr::V4(address) => is_within(&self.v4, &address.to_bits()),
+            IpAddr::V6(address) => is_within(&self.v6, &address.to_bits()),
+        }
+    }
+}
+
+impl FromIterator<IpNet> for Ranges {
+    fn from_iter<I: IntoIterator<Item = IpNet>>(networks: I) -> Self {
+        let (mut v4, mut v6) = (Vec::new(), Vec::new());
+        for network in networks {
+            match network {
+                IpNet::V4(it) => v4.push([it.network().to_bits(), it.broadcast().to_bits()]),
+                IpNet::V6(it) => v6.push([it.network().to_bits(), it.broadcast().to_bits()]),
+            }
+        }
+        Self { v4: merged(v4), v6: merged(v6) }
+    }
+}
+
+fn merged<T: Ord + Copy>(mut ranges: Vec<[T; 2]>) -> Box<[[T; 2]]> {
+    ranges.sort_unstable();
+    ranges.dedup_by(|[first, last], [_, end]| {
+        let overlaps = *first <= *end;
+        if overlaps {
+            *end = (*end).max(*last);
+        }
+        overlaps
+    });
+    ranges.into()
+}
+
+fn is_within<T: Ord>(ranges: &[[T; 2]], address: &T) -> bool {
+    let place = ranges.partition_point(|[_, last]| last < address);
+    ranges.get(place).is_some_and(|[first, _]| first <= address)
+}
 
 /// An entry of a list that cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -19,26 +68,42 @@ pub struct NetworkError(pub String);
 impl Networks {
     /// Each entry is an address or a network, such as `10.0.0.0/8`.
     pub fn parse(entries: &[String]) -> Result<Self, NetworkError> {
-        let parse = |entry: &String| {
-            let text = entry.trim();
-            let parsed = address(text).map(IpNet::from).or_else(|| text.parse().ok().map(unmapped));
-            parsed.ok_or_else(|| NetworkError(entry.clone()))
-        };
-        entries.iter().map(parse).collect::<Result<_, _>>().map(Self)
+        entries.iter().map(|entry| network(entry)).collect()
     }
 
     pub fn contains(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        self.0.iter().any(|network| network.contains(&address))
+        self.ranges.contains(address)
     }
 
     /// The first entry that contains all addresses of its family.
     pub fn universal(&self) -> Option<IpNet> {
-        self.0.iter().copied().find(|network| network.prefix_len() == 0)
+        self.listed.iter().copied().find(|network| network.prefix_len() == 0)
     }
 
     pub fn as_slice(&self) -> &[IpNet] {
-        &self.0
+        &self.listed
+    }
+}
+
+impl FromIterator<IpNet> for Networks {
+    fn from_iter<I: IntoIterator<Item = IpNet>>(networks: I) -> Self {
+        let listed: Vec<IpNet> = networks.into_iter().collect();
+        Self { ranges: listed.iter().copied().collect(), listed }
+    }
+}
+
+/// Parses an address or a network.
+pub fn network(entry: &str) -> Result<IpNet, NetworkError> {
+    let text = entry.trim();
+    let parsed = address(text).map(IpNet::from).or_else(|| text.parse().ok().map(unmapped));
+    parsed.ok_or_else(|| NetworkError(entry.to_owned()))
+}
+
+/// The addresses of one host: an IPv4 address, or an IPv6 /64.
+pub fn of_host(address: IpAddr) -> IpNet {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Net::new_assert(address, 64).trunc().into(),
+        address @ IpAddr::V4(_) => address.into(),
     }
 }
 
@@ -60,7 +125,21 @@ fn unmapped(network: IpNet) -> IpNet {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn ranges_agree_with_a_linear_search(listed in prop::collection::vec((0..=255_u8, 24..=32_u8), 0..12)) {
+            let address = |last: u8| IpAddr::from([255, 255, 255, last]);
+            let listed: Vec<_> = listed.iter().map(|(last, bits)| IpNet::new_assert(address(*last), *bits)).collect();
+            let ranges: Ranges = listed.iter().copied().collect();
+            for address in (0..=255).map(address) {
+                prop_assert_eq!(ranges.contains(address), listed.iter().any(|it| it.contains(&address)));
+            }
+        }
+    }
 
     #[test]
     fn addresses_and_networks_are_told_from_mistakes() {

@@ -128,6 +128,19 @@ impl Piped {
         Poll::Ready(None)
     }
 
+    /// Takes up to `most` bytes of a file that is in memory, from `offset` on. `None` where an ordinary read has to.
+    pub fn of_file(file: &std::fs::File, mut offset: u64, most: u64) -> Option<Self> {
+        let most = usize::try_from(most).unwrap_or(FILL_MAX).min(FILL_MAX);
+        let ends = IDLE.with_borrow_mut(Vec::pop).or_else(Ends::open)?;
+        let filled =
+            splice(file, Some(&mut offset), &ends.write, None, most, SpliceFlags::NONBLOCK);
+        if let Ok(bytes @ 1..) = filled {
+            return Some(Self { ends, bytes });
+        }
+        ends.put_back();
+        None
+    }
+
     #[expect(clippy::len_without_is_empty, reason = "callers only count bytes")]
     pub fn len(&self) -> usize {
         self.bytes

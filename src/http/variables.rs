@@ -12,7 +12,7 @@ use ::http::uri::PathAndQuery;
 use percent_encoding::utf8_percent_encode;
 use pontoon_base::percent::NOT_IN_QUERY_VALUE;
 
-use super::{Request, forwarded};
+use super::{Request, RequestId, forwarded, geo};
 
 /// A text, cut into its parts once. A variable that is not known stays as it is written.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,16 +37,44 @@ enum Part {
     Header(HeaderName),
     Cookie(String),
     Argument(String),
+    /// Behind trusted proxies too.
+    Client,
+    Country,
+    Asn,
+    RequestId,
+    Router,
+    TlsVersion,
+    TlsCipher,
+    TlsServerName,
 }
 
 impl Template {
     pub fn new(text: &str) -> Self {
+        Self::parse(text, false).0
+    }
+
+    /// With Pontoon's own variables, and `$$` for a dollar sign. The error is the first variable that is unknown.
+    pub fn strict(text: &str) -> Result<Self, &str> {
+        let (template, unknown) = Self::parse(text, true);
+        unknown.map_or(Ok(template), Err)
+    }
+
+    pub fn has_request_id(&self) -> bool {
+        self.0.contains(&Part::RequestId)
+    }
+
+    fn parse(text: &str, is_own: bool) -> (Self, Option<&str>) {
         let (mut parts, mut plain, mut rest) = (Vec::new(), String::new(), text);
+        let mut unknown = None;
         while let Some((before, after)) = rest.split_once('$') {
             plain.push_str(before);
-            let Some((part, tail)) = variable(after) else {
+            let Some((part, tail)) = variable(after, is_own) else {
                 plain.push('$');
-                rest = after;
+                rest = after.strip_prefix('$').filter(|_| is_own).unwrap_or_else(|| {
+                    unknown =
+                        unknown.or_else(|| after.trim_start_matches('{').split(ends_name).next());
+                    after
+                });
                 continue;
             };
             parts.extend([Part::Text(std::mem::take(&mut plain)), part]);
@@ -54,7 +82,7 @@ impl Template {
         }
         plain.push_str(rest);
         parts.push(Part::Text(plain));
-        Self(parts.into())
+        (Self(parts.into()), unknown)
     }
 
     /// A text without variables, whatever stands in it.
@@ -68,17 +96,36 @@ impl Template {
     }
 }
 
+fn ends_name(letter: char) -> bool {
+    !letter.is_ascii_alphanumeric() && letter != '_'
+}
+
 /// The variable at the start of `text`, which stood behind a `$`, and what follows it.
-fn variable(text: &str) -> Option<(Part, &str)> {
+fn variable(text: &str, is_own: bool) -> Option<(Part, &str)> {
     let braced = text.strip_prefix('{');
     let inside = braced.unwrap_or(text);
-    let end = inside.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    let end = inside.find(ends_name);
     let (name, tail) = inside.split_at_checked(end.unwrap_or(inside.len()))?;
     let tail = if braced.is_some() { tail.strip_prefix('}')? } else { tail };
-    Some((Part::named(name)?, tail))
+    Some((Part::own(name).filter(|_| is_own).or_else(|| Part::named(name))?, tail))
 }
 
 impl Part {
+    fn own(name: &str) -> Option<Self> {
+        Some(match name {
+            "remote_addr" => Self::Client,
+            "connection_addr" => Self::ClientAddress,
+            "country" => Self::Country,
+            "asn" => Self::Asn,
+            "request_id" => Self::RequestId,
+            "router" => Self::Router,
+            "ssl_protocol" => Self::TlsVersion,
+            "ssl_cipher" => Self::TlsCipher,
+            "ssl_server_name" => Self::TlsServerName,
+            _ => return None,
+        })
+    }
+
     fn named(name: &str) -> Option<Self> {
         if let Some(header) = name.strip_prefix("http_") {
             return HeaderName::try_from(header.replace('_', "-")).ok().map(Self::Header);
@@ -108,7 +155,9 @@ impl Part {
     fn of<'a>(&'a self, request: &'a Request) -> Cow<'a, str> {
         let uri = request.uri();
         let target = || uri.path_and_query().map_or("/", PathAndQuery::as_str);
-        let connection = &request.exchange().connection;
+        let exchange = request.exchange();
+        let (connection, tls) = (&exchange.connection, exchange.connection.tls.as_ref());
+        let known = |text: Option<String>| Cow::from(text.unwrap_or_default());
         match self {
             Self::Text(text) => text.into(),
             Self::Scheme => request.scheme().into(),
@@ -131,6 +180,20 @@ impl Part {
                 value(cookies.split(';').map(str::trim), name).into()
             }
             Self::Argument(name) => value(uri.query().unwrap_or_default().split('&'), name).into(),
+            Self::Client => exchange.client().to_string().into(),
+            Self::Country => {
+                known(geo::COUNTRIES.get(exchange.client()).map(|it| it.as_str().to_owned()))
+            }
+            Self::Asn => known(geo::NETWORKS.get(exchange.client()).map(|it| it.to_string())),
+            Self::RequestId => {
+                known(exchange.record().notes.get::<RequestId>().map(|id| id.0.to_string()))
+            }
+            Self::Router => known(exchange.record().router.as_deref().map(str::to_owned)),
+            Self::TlsVersion => known(tls.map(|tls| format!("TLSv{}", tls.version))),
+            Self::TlsCipher => tls.map_or("", |tls| tls.cipher).into(),
+            Self::TlsServerName => {
+                tls.and_then(|tls| tls.server_name.as_deref()).unwrap_or_default().into()
+            }
         }
     }
 }

@@ -30,7 +30,7 @@ impl Names {
         self.names.contains(name)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &HeaderName> {
+    pub fn iter(&self) -> impl Iterator<Item = &HeaderName> {
         self.names.iter()
     }
 }
@@ -92,7 +92,7 @@ pub(super) fn take_off(headers: &mut HeaderMap, ours: &impl Fields) {
 }
 
 /// Tells who wants to know it that a middleware has edited the headers.
-pub(super) fn note(request: &Request) {
+pub fn note(request: &Request) {
     if let Some(edited) = request.extensions().get::<Edited>() {
         edited.note(request.headers());
     }

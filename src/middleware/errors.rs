@@ -222,6 +222,17 @@ impl Pages {
         for name in [CONTENT_LENGTH, TRANSFER_ENCODING, EXPECT, UPGRADE] {
             headers.remove(name);
         }
+        // They are about the resource that has failed, and would leave a part of the page, or nothing.
+        for name in [
+            "range",
+            "if-range",
+            "if-match",
+            "if-none-match",
+            "if-modified-since",
+            "if-unmodified-since",
+        ] {
+            headers.remove(name);
+        }
     }
 }
 

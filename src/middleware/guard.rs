@@ -6,7 +6,7 @@ use super::Options;
 use super::source::{AddressKind, IpStrategy, SourceCriterion};
 
 /// Types that only change requests and responses. Any other type is a guard, so that a new one fails closed.
-const TRANSFORMERS: [&str; 20] = [
+const TRANSFORMERS: [&str; 22] = [
     "addPrefix",
     "circuitBreaker",
     "compress",
@@ -19,10 +19,12 @@ const TRANSFORMERS: [&str; 20] = [
     "replacePath",
     "replacePathRegex",
     "requestHeaderModifier",
+    "requestId",
     "requestRedirect",
     "responseHeaderModifier",
     "responseTimeout",
     "retry",
+    "rewriteBody",
     "stripPrefix",
     "stripPrefixRegex",
     "tap",
@@ -69,6 +71,12 @@ impl Options {
         }
         if let Some(list) = &self.ip_white_list {
             return Some(of_strategy(list.ip_strategy.as_ref()));
+        }
+        if let Some(list) = &self.ip_deny_list {
+            return Some(of_strategy(Some(&list.strategy())));
+        }
+        if self.ban.is_some() || self.geo_ip.is_some() {
+            return Some(Reliance::Client);
         }
         if let Some(limit) = &self.rate_limit {
             let criterion = limit.source_criterion.as_ref();

@@ -6,8 +6,9 @@
 //! under its aliases (`X_Name`, `X.Name`) and from trailers, too; a response header that is deleted goes from trailers, too.
 
 mod cors;
-mod custom;
+pub(crate) mod custom;
 mod security;
+mod variables;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use self::cors::Cors;
 use self::custom::Custom;
 use self::security::Security;
+use self::variables::Variables;
 use super::{Build, BuildContext, BuildError, Edits, Middleware, Next, Shared, is_default};
 
 /// Sets custom headers, CORS headers and security headers such as HSTS.
@@ -33,6 +35,9 @@ pub struct Headers {
     pub(crate) custom_request_headers: BTreeMap<String, String>,
     /// Response headers to set; an empty value removes the header.
     pub(crate) custom_response_headers: BTreeMap<String, String>,
+    /// Replaces variables such as `$remote_addr` or `${request_id}` in the values of custom headers; `$$` is a dollar sign. A
+    /// header whose value becomes empty is removed. Default: false. Pontoon extension.
+    pub(crate) variables: bool,
     /// `Access-Control-Allow-Credentials`. Default: false.
     pub(crate) access_control_allow_credentials: bool,
     /// `Access-Control-Allow-Headers` of CORS preflight responses.
@@ -116,13 +121,17 @@ const FOREIGN_VARIABLES: [&str; 12] = [
 ];
 
 impl Headers {
+    fn has_variables(&self, value: &str) -> bool {
+        self.variables && value.contains('$')
+    }
+
     /// Describes each value that expects a variable to be replaced.
     pub fn unreplaced_variables(&self) -> impl Iterator<Item = String> {
         let all = self.custom_request_headers.iter().chain(&self.custom_response_headers);
         let has_variable = |value: &str| FOREIGN_VARIABLES.iter().any(|it| value.contains(it));
-        all.filter(move |(_, value)| has_variable(value)).map(|(name, _)| {
+        all.filter(move |(_, value)| !self.variables && has_variable(value)).map(|(name, _)| {
             format!(
-                "the value of `{name}` is sent as it is written, without replacing variables; `X-Real-Ip` and the `X-Forwarded-` headers are set by default"
+                "the value of `{name}` is sent as it is written, without replacing variables: set `variables: true`; `X-Real-Ip` and the `X-Forwarded-` headers are set by default"
             )
         })
     }
@@ -141,10 +150,15 @@ impl Build for Headers {
         if self.ssl_redirect {
             context.warn("`sslRedirect` is ignored, as in Traefik v3: use `redirectScheme`, or redirect on the entry point");
         }
+        let (variables, removed) = (Variables::new(self)?, String::new());
         let sendable = |option: &'static str, headers: &'_ BTreeMap<String, String>| {
             let all = headers.iter();
             let sendable = all.filter(|(name, _)| custom::can_be_sent(option, name, context));
-            custom::edits(option, sendable)
+            // A header with variables is removed here, and set for each request.
+            let fixed = sendable.map(|(name, value)| {
+                (name, if self.has_variables(value) { &removed } else { value })
+            });
+            custom::edits(option, fixed)
         };
         Ok(Arc::new(Editor {
             request: Custom::of_requests(sendable(
@@ -155,6 +169,7 @@ impl Build for Headers {
                 "customResponseHeaders",
                 &self.custom_response_headers,
             )?),
+            variables,
             cors: Cors::new(self)?,
             security: Security::new(self)?,
         }))
@@ -165,6 +180,7 @@ impl Build for Headers {
 struct Editor {
     request: Custom,
     response: Custom,
+    variables: Option<Variables>,
     cors: Option<Cors>,
     security: Option<Security>,
 }
@@ -176,7 +192,9 @@ impl Middleware for Editor {
             return Ok(preflight);
         }
         let origin = self.cors.as_ref().and_then(|cors| cors.allowed_origin(request.headers()));
+        let values = self.variables.as_ref().map(|variables| variables.of(&request));
         Edits::request(self, &mut request);
+        let for_response = values.map(|values| values.set(&mut request));
         let security = self.security.as_ref();
         let mut response;
         if security.is_none_or(|security| security.is_host_allowed(&request)) {
@@ -188,6 +206,7 @@ impl Middleware for Editor {
             response = plain_text(StatusCode::INTERNAL_SERVER_ERROR, "Bad Host\n");
             self.response.response(&mut response);
         }
+        response.headers_mut().extend(for_response.into_iter().flatten());
         if let Some(cors) = &self.cors {
             cors.apply(response.headers_mut(), origin);
         }
@@ -195,8 +214,9 @@ impl Middleware for Editor {
     }
 
     fn edits(&self) -> Option<&dyn Edits> {
-        let only_edits =
-            self.cors.is_none() && self.security.as_ref().is_none_or(Security::only_edits);
+        let only_edits = self.cors.is_none()
+            && self.variables.is_none()
+            && self.security.as_ref().is_none_or(Security::only_edits);
         only_edits.then_some(self)
     }
 }

@@ -13,7 +13,10 @@ use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::source::{self, Address, IpStrategy};
-use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, because, status_response};
+use super::{
+    Build, BuildContext, BuildError, Middleware, Next, Shared, because, reject_status,
+    status_response,
+};
 
 /// Allows only clients from the listed IP addresses.
 #[options]
@@ -45,13 +48,7 @@ impl Build for IpAllowList {
     const SPAN: Option<&'static str> = Some("IPAllowLister");
 
     fn build(&self, context: &BuildContext<'_>) -> Result<Shared, BuildError> {
-        let status = match self.reject_status_code {
-            0 => StatusCode::FORBIDDEN,
-            code => StatusCode::from_u16(code)
-                .ok()
-                .filter(|status| status.canonical_reason().is_some())
-                .ok_or_else(|| BuildError::Other(format!("invalid HTTP status code {code}")))?,
-        };
+        let status = reject_status(self.reject_status_code)?;
         checker(&self.source_range, self.ip_strategy.as_ref(), status, context)
     }
 }

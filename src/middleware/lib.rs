@@ -1,6 +1,7 @@
 //! HTTP middlewares: one file each, and the registry that puts them under Traefik's names.
 
 mod add_prefix;
+pub mod ban;
 pub mod basic_auth;
 mod buffering;
 mod chain;
@@ -14,12 +15,15 @@ mod encoded_characters;
 mod errors;
 mod fixed_status;
 mod forward_auth;
+pub mod geo_ip;
 mod grpc_web;
 pub mod guard;
 mod header_modifier;
 mod headers;
 mod in_flight_req;
 mod ip_allow_list;
+mod ip_deny_list;
+pub mod maintenance;
 mod named;
 mod pass_tls_client_cert;
 pub mod plugin;
@@ -30,14 +34,16 @@ mod redirect_regex;
 mod redirect_scheme;
 mod replace_path;
 mod replace_path_regex;
+mod request_id;
 mod response_timeout;
 mod retry;
-mod rewrite;
+pub mod rewrite;
+pub mod rewrite_body;
 pub mod router_span;
 mod secret;
 mod server_name;
 pub mod source;
-mod statuses;
+pub mod statuses;
 mod strip_prefix;
 mod strip_prefix_regex;
 mod tap;
@@ -52,12 +58,13 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use ::http::StatusCode;
+use ::http::{HeaderName, StatusCode};
 use async_trait::async_trait;
 use pontoon_config::reason;
 use pontoon_config::value::is_default;
 use pontoon_http::{
-    Body, BodyError, Exchange, ProxyError, Reason, Request, Response, SharedHandler,
+    Body, BodyError, Exchange, Failure, FailureKind, ProxyError, Reason, Request, Response,
+    SharedHandler,
 };
 use pontoon_replica::limits::{Flights, Identity, Limits, Rate, Rates};
 use serde::{Deserialize, Serialize};
@@ -267,6 +274,7 @@ macro_rules! middlewares {
 
 middlewares! {
     "addPrefix" => add_prefix: add_prefix::AddPrefix,
+    "ban" => ban: ban::Ban,
     "basicAuth" => basic_auth: basic_auth::BasicAuth,
     "buffering" => buffering: buffering::Buffering,
     "chain" => chain: chain::ChainOptions,
@@ -278,10 +286,12 @@ middlewares! {
     "errors" => errors: errors::Errors,
     "fixedStatus" => fixed_status: fixed_status::FixedStatus,
     "forwardAuth" => forward_auth: forward_auth::ForwardAuth,
+    "geoIP" => geo_ip: geo_ip::GeoIp,
     "grpcWeb" => grpc_web: grpc_web::GrpcWeb,
     "headers" => headers: headers::Headers,
     "inFlightReq" => in_flight_req: in_flight_req::InFlightReq,
     "ipAllowList" => ip_allow_list: ip_allow_list::IpAllowList,
+    "ipDenyList" => ip_deny_list: ip_deny_list::IpDenyList,
     "ipWhiteList" => ip_white_list: ip_allow_list::IpWhiteList,
     "passTLSClientCert" => pass_tls_client_cert: pass_tls_client_cert::PassTlsClientCert,
     "plugin" => plugin: plugin::Plugin,
@@ -291,10 +301,12 @@ middlewares! {
     "replacePath" => replace_path: replace_path::ReplacePath,
     "replacePathRegex" => replace_path_regex: replace_path_regex::ReplacePathRegex,
     "requestHeaderModifier" => request_header_modifier: header_modifier::RequestHeaderModifier,
+    "requestId" => request_id: request_id::RequestIdOptions,
     "requestRedirect" => request_redirect: url_rewrite::RequestRedirect,
     "responseHeaderModifier" => response_header_modifier: header_modifier::ResponseHeaderModifier,
     "responseTimeout" => response_timeout: response_timeout::ResponseTimeout,
     "retry" => retry: retry::Retry,
+    "rewriteBody" => rewrite_body: rewrite_body::RewriteBody,
     "serverName" => server_name: server_name::ServerName,
     "stripPrefix" => strip_prefix: strip_prefix::StripPrefix,
     "stripPrefixRegex" => strip_prefix_regex: strip_prefix_regex::StripPrefixRegex,
@@ -350,8 +362,27 @@ pub fn because(reason: impl Into<Cow<'static, str>>, mut response: Response) -> 
     response
 }
 
+/// 503 from a guard that lacks what it needs. The client is not told the cause, which the dashboard lists as a problem.
+pub fn unavailable(cause: impl Into<Cow<'static, str>>) -> Response {
+    let mut response = status_response(StatusCode::SERVICE_UNAVAILABLE);
+    response.extensions_mut().insert(Failure::new(FailureKind::RouterDisabled, cause));
+    response
+}
+
+/// The status of the option `rejectStatusCode`; 0 means 403.
+pub fn reject_status(code: u16) -> Result<StatusCode, BuildError> {
+    let status = StatusCode::from_u16(if code == 0 { 403 } else { code }).ok();
+    let status = status.filter(|status| status.canonical_reason().is_some());
+    status.ok_or_else(|| BuildError::Other(format!("invalid HTTP status code {code}")))
+}
+
+/// The header that an option names; `None` if the option is empty.
+pub fn optional_header(option: &'static str, name: &str) -> Result<Option<HeaderName>, BuildError> {
+    (!name.is_empty()).then(|| headers::custom::header_name(option, name.trim())).transpose()
+}
+
 /// `x-auth-user` as Go writes it: `X-Auth-User`.
-fn canonical(name: &str) -> String {
+pub fn canonical(name: &str) -> String {
     let mut upper = true;
     let letters = name.chars().map(|letter| {
         let cased = if upper { letter.to_ascii_uppercase() } else { letter };
@@ -377,6 +408,7 @@ mod tests {
     /// Every type, with options of each kind: what the decoder and the API must agree on.
     const ALL: &str = r#"[
         {"addPrefix": {"prefix": "/a"}},
+        {"ban": {"status": ["401"], "maxFailures": 6, "window": "1m0s", "duration": "10m0s"}},
         {"basicAuth": {"users": ["a:b"], "usersFile": "f", "realm": "r", "removeHeader": true, "headerField": "X"}},
         {"buffering": {"maxRequestBodyBytes": 1, "memRequestBodyBytes": 2, "maxResponseBodyBytes": 3,
             "memResponseBodyBytes": 4, "retryExpression": "Attempts() < 2"}},
@@ -392,12 +424,14 @@ mod tests {
         {"fixedStatus": {"status": 500}},
         {"forwardAuth": {"address": "http://a", "tls": {"ca": "x", "caOptional": true, "insecureSkipVerify": true},
             "trustForwardHeader": false, "maxBodySize": -1, "authSigninURL": "http://b"}},
+        {"geoIP": {"allowCountries": ["DE"], "denyASNs": [64496], "countryHeader": "X-Country"}},
         {"grpcWeb": {"allowOrigins": ["*"]}},
         {"headers": {"customRequestHeaders": {"A": ""}, "stsSeconds": 0, "forceSTSHeader": true,
             "browserXssFilter": true, "customBrowserXSSValue": "1", "contentTypeNosniff": true}},
         {"inFlightReq": {"amount": 1, "sourceCriterion": {"requestHost": true}}},
         {"ipAllowList": {"sourceRange": ["::1"], "ipStrategy": {"depth": 1, "excludedIPs": ["::2"], "ipv6Subnet": 64},
             "rejectStatusCode": 404}},
+        {"ipDenyList": {"sourceRange": ["::1"], "rejectStatusCode": 404}},
         {"ipWhiteList": {"sourceRange": ["::1"]}},
         {"passTLSClientCert": {"pem": true, "info": {"notAfter": true, "subject": {"organizationalUnit": true},
             "issuer": {"domainComponent": true}}}},
@@ -409,11 +443,13 @@ mod tests {
         {"replacePath": {"path": "/a"}},
         {"replacePathRegex": {"regex": "a", "replacement": "$1"}},
         {"requestHeaderModifier": {"set": {"A": "b"}, "add": {"C": "d"}, "remove": ["E"]}},
+        {"requestId": {"header": "X-Id", "keep": true}},
         {"requestRedirect": {"scheme": "https", "hostname": "a", "port": 1, "path": "/a", "pathPrefix": "/b",
             "statusCode": 302}},
         {"responseHeaderModifier": {"set": {"A": "b"}}},
         {"responseTimeout": {"timeout": "1s"}},
         {"retry": {"attempts": 3, "initialInterval": "10ms", "maxRequestBodyBytes": 2097152, "status": ["503"]}},
+        {"rewriteBody": {"rewrites": [{"regex": "a", "replacement": "b"}], "contentTypes": ["text/*"]}},
         {"serverName": {"names": ["a"], "except": ["b"]}},
         {"stripPrefix": {"prefixes": ["/a"], "forceSlash": false}},
         {"stripPrefixRegex": {"regex": ["a"]}},

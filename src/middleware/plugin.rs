@@ -1,6 +1,6 @@
 //! `plugin`: a middleware by its name in the registry. What the names stand for is registered at startup.
 //!
-//! Traefik v3: plugins. Differs: plugins in Go source (Yaegi) do not run. A plugin that cannot be loaded costs only the routers
+//! Traefik v3: plugins. Differs: plugins in Go source (Yaegi) run only if they are built in. A plugin that cannot be loaded costs only the routers
 //! that use it, and they answer 503.
 
 pub mod config;
@@ -19,9 +19,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::{
-    Build, BuildContext, BuildError, Middleware, Next, Shared, status_response, status_text,
-};
+use super::ban::Ban;
+use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, status_text, unavailable};
 
 pub use config::SECRETS;
 
@@ -44,6 +43,11 @@ pub trait Builder: Send + Sync {
         options: &Value,
         context: &BuildContext<'_>,
     ) -> Option<Result<Shared, BuildError>>;
+
+    /// Builds the middleware `ban`, if this is its builder.
+    fn build_ban(&self, _: &Ban, _: &BuildContext<'_>) -> Option<Result<Shared, BuildError>> {
+        None
+    }
 }
 
 /// What `plugin` can name. The control plane fills it; compiling only reads it.
@@ -57,6 +61,15 @@ impl Registry {
     /// If two builders know a name, the earlier one builds it.
     pub fn new(builders: Vec<Arc<dyn Builder>>) -> Self {
         Self { builders, generation: watch::Sender::default() }
+    }
+
+    pub(super) fn build_ban(
+        &self,
+        options: &Ban,
+        context: &BuildContext<'_>,
+    ) -> Result<Shared, BuildError> {
+        let built = self.builders.iter().find_map(|builder| builder.build_ban(options, context));
+        built.unwrap_or_else(|| Err(BuildError::option("ban", "this binary has no bans")))
     }
 
     fn unknown(&self, name: &str) -> BuildError {
@@ -126,7 +139,7 @@ impl Absent {
 impl Middleware for Absent {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         match self.0 {
-            OnFailure::Closed => Ok(status_response(StatusCode::SERVICE_UNAVAILABLE)),
+            OnFailure::Closed => Ok(unavailable("the router has a plugin that is not loaded")),
             OnFailure::Open => next.run(request).await,
         }
     }

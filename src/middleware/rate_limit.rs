@@ -5,6 +5,7 @@
 //! Differs: a bucket is forgotten when it is full again and not before, where Traefik forgets it after a second or a
 //! period without requests; with Redis, an average of 0 means no limit, too, where Traefik refuses everything.
 
+mod announce;
 mod shared;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use pontoon_replica::limits::{Limits, Rate, Rates, Tally};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use self::announce::Announcer;
 use self::shared::SharedBuckets;
 use super::secret::Secret;
 use super::source::{Source, SourceCriterion};
@@ -53,6 +55,11 @@ pub struct RateLimit {
     /// `average / peers`, so that the total holds. `allow`: everything. `deny`: nothing. With `allow` and `deny`, the other peers
     /// use the share of a peer that is down. Default: share.
     pub on_no_quorum: OnNoQuorum,
+    /// Pontoon extension. Addresses and networks of clients that are not limited, also behind a trusted proxy. Default: none.
+    pub exempt: Vec<String>,
+    /// Pontoon extension. Adds `RateLimit-Policy` and `RateLimit` to responses, and the older `RateLimit-Limit`, `-Remaining` and
+    /// `-Reset`. The limit is `burst`. In a cluster what remains is an estimate, and with `redis` it is left out. Default: false.
+    pub response_headers: bool,
 }
 
 /// Over what a limit holds.
@@ -124,7 +131,11 @@ impl Build for RateLimit {
             None => self.buckets(context),
         };
         let (limits, tally) = (context.limits.clone(), context.limits.tally(context.name));
-        Ok(Arc::new(Limiter { store, source, limits, tally }))
+        let limiter = Limiter { store, source, limits, tally };
+        if self.exempt.is_empty() && !self.response_headers {
+            return Ok(Arc::new(limiter));
+        }
+        Ok(Arc::new(Announcer::new(limiter, self)?))
     }
 }
 
@@ -169,16 +180,26 @@ enum Store {
 
 #[async_trait]
 impl Middleware for Limiter {
-    async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
+    async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
+        if let Some(refusal) = self.refuse(&mut request).await {
+            return Ok(refusal);
+        }
+        next.run(request).await
+    }
+}
+
+impl Limiter {
+    /// Takes a token, or waits for it. `request` is exclusive only because a shared one cannot be held across a wait.
+    async fn refuse(&self, request: &mut Request) -> Option<Response> {
         let taken = match &self.store {
-            Store::None => return next.run(request).await,
+            Store::None => return None,
             Store::Memory(rates, without) => {
                 let now = Instant::now();
                 match without {
                     OnNoQuorum::Allow if !self.limits.has_quorum(now) => Ok(Wait::ZERO),
                     OnNoQuorum::Deny if !self.limits.has_quorum(now) => Err(Wait::from_secs(1)),
                     _ => {
-                        let source = self.source.of(&request);
+                        let source = self.source.of(request);
                         match rates.take(&source, now) {
                             Err(_) if rates.hope(&source, now).is_some() => {
                                 let source = source.into_owned();
@@ -192,10 +213,10 @@ impl Middleware for Limiter {
             }
             Store::Redis(buckets) => {
                 // In a box: it is large, and part of every limiter's future.
-                let Some(taken) = Box::pin(buckets.take(&self.source.of(&request))).await else {
+                let Some(taken) = Box::pin(buckets.take(&self.source.of(request))).await else {
                     let text = "Could not insert/update bucket\n";
                     let refusal = plain_text(StatusCode::INTERNAL_SERVER_ERROR, text);
-                    return Ok(because(text.trim_end(), refusal));
+                    return Some(because(text.trim_end(), refusal));
                 };
                 taken
             }
@@ -204,9 +225,9 @@ impl Middleware for Limiter {
         match taken {
             Ok(wait) if wait.is_zero() => {}
             Ok(wait) => tokio::time::sleep(wait).await,
-            Err(wait) => return Ok(refusal(wait)),
+            Err(wait) => return Some(refusal(wait)),
         }
-        next.run(request).await
+        None
     }
 }
 

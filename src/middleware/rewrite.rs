@@ -12,26 +12,26 @@ use super::BuildError;
 const MADE_BYTES_MAX: usize = 256 * 1024;
 
 /// A regular expression and what its matches become.
-pub(super) struct Rewrite {
+pub struct Rewrite {
     regex: Regex,
     parts: Vec<Part>,
 }
 
 #[derive(Debug, PartialEq)]
-enum Part {
+pub(super) enum Part {
     Text(String),
     Group(usize),
 }
 
 impl Rewrite {
-    pub(super) fn new(pattern: &str, replacement: &str) -> Result<Self, BuildError> {
+    pub fn new(pattern: &str, replacement: &str) -> Result<Self, BuildError> {
         let regex = compile("regex", pattern)?;
         let parts = parts(&regex, replacement);
         Ok(Self { regex, parts })
     }
 
     /// `text` with all matches replaced; `None` where there is none.
-    pub(super) fn apply(&self, text: &str) -> Option<String> {
+    pub fn apply(&self, text: &str) -> Option<String> {
         if !self.regex.is_match(text) {
             return None;
         }
@@ -61,13 +61,13 @@ impl Rewrite {
 }
 
 /// Compiles an option that holds a regular expression in Go's syntax.
-pub(super) fn compile(option: &'static str, pattern: &str) -> Result<Regex, BuildError> {
+pub fn compile(option: &'static str, pattern: &str) -> Result<Regex, BuildError> {
     Regex::new(&translate(pattern))
         .map_err(|error| BuildError::option(option, format!("`{pattern}`: {}", one_line(&error))))
 }
 
 /// Cuts a replacement into texts and groups. Groups that do not exist are left out.
-fn parts(regex: &Regex, replacement: &str) -> Vec<Part> {
+pub(super) fn parts(regex: &Regex, replacement: &str) -> Vec<Part> {
     let mut parts = Vec::new();
     let mut text = String::new();
     let mut rest = replacement;

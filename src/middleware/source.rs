@@ -47,7 +47,7 @@ pub struct IpStrategy {
     pub ipv6_subnet: Option<u8>,
     /// Pontoon extension. `client`: the address that the entry point's trusted proxies vouch for, as in the access log.
     /// `connection`: the connection's address, even behind an HTTP proxy. Cannot be combined with `depth` or `excludedIPs`.
-    /// Default: `connection`, as in Traefik.
+    /// Default: `connection`, as in Traefik; behind a real-IP plugin, the address that it has found.
     pub address: Option<AddressKind>,
 }
 
@@ -176,7 +176,7 @@ pub struct Address {
 impl Address {
     pub(super) fn new(options: Option<&IpStrategy>) -> Result<Self, BuildError> {
         let Some(options) = options else {
-            return Ok(Self { strategy: Strategy::Connection, subnet: None });
+            return Ok(Self { strategy: Strategy::Default, subnet: None });
         };
         let mut subnet = options.ipv6_subnet;
         if subnet.is_some_and(|bits| bits == 0 || bits > 128) {
@@ -193,7 +193,8 @@ impl Address {
                 subnet = None;
                 Strategy::Excluding(networks("ipStrategy.excludedIPs", &options.excluded_ips)?)
             }
-            (Some(AddressKind::Connection) | None, _) => Strategy::Connection,
+            (Some(AddressKind::Connection), _) => Strategy::Connection,
+            (None, _) => Strategy::Default,
         };
         Ok(Self { strategy, subnet })
     }
@@ -213,7 +214,8 @@ fn masked(ip: IpAddr, subnet: Option<u8>) -> IpAddr {
     Ipv6Net::new(address, bits).map_or(ip, |network| IpAddr::V6(network.network()))
 }
 
-pub(super) fn networks(option: &'static str, entries: &[String]) -> Result<Networks, BuildError> {
+/// The networks that an option lists.
+pub fn networks(option: &'static str, entries: &[String]) -> Result<Networks, BuildError> {
     Networks::parse(entries).map_err(|error| BuildError::option(option, error.to_string()))
 }
 

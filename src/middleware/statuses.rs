@@ -7,19 +7,19 @@ use ::http::StatusCode;
 use super::BuildError;
 
 /// Statuses, such as `500` and `502-504`.
-pub(super) struct Statuses(Vec<RangeInclusive<u16>>);
+pub struct Statuses(Vec<RangeInclusive<u16>>);
 
 impl Statuses {
-    pub(super) fn new(option: &'static str, texts: &[String]) -> Result<Self, BuildError> {
+    pub fn new(option: &'static str, texts: &[String]) -> Result<Self, BuildError> {
         let ranges: Result<Vec<_>, _> = texts.iter().map(|text| range(option, text)).collect();
         ranges.map(Self)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn contains(&self, status: StatusCode) -> bool {
+    pub fn contains(&self, status: StatusCode) -> bool {
         self.0.iter().any(|range| range.contains(&status.as_u16()))
     }
 }

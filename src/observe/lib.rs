@@ -116,6 +116,7 @@ pub struct Summary<'a> {
     pub host: Option<&'a HeaderValue>,
     /// The client's address, if a trusted HTTP proxy has named it.
     pub forwarded_client: Option<std::net::IpAddr>,
+    pub request_id: Option<&'a pontoon_http::RequestId>,
     /// What is spoken over HTTP.
     pub protocol: Protocol,
     /// Of the response's head or trailers.

@@ -127,6 +127,7 @@ impl Sample {
             version: Version::HTTP_11,
             host: Some(&host),
             forwarded_client: self.forwarded_client,
+            request_id: None,
             protocol: self.protocol,
             grpc_status: self.grpc_status,
             request_headers: Some(&self.request_headers),

@@ -194,13 +194,14 @@ impl Below {
         request: &Request,
         model: Option<&str>,
     ) -> Result<Option<Arc<Routed>>, ProxyError> {
-        let (client, late) =
-            (request.exchange().connection.remote.ip(), Late { model, ..Late::default() });
+        let client = request.exchange().connection.remote.ip();
+        let late = Late { model, exchange: Some(request.exchange()), ..Late::default() };
         let target = Target::new(request.method(), request.uri(), request.headers(), client)
             .map_err(|_invalid| ProxyError::BadRequest("percent-encoding of the path"))?
             .noting(&late)
             .with_flat_host(request.exchange().flat_host());
         let router = self.table.find(&target).cloned().ok_or(ProxyError::NotFound);
+        late.check()?;
         (!late.wants_model.get()).then_some(router).transpose()
     }
 

@@ -156,7 +156,7 @@ impl Artifacts {
     pub(super) async fn load<T: Send + 'static>(
         &self,
         wanted: &Wanted,
-        compile: impl FnOnce(&[u8]) -> Result<T, Error> + Send + 'static,
+        compile: impl FnOnce(&Bytes) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let digest = &wanted.digest;
         self.shelf.lock().entry(digest.clone()).or_default().is_loading = true;
@@ -294,12 +294,16 @@ impl Artifacts {
 
 /// A file of at most [`BYTES_MAX`].
 pub fn read(path: &Path) -> Result<Bytes, Error> {
+    read_within(path, BYTES_MAX)
+}
+
+pub(super) fn read_within(path: &Path, bytes_max: usize) -> Result<Bytes, Error> {
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path)
-        .and_then(|file| file.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
+        .and_then(|file| file.take(bytes_max as u64 + 1).read_to_end(&mut bytes));
     let source = match read {
-        Ok(..=BYTES_MAX) => return Ok(bytes.into()),
-        Ok(_) => io::Error::other(format!("it has more than {} MiB", BYTES_MAX >> 20)),
+        Ok(size) if size <= bytes_max => return Ok(bytes.into_boxed_slice().into()),
+        Ok(_) => io::Error::other(format!("it has more than {} MiB", bytes_max >> 20)),
         Err(error) => error,
     };
     Err(Error::Read { path: path.to_owned(), source })

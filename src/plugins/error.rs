@@ -30,6 +30,14 @@ pub enum Error {
     NotInArchive(PathBuf),
     #[error("the plugin manifest .traefik.yml: {0}")]
     Manifest(String),
+    #[error("the plugin is Go source (runtime `yaegi`), which runs only if it is built in")]
+    GoSource,
+    #[error("not a MaxMind DB file (`.mmdb`), or a `.tar.gz` or `.zip` with one: {0}")]
+    Database(String),
+    #[error(
+        "this peer reads its databases from `geoIP.databases`: replace those files, or remove the option"
+    )]
+    OwnDatabases,
     #[cfg(feature = "wasm")]
     #[error(transparent)]
     Wasm(#[from] pontoon_wasm::LoadError),

@@ -21,6 +21,7 @@ use std::sync::{Arc, Weak};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use pontoon_base::cores::is_sweep_due;
+use pontoon_http::geo;
 use pontoon_middleware::plugin::config::typed;
 use pontoon_middleware::plugin::{Absent, Builder, OnFailure};
 use pontoon_middleware::{BuildContext, BuildError, Shared};
@@ -123,6 +124,16 @@ impl Firewalls {
             Err(_) => Library::empty().compile(&options),
         };
         let rules = rules.map_err(|error| mistake(error.to_string()))?;
+        let geo_members = rules.geo_members();
+        if let Some(missing) = missing_database(&geo_members).map_err(mistake)? {
+            return Ok(without_rules(
+                Some(rules.mode()),
+                &format!("its rules read `GEO`, and {missing}"),
+                reporter,
+                context,
+            ));
+        }
+        let reads_geo = !geo_members.is_empty();
         if expects_rule_set && !options.crs_enabled {
             context.warn(ONLY_OWN_RULES);
         }
@@ -139,7 +150,7 @@ impl Firewalls {
             mode = word(rules.mode()),
             "firewall rules compiled"
         );
-        let guard = Arc::new(Guard { rules, reporter });
+        let guard = Arc::new(Guard { rules, reporter, reads_geo });
         let mut guards = self.guards.lock();
         if is_sweep_due(guards.len()) {
             guards.retain(|guard| guard.strong_count() > 0);
@@ -159,6 +170,20 @@ impl Firewalls {
         };
         guards.iter().filter_map(Weak::upgrade).map(row).collect()
     }
+}
+
+/// The database that is needed for these members of `GEO`, and is not loaded. The error names a member that is never filled.
+fn missing_database(members: &[&[u8]]) -> Result<Option<geo::Missing>, String> {
+    let check = |member: &&[u8]| match *member {
+        b"" => Ok(geo::COUNTRIES.check().or(geo::NETWORKS.check()).err()),
+        b"country_code" => Ok(geo::COUNTRIES.check().err()),
+        b"asn" => Ok(geo::NETWORKS.check().err()),
+        other => Err(format!(
+            "`GEO` has `COUNTRY_CODE` and `ASN`, but no `{}`",
+            other.to_ascii_uppercase().escape_ascii()
+        )),
+    };
+    members.iter().try_fold(None, |missing, member| Ok(missing.or(check(member)?)))
 }
 
 fn without_rules(

@@ -1,10 +1,13 @@
-//! Loads what `plugin` middlewares need into the registry: plugins of the startup configuration, and the firewall's rule set.
+//! Loads what `plugin` middlewares need into the registry: plugins of the startup configuration, the firewall's rule set, and
+//! the databases of countries and networks.
 
 mod archive;
 pub mod artifacts;
 mod error;
 pub mod firewall;
+pub mod geo;
 pub(crate) mod guests;
+mod installed;
 pub mod package;
 mod peer_queries;
 #[cfg(feature = "wasm")]
@@ -15,9 +18,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pontoon_adapters::Adapters;
+use pontoon_bans::Bans;
 use pontoon_base::backoff::Backoff;
 use pontoon_base::task::Group;
 use pontoon_control::documents::Store;
+use pontoon_http::networks::{self, Networks};
 use pontoon_middleware::plugin::{Builder, Registry};
 use pontoon_startup::Startup;
 use tokio::time::sleep;
@@ -30,6 +36,7 @@ use crate::firewall::rule_set;
 use crate::guests::{Guest, Guests, Stage};
 
 pub use error::Error;
+pub use installed::Upload;
 
 /// Instances that were not used for so long are dropped.
 const TRIM_INTERVAL: Duration = Duration::from_mins(1);
@@ -39,6 +46,9 @@ const TRIM_INTERVAL: Duration = Duration::from_mins(1);
 pub struct Plugins {
     pub registry: Arc<Registry>,
     pub firewalls: Arc<Firewalls>,
+    pub bans: Arc<Bans>,
+    pub adapters: Arc<Adapters>,
+    pub databases: Arc<geo::Databases>,
     guests: Arc<Guests>,
 }
 
@@ -54,10 +64,26 @@ impl Plugins {
             let read = rule_set::read(folder).map_err(|error| format!("waf.rules: {error}"));
             firewalls.rule_set.store(Arc::new(read));
         }
-        let mut builders: Vec<Arc<dyn Builder>> = vec![guests.clone(), firewalls.clone()];
-        builders.extend(built_in);
-        Self { registry: Arc::new(Registry::new(builders)), firewalls, guests }
+        let (bans, databases) =
+            (Bans::new(&trusted_proxies(startup)), geo::Databases::new(startup));
+        let mut native: Vec<Arc<dyn Builder>> =
+            vec![firewalls.clone(), Arc::new(pontoon_bans::Middlewares(bans.clone()))];
+        native.extend(built_in);
+        let adapters = Arc::new(Adapters::new(startup, bans.clone(), native.clone()));
+        let declared: [Arc<dyn Builder>; 2] = [guests.clone(), adapters.clone()];
+        let registry = Arc::new(Registry::new(declared.into_iter().chain(native).collect()));
+        Self { registry, firewalls, bans, adapters, databases, guests }
     }
+}
+
+/// Of all entry points. An invalid entry stops the start elsewhere.
+fn trusted_proxies(startup: &Startup) -> Networks {
+    let listed = startup.entry_points.values().flat_map(|entry_point| {
+        let of_protocol =
+            entry_point.proxy_protocol.iter().flat_map(|options| &options.trusted_ips);
+        entry_point.forwarded_headers.trusted_ips.iter().chain(of_protocol)
+    });
+    listed.filter_map(|entry| networks::network(entry).ok()).collect()
 }
 
 /// What is wrong with plugins and `waf.rules`, as far as can be told without a network or another peer.
@@ -66,7 +92,7 @@ pub fn problems(startup: &Startup) -> Vec<String> {
         Location::Folder(folder) => plugin.compile_folder(&folder).map(drop),
         Location::Artifact(wanted) => match wanted
             .path
-            .filter(|path| wanted.url.is_none() && (startup.cluster.is_none() || path.exists()))
+            .filter(|path| path.exists() || wanted.url.is_none() && startup.cluster.is_none())
         {
             Some(path) => plugin
                 .compile(&package::wasm_of_file(&wanted.digest.verify(artifacts::read(&path)?)?)?)
@@ -75,11 +101,14 @@ pub fn problems(startup: &Startup) -> Vec<String> {
         },
     };
     let plugins = package::declared(startup);
-    let plugins = plugins
-        .iter()
-        .filter_map(|plugin| Some(format!("plugin `{}`: {}", plugin.name, check(plugin).err()?)));
+    let plugins = plugins.iter().filter_map(|plugin| {
+        Some(format!("plugin `{}`: {}", plugin.name, plugin.explain(&check(plugin).err()?)))
+    });
     let rules = rule_set::folder(startup).and_then(|folder| rule_set::read(folder).err());
-    plugins.chain(rules.map(|error| format!("waf.rules: {error}"))).collect()
+    plugins
+        .chain(rules.map(|error| format!("waf.rules: {error}")))
+        .chain(geo::problems(startup))
+        .collect()
 }
 
 /// Keeps the registry of a running peer filled.
@@ -114,7 +143,11 @@ impl Loader {
         });
         loader.answer_surveys();
         let first = join_all(loader.plugins.iter().map(|plugin| loader.load(plugin)));
-        let (results, ()) = tokio::join!(first, loader.start_rule_set(tasks));
+        let (results, ()) = tokio::join!(first, loader.start_installed(tasks));
+        let Plugins { bans, adapters, databases, registry, .. } = &loader.loaded;
+        bans.start(store.replica(), tasks).await;
+        adapters.start(store.replica(), tasks).await;
+        databases.watch(registry, tasks);
         let aborts = startup.experimental.as_ref().is_some_and(|all| all.abort_on_plugin_failure);
         for (plugin, result) in loader.plugins.iter().zip(results) {
             match result {
@@ -146,8 +179,9 @@ impl Loader {
                 Stage::Loaded(guest.clone())
             }
             Err(error) => {
+                let error = plugin.explain(error);
                 error!(plugin = plugin.name, %error, "plugin cannot be loaded");
-                Stage::Missing(error.to_string())
+                Stage::Missing(error)
             }
         };
         self.loaded.guests.set(&plugin.name, stage, plugin.options.settings.on_failure);

@@ -37,19 +37,21 @@ pub(super) enum Location {
     Artifact(Wanted),
 }
 
-/// All plugins of a startup configuration but `coraza`: the one that is built in takes its place.
+/// All plugins of a startup configuration but those that are built in.
 pub(super) fn declared(startup: &Startup) -> Vec<Declared> {
     let Some(all) = &startup.experimental else { return Vec::new() };
     let remote = all.plugins.iter().map(|entry| (entry, false));
     let both = remote.chain(all.local_plugins.iter().map(|entry| (entry, true)));
-    both.filter(|((name, _), _)| *name != firewall::NAME)
-        .map(|((name, options), is_local)| Declared {
-            name: name.clone(),
-            options: options.clone(),
-            is_local,
-            is_twice: all.plugins.contains_key(name) && all.local_plugins.contains_key(name),
-        })
-        .collect()
+    both.filter(|((name, plugin), _)| {
+        *name != firewall::NAME && !pontoon_adapters::is_built_in(plugin)
+    })
+    .map(|((name, options), is_local)| Declared {
+        name: name.clone(),
+        options: options.clone(),
+        is_local,
+        is_twice: all.plugins.contains_key(name) && all.local_plugins.contains_key(name),
+    })
+    .collect()
 }
 
 impl Declared {
@@ -75,6 +77,21 @@ impl Declared {
         }
         let digest = Digest::try_from(hash.clone())?;
         Ok(Location::Artifact(Wanted { digest, path: path.map(PathBuf::from), url }))
+    }
+
+    /// The text of an error. Nearly all plugins of the catalog are Go source, so a missing `hash` is rarely the real obstacle.
+    pub(super) fn explain(&self, error: &Error) -> String {
+        let Plugin { module_name, source, .. } = &self.options;
+        let advice = pontoon_adapters::advice(module_name);
+        match error {
+            Error::GoSource => format!("{error}: {advice}"),
+            Error::NoHash(_) | Error::Download { .. } if source.is_empty() => {
+                format!(
+                    "`{module_name}` is not built in, and plugins in Go source do not run: {advice}. If it is WebAssembly: {error}"
+                )
+            }
+            _ => error.to_string(),
+        }
     }
 
     fn mistake(&self) -> Option<&'static str> {
@@ -164,10 +181,7 @@ fn wasm_path(manifest: &[u8]) -> Result<PathBuf, Error> {
             return Ok(path);
         }
         ("middleware", "wasm") => "wasmPath must be a local path".to_owned(),
-        ("middleware", "" | "yaegi") => {
-            "the plugin is Go source (runtime `yaegi`), and only `runtime: wasm` runs here"
-                .to_owned()
-        }
+        (_, "" | "yaegi") => return Err(Error::GoSource),
         ("middleware", other) => format!("unsupported runtime {other:?}"),
         (other, _) => format!("unsupported type {other:?}"),
     }))

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use ::http::header::{GetAll, HOST, HeaderName, HeaderValue};
 use ::http::{HeaderMap, Method, Uri};
+use pontoon_http::{Exchange, ProxyError, geo};
 
 /// The head of a request as matchers see it. Preparing it allocates only where something must be changed.
 pub struct Target<'a> {
@@ -28,6 +29,20 @@ pub struct Late<'a> {
     pub wants_model: Cell<bool>,
     /// Once the body is read.
     pub model: Option<&'a str>,
+    /// Has the client's address behind trusted proxies.
+    pub exchange: Option<&'a Exchange>,
+    /// A rule has asked for the country, and there is no database.
+    pub missing_database: Cell<Option<geo::Missing>>,
+}
+
+impl Late<'_> {
+    /// Fails where a rule could not be evaluated: another router might admit whom that one was to keep out.
+    pub fn check(&self) -> Result<(), ProxyError> {
+        let error = |missing| {
+            ProxyError::Internal(format!("a rule has the matcher `Country`, but {missing}"))
+        };
+        self.missing_database.get().map(error).map_or(Ok(()), Err)
+    }
 }
 
 /// A path with an escape that is none. To be answered with 400 and an empty body.
@@ -110,6 +125,15 @@ impl<'a> Target<'a> {
 
     pub fn client(&self) -> IpAddr {
         self.client
+    }
+
+    pub fn country(&self) -> Option<geo::Country> {
+        let client = self.late.and_then(|late| late.exchange).map_or(self.client, Exchange::client);
+        let found = geo::COUNTRIES.find(client);
+        if let (Err(missing), Some(late)) = (found, self.late) {
+            late.missing_database.set(Some(missing));
+        }
+        found.ok()?
     }
 }
 

@@ -9,12 +9,14 @@ mod buffer;
 mod connect_failover;
 pub mod cooldown;
 mod failover;
+mod files;
 pub mod health;
 mod highest_random_weight;
 mod learned;
 mod load_balancer;
 mod mirroring;
 mod options;
+mod respond;
 pub mod state;
 mod sticky;
 #[cfg(test)]
@@ -165,6 +167,9 @@ pub fn build(
     }
     let previous = previous.map(|service| service.as_any());
     if let Some(options) = &options.load_balancer {
+        if options.servers.iter().any(|server| upstream::Server::socket_of(&server.url).is_some()) {
+            check_local_access(name, "servers.url", "a Unix socket")?;
+        }
         let transport = match options.servers_transport.as_str() {
             "" => lookup.transport("default@internal")?,
             transport => {
@@ -191,11 +196,29 @@ pub fn build(
     if let Some(options) = &options.failover {
         return Ok(Arc::new(failover::Failover::new(options, name, lookup)?));
     }
+    if let Some(options) = &options.respond {
+        return Ok(Arc::new(Endpoint(options.build()?)));
+    }
+    if let Some(options) = &options.files {
+        check_local_access(name, "files.root", "a directory")?;
+        return Ok(Arc::new(files::Site::new(options)?));
+    }
     if let Some(options) = &options.ai {
         let absent = || BuildError::option("ai", "this binary has no AI gateway");
         return lookup.ai().ok_or_else(absent)?.build(options, name, lookup);
     }
     Err(BuildError::NoType(name.to_owned()))
+}
+
+/// Whoever can write a label or use the API must not reach the files and sockets of a peer.
+fn check_local_access(service: &str, option: &'static str, what: &str) -> Result<(), BuildError> {
+    if service.ends_with("@file") {
+        return Ok(());
+    }
+    let problem = format!(
+        "only the file provider may name {what}: define the service there, and refer to it as NAME@file"
+    );
+    Err(BuildError::option(option, problem))
 }
 
 /// Looks `child` up for `parent`; with `watched`, it has to report whether it is up.

@@ -375,7 +375,8 @@ fn usable<'a>(
     let (mut usable, mut refused) = (Vec::with_capacity(order.len()), Vec::new());
     for server in order {
         let transport = Arc::clone(transport);
-        match upstream::Server::new(&server.url, server.preserve_path, pass_host, transport) {
+        match upstream::Server::of_service(&server.url, server.preserve_path, pass_host, transport)
+        {
             Ok(upstream) => usable.push((server, upstream)),
             Err(error) => refused.push((&server.url, error.to_string())),
         }

@@ -10,11 +10,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ai::Ai;
+use super::files::Files;
+use super::respond::Respond;
 
 /// What `sameSite` of a sticky cookie may be.
 pub const SAME_SITES: [&str; 3] = ["none", "lax", "strict"];
 
-/// An entry of `http.services`: exactly one of the six types is set.
+/// An entry of `http.services`: exactly one of the types is set.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -32,6 +34,10 @@ pub struct Options {
     pub failover: Option<Failover>,
     /// Pontoon extension. Serves models of several AI providers at one address.
     pub ai: Option<Box<Ai>>,
+    /// Pontoon extension. Sends a fixed response.
+    pub respond: Option<Box<Respond>>,
+    /// Pontoon extension. Serves the files of a directory. Only the file provider may define it.
+    pub files: Option<Box<Files>>,
     /// Middlewares that run before the service, for every router that uses it. Default: none.
     pub middlewares: Vec<String>,
 }
@@ -41,6 +47,11 @@ impl Options {
     pub fn through(servers_transport: String) -> Self {
         let balancer = LoadBalancer { servers_transport, ..LoadBalancer::default() };
         Self { load_balancer: Some(balancer), ..Self::default() }
+    }
+
+    /// Whether it responds without servers or other services, so that a container's address must not be added to it.
+    pub fn needs_no_servers(&self) -> bool {
+        self.ai.is_some() || self.respond.is_some() || self.files.is_some()
     }
 
     /// The cookie that keeps a client with its server, or with its service.
@@ -60,6 +71,8 @@ impl Options {
             (self.mirroring.is_some(), "mirroring"),
             (self.failover.is_some(), "failover"),
             (self.ai.is_some(), "ai"),
+            (self.respond.is_some(), "respond"),
+            (self.files.is_some(), "files"),
         ]
         .into_iter()
         .filter_map(|(set, kind)| set.then_some(kind))
@@ -114,7 +127,8 @@ impl LoadBalancer {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "ServiceServer")]
 pub struct Server {
-    /// `http://`, `https://` or `h2c://`, host and port. A path is used only with `preservePath`.
+    /// `http://`, `https://` or `h2c://`, host and port. A path is used only with `preservePath`. In the file
+    /// provider also `unix:/PATH`, for HTTP/1.1 over a Unix socket.
     pub url: String,
     /// Relative share of requests; 0 or less gets none. Default: 1.
     pub weight: Option<i64>,
@@ -247,6 +261,10 @@ pub struct HealthCheck {
     /// Timeout of a probe; 0 or less means the default. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub timeout: Duration,
+    /// Consecutive successful probes that make a server healthy again. Default: 0, which means 1. Pontoon extension.
+    pub rise: u32,
+    /// Consecutive failed probes that make a server unhealthy. Default: 0, which means 1. Pontoon extension.
+    pub fall: u32,
     /// `Host` header of probes. Default: the server's.
     pub hostname: String,
     /// Follows redirects; if false, the redirect's own status counts. Default: true.

@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 
-use ::http::{HeaderMap, HeaderValue, header};
+use ::http::{HeaderMap, HeaderValue};
 use pontoon_base::clock;
 use pontoon_http::date_text;
 use sha1::Sha1;
@@ -68,14 +68,9 @@ impl Sticky {
 
     /// The target that the request's cookie names. Allocates nothing.
     pub fn find(&self, headers: &HeaderMap) -> Option<Target> {
-        headers
-            .get_all(header::COOKIE)
-            .iter()
-            .filter_map(|line| line.to_str().ok())
-            .flat_map(|line| line.split(';'))
-            .filter_map(|pair| pair.trim().split_once('='))
+        pontoon_http::cookies::all(headers)
             .filter(|(name, _)| *name == self.name)
-            .find_map(|(_, value)| self.targets.get(value.trim_matches('"')).copied())
+            .find_map(|(_, value)| self.targets.get(value).copied())
     }
 
     /// The cookie that names target `index`.
@@ -174,7 +169,8 @@ mod tests {
     }
 
     fn asking(cookies: &[&str]) -> HeaderMap {
-        let cookies = cookies.iter().map(|c| (header::COOKIE, HeaderValue::from_str(c).unwrap()));
+        let cookies =
+            cookies.iter().map(|c| (::http::header::COOKIE, HeaderValue::from_str(c).unwrap()));
         let mut headers = HeaderMap::new();
         cookies.for_each(|(name, value)| {
             headers.append(name, value);

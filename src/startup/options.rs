@@ -210,7 +210,7 @@ pub struct Plugin {
     pub version: String,
     /// Pontoon extension. Path or URL of a `.wasm` file or an archive; one peer fetches it for all. Default: located by `moduleName`.
     pub source: String,
-    /// SHA-256 of the archive or `.wasm` file. Differs: it is required, except for plugins in `./plugins-local`.
+    /// SHA-256 of the archive or `.wasm` file. Differs: it is required, except for built-in plugins and those in `./plugins-local`.
     pub hash: String,
     /// Sandbox and limits, per middleware and peer.
     #[shown]
@@ -224,7 +224,8 @@ pub struct Plugin {
 pub struct PluginSettings {
     /// Names of environment variables that the plugin can read. Default: none.
     pub envs: Vec<String>,
-    /// Directories that the plugin can access, each as `DIRECTORY[:AS][:ro]`. Default: none.
+    /// Directories that the plugin can access, each as `DIRECTORY[:AS][:ro]`. A built-in plugin may read files
+    /// there that labels or the API name. Default: none.
     pub mounts: Vec<String>,
     /// Allows unsafe code. Default: false. Differs: it applies to Go source plugins, which are not supported.
     pub use_unsafe: bool,
@@ -257,6 +258,17 @@ pub struct PluginSettings {
 pub struct Waf {
     /// Pontoon extension. Local directory of the Core Rule Set, read at startup. Default: the rule set from `pontoon waf install`.
     pub rules: String,
+}
+
+/// `geoIP`: where the countries and autonomous systems of clients come from.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "GeoIPDatabases")]
+pub struct GeoIp {
+    /// Pontoon extension. Local `MaxMind` DB files (`.mmdb`) of up to 256 MiB, read again when they change. Default: the databases
+    /// from `pontoon geoip install`.
+    pub databases: Vec<String>,
 }
 
 /// `hub`.

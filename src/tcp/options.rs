@@ -157,6 +157,10 @@ pub struct HealthCheck {
     /// Timeout of a probe. Default: 5 s.
     #[default(Duration::from_secs(5))]
     pub timeout: Duration,
+    /// Consecutive successful probes that make a server healthy again. Default: 0, which means 1. Pontoon extension.
+    pub rise: u32,
+    /// Consecutive failed probes that make a server unhealthy. Default: 0, which means 1. Pontoon extension.
+    pub fall: u32,
 }
 
 /// `weighted` of a TCP service.

@@ -17,6 +17,7 @@ use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate, X509Version};
 use super::certificate::provider;
 use super::config::Error;
 use super::options::Options;
+use super::revoked::Revoked;
 use super::signature;
 
 /// Traefik's `clientAuthType`.
@@ -57,6 +58,8 @@ pub struct Demand {
     kind: Kind,
     /// Certificates of the authorities that count; empty where nobody checks.
     authorities: BTreeSet<Vec<u8>>,
+    /// `None` if a list is invalid.
+    revoked: Option<Revoked>,
 }
 
 impl Demand {
@@ -70,7 +73,8 @@ impl Demand {
         let checking = texts.iter().filter(|_| kind.verifies());
         let found = checking.flat_map(|text| CertificateDer::pem_slice_iter(text.as_bytes()));
         let authorities = found.filter_map(Result::ok).map(|one| one.to_vec()).collect();
-        Self { kind, authorities }
+        let revoked = Revoked::parse(auth.map_or(&[], |auth| &auth.crl_files)).ok();
+        Self { kind, authorities, revoked }
     }
 
     /// True if clients are asked for certificates at all.
@@ -84,6 +88,11 @@ impl Demand {
             && (self.kind.is_mandatory() || !other.kind.is_mandatory())
             && (!other.kind.verifies()
                 || self.kind.verifies() && self.authorities.is_subset(&other.authorities))
+            && self
+                .revoked
+                .as_ref()
+                .zip(other.revoked.as_ref())
+                .map_or(self.revoked.is_none(), |(own, other)| own.covers(other))
     }
 }
 
@@ -91,15 +100,20 @@ impl Demand {
 pub(crate) fn verifier(
     authorities: &[&str],
     kind: &str,
+    lists: &[FileOrContent],
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, Error> {
     let kind = Kind::of(authorities, kind)?;
+    if !lists.is_empty() && !kind.verifies() {
+        let problem = "crlFiles need caFiles, and a clientAuthType that verifies certificates";
+        return Err(Error::ClientAuth(problem.to_owned()));
+    }
     if kind == Kind::None {
         return Ok(None);
     }
     let (verifies, mandatory) = (kind.verifies(), kind.is_mandatory());
     let trust =
         (verifies || !authorities.is_empty()).then(|| Trust::new(authorities)).transpose()?;
-    Ok(Some(Arc::new(Verifier { mandatory, verifies, trust })))
+    Ok(Some(Arc::new(Verifier { mandatory, verifies, trust, revoked: Revoked::parse(lists)? })))
 }
 
 /// Whose certificates are taken.
@@ -175,6 +189,7 @@ struct Verifier {
     verifies: bool,
     /// Clients are told of these authorities in any case: browsers offer certificates by them.
     trust: Option<Trust>,
+    revoked: Revoked,
 }
 
 impl ClientCertVerifier for Verifier {
@@ -195,6 +210,9 @@ impl ClientCertVerifier for Verifier {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
+        if chain.iter().chain([leaf]).any(|certificate| self.revoked.contains(certificate)) {
+            return Err(rustls::CertificateError::Revoked.into());
+        }
         match &self.trust {
             Some(trust) if self.verifies && !trust.takes(leaf, now) => {
                 trust.webpki.verify_client_cert(leaf, chain, now)
@@ -233,14 +251,16 @@ mod tests {
 
     #[test]
     fn the_type_decides_and_mistakes_are_named() {
-        assert!(verifier(&[], "").unwrap().is_none());
-        assert!(verifier(&[], "NoClientCert").unwrap().is_none());
-        assert!(!verifier(&[], "RequestClientCert").unwrap().unwrap().client_auth_mandatory());
-        assert!(verifier(&[], "RequireAnyClientCert").unwrap().unwrap().client_auth_mandatory());
-        assert!(verifier(&[], "VerifyClientCertIfGiven").is_err());
-        assert!(verifier(&[], "Sometimes").is_err());
-        assert!(verifier(&["no pem"], "").is_err());
-        assert!(verifier(&["no pem"], "RequestClientCert").is_err());
+        assert!(verifier(&[], "", &[]).unwrap().is_none());
+        assert!(verifier(&[], "NoClientCert", &[]).unwrap().is_none());
+        assert!(!verifier(&[], "RequestClientCert", &[]).unwrap().unwrap().client_auth_mandatory());
+        assert!(
+            verifier(&[], "RequireAnyClientCert", &[]).unwrap().unwrap().client_auth_mandatory()
+        );
+        assert!(verifier(&[], "VerifyClientCertIfGiven", &[]).is_err());
+        assert!(verifier(&[], "Sometimes", &[]).is_err());
+        assert!(verifier(&["no pem"], "", &[]).is_err());
+        assert!(verifier(&["no pem"], "RequestClientCert", &[]).is_err());
     }
 
     /// `a` and `b` stand for authorities.
@@ -255,6 +275,7 @@ mod tests {
             let auth = ClientAuth {
                 ca_files: files.iter().map(|text| FileOrContent((*text).clone())).collect(),
                 client_auth_type: kind.to_owned(),
+                crl_files: Vec::new(),
             };
             Demand::of(&Options { client_auth: Some(auth), ..Options::default() })
         };
@@ -286,7 +307,7 @@ mod tests {
             let params = rcgen::CertificateParams::default();
             params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap()
         };
-        let verifier = verifier(&[&make().pem()], "RequestClientCert").unwrap().unwrap();
+        let verifier = verifier(&[&make().pem()], "RequestClientCert", &[]).unwrap().unwrap();
         assert_eq!(verifier.root_hint_subjects().len(), 1);
         let now = UnixTime::since_unix_epoch(pontoon_base::clock::now());
         assert!(verifier.verify_client_cert(make().der(), &[], now).is_ok());
@@ -299,7 +320,7 @@ mod tests {
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let make = || params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
         let (known, stranger) = (make(), make());
-        let verifier = verifier(&[&known.pem()], "").unwrap().unwrap();
+        let verifier = verifier(&[&known.pem()], "", &[]).unwrap().unwrap();
         let now = UnixTime::since_unix_epoch(pontoon_base::clock::now());
         assert!(verifier.verify_client_cert(known.der(), &[], now).is_ok());
         assert!(verifier.verify_client_cert(stranger.der(), &[], now).is_err());

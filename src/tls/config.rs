@@ -120,7 +120,8 @@ pub fn build(
         ),
         None => (Vec::new(), ""),
     };
-    let builder = match client_auth::verifier(&authorities, kind)? {
+    let lists = options.client_auth.as_ref().map_or(&[][..], |auth| &auth.crl_files);
+    let builder = match client_auth::verifier(&authorities, kind, lists)? {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };

@@ -11,6 +11,7 @@ pub mod ocsp;
 pub mod options;
 pub mod proof;
 pub mod quic;
+mod revoked;
 pub mod signature;
 mod tables;
 pub mod tickets;

@@ -43,6 +43,9 @@ pub struct ClientAuth {
     pub ca_files: Vec<FileOrContent>,
     /// The policy for client certificates. Default: `RequireAndVerifyClientCert` with `caFiles`, otherwise `NoClientCert`.
     pub client_auth_type: String,
+    /// Certificate revocation lists (CRLs), each a path or PEM. A client is rejected if one of them lists a certificate of its
+    /// chain. A list still applies after its `nextUpdate`. Pontoon extension. Default: none.
+    pub crl_files: Vec<FileOrContent>,
 }
 
 /// An entry of `tls.certificates`.

@@ -31,6 +31,8 @@ use super::{BuildError, Transport, empty_body, gzip, h1, h2, headers, tunnel};
 
 /// Connections that a request tries before it gives up, where the ones before had not taken it.
 const ATTEMPTS: usize = 3;
+/// The size of `sun_path`, without its terminator.
+const SOCKET_PATH_MAX: usize = 107;
 
 /// How a request is sent.
 #[derive(Clone, Copy)]
@@ -147,6 +149,30 @@ impl Server {
             pool: transport.pool_at_socket(path),
             transport,
         }
+    }
+
+    /// The path of the socket, if `url` is `unix:PATH` or `unix://PATH`.
+    pub fn socket_of(url: &str) -> Option<&Path> {
+        let path = url.strip_prefix("unix:")?;
+        Some(Path::new(path.strip_prefix("//").unwrap_or(path)))
+    }
+
+    /// A server of a load balancer: at a Unix socket, or as [`Self::new`].
+    pub fn of_service(
+        url: &str,
+        preserve_path: bool,
+        pass_host_header: bool,
+        transport: Arc<Transport>,
+    ) -> Result<Self, BuildError> {
+        let Some(path) = Self::socket_of(url) else {
+            return Self::new(url, preserve_path, pass_host_header, transport);
+        };
+        if !path.is_absolute() || path.as_os_str().len() > SOCKET_PATH_MAX {
+            let problem =
+                "a socket needs an absolute path of at most 107 bytes, as in unix:/run/app.sock";
+            return Err(BuildError::Url { url: url.to_owned(), problem });
+        }
+        Ok(Self { url: url.into(), pass_host_header, ..Self::at_socket(path, transport) })
     }
 
     /// This server, asked over a new connection each time: only so it shows whether it takes any.

@@ -14,7 +14,7 @@ use pontoon_ai_formats::Failure;
 use pontoon_ai_formats::json::{items, printed, text};
 use pontoon_base::clock;
 use pontoon_config::value::{Duration, Secret};
-use pontoon_http::{Request, Response};
+use pontoon_http::{FoundToken, Request, Response};
 use pontoon_middleware::claimed::{Names, claim};
 use pontoon_middleware::{Next, Shared, in_a_header};
 use serde::Deserialize;
@@ -227,8 +227,11 @@ impl Guard {
 
 impl Step for Guard {
     async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
-        let token = strip_credentials::in_header(request.headers(), &AUTHORIZATION, "Bearer")
-            .map(str::to_owned);
+        let found = request.extensions_mut().remove::<FoundToken>().map(|found| found.0);
+        let token = found.or_else(|| {
+            strip_credentials::in_header(request.headers(), &AUTHORIZATION, "Bearer")
+                .map(str::to_owned)
+        });
         let token = token
             .or_else(|| strip_credentials::take_parameter(&mut request, &self.options.token_key));
         let claims = match self.verify(token).await {

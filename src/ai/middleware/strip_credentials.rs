@@ -1,9 +1,8 @@
 //! Takes a credential out of a request, so that no server sees it.
 
-use ::http::header::COOKIE;
 use ::http::{HeaderMap, HeaderName};
 use percent_encoding::percent_decode_str;
-use pontoon_http::Request;
+use pontoon_http::{Request, cookies};
 
 /// The value of a header behind its `scheme`, where it has to have one.
 pub(super) fn in_header<'a>(
@@ -39,11 +38,8 @@ pub(super) fn take_parameter(request: &mut Request, name: &str) -> Option<String
 }
 
 pub(super) fn take_cookie(request: &mut Request, name: &str) -> Option<String> {
-    let lines = request.headers().get_all(COOKIE).iter().filter_map(|line| line.to_str().ok());
-    let (value, others) = part(lines.flat_map(|line| line.split(';')).map(str::trim), name)?;
-    match others.join("; ") {
-        rest if rest.is_empty() => request.headers_mut().remove(COOKIE),
-        rest => request.headers_mut().insert(COOKIE, rest.parse().ok()?),
-    };
+    let value = cookies::get(request.headers(), name).filter(|_| !name.is_empty())?;
+    let value = percent_decode_str(value).decode_utf8().ok()?.into_owned();
+    cookies::remove(request.headers_mut(), |key| key == name.as_bytes());
     Some(value)
 }

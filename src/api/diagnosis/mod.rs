@@ -8,6 +8,7 @@ mod certificates;
 mod finding;
 mod objects;
 mod peers;
+mod plugins;
 mod process;
 mod providers;
 mod requests;
@@ -132,6 +133,7 @@ impl Inner {
         }
         all.extend(providers::look(troubles));
         all.extend(process::look(&self.parts));
+        all.extend(plugins::look(&self.parts));
         servers::look(&compiled.report, &mut found);
         requests::look(failing, &compiled.report, &mut found);
         found.add_all(&of_plan);

@@ -4,13 +4,12 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::Args;
-use pontoon_config::value::read_text;
 use serde_json::{Value, json};
 
 use super::{show, text};
 use crate::cli::client::{Api, escape};
 use crate::cli::http::Call;
-use crate::cli::output;
+use crate::cli::{list_file, output};
 
 /// Names in one request.
 const PART: usize = 2000;
@@ -31,24 +30,10 @@ pub(super) struct Names {
 impl Names {
     /// `field` is that of the request.
     pub(super) fn change(&self, field: &str, result: &str) -> anyhow::Result<()> {
-        let read =
-            |path: &PathBuf| read_text(path).with_context(|| format!("reading {}", path.display()));
-        let file = self.file.as_ref().map(read).transpose()?.unwrap_or_default();
-        let lines =
-            file.split(['\r', '\n']).filter_map(|line| line.split('#').next()).map(str::trim);
-        let names: Vec<&str> = self
-            .hosts
-            .iter()
-            .map(String::as_str)
-            .chain(lines.filter(|it| !it.is_empty()))
-            .collect();
+        let names = list_file::items(&self.hosts, self.file.as_deref())?;
         for (number, part) in names.chunks(PART).enumerate() {
             let path = format!("/api/resolvers/{}/names?wait=all", escape(&self.resolver));
-            let mut call = Call {
-                body: json!({ field: part }).to_string().into(),
-                ..Call::new("PATCH", path)
-            };
-            call.headers.push(("Content-Type", "application/json".to_owned()));
+            let call = Call::json("PATCH", path, &json!({ field: part }));
             let stored = self.api.json(&call);
             if number == 0 {
                 stored

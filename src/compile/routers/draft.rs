@@ -20,6 +20,7 @@ pub(crate) struct Context<'a> {
     pub settings: &'a Settings,
     pub tls: &'a Tls,
     pub objects: &'a Objects<'a>,
+    pub maintenance: &'a pontoon_middleware::maintenance::Routers,
 }
 
 /// A router on its way: options with the entry point's model applied.

@@ -211,7 +211,13 @@ fn parts(
     };
     match (last, chains) {
         (Ok((service, below)), Ok(chains)) => {
-            Some(Parts { middlewares: chains.into_iter().flatten().collect(), service, below })
+            let closed = context.maintenance.get(&draft.origin).cloned();
+            let closed = closed.map(|middleware| Link { middleware, span: None });
+            Some(Parts {
+                middlewares: chains.into_iter().flatten().chain(closed).collect(),
+                service,
+                below,
+            })
         }
         (Err(error), _) | (_, Err(error)) => {
             draft.withheld = context.objects.reach_guard(failed);

@@ -148,8 +148,15 @@ impl<'a> StructEntries<'a> {
                     decoder.prune(entry, fields);
                     continue;
                 }
-                let message = format!("field not found, node: {}", without_value(&entry.key));
-                let hint = nearest(&entry.key, fields);
+                let (key, hint) = (without_value(&entry.key), nearest(&entry.key, fields));
+                if decoder.whole.is_lenient {
+                    let hint = hint.map(|known| format!("; did you mean `{known}`?"));
+                    let text =
+                        format!("unknown option `{key}` is ignored{}", hint.unwrap_or_default());
+                    decoder.whole.warn(entry.position, text);
+                    continue;
+                }
+                let message = format!("field not found, node: {key}");
                 return Err(Failure::custom(message).hinting(hint).at(entry.position));
             };
             if known.iter().any(|(name, _)| name == field) {

@@ -43,6 +43,8 @@ pub enum Root {
     /// Others are passed over: a file may hold startup and dynamic configuration. `startup::unknown` names what is
     /// neither.
     Shared,
+    /// Unknown keys are ignored at any depth, with a warning, as for the options of Go plugins.
+    Lenient,
 }
 
 /// Decodes a whole document.
@@ -79,6 +81,7 @@ pub fn part_and_warnings<T: DeserializeOwned>(
         found: RefCell::default(),
         is_handmade: document.is_handmade,
         is_pruned: document.is_pruned,
+        is_lenient: root == Root::Lenient,
         base: path,
         keys: RefCell::default(),
         warnings: RefCell::default(),
@@ -121,6 +124,8 @@ struct Whole<'a> {
     is_handmade: bool,
     /// See [`Document::is_pruned`].
     is_pruned: bool,
+    /// See [`Root::Lenient`].
+    is_lenient: bool,
     /// Where the part stands in its document: its kind, and its name.
     base: &'a str,
     /// The fields on the way to what is decoded right now.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
 /// Annotations that cannot be obeyed here, and that may be there to keep somebody out: an ingress with one is not served.
-const IMPOSSIBLE: [&str; 10] = [
+const IMPOSSIBLE: [&str; 9] = [
     "auth-snippet",
     "enable-modsecurity",
     "enable-owasp-core-rules",
@@ -15,7 +15,6 @@ const IMPOSSIBLE: [&str; 10] = [
     "stream-snippet",
     "auth-proxy-set-headers",
     "auth-tls-match-cn",
-    "denylist-source-range",
 ];
 
 /// Annotations without an effect: requests are answered as well without them.

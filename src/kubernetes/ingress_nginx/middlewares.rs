@@ -74,6 +74,7 @@ pub(super) fn all(place: &Place<'_>, authorities: &str) -> Result<Vec<Named>, St
         users(place)?,
         buffering(place),
         allow_list(place),
+        deny_list(place),
         cors(place),
         requests(place),
         connections(place),
@@ -129,6 +130,17 @@ fn allow_list(place: &Place<'_>) -> Vec<Named> {
         let strategy = strategy.and_then(|one| serde_json::to_value(one).ok());
         let options = object([("sourceRange", ranges.into()), ("ipStrategy", strategy.into())]);
         ("allowed-source-range", json!({"ipAllowList": options}))
+    });
+    made.into_iter().collect()
+}
+
+fn deny_list(place: &Place<'_>) -> Vec<Named> {
+    let ranges = place.annotations.list("denylist-source-range");
+    let made = ranges.map(|ranges| {
+        let strategy = place.options.ip_allow_list_strategy.as_ref();
+        let strategy = strategy.and_then(|one| serde_json::to_value(one).ok());
+        let options = object([("sourceRange", ranges.into()), ("ipStrategy", strategy.into())]);
+        ("denied-source-range", json!({"ipDenyList": options}))
     });
     made.into_iter().collect()
 }

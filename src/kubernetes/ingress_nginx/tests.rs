@@ -170,7 +170,6 @@ fn what_may_keep_somebody_out_closes_the_ingress() {
         ("enable-modsecurity", "true"),
         ("auth-tls-match-cn", "CN=ann"),
         ("auth-tls-secret", "default/missing"),
-        ("denylist-source-range", "192.0.2.1"),
         ("auth-url", "https://$http_x_host/check"),
         ("upstream-vhost", "$http_x_host"),
     ] {
@@ -609,6 +608,11 @@ fn options_allow_what_annotations_ask_for() {
         serde_json::to_value(list.as_ref().unwrap().ip_strategy.as_ref().unwrap()).unwrap();
     let wanted = serde_json::json!({"depth": 2, "excludedIPs": ["192.0.2.1"], "ipv6Subnet": 64});
     assert_eq!(strategy, wanted);
+
+    let denied = ingress("i", "web", "/", &[("denylist-source-range", "10.0.0.0/8, 192.0.2.1")]);
+    let http_of = http(translated(KubernetesIngressNginx::default(), &denied));
+    let list = &http_of.middlewares["default-i-rule-0-path-0-denied-source-range"].ip_deny_list;
+    assert_eq!(list.as_ref().unwrap().source_range, ["10.0.0.0/8", "192.0.2.1"]);
 
     let headers = ingress("i", "web", "/", &[("custom-headers", "headers")])
         + "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: headers}\ndata: {X-Own: '1'}\n";

@@ -36,7 +36,7 @@ fn edit_of(option: &'static str, name: &str, value: &str) -> Result<Edit, BuildE
     Ok(Edit { name: header_name(option, name)?, value })
 }
 
-pub(super) fn header_name(option: &'static str, name: &str) -> Result<HeaderName, BuildError> {
+pub(crate) fn header_name(option: &'static str, name: &str) -> Result<HeaderName, BuildError> {
     HeaderName::try_from(name)
         .map_err(|error| BuildError::option(option, format!("`{name}`: {error}")))
 }

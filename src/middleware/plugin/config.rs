@@ -44,6 +44,9 @@ pub fn for_guest(options: Value, middleware: &str) -> Vec<u8> {
         Value::Object(_) => untyped(options),
         _ => Value::Object(serde_json::Map::new()),
     };
+    if let Some(members) = options.as_object_mut() {
+        members.remove(FILES);
+    }
     options.sort_all_objects();
     options.to_string().into_bytes()
 }

@@ -1,6 +1,7 @@
 //! `plugin.distributedRateLimit`: Traefik Hub's spelling of `rateLimit`.
 //!
-//! Differs: the cluster shares the buckets, so `store` is ignored, and no `X-Rate-Limit-Remaining` header is sent.
+//! Differs: the cluster shares the buckets, so `store` is ignored. `responseHeaders` sends the `RateLimit` headers
+//! instead of `X-Rate-Limit-Remaining`.
 
 use pontoon_config::value::Duration;
 use pontoon_options::options;
@@ -48,23 +49,21 @@ impl Builder for DistributedRateLimit {
         name.eq_ignore_ascii_case(NAME).then(|| {
             let hub: Options = config::typed(options)
                 .map_err(|why| BuildError::Other(format!("plugin.{NAME}: {why}")))?;
-            if hub.response_headers {
-                context.warn(format!(
-                    "plugin.{NAME}: `responseHeaders` is not supported, and has no effect"
-                ));
-            }
             let on_no_quorum = match hub.deny_on_error {
                 Some(true) => OnNoQuorum::Deny,
                 Some(false) => OnNoQuorum::Allow,
                 None => OnNoQuorum::default(),
             };
-            let Options { limit: average, period, burst, source_criterion, .. } = hub;
+            let Options {
+                limit: average, period, burst, source_criterion, response_headers, ..
+            } = hub;
             RateLimit {
                 average,
                 period,
                 burst,
                 source_criterion,
                 on_no_quorum,
+                response_headers,
                 ..RateLimit::default()
             }
             .build(context)

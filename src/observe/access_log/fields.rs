@@ -21,7 +21,9 @@ pub(super) enum Field {
     AiOutputTokens,
     AiTarget,
     AiTeam,
+    ClientAsn,
     ClientAddr,
+    ClientCountry,
     ClientHost,
     ClientPort,
     ClientUsername,
@@ -44,6 +46,7 @@ pub(super) enum Field {
     RequestContentSize,
     RequestCount,
     RequestHost,
+    RequestId,
     RequestMethod,
     RequestPath,
     RequestPort,
@@ -97,7 +100,7 @@ impl Name {
 pub(super) const AI_FIELDS: usize = 8;
 
 /// Fields under their names, in order.
-pub(super) static FIELDS: [(Field, Name); 51] = [
+pub(super) static FIELDS: [(Field, Name); 54] = [
     (Field::AiCachedTokens, Name::new("AICachedTokens")),
     (Field::AiCost, Name::new("AICost")),
     (Field::AiInputTokens, Name::new("AIInputTokens")),
@@ -106,7 +109,9 @@ pub(super) static FIELDS: [(Field, Name); 51] = [
     (Field::AiOutputTokens, Name::new("AIOutputTokens")),
     (Field::AiTarget, Name::new("AITarget")),
     (Field::AiTeam, Name::new("AITeam")),
+    (Field::ClientAsn, Name::new("ClientASN")),
     (Field::ClientAddr, Name::new("ClientAddr")),
+    (Field::ClientCountry, Name::new("ClientCountry")),
     (Field::ClientHost, Name::new("ClientHost")),
     (Field::ClientPort, Name::new("ClientPort")),
     (Field::ClientUsername, Name::new("ClientUsername")),
@@ -129,6 +134,7 @@ pub(super) static FIELDS: [(Field, Name); 51] = [
     (Field::RequestContentSize, Name::new("RequestContentSize")),
     (Field::RequestCount, Name::new("RequestCount")),
     (Field::RequestHost, Name::new("RequestHost")),
+    (Field::RequestId, Name::new("RequestId")),
     (Field::RequestMethod, Name::new("RequestMethod")),
     (Field::RequestPath, Name::new("RequestPath")),
     (Field::RequestPort, Name::new("RequestPort")),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ::http::{HeaderMap, HeaderValue, Version};
 use itoa::Integer;
+use pontoon_http::geo;
 use pontoon_http::url::replace_login;
 use time::UtcOffset;
 
@@ -222,11 +223,12 @@ impl Line<'_> {
             | Field::AiOutputTokens
             | Field::AiTarget
             | Field::AiTeam => self.of_ai(object, field, name),
+            Field::ClientAsn | Field::ClientCountry | Field::RequestId => {
+                self.of_extension(object, field, name);
+            }
             Field::ClientAddr => self.client_address(object, name),
             Field::ClientHost => object.text(name, &self.client_host()),
-            Field::ClientPort => {
-                object.plain(name, &[itoa::Buffer::new().format(summary.client.port())]);
-            }
+            Field::ClientPort => self.client_port(object, name),
             Field::ClientUsername => object.text(name, summary.username.unwrap_or("-")),
             Field::DownstreamContentSize => object.number(name, summary.response_bytes),
             Field::DownstreamStatus => object.number(name, summary.status),
@@ -253,9 +255,7 @@ impl Line<'_> {
             Field::RequestPath => object.text(name, &self.path()),
             Field::RequestPort => object.plain(name, &[split_host(host).1]),
             Field::RequestProtocol => object.plain(name, &[protocol(summary.version)]),
-            Field::RequestScheme => {
-                object.plain(name, &[if summary.tls.is_some() { "https" } else { "http" }]);
-            }
+            Field::RequestScheme => object.plain(name, &[self.scheme()]),
             Field::RetryAttempts => object.number(name, summary.retry_attempts),
             Field::RouterName => object.text_of(name, summary.router_name()),
             Field::ServiceAddr => object.text_of(name, summary.server_address),
@@ -281,6 +281,27 @@ impl Line<'_> {
             Field::TraceId | Field::TraceIdOtel => {
                 object.text_of(name, summary.trace.map(|ids| ids.trace_hex()));
             }
+        }
+    }
+
+    fn scheme(&self) -> &'static str {
+        if self.summary.tls.is_some() { "https" } else { "http" }
+    }
+
+    fn client_port(&self, object: &mut impl Members, name: &Name) {
+        object.plain(name, &[itoa::Buffer::new().format(self.summary.client.port())]);
+    }
+
+    fn of_extension(&self, object: &mut impl Members, field: Field, name: &Name) {
+        let client = self.summary.client_address();
+        match field {
+            Field::ClientAsn => {
+                geo::NETWORKS.get(client).into_iter().for_each(|asn| object.number(name, asn));
+            }
+            Field::ClientCountry => {
+                object.text_of(name, geo::COUNTRIES.get(client).as_ref().map(geo::Country::as_str));
+            }
+            _ => object.text_of(name, self.summary.request_id.map(|id| &*id.0)),
         }
     }
 

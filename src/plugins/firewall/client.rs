@@ -1,8 +1,8 @@
 //! Who a request comes from, for rules, incidents and fair shares alike.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
-use pontoon_http::Request;
+use pontoon_http::{Request, networks};
 
 /// The only place where the firewall reads the client's address.
 pub(super) fn address(request: &Request) -> SocketAddr {
@@ -15,10 +15,7 @@ pub(super) struct Client(IpAddr);
 
 impl From<IpAddr> for Client {
     fn from(address: IpAddr) -> Self {
-        Self(match address.to_canonical() {
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-            address @ IpAddr::V4(_) => address,
-        })
+        Self(networks::of_host(address).addr())
     }
 }
 

@@ -17,6 +17,7 @@ use super::sample::{self, Sample};
 pub(super) struct Guard {
     pub(super) rules: Rules,
     pub(super) reporter: Arc<Reporter>,
+    pub(super) reads_geo: bool,
 }
 
 /// Stands for a firewall that is to block, and has no rule set: it lets nothing pass uninspected.
@@ -30,6 +31,9 @@ impl Middleware for Guard {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let mut inspection = Inspection::new(self.reporter.clone(), &request);
         inspection.begin(&self.rules, &mut request);
+        if self.reads_geo {
+            inspection.locate();
+        }
         let length_limit = match check_request(&mut inspection, &mut request).await {
             Ok(length_limit) => length_limit,
             Err(stop) => return inspection.stop(stop),

@@ -79,6 +79,17 @@ impl Inspection {
         self.transaction = Some(rules.begin(request.parts_mut().0, self.client, &self.id));
     }
 
+    /// Fills `GEO`.
+    pub(super) fn locate(&mut self) {
+        let (Some(transaction), client) = (&mut self.transaction, self.client.ip()) else { return };
+        if let Some(country) = pontoon_http::geo::COUNTRIES.get(client) {
+            transaction.add_geo("COUNTRY_CODE", country.as_str());
+        }
+        if let Some(asn) = pontoon_http::geo::NETWORKS.get(client) {
+            transaction.add_geo("ASN", &asn.to_string());
+        }
+    }
+
     pub(super) fn transaction(&mut self) -> Result<&mut Transaction, Stop> {
         self.transaction.as_mut().ok_or_else(lost)
     }

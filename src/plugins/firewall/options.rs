@@ -10,8 +10,9 @@ pub(super) struct Coraza {
     /// `SecLang` directives; the other options override them. `Include` accepts `@owasp_crs/…`, `plugins/…`,
     /// `@crs-setup.conf.example` and `@coraza.conf-recommended`. In the file provider only, `Include`, `@pmFromFile` and
     /// `@ipMatchFromFile` also accept paths. These are errors: persistent collections (`ip.*`), `expirevar`, `exec`, `@rbl`,
-    /// `GEO`, `TIME`, look-around or macros in `@rx`, and `XPath` other than `/*` and `//@*`. Audit log directives,
-    /// `logdata` and `severity` have no effect, and `drop` acts as `deny`. Default: none.
+    /// `TIME`, look-around or macros in `@rx`, and `XPath` other than `/*` and `//@*`. Audit log directives,
+    /// `logdata` and `severity` have no effect, and `drop` acts as `deny`. `GEO` has the client's `COUNTRY_CODE` and `ASN`.
+    /// Default: none.
     directives: Vec<String>,
     /// Loads the whole rule set and its plugins, unless `directives` include only some of its rules. Default: true without
     /// `directives`, or if they include `@owasp_crs/…`; otherwise false, with a warning if a rule set is installed or an

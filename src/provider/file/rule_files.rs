@@ -29,7 +29,8 @@ static REFERENCE: LazyLock<Regex> = LazyLock::new(|| {
 pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) {
     let middlewares = configuration.http.iter_mut().flat_map(|http| http.middlewares.values_mut());
     for plugin in middlewares.filter_map(|middleware| middleware.plugin.as_mut()) {
-        let Some(Value::Object(options)) = plugin.0.get_mut("coraza") else { continue };
+        // The startup configuration chooses the firewall's name, so it is known by its option `directives`.
+        let Some(options) = plugin.0.values_mut().find_map(Value::as_object_mut) else { continue };
         let directives = options.iter().find(|(key, _)| key.eq_ignore_ascii_case("directives"));
         let entries: Vec<&str> = match directives {
             Some((_, Value::Array(entries))) => entries.iter().filter_map(Value::as_str).collect(),

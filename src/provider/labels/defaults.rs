@@ -46,8 +46,9 @@ fn complete_http(
     if http.services.is_empty() {
         http.services.entry(instance.service.to_owned()).or_default();
     }
-    // An AI service has targets instead of servers.
-    for (name, service) in http.services.iter_mut().filter(|(_, service)| service.ai.is_none()) {
+    for (name, service) in
+        http.services.iter_mut().filter(|(_, service)| !service.needs_no_servers())
+    {
         let servers = &mut service.load_balancer.get_or_insert_default().servers;
         let Some(place) = instance.place else {
             servers.clear();

@@ -85,6 +85,17 @@ impl Rates {
         taken
     }
 
+    /// The tokens that `source` has left, and the seconds until its bucket is full. In a cluster this is an estimate from this
+    /// peer's part.
+    pub fn remaining(&self, source: &[u8], now: Instant) -> Option<[f64; 2]> {
+        let (source, now) = (self.limits.source(source), self.limits.seconds(now));
+        let mut shard = self.table.shard(source)?;
+        let bucket = shard.get(source)?;
+        let full = self.rate.full(bucket.share.part(now, &self.rules(now)));
+        let tokens = bucket.tokens * self.rate.burst / full;
+        Some([tokens.max(0.0), (self.rate.burst - tokens).max(0.0) * self.rate.interval])
+    }
+
     /// After how long a refused request of `source` may ask again: it has only just become busy, and what other peers have of
     /// its burst is on its way. `None` where nothing is to be hoped for.
     pub fn hope(&self, source: &[u8], now: Instant) -> Option<Duration> {

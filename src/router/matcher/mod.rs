@@ -1,6 +1,7 @@
 //! Matchers: what a rule can ask of a request. One file each, and the registry that gives them their names.
 
 pub(super) mod client_ip;
+mod country;
 mod header;
 mod header_regexp;
 pub(crate) mod host;
@@ -74,6 +75,7 @@ matchers! {
     "Query" [1, 2] => Query(query::Query), literal query::build;
     "QueryRegexp" [1, 2] => QueryRegexp(Box<query_regexp::QueryRegexp>), pattern query_regexp::build;
     "ClientIP" [1] => ClientIp(Box<client_ip::ClientIp>), literal client_ip::build;
+    "Country" [1] => Country(country::Country), literal country::build;
     "Model" [1] => Model(model::Model), literal model::build;
 }
 
@@ -104,6 +106,8 @@ pub enum MatcherError {
         "initializing IP checker for ClientIP matcher: {0:?} is neither an IP address nor a CIDR"
     )]
     Address(String),
+    #[error("invalid value for Country matcher: {0}")]
+    Country(#[from] pontoon_http::geo::CountryError),
     #[error("number of parameters must be multiple of 2, got {0}")]
     Unpaired(usize),
     #[error("unbalanced braces in {0:?}")]

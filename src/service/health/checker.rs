@@ -38,6 +38,8 @@ pub struct Times {
     pub interval: value::Duration,
     pub unhealthy_interval: Option<value::Duration>,
     pub timeout: value::Duration,
+    pub rise: u32,
+    pub fall: u32,
 }
 
 /// How often servers are asked, and how long they may take.
@@ -45,6 +47,8 @@ pub struct Rhythm {
     interval: Duration,
     unhealthy_interval: Duration,
     pub timeout: Duration,
+    rise: u32,
+    fall: u32,
 }
 
 impl Rhythm {
@@ -65,6 +69,8 @@ impl Rhythm {
             interval,
             unhealthy_interval,
             timeout: positive(times.timeout, defaults.timeout, "timeout"),
+            rise: times.rise,
+            fall: times.fall,
         }
     }
 }
@@ -75,6 +81,8 @@ pub struct Checker {
     targets: Box<[Target]>,
     interval: Duration,
     unhealthy_interval: Duration,
+    rise: u32,
+    fall: u32,
     permits: Semaphore,
 }
 
@@ -90,6 +98,8 @@ impl Checker {
             interval: check.interval,
             unhealthy_interval: check.unhealthy_interval,
             timeout: check.timeout,
+            rise: check.rise,
+            fall: check.fall,
         };
         let rhythm = Rhythm::new(service, &times(options), &times(&HealthCheck::default()));
         let mut targets: Vec<Target> = Vec::new();
@@ -107,6 +117,8 @@ impl Checker {
             targets: targets.into(),
             interval: rhythm.interval,
             unhealthy_interval: rhythm.unhealthy_interval,
+            rise: rhythm.rise,
+            fall: rhythm.fall,
             permits: Semaphore::new(PROBES_MAX),
         }
     }
@@ -139,6 +151,11 @@ impl Checker {
 
     fn note(&self, probe: &dyn Probe, health: &Health, result: Result<(), String>, took: Duration) {
         let (service, url) = (&self.service, probe.server());
+        if !health.is_confirmed(result.is_ok(), if result.is_ok() { self.rise } else { self.fall })
+        {
+            debug!(%service, %url, reason = result.err(), "a probe disagrees with the server's state");
+            return;
+        }
         let news = health.set_up(result.is_ok());
         match &result {
             Ok(()) => health.set_checked(&format!("healthy, in {} ms", took.as_millis()), news),

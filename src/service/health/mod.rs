@@ -6,7 +6,7 @@ mod checker;
 mod probe;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -21,6 +21,8 @@ pub use checker::{Checker, Probe, Rhythm, Target, Times};
 pub struct Health {
     /// What the last probe found, or a passive check that leaves it to the next probe.
     up: AtomicBool,
+    /// Consecutive probes that have found the opposite of `up`.
+    contrary: AtomicU32,
     /// True while `trouble` holds something: the request path looks no further otherwise.
     troubled: AtomicBool,
     trouble: Mutex<Trouble>,
@@ -52,6 +54,7 @@ impl Default for Health {
     fn default() -> Self {
         Self {
             up: AtomicBool::new(true),
+            contrary: AtomicU32::new(0),
             troubled: AtomicBool::new(false),
             trouble: Mutex::default(),
             due: Mutex::default(),
@@ -68,7 +71,13 @@ impl Health {
 
     /// Takes over what a probe found; true if that is news.
     pub fn set_up(&self, up: bool) -> bool {
+        self.contrary.store(0, Relaxed);
         self.up.swap(up, Relaxed) != up
+    }
+
+    /// Counts a probe. True if it agrees with the state, or is the last of the `needed` in a row that change it.
+    fn is_confirmed(&self, up: bool, needed: u32) -> bool {
+        self.up.load(Relaxed) == up || self.contrary.fetch_add(1, Relaxed) + 1 >= needed
     }
 
     /// What the last probe found; `None` before the first one, and for servers that are not probed.

@@ -51,9 +51,11 @@ impl HttpProbe {
         timeout: Duration,
         transport: &Arc<upstream::Transport>,
     ) -> Result<Self, BuildError> {
-        let base: Uri = url.parse().map_err(|error| {
-            BuildError::Other(format!("error parsing server URL {url}: {error}").into())
-        })?;
+        let is_socket = Server::socket_of(url).is_some();
+        let base: Uri =
+            (if is_socket { "http://localhost" } else { url }).parse().map_err(|error| {
+                BuildError::Other(format!("error parsing server URL {url}: {error}").into())
+            })?;
         let mode = match options.mode.as_str() {
             "grpc" => Mode::Grpc,
             _ => Mode::Http(options.status),
@@ -62,9 +64,15 @@ impl HttpProbe {
             Mode::Http(_) => (method(&options.method)?, target(&base, &options.path)?),
             Mode::Grpc => (Method::POST, Uri::from_static("/grpc.health.v1.Health/Check")),
         };
-        let address = address(options, &base, mode)?;
+        if is_socket && (mode == Mode::Grpc || options.port != 0 || !options.scheme.is_empty()) {
+            return Err(BuildError::option(
+                "healthCheck",
+                "a `unix:` server is probed over HTTP/1.1: remove `mode`, `port` and `scheme`",
+            ));
+        }
+        let address = if is_socket { url.to_string() } else { address(options, &base, mode)? };
         let server =
-            Server::new(&address, false, true, Arc::clone(transport)).map_err(|error| {
+            Server::of_service(&address, false, true, Arc::clone(transport)).map_err(|error| {
                 BuildError::Server { url: address.clone(), problem: error.to_string() }
             })?;
         Ok(Self {

@@ -39,6 +39,8 @@ pub(super) fn checker<'a>(
         interval: check.interval,
         unhealthy_interval: check.unhealthy_interval,
         timeout: check.timeout,
+        rise: check.rise,
+        fall: check.fall,
     };
     let rhythm = Rhythm::new(service, &times(options), &times(&options::HealthCheck::default()));
     let mut seen = Vec::new();

@@ -29,7 +29,7 @@ pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value
         "quote" => each(arguments, quoted)?,
         "squote" => each(arguments, |text| format!("'{text}'"))?,
         "cat" => each(arguments, ToOwned::to_owned)?,
-        "html" => html(&given(arguments.0)?),
+        "html" => pontoon_base::html::escape(&given(arguments.0)?),
         "js" => js(&given(arguments.0)?),
         "urlquery" => {
             let text = given(arguments.0)?;
@@ -67,22 +67,6 @@ fn given(values: &[Value]) -> Result<String, String> {
         [Value::Nil] => Ok("<no value>".to_owned()),
         _ => printed(values),
     }
-}
-
-fn html(text: &str) -> String {
-    let mut out = String::new();
-    for letter in text.chars() {
-        match letter {
-            '"' => out.push_str("&#34;"),
-            '\'' => out.push_str("&#39;"),
-            '&' => out.push_str("&amp;"),
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '\0' => out.push('\u{fffd}'),
-            _ => out.push(letter),
-        }
-    }
-    out
 }
 
 fn js(text: &str) -> String {

@@ -19,7 +19,7 @@ fn script(name: &str) -> Command {
     command
 }
 
-async fn passes(command: &mut Command) {
+pub(super) async fn passes(command: &mut Command) {
     let told = output_within(Duration::from_mins(10), command).await;
     assert!(told.trim_end().ends_with("OK") && !told.contains("Ran 0 tests"), "{told}");
 }

@@ -13,6 +13,7 @@ mod consul;
 mod curl;
 mod deploy;
 mod docker;
+mod edge;
 mod gateway_api;
 mod grpc;
 mod haproxy;

@@ -14,7 +14,7 @@ use crate::{
         action::{Control, Effect, Skip},
         operator::{Condition, Operator, integer},
         template::Macro,
-        variable::Variable,
+        variable::{Target, Variable},
     },
 };
 
@@ -105,6 +105,12 @@ impl Rules {
     /// The most that is inspected of a request's body.
     pub fn request_bytes_max(&self) -> usize {
         self.0.settings.request.bytes
+    }
+
+    /// The members of `GEO` that rules read, in lower case. A rule about all of them counts as an empty name.
+    pub fn geo_members(&self) -> Vec<&[u8]> {
+        let targets = self.0.phases.iter().flatten().flat_map(Rule::targets);
+        targets.filter(|target| target.variable == Variable::Geo).map(Target::member).collect()
     }
 
     pub fn warnings(&self) -> &[String] {

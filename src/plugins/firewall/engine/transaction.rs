@@ -60,6 +60,11 @@ impl Transaction {
         }))
     }
 
+    /// Adds a member to `GEO`, before the first phase.
+    pub fn add_geo(&mut self, name: &str, value: &str) {
+        self.0.input.add(Variable::Geo, name.into(), value.into());
+    }
+
     /// Whether refusals are enforced at this point.
     pub fn blocks(&self) -> bool {
         self.0.state.mode == Mode::Block

@@ -49,7 +49,18 @@ impl Condition {
             return Err(Problem::invalid(targets, "at least one variable without `!`"));
         }
         let negated = operator.trim_start().strip_prefix('!');
-        let operator = Operator::parse(negated.unwrap_or(operator))?;
+        let operator = negated.unwrap_or(operator);
+        // `GEO` is filled for the client before any rule runs, so the lookup only has to tell whether it has found something.
+        if operator.trim().eq_ignore_ascii_case("@geoLookup") {
+            if !targets.eq_ignore_ascii_case("REMOTE_ADDR") {
+                return Err(Problem::invalid(
+                    targets,
+                    "`REMOTE_ADDR`, the only variable that `@geoLookup` supports",
+                ));
+            }
+            return Self::parse("&GEO", if negated.is_some() { "@eq 0" } else { "@gt 0" });
+        }
+        let operator = Operator::parse(operator)?;
         Ok(Self { targets: parsed, operator, is_negated: negated.is_some() })
     }
 }

@@ -52,6 +52,7 @@ variables! {
     ResponseHeaders = "RESPONSE_HEADERS",
     ResponseHeadersNames = "RESPONSE_HEADERS_NAMES",
     Xml = "XML",
+    Geo = "GEO",
     MatchedVars = "MATCHED_VARS",
     MatchedVarsNames = "MATCHED_VARS_NAMES",
     Tx = "TX",

@@ -1,0 +1,80 @@
+//! `dtomlinson91/traefik-api-key-middleware`: admits requests with one of the listed keys.
+
+use http::StatusCode;
+use pontoon_middleware::{BuildError, Shared, because, optional_header};
+use pontoon_options::options;
+use serde::Deserialize;
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+
+use crate::{Context, real_ip, respond, wrap};
+
+#[options]
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Options {
+    keys: Vec<String>,
+    #[default(true)]
+    authentication_header: bool,
+    #[default("X-API-KEY".to_owned())]
+    authentication_header_name: String,
+    #[default(true)]
+    bearer_header: bool,
+    #[default("Authorization".to_owned())]
+    bearer_header_name: String,
+    #[default(true)]
+    remove_headers_on_success: bool,
+}
+
+pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+    let options: Options = context.options(&[])?;
+    if options.keys.is_empty()
+        || options
+            .keys
+            .iter()
+            .any(|key| key.trim().is_empty() || key.starts_with("urn:k8s:secret:"))
+    {
+        return Err(BuildError::option(
+            "keys",
+            "must list keys; none may be empty, or a secret that Kubernetes has not provided",
+        ));
+    }
+    // Comparing digests takes a time that says nothing about the keys.
+    let keys: Vec<_> = options.keys.iter().map(|key| Sha256::digest(key.trim())).collect();
+    let plain = optional_header("authenticationHeaderName", &options.authentication_header_name)?
+        .filter(|_| options.authentication_header);
+    let bearer = optional_header("bearerHeaderName", &options.bearer_header_name)?
+        .filter(|_| options.bearer_header);
+    let places: Vec<_> = plain
+        .map(|name| (name, ""))
+        .into_iter()
+        .chain(bearer.map(|name| (name, "Bearer ")))
+        .collect();
+    if places.is_empty() {
+        return Err(BuildError::Other(
+            "`authenticationHeader` or `bearerHeader` must be true".to_owned(),
+        ));
+    }
+    let ways: Vec<_> =
+        places.iter().map(|(name, scheme)| format!("{name}: {scheme}<key>")).collect();
+    let body = json!({"message": format!("Invalid API Key. Send it as {}", ways.join(" or ")), "status_code": 403}).to_string();
+    Ok(wrap::requests(move |request| {
+        let found = places.iter().find(|(name, scheme)| {
+            let given = request
+                .headers()
+                .get(name)
+                .and_then(|value| value.as_bytes().strip_prefix(scheme.as_bytes()));
+            given.is_some_and(|key| keys.contains(&Sha256::digest(key)))
+        });
+        let Some((name, _)) = found else {
+            return Some(because(
+                "the API key is missing or unknown",
+                respond::page(StatusCode::FORBIDDEN, respond::JSON, body.clone()),
+            ));
+        };
+        if options.remove_headers_on_success {
+            real_ip::set(request, name, None);
+        }
+        None
+    }))
+}

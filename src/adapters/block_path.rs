@@ -1,0 +1,30 @@
+//! `traefik/plugin-blockpath`: rejects paths by regular expressions, as written or as servers decode them.
+
+use http::StatusCode;
+use percent_encoding::percent_decode_str;
+use pontoon_middleware::{BuildError, Shared, rewrite};
+use serde::Deserialize;
+
+use crate::{Context, respond, wrap};
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Options {
+    regex: Vec<String>,
+}
+
+pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
+    let options: Options = context.options(&[])?;
+    let patterns = options
+        .regex
+        .iter()
+        .map(|pattern| rewrite::compile("regex", pattern))
+        .collect::<Result<Vec<_>, _>>()?;
+    Ok(wrap::requests(move |request| {
+        let path = request.uri().path();
+        let decoded = percent_decode_str(path).decode_utf8_lossy();
+        let is_blocked =
+            patterns.iter().any(|pattern| pattern.is_match(path) || pattern.is_match(&decoded));
+        is_blocked.then(|| respond::reject(StatusCode::FORBIDDEN, "the path is blocked"))
+    }))
+}

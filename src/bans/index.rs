@@ -1,0 +1,175 @@
+//! Records that are keyed by networks, as sorted ranges that a request can search without a lock or a clock.
+//!
+//! A key is `NETWORK[#TAG][ SCOPE]`. The index is rebuilt when records change or expire.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, Guard};
+use ipnet::IpNet;
+use pontoon_base::clock;
+use pontoon_base::task::Group;
+use pontoon_cluster::records::{Kind, Table, Write};
+use pontoon_cluster::{ProposeError, Replica, Reply, Revision, WriteRecords};
+use pontoon_http::networks::{self, Ranges};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The pause after a rebuild, as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 10;
+const PAUSE_MAX: Duration = Duration::from_millis(400);
+/// The wall clock may jump, so the next expiry is looked at again after this.
+const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(10);
+const WRITES_AT_ONCE: usize = 2000;
+
+#[derive(Debug, thiserror::Error)]
+pub enum WriteError {
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error("rejected: {0}")]
+    Refused(String),
+}
+
+/// Carries out any number of writes, in parts. Returns the revision of the last.
+pub async fn write(
+    replica: &Replica,
+    writes: &[Write],
+    fence: Option<&(String, u64)>,
+) -> Result<Revision, WriteError> {
+    let mut revision = Revision(0);
+    for part in writes.chunks(WRITES_AT_ONCE) {
+        let applied = replica
+            .propose(WriteRecords { writes: part.to_vec(), fence: fence.cloned() }.into())
+            .await?;
+        if let Reply::Refused { reason, .. } = applied.reply {
+            return Err(WriteError::Refused(reason));
+        }
+        revision = applied.revision;
+    }
+    Ok(revision)
+}
+
+/// A write that expires. A lifetime of 0 would mean never.
+pub fn expiring(write: Write, lifetime: Duration) -> Write {
+    Write { ttl_ms: milliseconds(lifetime).max(1), ..write }
+}
+
+pub fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A single address is written without a prefix length.
+pub fn text(network: IpNet) -> String {
+    if network.prefix_len() == network.max_prefix_len() {
+        network.addr().to_string()
+    } else {
+        network.trunc().to_string()
+    }
+}
+
+pub fn key(network: IpNet, scope: &str) -> String {
+    if scope.is_empty() { text(network) } else { format!("{} {scope}", text(network)) }
+}
+
+/// The network and the scope of a key.
+pub fn parse(key: &str) -> Option<(IpNet, &str)> {
+    let (network, scope) = key.split_once(' ').unwrap_or((key, ""));
+    Some((networks::network(network.split('#').next()?).ok()?, scope))
+}
+
+#[derive(Default)]
+pub struct Snapshot {
+    /// What it was built from.
+    pub table: Table,
+    scopes: BTreeMap<String, Ranges>,
+    next_expiry_ms: Option<u64>,
+}
+
+impl Snapshot {
+    fn new(table: Table, now_ms: u64) -> Self {
+        let (mut scopes, mut next_expiry_ms) = (BTreeMap::<&str, Vec<IpNet>>::new(), None::<u64>);
+        for (key, record) in table.records().iter().filter(|(_, record)| record.is_live(now_ms)) {
+            let Some((network, scope)) = parse(key) else { continue };
+            scopes.entry(scope).or_default().push(network);
+            next_expiry_ms = next_expiry_ms
+                .into_iter()
+                .chain(Some(record.expires_ms).filter(|at| *at > 0))
+                .min();
+        }
+        let scopes = scopes
+            .into_iter()
+            .map(|(scope, all)| (scope.to_owned(), all.into_iter().collect()))
+            .collect();
+        Self { table, scopes, next_expiry_ms }
+    }
+
+    pub fn contains(&self, scope: &str, address: IpAddr) -> bool {
+        self.scopes.get(scope).is_some_and(|ranges| ranges.contains(address))
+    }
+
+    fn time_left(&self) -> Option<Duration> {
+        self.next_expiry_ms.map(|at| Duration::from_millis(at).saturating_sub(clock::now()))
+    }
+}
+
+pub struct Index {
+    kind: Kind,
+    snapshot: ArcSwap<Snapshot>,
+    /// The snapshot has all that was written up to this revision.
+    revision: watch::Sender<Revision>,
+}
+
+impl Index {
+    pub fn new(kind: Kind) -> Arc<Self> {
+        Arc::new(Self { kind, snapshot: ArcSwap::default(), revision: watch::Sender::default() })
+    }
+
+    pub fn load(&self) -> Guard<Arc<Snapshot>> {
+        self.snapshot.load()
+    }
+
+    /// Waits for at most `limit` until `is_done` holds. It is asked again for each revision.
+    pub async fn wait(&self, limit: Duration, is_done: impl Fn(Revision) -> bool) -> bool {
+        let mut revisions = self.revision.subscribe();
+        timeout(limit, revisions.wait_for(|revision| is_done(*revision))).await.is_ok()
+    }
+
+    /// Builds it from what is stored, before any request is served, and keeps it current in `tasks`.
+    pub async fn start(self: &Arc<Self>, replica: &Replica, tasks: &Group) {
+        let (index, replica, mut applied) = (self.clone(), replica.clone(), replica.watch());
+        index.refresh(&replica, Revision(0)).await;
+        tasks.spawn_until_stopped(async move {
+            loop {
+                let (revision, started) = (*applied.borrow_and_update(), Instant::now());
+                if index.refresh(&replica, revision).await {
+                    sleep((started.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX)).await;
+                }
+                let wait = index
+                    .load()
+                    .time_left()
+                    .map_or(Duration::MAX, |left| left.min(EXPIRY_WAIT_MAX));
+                if let Ok(Err(_closed)) = timeout(wait, applied.changed()).await {
+                    return;
+                }
+            }
+        });
+    }
+
+    /// True if it had to be rebuilt.
+    async fn refresh(self: &Arc<Self>, replica: &Replica, revision: Revision) -> bool {
+        let (table, before) = (replica.records().of(self.kind).clone(), self.snapshot.load_full());
+        let is_stale = !table.records().is_copy_of(before.table.records())
+            || before.time_left() == Some(Duration::ZERO);
+        if is_stale {
+            let index = self.clone();
+            let rebuild = move || {
+                index.snapshot.store(Arc::new(Snapshot::new(table, milliseconds(clock::now()))));
+            };
+            drop(tokio::task::spawn_blocking(rebuild).await);
+        }
+        self.revision.send_replace(revision);
+        is_stale
+    }
+}

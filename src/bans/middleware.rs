@@ -1,0 +1,147 @@
+//! The middleware `ban`.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use http::StatusCode;
+use pontoon_config::value::Duration;
+use pontoon_http::networks::Networks;
+use pontoon_http::{Failure, ProxyError, Request, Response};
+use pontoon_middleware::ban::Ban;
+use pontoon_middleware::plugin::Builder;
+use pontoon_middleware::statuses::Statuses;
+use pontoon_middleware::{
+    BuildContext, BuildError, Middleware, Next, Shared, because, reject_status, source,
+    status_response,
+};
+use serde_json::Value;
+
+use crate::{Bans, Jail, Rule};
+
+/// It is part of a record's key.
+const NAME_BYTES_MAX: usize = 512;
+
+/// Builds `ban`.
+pub struct Middlewares(pub Arc<Bans>);
+
+impl Builder for Middlewares {
+    fn names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn build(
+        &self,
+        _: &str,
+        _: &Value,
+        _: &BuildContext<'_>,
+    ) -> Option<Result<Shared, BuildError>> {
+        None
+    }
+
+    fn build_ban(
+        &self,
+        options: &Ban,
+        context: &BuildContext<'_>,
+    ) -> Option<Result<Shared, BuildError>> {
+        Some(build(&self.0, options, context))
+    }
+}
+
+impl Rule {
+    /// The rule of the middleware `name`.
+    pub fn new(
+        name: &str,
+        max_failures: u16,
+        window: Duration,
+        duration: Duration,
+    ) -> Result<Self, BuildError> {
+        let (Some(counted), Some(lasting), 1..) =
+            (window.positive(), duration.positive(), max_failures)
+        else {
+            return Err(BuildError::Other(
+                "the number of failures, their window and the duration of a ban must be above 0"
+                    .to_owned(),
+            ));
+        };
+        if name.len() > NAME_BYTES_MAX {
+            return Err(BuildError::Other(format!(
+                "a middleware that bans needs a name of at most {NAME_BYTES_MAX} bytes"
+            )));
+        }
+        let reason = if max_failures == 1 {
+            "1 failure".to_owned()
+        } else {
+            format!("{max_failures} failures in {window}")
+        };
+        Ok(Self { scope: name.into(), max_failures, window: counted, duration: lasting, reason })
+    }
+}
+
+fn build(
+    bans: &Arc<Bans>,
+    options: &Ban,
+    context: &BuildContext<'_>,
+) -> Result<Shared, BuildError> {
+    let provider = context.name.rsplit('@').next().unwrap_or_default();
+    let qualified = |name: &String| {
+        if context.lookup.middleware_options(name)?.chain.is_some() {
+            return Err(BuildError::option(
+                "rejectedBy",
+                format!("`{name}` is a chain: name the middlewares in it"),
+            ));
+        }
+        Ok(if name.contains('@') { name.clone() } else { format!("{name}@{provider}") })
+    };
+    Ok(Arc::new(Banner {
+        jail: Jail::new(
+            bans,
+            Rule::new(context.name, options.max_failures, options.window, options.duration)?,
+        ),
+        statuses: Statuses::new("status", &options.status)?,
+        rejecters: options.rejected_by.iter().map(qualified).collect::<Result<_, _>>()?,
+        exempt: source::networks("exempt", &options.exempt)?,
+        status: reject_status(options.reject_status_code)?,
+    }))
+}
+
+struct Banner {
+    jail: Jail,
+    statuses: Statuses,
+    rejecters: Vec<String>,
+    exempt: Networks,
+    status: StatusCode,
+}
+
+impl Banner {
+    fn is_failure(&self, result: &Result<Response, ProxyError>) -> bool {
+        let is_rejected = |response: &Response| {
+            let by = response
+                .extensions()
+                .get::<Failure>()
+                .and_then(|failure| failure.middleware.as_deref());
+            by.is_some_and(|by| self.rejecters.iter().any(|name| name == by))
+        };
+        match result {
+            Ok(response) => {
+                self.statuses.contains(response.status())
+                    || response.status().is_client_error() && is_rejected(response)
+            }
+            Err(error) => self.statuses.contains(error.status()),
+        }
+    }
+}
+
+#[async_trait]
+impl Middleware for Banner {
+    async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
+        let client = request.exchange().client();
+        if self.jail.is_banned(client) && !self.exempt.contains(client) {
+            return Ok(because("the client is banned", status_response(self.status)));
+        }
+        let result = next.run(request).await;
+        if self.is_failure(&result) && !self.exempt.contains(client) {
+            self.jail.fail(client);
+        }
+        result
+    }
+}

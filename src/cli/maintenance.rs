@@ -1,0 +1,79 @@
+//! `pontoon maintenance`: takes a router out of service on all peers, and puts it back.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::client::{Api, Read, escape};
+use super::http::Call;
+use super::output;
+
+const HINT: &str =
+    "The router's middlewares still run, so `errors` with the status 503 can supply a page.";
+
+#[derive(Args)]
+#[command(after_help = HINT)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Respond with 503 instead of calling the router's service
+    On {
+        /// Name of an HTTP router; `@provider` can be left out if it is unique
+        router: String,
+        /// Text of the response
+        #[arg(long, value_name = "TEXT")]
+        message: Option<String>,
+        /// Address or network that still reaches the service; can be repeated
+        #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+        allow: Vec<String>,
+        #[command(flatten)]
+        api: Api,
+    },
+    /// Put the router back into service
+    Off {
+        /// Name of an HTTP router
+        router: String,
+        #[command(flatten)]
+        api: Api,
+    },
+    /// List the routers that are in maintenance
+    List(Read),
+}
+
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let path = |router: &str| format!("/api/maintenance/{}?wait=all", escape(router));
+    let (answer, state) = match &arguments.command {
+        Command::On { router, message, allow, api } => {
+            let body = json!({"message": message.as_deref().unwrap_or_default(), "allow": allow});
+            (api.json(&Call::json("PUT", path(router), &body))?, "in maintenance")
+        }
+        Command::Off { router, api } => {
+            (api.json(&Call::new("DELETE", path(router)))?, "in service")
+        }
+        Command::List(read) => {
+            read.show("/api/maintenance", |all| {
+                let rows = all.as_array().into_iter().flatten().map(|one| {
+                    ["router", "since", "by", "message"].map(|name| output::member(one, name))
+                });
+                let rows: Vec<_> = [["ROUTER", "SINCE", "BY", "MESSAGE"].map(str::to_owned)]
+                    .into_iter()
+                    .chain(rows)
+                    .collect();
+                Ok(if rows.len() > 1 {
+                    output::table(&rows)
+                } else {
+                    vec!["no router is in maintenance".to_owned()]
+                })
+            })?;
+            return Ok(ExitCode::SUCCESS);
+        }
+    };
+    output::line(&format!("{} is {state}", output::member(&answer, "router")));
+    output::caveats(&answer);
+    Ok(ExitCode::SUCCESS)
+}

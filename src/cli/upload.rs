@@ -1,0 +1,28 @@
+//! The request that installs a file on all peers.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use pontoon_plugins::artifacts::{self, Digest};
+
+use super::client::escape;
+use super::http::Call;
+
+/// `source` is a URL, which the peer downloads, or a local file.
+pub(super) fn call(
+    path: &str,
+    source: &str,
+    sha256: Option<&str>,
+) -> anyhow::Result<Call<'static>> {
+    if source.contains("://") {
+        let sha256 =
+            sha256.context("a URL needs --sha256: what `sha256sum` prints for the file")?;
+        return Ok(Call::new(
+            "PUT",
+            format!("{path}?sha256={}&url={}", escape(sha256), escape(source)),
+        ));
+    }
+    let body = artifacts::read(Path::new(source))?.to_vec();
+    let sha256 = sha256.map_or_else(|| Digest::of(&body).to_string(), escape);
+    Ok(Call { body, ..Call::new("PUT", format!("{path}?sha256={sha256}")) })
+}

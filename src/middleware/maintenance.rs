@@ -1,0 +1,62 @@
+//! Responds with 503 for a router that is in maintenance.
+//!
+//! It runs after the router's own middlewares, so that redirects and guards still apply, and `errors` can supply a page.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ::http::header::{CACHE_CONTROL, RETRY_AFTER};
+use ::http::{HeaderValue, StatusCode};
+use async_trait::async_trait;
+use pontoon_http::networks::{NetworkError, Networks};
+use pontoon_http::{ProxyError, Request, Response, plain_text};
+use serde::{Deserialize, Serialize};
+
+use super::{Middleware, Next, Shared, because};
+
+const DEFAULT_MESSAGE: &str = "This service is down for maintenance.";
+const RETRY_SECONDS: u32 = 60;
+
+/// The routers that are in maintenance, by qualified name.
+pub type Routers = BTreeMap<Arc<str>, Shared>;
+
+/// What an operator has set for one router.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Notice {
+    pub message: String,
+    /// Clients that still reach the service.
+    pub allow: Vec<String>,
+    /// Name of the token.
+    pub by: String,
+    /// RFC 3339.
+    pub since: String,
+}
+
+impl Notice {
+    pub fn build(&self) -> Result<Shared, NetworkError> {
+        let message = if self.message.is_empty() { DEFAULT_MESSAGE } else { &self.message };
+        Ok(Arc::new(Closed {
+            text: format!("{message}\n"),
+            allowed: Networks::parse(&self.allow)?,
+        }))
+    }
+}
+
+struct Closed {
+    text: String,
+    allowed: Networks,
+}
+
+#[async_trait]
+impl Middleware for Closed {
+    async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
+        if self.allowed.contains(request.exchange().client()) {
+            return next.run(request).await;
+        }
+        let mut response = plain_text(StatusCode::SERVICE_UNAVAILABLE, self.text.clone());
+        response.headers_mut().insert(RETRY_AFTER, RETRY_SECONDS.into());
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        Ok(because("the router is in maintenance", response))
+    }
+}

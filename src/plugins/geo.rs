@@ -1,0 +1,299 @@
+//! Loads `MaxMind` DB files of countries and autonomous systems: this peer's own, or those that are installed for all.
+//!
+//! A file is read into memory, since a mapped one that is overwritten would end the process.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use maxminddb::{LookupResult, PathElement, Reader, WithinOptions};
+use parking_lot::Mutex;
+use pontoon_base::task::Group;
+use pontoon_http::geo::{self, Country};
+use pontoon_middleware::plugin::Registry;
+use pontoon_startup::Startup;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tracing::{error, info};
+
+use crate::artifacts::{self, Digest, Wanted};
+use crate::installed::{Slot, Upload};
+use crate::{Error, Loader, archive};
+
+const LOCAL_BYTES_MAX: usize = 256 << 20;
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+/// Networks that are looked at to find out what a file holds.
+const SAMPLES: usize = 2000;
+/// The fields are the vendor's: these are those of `MaxMind`, DB-IP, `IPinfo` and the free lists.
+const COUNTRY_FIELDS: [&[&str]; 4] = [
+    &["country", "iso_code"],
+    &["country_code"],
+    &["registered_country", "iso_code"],
+    &["country"],
+];
+const ASN_FIELDS: [&[&str]; 3] =
+    [&["autonomous_system_number"], &["traits", "autonomous_system_number"], &["asn"]];
+
+/// What a database tells about an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    Countries,
+    Networks,
+}
+
+impl Part {
+    /// In the API and in the log of the cluster: it never changes.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Countries => "country",
+            Self::Networks => "asn",
+        }
+    }
+}
+
+type Found<'a> = LookupResult<'a, Bytes>;
+
+fn field<'a, T: Deserialize<'a>>(found: &Found<'a>, path: &[&str]) -> Option<T> {
+    found.decode_path(&path.iter().map(|name| PathElement::Key(name)).collect::<Vec<_>>()).ok()?
+}
+
+fn country(found: &Found<'_>) -> Option<Country> {
+    COUNTRY_FIELDS.iter().find_map(|path| Country::parse(field(found, path)?).ok())
+}
+
+fn asn(found: &Found<'_>) -> Option<u32> {
+    // Writers choose the smallest type that holds the number, or a string.
+    ASN_FIELDS.iter().find_map(|path| match field(found, path)? {
+        Value::String(text) => text.trim_start_matches("AS").parse().ok(),
+        number => number.as_u64()?.try_into().ok(),
+    })
+}
+
+/// A file that is known to hold at least one part.
+pub struct Database {
+    reader: Arc<Reader<Bytes>>,
+    parts: Vec<Part>,
+    /// Its path, or its SHA-256.
+    origin: String,
+}
+
+impl Database {
+    /// It blocks.
+    fn parse(file: &Bytes, origin: String) -> Result<Self, Error> {
+        let invalid = |error: maxminddb::MaxMindDbError| Error::Database(error.to_string());
+        let file = match archive::unpack(file, &|path| {
+            Path::new(path).extension().is_some_and(|it| it == "mmdb")
+        }) {
+            Err(archive::Error::Unknown) => file.clone(),
+            files => files
+                .ok()
+                .and_then(|mut all| all.pop())
+                .ok_or_else(|| Error::Database("unpack it first".to_owned()))?
+                .1
+                .into(),
+        };
+        let reader = Reader::from_source(file).map_err(invalid)?;
+        let samples = reader
+            .networks(WithinOptions::default())
+            .map_err(invalid)?
+            .take(SAMPLES)
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(invalid)?;
+        let held = [
+            (Part::Countries, samples.iter().any(|it| country(it).is_some())),
+            (Part::Networks, samples.iter().any(|it| asn(it).is_some())),
+        ];
+        let parts: Vec<_> =
+            held.into_iter().filter_map(|(part, is_held)| is_held.then_some(part)).collect();
+        if parts.is_empty() {
+            return Err(Error::Database(
+                "its records have neither a country code nor an AS number".to_owned(),
+            ));
+        }
+        drop(samples);
+        Ok(Self { reader: Arc::new(reader), parts, origin })
+    }
+
+    fn read(path: &Path) -> Result<Self, Error> {
+        Self::parse(&artifacts::read_within(path, LOCAL_BYTES_MAX)?, path.display().to_string())
+    }
+
+    fn of_artifact(file: &Bytes) -> Result<Self, Error> {
+        Self::parse(file, Digest::of(file).to_string())
+    }
+}
+
+fn paths(startup: &Startup) -> impl Iterator<Item = PathBuf> {
+    startup.geo_ip.iter().flat_map(|options| &options.databases).map(PathBuf::from)
+}
+
+pub(crate) fn problems(startup: &Startup) -> impl Iterator<Item = String> {
+    paths(startup).filter_map(|path| {
+        Some(format!("geoIP.databases: {}: {}", path.display(), Database::read(&path).err()?))
+    })
+}
+
+/// A file of `geoIP.databases`.
+struct Local {
+    path: PathBuf,
+    /// Time and size when it was last tried; `None` before that.
+    tried: Option<(SystemTime, u64)>,
+    /// The last version that could be read.
+    database: Option<Database>,
+}
+
+/// The databases of this peer.
+pub struct Databases {
+    local: Mutex<Vec<Local>>,
+    are_local: bool,
+    /// By the name of their part.
+    in_use: Mutex<BTreeMap<&'static str, Value>>,
+    /// By file or part.
+    errors: Mutex<BTreeMap<String, String>>,
+}
+
+impl Databases {
+    pub(crate) fn new(startup: &Startup) -> Arc<Self> {
+        let local: Vec<_> =
+            paths(startup).map(|path| Local { path, tried: None, database: None }).collect();
+        let databases = Self {
+            are_local: !local.is_empty(),
+            local: Mutex::new(local),
+            in_use: Mutex::default(),
+            errors: Mutex::default(),
+        };
+        databases.read_changed();
+        Arc::new(databases)
+    }
+
+    pub(crate) fn are_local(&self) -> bool {
+        self.are_local
+    }
+
+    pub fn describe(&self) -> Value {
+        json!(*self.in_use.lock())
+    }
+
+    /// Why files are not in use, by their names.
+    pub fn errors(&self) -> BTreeMap<String, String> {
+        self.errors.lock().clone()
+    }
+
+    fn set_error(&self, name: &str, error: Option<String>) {
+        let Some(error) = error else {
+            self.errors.lock().remove(name);
+            return;
+        };
+        if self.errors.lock().insert(name.to_owned(), error.clone()).as_ref() != Some(&error) {
+            error!(
+                database = name,
+                error, "a GeoIP database cannot be loaded; an earlier one stays in use"
+            );
+        }
+    }
+
+    fn activate(&self, part: Part, database: &Database) {
+        let reader = database.reader.clone();
+        match part {
+            Part::Countries => geo::COUNTRIES
+                .install(Box::new(move |address: IpAddr| country(&reader.lookup(address).ok()?))),
+            Part::Networks => geo::NETWORKS
+                .install(Box::new(move |address: IpAddr| asn(&reader.lookup(address).ok()?))),
+        }
+        let about = database.reader.metadata();
+        info!(part = part.name(), origin = database.origin, "GeoIP database loaded");
+        self.in_use.lock().insert(part.name(), json!({"type": about.database_type, "built": about.build_epoch, "origin": database.origin}));
+    }
+
+    /// True if a file has changed. It blocks. Of two files with the same part, the first counts.
+    fn read_changed(&self) -> bool {
+        let (mut all, mut has_changed) = (self.local.lock(), false);
+        for local in &mut *all {
+            let stamp = std::fs::metadata(&local.path)
+                .ok()
+                .and_then(|about| Some((about.modified().ok()?, about.len())))
+                .unwrap_or((SystemTime::UNIX_EPOCH, 0));
+            if local.tried.replace(stamp) != Some(stamp) {
+                let read =
+                    Database::read(&local.path).map(|database| local.database = Some(database));
+                has_changed |= read.is_ok();
+                self.set_error(
+                    &local.path.display().to_string(),
+                    read.err().map(|error| error.to_string()),
+                );
+            }
+        }
+        for part in [Part::Countries, Part::Networks].into_iter().filter(|_| has_changed) {
+            if let Some(database) = all
+                .iter()
+                .filter_map(|local| local.database.as_ref())
+                .find(|it| it.parts.contains(&part))
+            {
+                self.activate(part, database);
+            }
+        }
+        has_changed
+    }
+
+    pub(crate) fn watch(self: &Arc<Self>, registry: &Arc<Registry>, tasks: &Group) {
+        if !self.are_local {
+            return;
+        }
+        let (databases, registry) = (self.clone(), registry.clone());
+        tasks.spawn_until_stopped(async move {
+            loop {
+                tokio::time::sleep(WATCH_INTERVAL).await;
+                let databases = databases.clone();
+                if tokio::task::spawn_blocking(move || databases.read_changed())
+                    .await
+                    .unwrap_or(false)
+                {
+                    registry.note_change();
+                }
+            }
+        });
+    }
+}
+
+impl Loader {
+    /// Makes a file the database of all peers for the parts that it holds. True once this peer uses it.
+    pub async fn install_database(&self, upload: Upload<'_>) -> Result<bool, Error> {
+        let databases = &self.loaded.databases;
+        if databases.are_local {
+            return Err(Error::OwnDatabases);
+        }
+        let check = |file: &Bytes| {
+            let Database { parts, origin, .. } = Database::of_artifact(file)?;
+            let slots = parts.iter().copied().map(Slot::Database).collect();
+            Ok(((parts, origin), slots))
+        };
+        let (parts, origin) = self.publish(upload, check).await?;
+        let is_in_use = || {
+            parts.iter().all(|part| {
+                databases
+                    .in_use
+                    .lock()
+                    .get(part.name())
+                    .and_then(|it| it.get("origin"))
+                    .is_some_and(|it| *it == origin)
+            })
+        };
+        self.wait_until(is_in_use).await;
+        Ok(is_in_use())
+    }
+
+    /// False where it has to be tried again.
+    pub(crate) async fn load_database(&self, part: Part, wanted: &Wanted) -> bool {
+        let (result, databases) =
+            (self.artifacts.load(wanted, Database::of_artifact).await, &self.loaded.databases);
+        databases.set_error(part.name(), result.as_ref().err().map(ToString::to_string));
+        if let Ok(database) = &result {
+            databases.activate(part, database);
+            self.loaded.registry.note_change();
+        }
+        !result.is_err_and(|error| error.may_pass())
+    }
+}

@@ -1,0 +1,275 @@
+//! Finds files below a root, and keeps their contents and entity tags.
+//!
+//! A file is checked and read on a blocking thread. Later requests only compare its inode and times with those of the copy, by a
+//! lookup that the kernel answers from its caches or not at all: a change shows at once, and a slow disk never stops a core.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use ::http::HeaderValue;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use pontoon_base::recent::Recent;
+use pontoon_base::task::run_blocking;
+use pontoon_base::{clock, hex};
+use pontoon_http::ProxyError;
+use rustix::fs::{
+    CWD, FileType, MemfdFlags, Mode, OFlags, ResolveFlags, fstat, memfd_create, openat2,
+};
+use rustix::io::Errno;
+use sha2::{Digest as _, Sha256};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use super::is_hidden;
+
+/// Up to here a file is copied to sockets; above, splicing is cheaper, but takes a descriptor.
+const HEAP_BYTES_MAX: u64 = 256 << 10;
+/// Larger files are read from disk for each request.
+const MEMORY_BYTES_MAX: u64 = 16 << 20;
+/// Larger files are tagged by size and time, since a hash would delay the first response by seconds.
+const HASHED_BYTES_MAX: u64 = 1 << 30;
+/// Of all `files` services together.
+const CACHE_BYTES_MAX: usize = 128 << 20;
+const ENTRY_BYTES: usize = 1024;
+/// File times advance in ticks: a file this young could change again without getting another time.
+const SETTLED_AFTER: Duration = Duration::from_millis(20);
+/// `MemoryDenyWriteExecute` and `vm.memfd_noexec` allow no other kind; kernels before 6.3 do not know the flag.
+const MEMFD_FLAGS: [MemfdFlags; 2] =
+    [MemfdFlags::CLOEXEC.union(MemfdFlags::NOEXEC_SEAL), MemfdFlags::CLOEXEC];
+
+/// By root and name. They are separate, since a link may leave one root and stay inside another.
+static CACHE: LazyLock<Mutex<Recent<Vec<u8>, Arc<File>>>> =
+    LazyLock::new(|| Mutex::new(Recent::new(CACHE_BYTES_MAX)));
+static OPENS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(16)));
+/// Large files wait here, so that small ones do not wait for them.
+static LARGE_READS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(2)));
+
+/// What changes when a file is written or replaced.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Version {
+    inode: [u64; 2],
+    size: u64,
+    modified: Duration,
+    changed: Duration,
+}
+
+impl Version {
+    fn of(file: impl AsFd) -> Result<(FileType, Self), Errno> {
+        let status = fstat(file)?;
+        let time = |seconds: i64, nanos: u64| {
+            Duration::from_secs(seconds.max(0).cast_unsigned()) + Duration::from_nanos(nanos)
+        };
+        let version = Self {
+            inode: [status.st_dev, status.st_ino],
+            size: status.st_size.cast_unsigned(),
+            modified: time(status.st_mtime, status.st_mtime_nsec),
+            changed: time(status.st_ctime, status.st_ctime_nsec),
+        };
+        Ok((FileType::from_raw_mode(status.st_mode), version))
+    }
+}
+
+#[derive(Clone)]
+pub(super) enum Content {
+    Heap(Bytes),
+    /// An anonymous file, whose pages sockets can share.
+    Memory(Arc<fs::File>),
+    /// Open for one request; `None` in the cache, which would otherwise keep deleted files on disk.
+    Disk(Option<Arc<fs::File>>),
+}
+
+#[derive(Clone)]
+pub(super) struct File {
+    version: Version,
+    pub(super) content: Content,
+    pub(super) tag: HeaderValue,
+    /// In whole seconds, as `Last-Modified` has it.
+    pub(super) modified: SystemTime,
+    pub(super) modified_text: HeaderValue,
+    pub(super) media_type: HeaderValue,
+}
+
+impl File {
+    pub(super) fn size(&self) -> u64 {
+        self.version.size
+    }
+
+    fn on_disk(&self, file: Option<fs::File>) -> Arc<Self> {
+        Arc::new(Self { content: Content::Disk(file.map(Arc::new)), ..self.clone() })
+    }
+}
+
+pub(super) enum Found {
+    File(Arc<File>),
+    Directory,
+    Nothing,
+}
+
+pub(super) struct Root(PathBuf);
+
+impl Root {
+    pub(super) fn new(path: &Path) -> Self {
+        Self(path.to_owned())
+    }
+
+    /// `name` is relative, and has no hidden segment.
+    pub(super) async fn find(self: &Arc<Self>, name: &Path) -> Result<Found, ProxyError> {
+        if let Some(found) = self.find_cached(name) {
+            return Ok(found);
+        }
+        match Box::pin(self.clone().load(name.to_owned())).await {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename
+                ) =>
+            {
+                Ok(Found::Nothing)
+            }
+            // A loop of links.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => Ok(Found::Nothing),
+            found => found.map_err(|error| {
+                ProxyError::Internal(format!("reading a file below {}: {error}", self.0.display()))
+            }),
+        }
+    }
+
+    fn key(&self, name: &Path) -> Vec<u8> {
+        [self.0.as_os_str().as_bytes(), b"\0", name.as_os_str().as_bytes()].concat()
+    }
+
+    /// `None` where a blocking thread has to look.
+    fn find_cached(&self, name: &Path) -> Option<Found> {
+        let opened = openat2(
+            CWD,
+            self.0.join(name),
+            OFlags::PATH | OFlags::CLOEXEC,
+            Mode::empty(),
+            ResolveFlags::CACHED,
+        );
+        match opened.and_then(Version::of) {
+            Ok((FileType::Directory, _)) => Some(Found::Directory),
+            Ok((_, version)) => cached(&self.key(name), version)
+                .filter(|file| !matches!(file.content, Content::Disk(_)))
+                .map(Found::File),
+            Err(error) => (error == Errno::NOENT).then_some(Found::Nothing),
+        }
+    }
+
+    async fn load(self: Arc<Self>, name: PathBuf) -> io::Result<Found> {
+        let (runtime, key, media_type) = (Handle::current(), self.key(&name), media_type(&name));
+        let (file, kind, version) =
+            run_blocking(&runtime, &OPENS, move || self.open(&name)).await??;
+        if kind != FileType::RegularFile {
+            return Ok(if kind == FileType::Directory { Found::Directory } else { Found::Nothing });
+        }
+        let is_quick = version.size <= MEMORY_BYTES_MAX || cached(&key, version).is_some();
+        let work = move || match cached(&key, version) {
+            Some(known) if matches!(known.content, Content::Disk(_)) => {
+                Ok(known.on_disk(Some(file)))
+            }
+            Some(known) => Ok(known),
+            None => read_and_keep(key, file, version, media_type),
+        };
+        run_blocking(&runtime, if is_quick { &OPENS } else { &LARGE_READS }, work)
+            .await?
+            .map(Found::File)
+    }
+
+    /// Follows links only if they end below the root, at a name that is not hidden.
+    fn open(&self, name: &Path) -> io::Result<(fs::File, FileType, Version)> {
+        let root = fs::canonicalize(&self.0)?;
+        let real = fs::canonicalize(root.join(name))?;
+        // Kubernetes keeps the files of a mounted ConfigMap in a directory whose name begins with two dots.
+        let is_visible = |inside: &Path| {
+            inside.iter().map(OsStr::as_bytes).all(|it| !is_hidden(it) || it.starts_with(b"..2"))
+        };
+        if !real.strip_prefix(&root).is_ok_and(is_visible) {
+            return Err(ErrorKind::NotFound.into());
+        }
+        // No segment may have become a link since, and a named pipe must not block.
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
+        let file = match openat2(CWD, &real, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS) {
+            Err(Errno::NXIO) => return Err(ErrorKind::NotFound.into()),
+            opened => fs::File::from(opened?),
+        };
+        let (kind, version) = Version::of(&file)?;
+        Ok((file, kind, version))
+    }
+}
+
+fn cached(key: &[u8], version: Version) -> Option<Arc<File>> {
+    CACHE.lock().get(key).filter(|file| file.version == version).cloned()
+}
+
+fn media_type(name: &Path) -> HeaderValue {
+    let guessed = mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream");
+    let with_charset = guessed
+        .starts_with("text/")
+        .then(|| HeaderValue::try_from(format!("{guessed}; charset=utf-8")).ok());
+    with_charset.flatten().unwrap_or(HeaderValue::from_static(guessed))
+}
+
+fn read_and_keep(
+    key: Vec<u8>,
+    file: fs::File,
+    mut version: Version,
+    media_type: HeaderValue,
+) -> io::Result<Arc<File>> {
+    let is_settled = clock::system().abs_diff(version.changed) > SETTLED_AFTER;
+    let (content, digest, size) = read(file, version)?;
+    let is_whole = std::mem::replace(&mut version.size, size) == size;
+    let value = |text: String| HeaderValue::try_from(text).map_err(io::Error::other);
+    // RFC 9110 forbids a date in the future.
+    let modified = UNIX_EPOCH + Duration::from_secs(version.modified.min(clock::now()).as_secs());
+    let (tag, modified_text) =
+        (value(format!("\"{digest:.32}\""))?, value(httpdate::fmt_http_date(modified))?);
+    let file = Arc::new(File { version, content, tag, modified, modified_text, media_type });
+    if is_settled && is_whole {
+        let (kept, bytes) = match file.content {
+            Content::Disk(_) => (file.on_disk(None), 0),
+            Content::Heap(_) | Content::Memory(_) => {
+                (file.clone(), usize::try_from(size).unwrap_or(CACHE_BYTES_MAX))
+            }
+        };
+        let weight = bytes + key.len() + ENTRY_BYTES;
+        CACHE.lock().insert(key, kept, weight);
+    }
+    Ok(file)
+}
+
+/// The content, its digest, and the bytes that there were.
+fn read(file: fs::File, version: Version) -> io::Result<(Content, String, u64)> {
+    let size = version.size;
+    if size > HASHED_BYTES_MAX {
+        return Ok((
+            Content::Disk(Some(Arc::new(file))),
+            format!("{size:x}-{:x}", version.modified.as_secs()),
+            size,
+        ));
+    }
+    let mut hash = Sha256::new();
+    if size > MEMORY_BYTES_MAX {
+        let size =
+            io::copy(&mut io::BufReader::with_capacity(256 << 10, (&file).take(size)), &mut hash)?;
+        return Ok((Content::Disk(Some(Arc::new(file))), hex::lower(&hash.finalize()), size));
+    }
+    let mut bytes = Vec::with_capacity(usize::try_from(size).unwrap_or(0));
+    let size = file.take(size).read_to_end(&mut bytes)? as u64;
+    hash.update(&bytes);
+    let anonymous = || {
+        let mut copy = fs::File::from(
+            MEMFD_FLAGS.into_iter().find_map(|flags| memfd_create("pontoon-file", flags).ok())?,
+        );
+        copy.write_all(&bytes).ok().map(|()| Content::Memory(Arc::new(copy)))
+    };
+    let content = (size > HEAP_BYTES_MAX).then(anonymous).flatten();
+    Ok((content.unwrap_or_else(|| Content::Heap(bytes.into())), hex::lower(&hash.finalize()), size))
+}

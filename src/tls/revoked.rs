@@ -1,0 +1,54 @@
+//! The client certificates that `clientAuth.crlFiles` revoke.
+//!
+//! The lists are configuration, as trusted as `caFiles`, so their signatures are not checked. webpki's own check is not used: it
+//! rejects lists of version 1, which `openssl ca -gencrl` writes by default, and never sees certificates of version 1.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pontoon_config::value::FileOrContent;
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+
+use super::config::Error;
+
+/// Serial numbers by issuer.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Revoked(BTreeMap<String, BTreeSet<Vec<u8>>>);
+
+impl Revoked {
+    pub(crate) fn parse(files: &[FileOrContent]) -> Result<Self, Error> {
+        let mut revoked = Self::default();
+        for (place, file) in files.iter().enumerate() {
+            let invalid = || {
+                Error::ClientAuth(format!(
+                    "crlFiles[{place}] cannot be read, or is not a CRL in PEM; `openssl crl -inform DER` converts one"
+                ))
+            };
+            let lists = CertificateRevocationListDer::pem_slice_iter(file.as_str().as_bytes());
+            let lists = lists.collect::<Result<Vec<_>, _>>().ok().filter(|all| !all.is_empty());
+            for der in lists.ok_or_else(invalid)? {
+                let (_, list) =
+                    CertificateRevocationList::from_der(&der).map_err(|_error| invalid())?;
+                let serials = list.iter_revoked_certificates().map(|it| it.raw_serial().to_vec());
+                // As text, since a list and a certificate may encode one name with different string types.
+                revoked.0.entry(list.issuer().to_string()).or_default().extend(serials);
+            }
+        }
+        Ok(revoked)
+    }
+
+    pub(crate) fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
+        !self.0.is_empty()
+            && X509Certificate::from_der(certificate).ok().is_none_or(|(_, parsed)| {
+                let serials = self.0.get(&parsed.issuer().to_string());
+                serials.is_some_and(|serials| serials.contains(parsed.raw_serial()))
+            })
+    }
+
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        other.0.iter().all(|(issuer, serials)| {
+            self.0.get(issuer).map_or(serials.is_empty(), |own| serials.is_subset(own))
+        })
+    }
+}

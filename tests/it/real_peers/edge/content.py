@@ -1,0 +1,362 @@
+"""The services `files` and `respond`, and the small middlewares and options."""
+
+import email
+import gzip
+import hashlib
+import http.client
+import os
+import random
+import socket
+import ssl
+import subprocess
+import tempfile
+import threading
+import time
+import unittest
+from pathlib import Path
+
+from support import APP, ENTRY_POINTS, PAGE, Case, Server, app, eventually
+
+
+class Files(Case):
+    def site(self, files, *middlewares, **options):
+        root = Path(tempfile.mkdtemp(dir=self.root)) / "site"
+        for name, content in files.items():
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+            (root / name).write_bytes(content)
+        self.route(*middlewares, service={"files": {"root": str(root), **options}})
+        return root
+
+    def test_nothing_outside_the_root_and_no_dotfile_is_served(self):
+        root = self.site(
+            {
+                "a.txt": b"a",
+                ".env": b"secret",
+                ".git/config": b"secret",
+                "d/.x": b"secret",
+                "d/b.txt": b"b",
+                ".well-known/s.txt": b"s",
+                "../outside": b"secret",
+                "../site2/x": b"secret",
+            }
+        )
+        links = {
+            "out": "../outside",
+            "abs": root.parent / "outside",
+            "up": "..",
+            "env": ".env",
+            "git": ".git",
+            "in": "d/b.txt",
+            "loop": "loop",
+            "two": "../site2",
+        }
+        for name, target in links.items():
+            (root / name).symlink_to(target)
+        os.mkfifo(root / "pipe")
+        hidden = (
+            "/.env /%2eenv /.git/config /d/.x /../outside /%2e%2e/outside /d/..%2f..%2foutside /d%2fb.txt /out "
+            "/abs /up/outside /env /git/config /loop /pipe /two/x /a.txt%00 /a.txt/ /d/ /d /..\\outside "
+        )
+        for target in [*hidden.split(), "/" + "n" * 5000] * 2:
+            response = self.get(target)
+            self.assertIn(response.status, (400, 404), target)
+        self.assertEqual(
+            [self.get(target).body for target in ["/a.txt", "/in", "/.well-known/s.txt", "/d//b.txt"]],
+            [b"a", b"b", b"s", b"b"],
+        )
+        response = self.get("/a.txt", method="POST")
+        self.assertEqual((response.status, response.headers["Allow"]), (405, "GET, HEAD"))
+
+    def test_only_the_file_provider_names_directories_and_sockets(self):
+        for service in [{"files": {"root": "/etc"}}, {"loadBalancer": {"servers": [{"url": "unix:/run/docker.sock"}]}}]:
+            self.refused("only the file provider", service)
+
+    def test_every_size_has_ranges_conditions_and_a_tag_of_its_content(self):
+        contents = {f"{size}.bin": random.Random(size).randbytes(size) for size in (1000, 300_000, 1 << 20, 17 << 20)}
+        self.site({**contents, "empty": b""})
+        self.assertEqual((self.get("/empty").status, self.get("/empty").body), (200, b""))
+        for name, content in contents.items():
+
+            def get(name=name, **headers):
+                return self.get(f"/{name}", headers={key.replace("_", "-"): value for key, value in headers.items()})
+
+            whole, tag = get(), f'"{hashlib.sha256(content).hexdigest()[:32]}"'
+            self.assertTrue(whole.body == content == get().body, name)
+            self.assertEqual(whole.headers["ETag"], tag)
+            head = self.get(f"/{name}", method="HEAD")
+            self.assertEqual((head.headers["Content-Length"], head.body), (str(len(content)), b""))
+            part = get(Range="bytes=10-", If_Range=tag)
+            self.assertTrue(
+                (part.status, part.headers["Content-Range"], part.body)
+                == (206, f"bytes 10-{len(content) - 1}/{len(content)}", content[10:])
+            )
+            parts = get(Range="bytes=0-4,-3")
+            message = email.message_from_bytes(
+                f"Content-Type: {parts.headers['Content-Type']}\r\n\r\n".encode() + parts.body
+            )
+            self.assertEqual(
+                [part["Content-Range"].split()[1].split("/")[0] for part in message.get_payload()],
+                ["0-4", f"{len(content) - 3}-{len(content) - 1}"],
+            )
+            self.assertIn(b"\r\n\r\n" + content[-3:] + b"\r\n--", parts.body)
+            date = whole.headers["Last-Modified"]
+            conditions = [
+                get(If_None_Match=f'"x", W/{tag}'),
+                get(If_Modified_Since=date),
+                get(If_None_Match='"x"', If_Modified_Since=date),
+                get(If_Match='"x"'),
+                get(Range="bytes=99999999-"),
+                get(Range="bytes=0-1", If_Range='"x"'),
+            ]
+            self.assertEqual([response.status for response in conditions], [304, 304, 200, 412, 416, 200], name)
+
+    def test_a_change_shows_at_once_and_so_does_a_swapped_root(self):
+        root = self.site({"index.html": b"0"})
+        for number in range(1, 10):
+            time.sleep(0.03 * (number % 2))
+            self.get()
+            (root / "index.html").write_text(str(number))
+            self.assertEqual(self.get().body, b"%d" % number)
+        root.rename(root.parent / "old")
+        self.assertEqual(self.get().status, 404)
+        root.symlink_to("old")
+        self.assertEqual(self.get().body, b"9")
+
+    def test_a_single_page_application_behind_a_prefix(self):
+        files = {
+            "index.html": b"app",
+            "docs/index.html": b"docs",
+            "a b é.js": b"js",
+            "a b é.js.gz": gzip.compress(b"js"),
+            "a b é.js.br": b"br",
+        }
+        self.site(files, {"stripPrefix": {"prefixes": ["/app"]}}, fallback="/index.html", precompressed=True)
+        self.assertEqual(
+            [self.get(target).body for target in ["/app/", "/app/users/7", "/app/docs/"]], [b"app", b"app", b"docs"]
+        )
+        self.assertEqual(self.get("/app/docs?x=1").headers["Location"], "./docs/?x=1")
+        self.assertEqual(self.get("/app/.env").status, 404)
+        accepted = ["identity", "gzip", "gzip, br", "br;q=0.5, gzip", "br;q=0, zstd"]
+        responses = [self.get("/app/a%20b%20%C3%A9.js", headers={"Accept-Encoding": value}) for value in accepted]
+        self.assertEqual(
+            [response.headers["Content-Encoding"] for response in responses], [None, "gzip", "br", "gzip", None]
+        )
+        self.assertEqual(len({response.headers["ETag"] for response in responses}), 3)
+        self.assertEqual(
+            {(response.headers["Content-Type"], response.headers["Vary"]) for response in responses},
+            {("text/javascript; charset=utf-8", "Accept-Encoding")},
+        )
+
+    def test_errors_and_failover_use_both_services(self):
+        root = self.site({"500.html": b"<p>sorry"})
+        self.route(
+            {"errors": {"status": ["500"], "service": "pages", "query": "/{status}.html"}},
+            services={"pages": {"files": {"root": str(root)}}},
+        )
+        response = self.get("/status/500", method="POST", headers={"If-None-Match": "*", "Range": "bytes=0-1"})
+        self.assertEqual((response.status, response.body), (500, b"<p>sorry"))
+        down = {
+            "loadBalancer": {"servers": [{"url": app.url}], "healthCheck": {"path": "/status/500", "interval": "50ms"}}
+        }
+        fixed = {"respond": {"status": 503, "body": '{"up": false}', "headers": {"Retry-After": "5"}}}
+        self.route(
+            service={"failover": {"service": "down", "fallback": "fixed"}}, services={"down": down, "fixed": fixed}
+        )
+        response = eventually(lambda: (response := self.get()).status == 503 and response)
+        self.assertEqual((response.json, response.headers["Retry-After"]), ({"up": False}, "5"))
+        with self.stream("/", {}) as (send, read_until):
+            read_until(b"false}")
+            send(b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n")
+            self.assertEqual(read_until(b"false}").count(b"HTTP/1.1 503"), 2)
+
+
+class Small(Case):
+    STARTUP = {"entryPoints": {**ENTRY_POINTS, "secure": {"address": "127.0.0.1:0"}}, "accessLog": {"format": "json"}}
+
+    def test_a_deny_list_sees_the_client_behind_a_trusted_proxy_only(self):
+        self.route({"ipDenyList": {"sourceRange": ["203.0.113.0/24", "127.0.0.9"]}})
+        seen = [
+            self.get("/", "203.0.113.9"),
+            self.get("/", "192.0.2.1"),
+            self.get("/", "192.0.2.1", source="127.0.0.9"),
+            self.get("/", "203.0.113.9", source="127.0.0.8"),
+        ]
+        self.assertEqual([response.status for response in seen], [403, 200, 403, 200])
+
+    def test_one_request_id_reaches_server_client_and_log(self):
+        self.route({"requestId": {}})
+        response = self.get(headers={"X-Request-Id": "mine", "X_Request_Id": "alias"})
+        given = response.headers["X-Request-Id"]
+        self.assertRegex(given, "^[0-9a-f-]{36}$")
+        self.assertEqual([value for name, value in response.json["headers"].items() if "request" in name], [given])
+        eventually(lambda: f'"RequestId":"{given}"' in self.peers[0].log())
+        self.route({"requestId": {"keep": True, "header": "X-Trace"}})
+        self.assertEqual(self.get(headers={"X-Trace": "a-1"}).headers["X-Trace"], "a-1")
+        self.assertEqual(len(self.get(headers={"X-Trace": "<script>"}).headers["X-Trace"]), 36)
+        self.assert_streams()
+
+    def test_variables_are_replaced_only_on_request(self):
+        headers = {
+            "customRequestHeaders": {
+                "X-A": "$remote_addr ${host}$$5 $http_x_a",
+                "X-B": "$arg_none",
+                "X-Id": "$request_id",
+            },
+            "customResponseHeaders": {"X-Id": "$request_id"},
+        }
+        self.route({"headers": headers})
+        self.assertEqual(self.get().json["headers"]["x-a"], headers["customRequestHeaders"]["X-A"])
+        self.route({"headers": {**headers, "variables": True}})
+        response = self.get("/", "203.0.113.9", {"X-A": "$host", "X-B": "forged"})
+        seen = response.json["headers"]
+        self.assertEqual(
+            (seen["x-a"], seen.get("x-b"), seen["x-id"]),
+            ("203.0.113.9 app.test$5 $host", None, response.headers["X-Id"]),
+        )
+        (name,) = self.route({"headers": {"variables": True, "customRequestHeaders": {"X-A": "$remote_adr"}}})
+        self.assertIn("unknown variable `$remote_adr`", self.errors("middlewares", name))
+
+    def test_bodies_are_rewritten_while_they_stream(self):
+        self.route(
+            {
+                "rewriteBody": {
+                    "rewrites": [
+                        {"regex": "w(or)ld", "replacement": "m${1}e"},
+                        {"regex": "more", "replacement": "moon"},
+                    ]
+                }
+            }
+        )
+        response = self.get("/page", headers={"Accept-Encoding": "gzip, br"})
+        self.assertEqual((response.body, response.headers["ETag"]), (PAGE.replace(b"world", b"moon"), 'W/"1"'))
+        self.assertEqual(self.get("/page?type=image/png").body, PAGE)
+        self.assertEqual(self.get("/page", method="HEAD").headers["Content-Length"], None)
+        self.assert_streams(second=b"moon")
+
+    def test_a_unix_socket_is_served_and_probed(self):
+        listener = socket.socket(socket.AF_UNIX)
+        listener.bind(str(self.root / "app.sock"))
+        listener.listen()
+        self.addCleanup(listener.close)
+
+        def relay():
+            while True:
+                connection, _ = listener.accept()
+                with connection, socket.create_connection(app.server_address) as server:
+                    server.sendall(connection.recv(65536).replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n"))
+                    connection.sendall(server.makefile("rb").read().replace(b"\r\n", b"\r\nConnection: close\r\n", 1))
+
+        threading.Thread(target=relay, daemon=True).start()
+        servers = [{"url": f"unix://{self.root}/app.sock"}, {"url": f"unix:{self.root}/missing.sock"}]
+        self.route(
+            service={"loadBalancer": {"servers": servers, "healthCheck": {"path": "/probe", "interval": "100ms"}}}
+        )
+        eventually(
+            lambda: list(self.api("GET", "http/services/main@file").json["serverStatus"].values()).count("DOWN") == 1
+        )
+        self.assertEqual([self.get("/x").json["headers"]["host"] for _ in range(4)], ["app.test"] * 4)
+        eventually(lambda: any(call.path == "/probe" for call in app.calls))
+
+    def test_rise_and_fall_need_consecutive_probes(self):
+        script, states = [500, 500, 200, 500, 500, 500, 200, 500, 200, 200, 200], []
+
+        def probe(_):
+            # A server's probes do not overlap, so the previous one has been counted.
+            if len(states) < len(script):
+                states.append("".join(self.api("GET", "http/services/main@file").json.get("serverStatus", {}).values()))
+            return script[len(states) - 1], b"", []
+
+        check = {"interval": "300ms", "path": "/", "rise": 2, "fall": 3}
+        self.route(service={"loadBalancer": {"servers": [{"url": Server(probe).url}], "healthCheck": check}})
+        eventually(lambda: len(states) == len(script))
+        self.assertEqual(states[1:], ["UP"] * 5 + ["DOWN"] * 4 + ["UP"])
+
+    def test_a_rate_limit_announces_itself_and_spares_exempt_clients(self):
+        self.route(
+            {
+                "rateLimit": {
+                    "average": 1,
+                    "period": "1m",
+                    "burst": 2,
+                    "responseHeaders": True,
+                    "exempt": ["203.0.113.0/24"],
+                }
+            }
+        )
+        self.assertEqual(
+            {
+                (response.status, response.headers["RateLimit"])
+                for response in [self.get("/", "203.0.113.9") for _ in range(5)]
+            },
+            {(200, None)},
+        )
+        responses = [self.get() for _ in range(3)]
+        self.assertEqual(
+            [(response.status, response.headers["RateLimit-Remaining"]) for response in responses],
+            [(200, "1"), (200, "0"), (429, "0")],
+        )
+        self.assertEqual(
+            (responses[0].headers["RateLimit-Policy"], responses[0].headers["RateLimit"]),
+            ('"default";q=2;w=120', '"default";r=1;t=60'),
+        )
+
+    def test_a_revoked_certificate_is_rejected_also_with_a_session_ticket(self):
+        def openssl(line):
+            subprocess.run(["openssl", *line.split()], cwd=self.root, check=True, capture_output=True)
+
+        (self.root / "index").touch()
+        (self.root / "ca.cnf").write_text(
+            "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ncertificate=ca.pem\n"
+            "private_key=ca.key\ndefault_md=sha256\ndefault_crl_days=1\n"
+        )
+        key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+        openssl(f"req -x509 {key} -subj /CN=ca -keyout ca.key -out ca.pem")
+        contexts = {}
+        # `openssl x509 -req` makes version 1, and `openssl req -CA` version 3.
+        openssl(f"req {key} -subj /CN=old -keyout old.key -out old.csr")
+        openssl("x509 -req -in old.csr -CA ca.pem -CAkey ca.key -out old.pem")
+        for name in ["lost", "kept"]:
+            signed = "-addext basicConstraints=CA:false -CA ca.pem -CAkey ca.key"
+            openssl(f"req {key} -subj /CN={name} {signed} -keyout {name}.key -out {name}.pem")
+        for name in ["old", "lost", "kept"]:
+            contexts[name] = context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.load_cert_chain(self.root / f"{name}.pem", self.root / f"{name}.key")
+        host, port = dict(line.split() for line in (self.peers[0].home / "ready").read_text().splitlines())[
+            "secure"
+        ].split(":")
+        sessions = {}
+
+        def passes(name):
+            try:
+                with contexts[name].wrap_socket(
+                    socket.create_connection((host, port)), server_hostname="app.test", session=sessions.get(name)
+                ) as connection:
+                    connection.sendall(b"GET / HTTP/1.1\r\nHost: app.test\r\n\r\n")
+                    response = http.client.HTTPResponse(connection)
+                    response.begin()
+                    sessions[name] = connection.session
+                    return response.status == 200
+            except OSError:
+                return False
+
+        openssl("ca -config ca.cnf -gencrl -out crl.pem")
+        auth = {"caFiles": [str(self.root / "ca.pem")], "crlFiles": [str(self.root / "crl.pem")]}
+        http_part = {
+            "routers": {"all": {"rule": "Host(`app.test`)", "service": "s", "tls": {"options": "checked"}}},
+            "services": {"s": APP},
+        }
+        self.write(http_part, tls={"options": {"checked": {"clientAuth": auth}}})
+        self.assertEqual([passes(name) for name in contexts], [True] * 3)
+        for line in ["-revoke old.pem", "-revoke lost.pem", "-gencrl -out next.pem"]:
+            openssl(f"ca -config ca.cnf {line}")
+        (self.root / "next.pem").rename(self.root / "crl.pem")
+        eventually(lambda: not passes("lost"))
+        self.assertEqual([passes(name) for name in contexts], [False, False, True])
+        self.write(http_part, tls={"options": {"checked": {"clientAuth": {**auth, "crlFiles": ["missing.pem"]}}}})
+        self.assertFalse(passes("lost"))
+        self.problem("missing.pem")
+
+
+if __name__ == "__main__":
+    unittest.main()
