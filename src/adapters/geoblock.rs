@@ -148,12 +148,19 @@ struct Geoblock {
 }
 
 impl Geoblock {
+    fn is_excluded(&self, request: &Request) -> bool {
+        if self.excluded.is_empty() {
+            return false;
+        }
+        let path = percent_decode_str(request.uri().path()).decode_utf8_lossy();
+        let place = [request.host().unwrap_or_default(), &path].concat();
+        self.excluded.iter().any(|pattern| pattern.is_match(&place))
+    }
+
     /// Only a proxy can report it: a client would name any country.
     fn reported(&self, request: &Request) -> Option<Country> {
-        let sender = real_ip::sender(request);
-        let is_proxy = request.exchange().forwarded_client().is_some()
-            || self.bans.is_trusted_proxy(sender)
-            || real_ip::CLOUDFLARE.contains(sender);
+        let is_proxy = real_ip::is_from_proxy(request, &self.bans)
+            || real_ip::CLOUDFLARE.contains(real_ip::sender(request));
         Country::parse(
             request.headers().get(self.header.as_ref()?).filter(|_| is_proxy)?.to_str().ok()?,
         )
@@ -248,13 +255,8 @@ impl Geoblock {
 #[async_trait]
 impl Middleware for Geoblock {
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        let place = [
-            request.host().unwrap_or_default(),
-            &percent_decode_str(request.uri().path()).decode_utf8_lossy(),
-        ]
-        .concat();
         let mut country = None;
-        if !self.excluded.iter().any(|pattern| pattern.is_match(&place)) {
+        if !self.is_excluded(&request) {
             let Some(addresses) = addresses(&request) else {
                 return Ok(respond::reject(
                     StatusCode::FORBIDDEN,

@@ -71,28 +71,10 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
         Command::Add(add) => add.run()?,
         Command::List { search, read } => {
-            read.show(
-                &format!(
-                    "/api/bans?per_page=1000000&search={}",
-                    escape(search.as_deref().unwrap_or_default())
-                ),
-                |all| {
-                    let rows = all.as_array().into_iter().flatten().map(|ban| {
-                        ["address", "until", "middleware", "reason"]
-                            .map(|name| output::member(ban, name))
-                    });
-                    let rows: Vec<_> =
-                        [["ADDRESS", "UNTIL", "MIDDLEWARE", "REASON"].map(str::to_owned)]
-                            .into_iter()
-                            .chain(rows)
-                            .collect();
-                    Ok(if rows.len() > 1 {
-                        output::table(&rows)
-                    } else {
-                        vec!["no bans".to_owned()]
-                    })
-                },
-            )?;
+            let search = escape(search.as_deref().unwrap_or_default());
+            read.show(&format!("/api/bans?per_page=1000000&search={search}"), |all| {
+                Ok(output::listing(all, ["address", "until", "middleware", "reason"], "no bans"))
+            })?;
         }
         Command::Remove { addresses, api } => {
             for address in addresses {

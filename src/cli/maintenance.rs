@@ -57,18 +57,8 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         Command::List(read) => {
             read.show("/api/maintenance", |all| {
-                let rows = all.as_array().into_iter().flatten().map(|one| {
-                    ["router", "since", "by", "message"].map(|name| output::member(one, name))
-                });
-                let rows: Vec<_> = [["ROUTER", "SINCE", "BY", "MESSAGE"].map(str::to_owned)]
-                    .into_iter()
-                    .chain(rows)
-                    .collect();
-                Ok(if rows.len() > 1 {
-                    output::table(&rows)
-                } else {
-                    vec!["no router is in maintenance".to_owned()]
-                })
+                let names = ["router", "since", "by", "message"];
+                Ok(output::listing(all, names, "no router is in maintenance"))
             })?;
             return Ok(ExitCode::SUCCESS);
         }

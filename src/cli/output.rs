@@ -29,6 +29,19 @@ pub(super) fn table<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
     rows.iter().map(line).collect()
 }
 
+/// A list of objects as a table of these members, or the line `empty`.
+pub(super) fn listing<const N: usize>(
+    all: &serde_json::Value,
+    names: [&str; N],
+    empty: &str,
+) -> Vec<String> {
+    let mut rows = vec![names.map(str::to_ascii_uppercase)];
+    rows.extend(
+        all.as_array().into_iter().flatten().map(|one| names.map(|name| member(one, name))),
+    );
+    if rows.len() > 1 { table(&rows) } else { vec![empty.to_owned()] }
+}
+
 /// Text of others, which says nothing to the terminal: control characters are written out.
 pub(super) fn plain(text: &str) -> String {
     let written = |c: char| {

@@ -78,7 +78,7 @@ impl Build for GeoIp {
 }
 
 /// The countries that an option lists.
-pub fn countries(option: &'static str, codes: &[String]) -> Result<Vec<Country>, BuildError> {
+fn countries(option: &'static str, codes: &[String]) -> Result<Vec<Country>, BuildError> {
     let parse = |code: &String| match Country::parse(code) {
         Ok(country) if country.as_str() == "UK" => {
             Err(BuildError::option(option, "the United Kingdom is `GB`, not `UK`"))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ::http::StatusCode;
 use async_trait::async_trait;
 use pontoon_http::client_address::Found;
-use pontoon_http::networks::Networks;
+use pontoon_http::networks::Ranges;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -68,7 +68,7 @@ impl Build for IpDenyList {
 }
 
 struct Checker {
-    denied: Networks,
+    denied: Ranges,
     address: Address,
     status: StatusCode,
 }

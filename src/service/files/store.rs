@@ -228,9 +228,10 @@ fn read_and_keep(
     let is_whole = std::mem::replace(&mut version.size, size) == size;
     let value = |text: String| HeaderValue::try_from(text).map_err(io::Error::other);
     // RFC 9110 forbids a date in the future.
-    let modified = UNIX_EPOCH + Duration::from_secs(version.modified.min(clock::now()).as_secs());
+    let second = version.modified.min(clock::now()).as_secs();
+    let modified = UNIX_EPOCH + Duration::from_secs(second);
     let (tag, modified_text) =
-        (value(format!("\"{digest:.32}\""))?, value(httpdate::fmt_http_date(modified))?);
+        (value(format!("\"{digest:.32}\""))?, value(pontoon_http::date_text(second))?);
     let file = Arc::new(File { version, content, tag, modified, modified_text, media_type });
     if is_settled && is_whole {
         let (kept, bytes) = match file.content {
