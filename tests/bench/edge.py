@@ -25,6 +25,7 @@ from typing import Any
 proxybench: Any = importlib.import_module("proxybench")
 
 BANS = 100_000
+SECRET = os.urandom(32).hex()
 SETTLE_SECONDS = 15
 FILES = {"1 kB": (1024, 64), "1 MB": (1 << 20, 16)}
 NGINX = """
@@ -52,10 +53,12 @@ request = function() at = at % #requests + 1; return requests[at] end
 def configuration(service: dict[str, Any], middlewares: list[str], api_port: int) -> str:
     web = {"address": "127.0.0.1:{http}", "forwardedHeaders": {"trustedIPs": ["127.0.0.1"]}}
     router = {"entryPoints": ["web"], "rule": "PathPrefix(`/`)", "service": "all", "middlewares": middlewares}
+    peer = "127.0.0.1:{h2c}"
+    peers = {"one": peer}
     everything = {
         "entryPoints": {"web": web, "traefik": {"address": f"127.0.0.1:{api_port}"}},
         "api": {"insecure": True, "writable": True},
-        "cluster": {"name": "one", "address": "127.0.0.1:{h2c}", "dataDir": "{dir}/data"},
+        "cluster": {"name": "one", "address": peer, "dataDir": "{dir}/data", "secret": SECRET, "initialPeers": peers},
         "providers": {"file": {"filename": "{dir}/config.yml"}},
         "http": {
             "routers": {"all": router},
@@ -122,8 +125,8 @@ def fill(server: Any, setup: argparse.Namespace, api_port: int) -> None:
     try:
         server.start()
         empty = memory_mb(server)
-        create = [setup.pontoon, "token", "create", "bench", "--role", "write", "--pid", str(server.p.pid), "--json"]
-        token = json.loads(subprocess.check_output(create))["token"]
+        create = [setup.pontoon, "token", "create", "bench", "--role", "write", "--pid", str(server.p.pid)]
+        token = subprocess.check_output(create, text=True).strip()
         add = [setup.pontoon, "ban", "add", "--file", str(listed), "--api", f"http://127.0.0.1:{api_port}"]
         subprocess.run(add, check=True, env={**os.environ, "PONTOON_TOKEN": token}, stdout=subprocess.DEVNULL)
         added = memory_mb(server)
