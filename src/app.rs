@@ -477,6 +477,7 @@ pub(crate) fn refusals(startup: &Startup) -> Vec<String> {
         found.push(error.to_string());
     }
     found.extend(plugins::problems(startup));
+    found.extend(services::login_roles(startup).err());
     found
 }
 
@@ -514,8 +515,10 @@ fn connect(
     resolvers: Option<&Arc<Resolvers>>,
 ) {
     let (gateway, presence) = (plane.gateway.clone(), plane.presence.clone());
+    let caches = plane.plugins.loaded.caches.clone();
     let families = move || {
         let mut families = gateway.statistics.families();
+        families.extend(caches.families());
         families.extend(presence.iter().flat_map(pontoon_presence::Presence::families));
         families
     };

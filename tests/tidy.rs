@@ -19,9 +19,17 @@ const USERS: &[(&[&str], &[&str])] = &[
     (&["plugins", "waf", "wasm"], &["plugins", "api"]),
     (&["adapters"], &["plugins"]),
     (&["bans"], &["adapters", "plugins", "api"]),
+    (&["cache", "login"], &["plugins", "api"]),
+    (&["identity"], &["ai", "login", "api"]),
     (&["presence"], &["api"]),
     // A change to Raft does not rebuild the proxy.
-    (&["cluster"], &["limits", "control", "ai", "bans", "adapters", "plugins", "presence", "api"]),
+    (
+        &["cluster"],
+        &[
+            "limits", "control", "ai", "bans", "cache", "login", "adapters", "plugins", "presence",
+            "api",
+        ],
+    ),
     // Only the program needs the Kubernetes providers.
     (&["kubernetes"], &[]),
     // The data plane knows nothing of where its configuration comes from.
@@ -40,6 +48,9 @@ const USERS: &[(&[&str], &[&str])] = &[
             "control",
             "ai",
             "bans",
+            "cache",
+            "identity",
+            "login",
             "adapters",
             "plugins",
             "api",
@@ -87,6 +98,8 @@ const HOMES: &[(&str, &[&str])] = &[
         ],
     ),
     ("tikv_jemalloc_sys", &["src/app/allocator.rs"]),
+    ("ldap3", &["src/login/ldap"]),
+    ("quick_cache", &["src/cache/store.rs"]),
     ("maxminddb", &["src/plugins/geo.rs"]),
     ("wasmtime", &["src/plugins/host"]),
     ("brotli", &["src/middleware/compress"]),

@@ -31,6 +31,7 @@ mod proposals;
 mod questions;
 mod raft;
 mod reads;
+mod record_writes;
 mod recovery;
 mod replica;
 mod reports;
@@ -94,6 +95,8 @@ use self::questions::Whom;
 pub use self::questions::{Answer, Answerer, AskError, QUESTION_BYTES_MAX, Question};
 
 pub use self::reads::ReadError;
+
+pub use self::record_writes::Error as WriteError;
 
 pub use self::recovery::{Error as RecoveryError, Survivor};
 

@@ -87,6 +87,9 @@ impl Cluster {
             let (batch, rest) = self.compute(move || (batches.next(), batches)).await?;
             let Some((kind, records)) = batch.transpose()? else { return Ok(()) };
             batches = rest;
+            if !kind.is_restored() {
+                continue;
+            }
             let now_ms = self.0.core.base.clocks.times().stamp_ms;
             let live = records.into_iter().filter(|(_, record)| record.is_live(now_ms));
             let write = |(key, record): (String, Record)| Write {

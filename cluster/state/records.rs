@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::command::{Expected, Refusal, Reply, Revision};
 use super::map::{Difference, Map};
@@ -37,10 +38,14 @@ pub enum Kind {
     Bans = 8,
     /// What the leader has fetched from `CrowdSec`, and solved captchas.
     Decisions = 9,
+    /// Purges of the HTTP cache.
+    Purges = 10,
+    /// Sessions of the middleware `oidc`.
+    Logins = 11,
 }
 
 impl Kind {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Chains,
         Self::Certificates,
         Self::Orders,
@@ -50,6 +55,8 @@ impl Kind {
         Self::AiUsage,
         Self::Bans,
         Self::Decisions,
+        Self::Purges,
+        Self::Logins,
     ];
 
     /// The name in metrics and messages.
@@ -64,6 +71,8 @@ impl Kind {
             Self::AiUsage => "ai_usage",
             Self::Bans => "bans",
             Self::Decisions => "decisions",
+            Self::Purges => "purges",
+            Self::Logins => "logins",
         }
     }
 
@@ -71,12 +80,17 @@ impl Kind {
     pub fn bytes_max(self) -> usize {
         match self {
             Self::Certificates => 1 << 30,
-            Self::Orders | Self::AiUsage => 256 << 20,
+            Self::Orders | Self::AiUsage | Self::Logins => 256 << 20,
             Self::Chains | Self::AllowedNames | Self::Decisions => 128 << 20,
-            Self::Bans => 64 << 20,
+            Self::Bans | Self::Purges => 64 << 20,
             Self::RequestedNames => 1 << 20,
             Self::AcmeOperations => 16 << 20,
         }
+    }
+
+    /// A restore neither writes nor deletes the other kinds, so that it undoes no logout and no purge.
+    pub fn is_restored(self) -> bool {
+        !matches!(self, Self::Purges | Self::Logins)
     }
 
     pub fn from_number(number: u32) -> Option<Self> {
@@ -127,6 +141,12 @@ impl Write {
 
     pub fn delete(kind: Kind, key: impl Into<String>) -> Self {
         Self { kind, key: key.into(), value: None, expected: Expected::Any, ttl_ms: 0 }
+    }
+
+    /// This write, kept for `lifetime` and at least a millisecond: 0 would mean for ever.
+    #[must_use]
+    pub fn expiring(self, lifetime: Duration) -> Self {
+        Self { ttl_ms: u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX).max(1), ..self }
     }
 
     /// About its size in a command.
@@ -297,9 +317,10 @@ impl Records {
         Err(Reply::Refused { reason, kind: Refusal::TooLarge })
     }
 
-    /// Deletes the records that were last written at or before `revision`.
+    /// For a restore: deletes the records that were last written at or before `revision`.
     pub(super) fn delete_stale(&mut self, revision: Revision) {
-        for table in &mut self.0 {
+        for kind in Kind::ALL.into_iter().filter(|kind| kind.is_restored()) {
+            let table = self.of_mut(kind);
             let before = table.records.clone();
             for (key, _) in before.iter().filter(|(_, record)| record.revision <= revision) {
                 table.remove(key);
@@ -320,6 +341,15 @@ mod tests {
 
     fn put(key: &str, expected: Expected, ttl_ms: u64) -> Write {
         Write { expected, ttl_ms, ..Write::put(KIND, key, "value") }
+    }
+
+    #[test]
+    fn a_restore_undoes_no_purge_and_ends_no_login() {
+        let mut records = Records::default();
+        records.write(&Kind::ALL.map(|kind| Write::put(kind, "a", "value")), Revision(1), 0);
+        records.delete_stale(Revision(1));
+        let kept = Kind::ALL.into_iter().filter(|kind| records.of(*kind).get("a").is_some());
+        assert_eq!(kept.collect::<Vec<_>>(), [Kind::Purges, Kind::Logins]);
     }
 
     #[test]

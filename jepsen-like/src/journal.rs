@@ -16,6 +16,7 @@ use crate::history::{Loss, Moment, Operation, Outage, Outcome, Span};
 use crate::nemesis::lasting::{Harm, Lasting};
 use crate::schedule::Plan;
 use crate::workload::guards::Guard;
+use crate::workload::revocations::Revocation;
 
 /// A fault, from when it began until it was repaired.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -271,6 +272,25 @@ pub(crate) struct Guarded {
     pub(crate) breaches: Vec<(Moment, String)>,
 }
 
+/// What came of the purges, or of the logouts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Revoked {
+    /// Acknowledged revocations of what had worked at every peer.
+    pub(crate) effective: u64,
+    /// Attempts to use something after its revocation, and those of them that have succeeded.
+    pub(crate) tried: usize,
+    pub(crate) survivors: Vec<Survivor>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Survivor {
+    pub(crate) peer: usize,
+    pub(crate) revoked: Span,
+    pub(crate) used: Span,
+    /// The peer has acknowledged the revocation, or the acknowledgement names it.
+    pub(crate) is_vouched: bool,
+}
+
 /// One line of the file.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -293,6 +313,7 @@ enum Record {
     Holding(Holding),
     Completion(Completion),
     Guarded(Guard, Guarded),
+    Revoked(Revocation, Revoked),
     Stall(Span),
     Calm(Calm),
     Round(Round),
@@ -325,6 +346,7 @@ pub(crate) struct History {
     /// In the order of their ends.
     pub(crate) completions: Vec<Completion>,
     pub(crate) guarded: BTreeMap<Guard, Guarded>,
+    pub(crate) revoked: BTreeMap<Revocation, Revoked>,
     /// When this program did not run.
     pub(crate) stalls: Vec<Span>,
     pub(crate) calms: Vec<Calm>,
@@ -375,6 +397,7 @@ impl History {
             Record::Holding(one) => self.holdings.push(one),
             Record::Completion(one) => self.completions.push(one),
             Record::Guarded(guard, seen) => drop(self.guarded.insert(guard, seen)),
+            Record::Revoked(kind, seen) => drop(self.revoked.insert(kind, seen)),
             Record::Stall(one) => self.stalls.push(one),
             Record::Calm(one) => self.calms.push(one),
             Record::Round(one) => self.rounds.push(one),
@@ -404,6 +427,7 @@ impl History {
             .chain(self.holdings.into_iter().map(Record::Holding))
             .chain(self.completions.into_iter().map(Record::Completion))
             .chain(self.guarded.into_iter().map(|(guard, seen)| Record::Guarded(guard, seen)))
+            .chain(self.revoked.into_iter().map(|(kind, seen)| Record::Revoked(kind, seen)))
             .chain(self.stalls.into_iter().map(Record::Stall))
             .chain(self.calms.into_iter().map(Record::Calm))
             .chain(self.rounds.into_iter().map(Record::Round))

@@ -6,6 +6,7 @@ mod checker;
 mod client;
 mod history;
 mod http;
+mod identity_provider;
 mod interrupt;
 mod journal;
 mod liveness;

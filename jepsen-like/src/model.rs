@@ -74,7 +74,7 @@ pub(crate) fn answer(asked: &Asked) -> Reply {
     if !is_set("/stream") {
         let message = json!({ "role": "assistant", "content": count(tokens) });
         let choices = json!([{ "index": 0, "message": message, "finish_reason": finish }]);
-        return Reply::Whole(object("chat.completion", &choices, &usage).into_bytes());
+        return object("chat.completion", &choices, &usage).into_bytes().into();
     }
     let chunk = |choices: Value, usage: &Value| object("chat.completion.chunk", &choices, usage);
     let delta = |delta: Value, finish: Option<&str>| {
@@ -114,7 +114,7 @@ mod tests {
 
     fn answered(question: Question) -> String {
         match answer(&Asked { target: String::new(), headers: Vec::new(), body: question.body() }) {
-            Reply::Whole(body) => String::from_utf8(body).unwrap(),
+            Reply::Headed(_, body) => String::from_utf8(body).unwrap(),
             Reply::Events(events) => events.concat(),
         }
     }

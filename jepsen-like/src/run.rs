@@ -23,6 +23,7 @@ use crate::peers::{self, Address, Peers, Surroundings};
 use crate::random::Random;
 use crate::schedule::{Length, Plan, Step};
 use crate::workload::guards::{self, Guard};
+use crate::workload::revocations::{self, Revocation};
 use crate::workload::{
     Setting, Workload, budgets, certificates, changes, documents, floating, limits as limited,
     members, provider, sessions, sets, traffic, watch,
@@ -90,6 +91,8 @@ impl Load {
                 Workload::Budgets => budgets::start(&mut tasks, setting),
                 Workload::Plugin => guards::start(Guard::Plugin, &mut tasks, setting),
                 Workload::Firewall => guards::start(Guard::Firewall, &mut tasks, setting),
+                Workload::Purges => revocations::start(Revocation::Purge, &mut tasks, setting),
+                Workload::Logouts => revocations::start(Revocation::Logout, &mut tasks, setting),
                 // Those that need more than a setting are started by `run` or `work`.
                 Workload::Certificates | Workload::Members | Workload::Floating => {}
                 Workload::Provider => {
@@ -186,6 +189,7 @@ pub(crate) async fn run(plan: Plan, folder: &Path) -> anyhow::Result<bool> {
         journal: journal.clone(),
         stop,
         enough: interrupt.enough,
+        pages: Arc::default(),
         absence: Arc::default(),
         quiet: Arc::default(),
     };
@@ -377,6 +381,9 @@ async fn set_up(
     }
     for guard in plan.workloads.iter().filter_map(|workload| workload.guard()) {
         guards::set_up(guard, servers, setting).await?;
+    }
+    for kind in plan.workloads.iter().filter_map(|workload| workload.revocation()) {
+        revocations::set_up(kind, servers, setting).await?;
     }
     // Every peer answers requests to all of them before any are made.
     client.put(2, "http/routers/traffic", &client::router(traffic::HOST, 2)).await

@@ -34,14 +34,15 @@ impl Asked {
 
 /// The body of an answer.
 pub(crate) enum Reply {
-    Whole(Vec<u8>),
+    /// Behind further header lines, each with its line break.
+    Headed(String, Vec<u8>),
     /// Server-sent events, which take their time.
     Events(Vec<String>),
 }
 
 impl From<Vec<u8>> for Reply {
     fn from(body: Vec<u8>) -> Self {
-        Self::Whole(body)
+        Self::Headed(String::new(), body)
     }
 }
 
@@ -82,9 +83,9 @@ async fn serve(stream: TcpStream, answer: Answer) {
 
 async fn send(stream: &mut TcpStream, reply: Reply) -> io::Result<()> {
     match reply {
-        Reply::Whole(body) => {
+        Reply::Headed(lines, body) => {
             let head = format!(
-                "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+                "HTTP/1.1 200 OK\r\n{lines}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
                 body.len()
             );
             stream.write_all(&[head.as_bytes(), &body].concat()).await

@@ -1,11 +1,10 @@
 //! What to use instead of a Go plugin that is not built in.
 
 /// Words in a module's name, and Pontoon's way to do what they suggest. The first that fits counts.
-const WAYS: [(&[&str], &str); 14] = [
-    (
-        &["oidc", "oauth", "keycloak", "openid"],
-        "use `forwardAuth` with a login service such as oauth2-proxy",
-    ),
+const WAYS: [(&[&str], &str); 16] = [
+    (&["oidc", "oauth", "keycloak", "openid"], "use `plugin.oidc`"),
+    (&["ldap"], "use `plugin.ldap`"),
+    (&["cache"], "use `plugin.httpCache`"),
     (&["jwt"], "use `plugin.jwt`"),
     (&["api-key", "apikey", "api-token"], "use `plugin.api-key`"),
     (&["geo"], "use the middleware `geoIP`"),

@@ -16,6 +16,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use pontoon_bans::Bans;
+use pontoon_base::lookups::Lookups;
 use pontoon_http::client_address::{self, FORWARDED_FOR};
 use pontoon_http::networks::Networks;
 use pontoon_http::{ProxyError, Request, Response};
@@ -29,7 +30,6 @@ use self::captcha::Captcha;
 use self::options::{Mode, Options};
 use self::page::Page;
 use self::streams::Subscription;
-use crate::lookups::Lookups;
 use crate::{Context, real_ip, respond, wrap};
 
 pub(crate) use self::streams::Streams;
@@ -118,7 +118,7 @@ struct Bouncer {
     client_header: HeaderName,
     remedy_header: Option<HeaderName>,
     trace_header: Option<HeaderName>,
-    known: Lookups<Decided>,
+    known: Lookups<IpAddr, Decided>,
     streams: Arc<Streams>,
     bans: Arc<Bans>,
 }

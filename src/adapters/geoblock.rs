@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use http::{HeaderMap, HeaderName, StatusCode};
 use percent_encoding::percent_decode_str;
 use pontoon_bans::Bans;
+use pontoon_base::lookups::Lookups;
 use pontoon_http::geo::{self, Country};
 use pontoon_http::networks::Networks;
 use pontoon_http::{ProxyError, Request, Response, client_address};
@@ -21,7 +22,6 @@ use regex::Regex;
 use serde::Deserialize;
 
 use crate::endpoint::{Endpoint, Error};
-use crate::lookups::Lookups;
 use crate::{Context, real_ip, respond};
 
 /// Each may cost a call to the web service.
@@ -143,7 +143,7 @@ struct Geoblock {
     excluded: Vec<Regex>,
     header: Option<HeaderName>,
     status: StatusCode,
-    known: Lookups<Result<Country, Arc<Error>>>,
+    known: Lookups<IpAddr, Result<Country, Arc<Error>>>,
     bans: Arc<Bans>,
 }
 

@@ -17,13 +17,15 @@ mod geoblock_local;
 mod htransformation;
 mod jwt;
 mod log4shell;
-mod lookups;
 mod modsecurity;
+mod oidc_auth;
 mod real_ip;
 mod respond;
 mod rewrite_body;
 mod rewrite_headers;
 mod sablier;
+mod simple_cache;
+mod souin;
 mod theme_park;
 mod wrap;
 
@@ -33,6 +35,7 @@ use std::sync::Arc;
 use pontoon_bans::Bans;
 use pontoon_base::task::Group;
 use pontoon_cluster::Replica;
+use pontoon_middleware::guard::Access::{self, Identified, Open, Restricted};
 use pontoon_middleware::plugin::Builder;
 use pontoon_middleware::{BuildContext, BuildError, Shared};
 use pontoon_startup::{Plugin, Startup};
@@ -46,41 +49,46 @@ pub use self::advice::advice;
 type Make = fn(&Context<'_>) -> Result<Shared, BuildError>;
 
 /// By module, in lower case and without `github.com/`.
-const MODULES: &[(&str, Make)] = &[
-    ("maxlerebourg/crowdsec-bouncer-traefik-plugin", crowdsec::build),
-    ("david-garcia-garcia/crowdsec-bouncer-traefik-plugin", crowdsec::build),
-    ("fosrl/badger", badger::build),
-    ("pascalminder/geoblock", geoblock::build),
-    ("nscuro/traefik-plugin-geoblock", geoblock_local::build),
-    ("david-garcia-garcia/traefik-geoblock", geoblock_local::build),
-    ("tommoulard/fail2ban", fail2ban::build),
-    ("sablierapp/sablier-traefik-plugin", sablier::build),
-    ("sablierapp/sablier", sablier::build),
-    ("sablierapp/sablier/plugins/traefik", sablier::build),
-    ("acouvreur/sablier", sablier::build),
-    ("acouvreur/sablier/plugins/traefik", sablier::build),
-    ("bettercorp/cloudflarewarp", real_ip::cloudflare_warp),
-    ("saltyorg/cloudflarewarp", real_ip::cloudflare_warp),
-    ("agence-gaya/traefik-plugin-cloudflare", real_ip::cloudflare_only),
-    ("zekihan/traefik-real-ip", real_ip::first_header),
-    ("soulbalz/traefik-real-ip", real_ip::outside_networks),
-    ("paxxs/traefik-get-real-ip", real_ip::by_marker),
-    ("packruler/traefik-themepark", theme_park::build),
-    ("traefik/plugin-rewritebody", rewrite_body::always),
-    ("packruler/rewrite-body", rewrite_body::monitored),
-    ("xcid/traefik-plugin-rewrite-headers", rewrite_headers::build),
-    ("tommoulard/htransformation", htransformation::build),
-    ("kevtainer/denyip", deny_ip::build),
-    ("kvncrw/denyip", deny_ip::build),
-    ("traefik/plugin-blockpath", block_path::build),
-    ("traefik/plugin-log4shell", log4shell::build),
-    ("dtomlinson91/traefik-api-key-middleware", api_key::build),
-    ("traefik-plugins/traefik-jwt-plugin", jwt::build),
-    ("team-carepay/traefik-jwt-plugin", jwt::build),
-    ("acouvreur/traefik-modsecurity-plugin", modsecurity::build),
-    ("madebymode/traefik-modsecurity-plugin", modsecurity::build),
-    ("david-garcia-garcia/traefik-modsecurity", modsecurity::build),
-    ("jcchavezs/coraza-http-wasm-traefik", |context| context.delegate("coraza", context.written)),
+const MODULES: &[(&str, Access, Make)] = &[
+    ("maxlerebourg/crowdsec-bouncer-traefik-plugin", Restricted, crowdsec::build),
+    ("david-garcia-garcia/crowdsec-bouncer-traefik-plugin", Restricted, crowdsec::build),
+    ("fosrl/badger", Identified, badger::build),
+    ("pascalminder/geoblock", Restricted, geoblock::build),
+    ("nscuro/traefik-plugin-geoblock", Restricted, geoblock_local::build),
+    ("david-garcia-garcia/traefik-geoblock", Restricted, geoblock_local::build),
+    ("tommoulard/fail2ban", Restricted, fail2ban::build),
+    ("sablierapp/sablier-traefik-plugin", Open, sablier::build),
+    ("sablierapp/sablier", Open, sablier::build),
+    ("sablierapp/sablier/plugins/traefik", Open, sablier::build),
+    ("acouvreur/sablier", Open, sablier::build),
+    ("acouvreur/sablier/plugins/traefik", Open, sablier::build),
+    ("bettercorp/cloudflarewarp", Open, real_ip::cloudflare_warp),
+    ("saltyorg/cloudflarewarp", Open, real_ip::cloudflare_warp),
+    ("agence-gaya/traefik-plugin-cloudflare", Restricted, real_ip::cloudflare_only),
+    ("zekihan/traefik-real-ip", Open, real_ip::first_header),
+    ("soulbalz/traefik-real-ip", Open, real_ip::outside_networks),
+    ("paxxs/traefik-get-real-ip", Open, real_ip::by_marker),
+    ("packruler/traefik-themepark", Open, theme_park::build),
+    ("traefik/plugin-rewritebody", Open, rewrite_body::always),
+    ("packruler/rewrite-body", Open, rewrite_body::monitored),
+    ("xcid/traefik-plugin-rewrite-headers", Open, rewrite_headers::build),
+    ("tommoulard/htransformation", Open, htransformation::build),
+    ("kevtainer/denyip", Restricted, deny_ip::build),
+    ("kvncrw/denyip", Restricted, deny_ip::build),
+    ("traefik/plugin-blockpath", Open, block_path::build),
+    ("traefik/plugin-log4shell", Open, log4shell::build),
+    ("dtomlinson91/traefik-api-key-middleware", Identified, api_key::build),
+    ("traefik-plugins/traefik-jwt-plugin", Identified, jwt::build),
+    ("team-carepay/traefik-jwt-plugin", Identified, jwt::build),
+    ("acouvreur/traefik-modsecurity-plugin", Open, modsecurity::build),
+    ("madebymode/traefik-modsecurity-plugin", Open, modsecurity::build),
+    ("david-garcia-garcia/traefik-modsecurity", Open, modsecurity::build),
+    ("traefik/plugin-simplecache", Open, simple_cache::build),
+    ("darkweak/souin", Open, souin::build),
+    ("sevensolutions/traefik-oidc-auth", Identified, oidc_auth::build),
+    ("jcchavezs/coraza-http-wasm-traefik", Open, |context| {
+        context.delegate("coraza", context.written)
+    }),
 ];
 
 /// As in [`MODULES`], and without a major version such as `/v2`.
@@ -91,12 +99,12 @@ fn plain(module: &str) -> String {
     versioned.map_or(module, |(module, _)| module).to_owned()
 }
 
-fn find(plugin: &Plugin) -> Option<Make> {
+fn find(plugin: &Plugin) -> Option<(Access, Make)> {
     let module = plain(&plugin.module_name);
     MODULES
         .iter()
-        .find(|(known, _)| *known == module && plugin.source.is_empty())
-        .map(|(_, make)| *make)
+        .find(|(known, ..)| *known == module && plugin.source.is_empty())
+        .map(|(_, access, make)| (*access, *make))
 }
 
 /// Whether an adapter takes the place of this plugin, so that nothing has to be loaded.
@@ -105,6 +113,7 @@ pub fn is_built_in(plugin: &Plugin) -> bool {
 }
 
 struct Declared {
+    access: Access,
     make: Make,
     /// Directories with files that providers other than `file` may name.
     mounts: Vec<String>,
@@ -128,9 +137,10 @@ impl Adapters {
             .flat_map(|all| all.plugins.iter().chain(&all.local_plugins));
         let declared = all.filter_map(|(name, plugin)| {
             let mounts = plugin.settings.mounts.iter().filter_map(|mount| mount.split(':').next());
+            let (access, make) = find(plugin)?;
             Some((
                 name.clone(),
-                Declared { make: find(plugin)?, mounts: mounts.map(str::to_owned).collect() },
+                Declared { access, make, mounts: mounts.map(str::to_owned).collect() },
             ))
         });
         Self { declared: declared.collect(), native, bans, streams: Streams::new() }
@@ -150,6 +160,10 @@ impl Adapters {
 }
 
 impl Builder for Adapters {
+    fn access(&self, name: &str) -> Access {
+        self.declared.get(name).map_or(Identified, |declared| declared.access)
+    }
+
     fn names(&self) -> Vec<String> {
         self.declared.keys().cloned().collect()
     }
@@ -184,6 +198,6 @@ mod tests {
             assert!(!is_built_in(&Plugin { source: "own.wasm".to_owned(), ..plugin(module) }));
         }
         assert!(!is_built_in(&plugin("github.com/other/geoblock")));
-        assert!(MODULES.iter().all(|(module, _)| plain(module) == *module));
+        assert!(MODULES.iter().all(|(module, ..)| plain(module) == *module));
     }
 }

@@ -120,7 +120,24 @@ pub(crate) async fn of_request(
 
 pub async fn call(request: &mut Request, format: Format) -> Result<Call, Failure> {
     let bytes = of_request(request, &AI_BYTES_MAX).await?;
-    parse(request, format, bytes)
+    let is_current = |Parsed(call): &Parsed| {
+        call.format == format && call.bytes.as_ptr_range() == bytes.as_ptr_range()
+    };
+    match request.extensions_mut().remove().filter(is_current) {
+        Some(Parsed(call)) => Ok(call),
+        None => parse(request, format, bytes),
+    }
+}
+
+/// Among a request's extensions: saves the next [`call`] from parsing a body that has not changed.
+#[derive(Clone)]
+struct Parsed(Call);
+
+pub(crate) fn remember(request: &mut Request, call: &Call) {
+    // The others take their model from the path or from a form.
+    if !matches!(call.format, Format::Gemini | Format::Custom) {
+        request.extensions_mut().insert(Parsed(call.clone()));
+    }
 }
 
 fn parse(request: &Request, format: Format, bytes: Bytes) -> Result<Call, Failure> {

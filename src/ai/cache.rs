@@ -3,50 +3,28 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use hashring::HashRing;
 use parking_lot::Mutex;
 use pontoon_cluster::Cluster;
-use tokio::time::Instant;
+use pontoon_control::ring::Ring;
 
 use super::cache_shard::{Question, Reply, Shard};
 
 /// Of questions to other peers. It never changes: releases differ.
 pub(crate) const TOPIC: &str = "ai-cache";
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long the ring stays as it is.
-const RING_KEPT: Duration = Duration::from_secs(1);
-const PLACES: u32 = 64;
-
-struct Ring {
-    made: Instant,
-    own: String,
-    places: HashRing<(String, u32)>,
-}
 
 #[derive(Default)]
 pub struct Cache {
     pub(crate) shard: Mutex<Shard>,
     pub cluster: OnceLock<Cluster>,
-    ring: Mutex<Option<Ring>>,
+    ring: Ring,
 }
 
 impl Cache {
     /// `None` for this peer.
     fn owner(&self, scope: &str) -> Option<(&Cluster, String)> {
-        let (cluster, mut ring) = (self.cluster.get()?, self.ring.lock());
-        ring.take_if(|ring| ring.made.elapsed() > RING_KEPT);
-        let ring = ring.get_or_insert_with(|| {
-            let (status, mut places) = (cluster.status(), HashRing::new());
-            let living = status.peers.iter().filter(|peer| peer.reachable);
-            places.batch_add(
-                living
-                    .flat_map(|peer| (0..PLACES).map(|place| (peer.name.clone(), place)))
-                    .collect(),
-            );
-            Ring { made: Instant::now(), own: status.name, places }
-        });
-        let (owner, _) = ring.places.get(&scope)?;
-        (*owner != ring.own).then(|| (cluster, owner.clone()))
+        let cluster = self.cluster.get()?;
+        Some((cluster, self.ring.owner(cluster, scope)?))
     }
 
     /// Asks who holds `scope`. The question is on its way whether or not the reply is waited for.

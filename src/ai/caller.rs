@@ -28,9 +28,3 @@ impl Caller {
         self.key.clone().or_else(|| Some(self.claims.as_ref()?.get("sub")?.as_str()?.into()))
     }
 }
-
-/// A member by its name, or by a path with dots.
-pub(crate) fn member<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
-    let below = |(at, _)| member(object.get(path.get(..at)?)?, path.get(at + 1..)?);
-    object.get(path).or_else(|| path.match_indices('.').find_map(below))
-}

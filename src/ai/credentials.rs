@@ -6,10 +6,22 @@ use pontoon_middleware::plugin::hub_names;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-const SECRETS: [&str; 7] =
-    ["token", "apiKey", "headers", "signingSecret", "secretValues", "password", "jwksFile"];
+const SECRETS: [&str; 12] = [
+    "bindPassword",
+    "clientJwtPrivateKey",
+    "clientSecret",
+    "secret",
+    "sessionKey",
+    "token",
+    "apiKey",
+    "headers",
+    "signingSecret",
+    "secretValues",
+    "password",
+    "jwksFile",
+];
 /// Options of the built-in Go plugins, which the user may have given any name.
-const OF_ADAPTERS: [&str; 10] = [
+const OF_ADAPTERS: [&str; 11] = [
     "bypassHeaders",
     "captchaSecretKey",
     "crowdsecAppsecKey",
@@ -20,6 +32,7 @@ const OF_ADAPTERS: [&str; 10] = [
     "jwksHeaders",
     "keys",
     "redisCachePassword",
+    "secret",
 ];
 const PLACEHOLDER: &str = "hidden:";
 
@@ -87,8 +100,9 @@ pub fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut Value)) 
             let others = plugins.iter_mut().filter(|(name, _)| !hub_names::has_credentials(name));
             for (name, value) in others.filter_map(|(_, options)| options.as_object_mut()).flatten()
             {
-                if OF_ADAPTERS.iter().any(|secret| secret.eq_ignore_ascii_case(name)) {
-                    walk(value, true, visit);
+                let is_secret = OF_ADAPTERS.iter().any(|secret| secret.eq_ignore_ascii_case(name));
+                if is_secret || name.eq_ignore_ascii_case("provider") {
+                    walk(value, is_secret, visit);
                 }
             }
             for (_, options) in

@@ -32,6 +32,10 @@ pub(crate) enum Served {
     Withheld(Usage),
 }
 
+/// Among a response's extensions: what was read from this body, in this format.
+#[derive(Clone)]
+pub(crate) struct Measured(pub(crate) Format, pub(crate) Bytes, pub(crate) Progress);
+
 pub(crate) trait Meter: Send + Unpin + 'static {
     /// Up to how many tokens of output a stream may go on; `None` ends it.
     fn poll_room(&mut self, _cx: &mut Context<'_>, _progress: &Progress) -> Poll<Option<u64>> {
@@ -61,7 +65,15 @@ pub(crate) async fn metered(mut response: Response, call: &Call, meter: impl Met
     let is_read = call.format != Format::Custom || body::media_type(&response).contains("json");
     let whole = if is_read { body::of_response(&mut response).await } else { Ok(Bytes::new()) };
     let bytes = whole.clone().unwrap_or_default();
-    meter.finish(&Answer::progress(&bytes, call), Some(&bytes));
+    let is_current = |Measured(format, body, _): &Measured| {
+        *format == call.format && body.as_ptr_range() == bytes.as_ptr_range()
+    };
+    let measured = response
+        .extensions_mut()
+        .remove()
+        .filter(is_current)
+        .map(|Measured(.., progress)| progress);
+    meter.finish(&measured.unwrap_or_else(|| Answer::progress(&bytes, call)), Some(&bytes));
     whole.map_or_else(|failure| body::refusal(call.format, failure), |_| response)
 }
 

@@ -1,12 +1,11 @@
 //! The middlewares of the AI gateway, under the names and with the options of Traefik Hub. docs/AI.md has them all.
 //!
 //! Each one reads the body and follows the stream itself, so they work in any order and in front of
-//! any service. This is cheap because JSON members stay unparsed (`formats/json.rs`), and a delta
+//! any service. This is cheap because JSON members stay unparsed (`pontoon_json`), and a delta
 //! is recognized by the bytes of the previous one (`formats/shape.rs`).
 
 mod api_key;
 mod cache;
-mod client;
 mod completion;
 mod content_guard;
 mod deny;
@@ -14,10 +13,8 @@ mod jwt;
 mod limit;
 mod llm_guard;
 mod mcp;
-mod predicate;
 mod resource;
 mod step;
-mod strip_credentials;
 
 use std::sync::Arc;
 

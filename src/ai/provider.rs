@@ -1,18 +1,15 @@
 //! Providers: where they are, which formats they speak, and how they want their key.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ::http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
-use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
+use ::http::header::AUTHORIZATION;
+use ::http::{HeaderMap, HeaderName, Method, Uri};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pontoon_ai_formats::{Failure, Format};
-use pontoon_config::value::Secret;
+use pontoon_identity::client::sensitive;
 use pontoon_service::ai::Provider;
 use pontoon_upstream::{Server, Transport};
-
-use super::body::JSON;
 
 pub(crate) const ANTHROPIC_VERSION: &str = "2023-06-01";
 /// What is encoded in a segment of a path: all but the unreserved characters of RFC 3986.
@@ -70,27 +67,6 @@ pub(crate) struct Operation<'a> {
     pub server: Format,
     pub model: &'a str,
     pub streams: bool,
-}
-
-/// Headers of options; their values may be credentials.
-pub(crate) fn headers(given: &BTreeMap<String, Secret>) -> Result<HeaderMap, String> {
-    let mut headers = HeaderMap::new();
-    headers.insert(CONTENT_TYPE, JSON);
-    headers.insert(USER_AGENT, HeaderValue::from_static("pontoon"));
-    for (name, value) in given {
-        let field = HeaderName::try_from(name).ok().zip(sensitive(value.expose().trim()));
-        let (name, value) = field.ok_or_else(|| {
-            format!("`{name}` is not a valid header name, or its value is invalid")
-        })?;
-        headers.insert(name, value);
-    }
-    Ok(headers)
-}
-
-pub(crate) fn sensitive(text: &str) -> Option<HeaderValue> {
-    let mut value = HeaderValue::from_str(text).ok()?;
-    value.set_sensitive(true);
-    Some(value)
 }
 
 impl Endpoint {

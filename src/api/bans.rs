@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use http::StatusCode;
-use pontoon_bans::index::{self, WriteError};
+use pontoon_bans::index;
 use pontoon_bans::manual::{self, Entry, Error};
 use pontoon_config::value;
 use pontoon_http::Response;
@@ -116,10 +116,9 @@ impl Inner {
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
         let status = match error {
-            Error::Write(WriteError::Propose(error)) => return error.into(),
+            Error::Write(error) => return error.into(),
             Error::NotBanned(_) => StatusCode::NOT_FOUND,
             Error::Within { .. } | Error::Exempt(_) => StatusCode::CONFLICT,
-            Error::Write(WriteError::Refused(_)) => StatusCode::UNPROCESSABLE_ENTITY,
             Error::Network(_) | Error::Everybody(_) | Error::Reason => StatusCode::BAD_REQUEST,
         };
         Self::new(status, format!("{error}; nothing was changed"))

@@ -11,6 +11,7 @@ use http::Method;
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use pontoon_http::{Body, Handler, ProxyError, Request, Response};
+use pontoon_login::Login;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::diagnosis::{self, cache::Diagnosis};
@@ -58,7 +59,11 @@ impl Calls {
     pub fn new(parts: Parts) -> Result<Self, Error> {
         let tokens = parts.token_file.as_deref().map(Tokens::open);
         let tokens = tokens.transpose().map_err(Error::Tokens)?;
-        if parts.writable && tokens.is_none() && parts.store.cluster().is_none() {
+        if parts.writable
+            && tokens.is_none()
+            && parts.login_roles.is_none()
+            && parts.store.cluster().is_none()
+        {
             return Err(Error::NoTokens);
         }
         let semaphore = |permits| Arc::new(Semaphore::new(permits));
@@ -80,9 +85,9 @@ impl Calls {
         Ok(Self(inner))
     }
 
-    /// Whether the headers carry a valid token. Blocks.
-    pub(super) fn has_token(&self, headers: &http::HeaderMap) -> bool {
-        self.0.role(headers).is_some()
+    /// Whether a token or a login gives the caller a role. Blocks.
+    pub(super) fn has_role(&self, headers: &http::HeaderMap, login: Option<&Login>) -> bool {
+        self.0.role(headers, login).is_some()
     }
 
     async fn call(&self, request: Request) -> Result<Response, Problem> {
@@ -103,11 +108,13 @@ impl Calls {
         let needs_no_role = !call.callers.write() && call.callers.role().is_none();
         let is_free = (only_reads || needs_no_role || call.is_for_owner)
             && parts.extensions.get::<Owner>().is_some();
+        let login = parts.extensions.get::<Login>().cloned();
+        let own_login = login.clone();
         let identified = control.spawn_blocking(move || {
             if is_free {
                 return Ok((String::new(), Caller::Owner));
             }
-            inner.authorise(call.callers, &headers)
+            inner.authorise(call.callers, &headers, own_login.as_ref())
         });
         let (author, caller) = identified.await.map_err(|_error| broken())??;
         let announced = body.size_hint().exact().and_then(|size| usize::try_from(size).ok());
@@ -122,7 +129,7 @@ impl Calls {
             }
             _ => (gather(body, call.body_bytes_max).await?, None),
         };
-        let head = Head { headers: parts.headers, query, author, caller };
+        let head = Head { headers: parts.headers, query, author, caller, login };
         let work = (call.work)(self.0.clone(), Asked { head, body, spooled, values, permit });
         control.spawn(work).await.map_err(|_error| broken())?
     }

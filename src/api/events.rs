@@ -9,10 +9,11 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
 use http_body::Frame;
 use pontoon_http::{Body, BodyError, Response};
+use pontoon_login::Login;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use super::parts::{Caller, Callers, Inner};
+use super::parts::{Caller, Callers, Head, Inner};
 
 /// Writes on their way to a slow client.
 const QUEUE: usize = 16;
@@ -27,13 +28,17 @@ pub(super) struct Events {
     inner: Arc<Inner>,
     /// With the token; none for the owner of the process.
     headers: Option<HeaderMap>,
+    login: Option<Login>,
     checked: Instant,
     beat: Instant,
 }
 
 impl Events {
     /// The response, whose headers go out at once, and its writing end.
-    pub(super) fn open(inner: &Arc<Inner>, caller: Caller, headers: HeaderMap) -> (Response, Self) {
+    pub(super) fn open(
+        inner: &Arc<Inner>,
+        Head { caller, headers, login, .. }: Head,
+    ) -> (Response, Self) {
         let (sender, receiver) = mpsc::channel(QUEUE);
         drop(sender.try_send(Bytes::from_static(b": watching\n\n")));
         let mut response = Response::new(Body::stream(Stream(receiver)));
@@ -42,7 +47,7 @@ impl Events {
         fields.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         fields.insert("x-accel-buffering", HeaderValue::from_static("no"));
         let (headers, now) = ((caller != Caller::Owner).then_some(headers), Instant::now());
-        (response, Self { sender, inner: inner.clone(), headers, checked: now, beat: now })
+        (response, Self { sender, inner: inner.clone(), headers, login, checked: now, beat: now })
     }
 
     /// Waits for room. False if the stream has to end.
@@ -71,8 +76,8 @@ impl Events {
         let is_due = self.checked.elapsed() >= CHECK_INTERVAL;
         let Some(headers) = self.headers.as_ref().filter(|_| is_due).cloned() else { return true };
         self.checked = Instant::now();
-        let inner = self.inner.clone();
-        let check = move || inner.authorise(Callers::Readers, &headers).is_ok();
+        let (inner, login) = (self.inner.clone(), self.login.clone());
+        let check = move || inner.authorise(Callers::Readers, &headers, login.as_ref()).is_ok();
         tokio::task::spawn_blocking(check).await.unwrap_or(false)
     }
 }

@@ -78,6 +78,12 @@ impl Asked {
         Self { model: model.map(str::to_owned), ..self }
     }
 
+    pub(super) fn into_head(self) -> http::request::Parts {
+        let (mut head, ()) = http::Request::new(()).into_parts();
+        (head.method, head.uri, head.headers) = (self.method, self.uri, self.headers);
+        head
+    }
+
     /// The answer, for the plan in force or one that was only compiled.
     pub fn answer(
         &self,

@@ -73,6 +73,7 @@ mod tests {
             map.append(*name, value.parse().unwrap());
         }
         Head {
+            login: None,
             headers: map,
             query: Query::parse(query),
             author: "ann".to_owned(),

@@ -4,6 +4,7 @@
 
 mod ai;
 mod bans;
+mod cache;
 pub mod calls;
 mod certificate_actions;
 mod certificates;
@@ -23,6 +24,8 @@ mod index;
 mod items;
 mod large_bodies;
 mod list;
+pub mod login_roles;
+mod logins;
 mod maintenance;
 mod mask;
 mod members;
@@ -234,11 +237,13 @@ impl Handler for Api {
         };
         let is_owner = request.extensions().get::<Owner>().is_some();
         let (more, headers) = (self.more.clone(), request.headers().clone());
+        let login = request.extensions().get::<pontoon_login::Login>().cloned();
         // There may be a hundred thousand objects: a core that proxies has no time for them.
         let work = run_blocking(&self.reads.control, &self.places, move || {
             let segments: Vec<&str> = inside.split('/').collect();
             let query = list::Query::parse(uri.query().unwrap_or_default());
-            let is_trusted = is_owner || more.is_some_and(|calls| calls.has_token(&headers));
+            let is_trusted =
+                is_owner || more.is_some_and(|calls| calls.has_role(&headers, login.as_ref()));
             reads.read(&segments, &query, rates.as_deref(), is_trusted)
         });
         let answer = work.await.map_err(|error| ProxyError::Internal(error.to_string()))??;
@@ -268,6 +273,8 @@ fn is_ours(method: &Method, segments: &[&str]) -> bool {
                     | "plugins"
                     | "waf"
                     | "bans"
+                    | "cache"
+                    | "logins"
                     | "geoip"
                     | "maintenance"
                     | "ai"

@@ -16,6 +16,7 @@ use pontoon_control::documents::Store;
 use pontoon_control::peer_problems::PeerProblems;
 use pontoon_control::requests::Requests;
 use pontoon_control::traffic::Everywhere;
+use pontoon_login::{Login, sessions};
 use pontoon_plugins::Loader;
 use pontoon_presence::Presence;
 use pontoon_provider::Providers;
@@ -28,6 +29,7 @@ use super::diagnosis::cache::Diagnosis;
 use super::document;
 use super::flow::Addresses;
 use super::list::Query;
+use super::login_roles::LoginRoles;
 use super::ping::Readiness;
 use super::problem::{Mistake, Problem};
 use super::replicated_tokens;
@@ -63,6 +65,8 @@ pub struct Parts {
     pub control: runtime::Handle,
     /// `api.writable`
     pub writable: bool,
+    /// `api.login`
+    pub login_roles: Option<LoginRoles>,
     /// `api.tokenFile`
     pub token_file: Option<PathBuf>,
     /// Longest wait until a write is in force here.
@@ -141,6 +145,7 @@ pub(super) struct Head {
     /// The name of the token; empty without one.
     pub(super) author: String,
     pub(super) caller: Caller,
+    pub(super) login: Option<Login>,
 }
 
 /// What has allowed a call.
@@ -148,6 +153,7 @@ pub(super) struct Head {
 pub(super) enum Caller {
     /// It comes from the user that this process runs as, or from root.
     Owner,
+    /// A token, or a login with a role.
     Token,
     /// The call needs no token, and has none.
     Anonymous,
@@ -195,10 +201,20 @@ impl Inner {
         &self,
         callers: Callers,
         headers: &HeaderMap,
+        login: Option<&Login>,
     ) -> Result<(String, Caller), Problem> {
         if callers.write() && !self.parts.writable {
             let detail = "this peer does not accept writes: `api.writable` is false";
             return Err(Problem::new(StatusCode::FORBIDDEN, detail));
+        }
+        if let Some((roles, login)) =
+            self.valid_login(login).filter(|_| self.token_role(headers).is_none())
+        {
+            match roles.check(login, callers, headers) {
+                Ok(()) => return Ok((format!("login:{}", login.0.name), Caller::Token)),
+                Err(refusal) if callers.role().is_some() => return Err(refusal),
+                Err(_open_to_all) => {}
+            }
         }
         match (self.all_tokens(), callers.role()) {
             (Some(all), Some(role)) => {
@@ -220,16 +236,32 @@ impl Inner {
         self.tokens.as_ref().map(Tokens::current).unwrap_or_default()
     }
 
-    /// Those of the file and of the cluster; `None` where neither is in use. Blocks.
+    /// Those of the file and of the cluster; `None` where neither they nor logins are in use. Blocks.
     fn all_tokens(&self) -> Option<Vec<Token>> {
         let replicated = replicated_tokens::all(&self.parts.store);
-        (replicated.is_some() || self.tokens.is_some()).then(|| {
-            self.file_tokens().iter().cloned().chain(replicated.into_iter().flatten()).collect()
+        (replicated.is_some() || self.tokens.is_some() || self.parts.login_roles.is_some()).then(
+            || self.file_tokens().iter().cloned().chain(replicated.into_iter().flatten()).collect(),
+        )
+    }
+
+    /// A login that `api.login` is about, and that has not ended.
+    pub(super) fn valid_login<'a>(
+        &'a self,
+        login: Option<&'a Login>,
+    ) -> Option<(&'a LoginRoles, &'a Login)> {
+        let found = self.parts.login_roles.as_ref().zip(login);
+        found.filter(|(roles, login)| {
+            roles.accepts(login) && sessions::is_live(self.replica(), &login.0.session)
         })
     }
 
-    /// The role of the token that the request carries, if it is valid. Blocks.
-    pub(super) fn role(&self, headers: &HeaderMap) -> Option<Role> {
+    /// The role of the request's token, or else of its login. Blocks.
+    pub(super) fn role(&self, headers: &HeaderMap, login: Option<&Login>) -> Option<Role> {
+        self.token_role(headers)
+            .or_else(|| self.valid_login(login).and_then(|(roles, login)| roles.role(login)))
+    }
+
+    pub(super) fn token_role(&self, headers: &HeaderMap) -> Option<Role> {
         tokens::check(&self.all_tokens()?, headers, Role::Read).ok().map(|token| token.role)
     }
 

@@ -153,6 +153,17 @@ pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
+impl From<pontoon_cluster::WriteError> for Problem {
+    fn from(error: pontoon_cluster::WriteError) -> Self {
+        let status = match error {
+            pontoon_cluster::WriteError::Propose(error) => return error.into(),
+            pontoon_cluster::WriteError::Conflict => StatusCode::CONFLICT,
+            pontoon_cluster::WriteError::Refused(_) => StatusCode::UNPROCESSABLE_ENTITY,
+        };
+        Self::new(status, format!("{error}; nothing was changed"))
+    }
+}
+
 impl From<ProposeError> for Problem {
     fn from(error: ProposeError) -> Self {
         let detail = error.to_string();

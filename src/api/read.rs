@@ -16,7 +16,7 @@ use super::condition::etag;
 use super::document::{self, Object, Stored};
 use super::events::Events;
 use super::explain::Asked as Explained;
-use super::parts::{Asked, Head, Inner, mistakes, number};
+use super::parts::{Asked, Caller, Callers, Head, Inner, broken, mistakes, number};
 use super::problem::Problem;
 use super::tokens::Role;
 use super::watch::{self, PROVIDER};
@@ -42,13 +42,23 @@ impl Inner {
 
     /// Whose token the caller holds, and whether it can change something here. Blocks.
     pub(super) fn own_token(&self, head: &Head) -> Result<Response, Problem> {
-        let role = self.role(&head.headers);
+        let role = self.role(&head.headers, head.login.as_ref());
         // It was valid a moment ago.
         let role = role.ok_or_else(|| {
             Problem::new(StatusCode::UNAUTHORIZED, "the token has just been revoked")
         })?;
         let writable = self.parts.writable && role >= Role::Write;
-        let own = json!({ "name": head.author, "role": role.as_str(), "writable": writable });
+        let mut own = json!({ "name": head.author, "role": role.as_str(), "writable": writable });
+        if let Some((_, login)) = self
+            .valid_login(head.login.as_ref())
+            .filter(|_| self.token_role(&head.headers).is_none())
+        {
+            super::certificates::set(
+                &mut own,
+                "login",
+                json!({"user": login.0.name, "logoutUrl": login.0.logout}),
+            );
+        }
         Ok(answer(StatusCode::OK, &own))
     }
 
@@ -112,7 +122,7 @@ impl Inner {
             return Err(watch::ahead(newest));
         }
         replica.changes_since(PROVIDER, from).map_err(|compacted| watch::gone(compacted.floor))?;
-        let (response, events) = Events::open(self, head.caller, head.headers);
+        let (response, events) = Events::open(self, head);
         let feed = watch::feed(replica.clone(), from, events);
         drop(self.parts.control.spawn(async move {
             feed.await;
@@ -122,23 +132,43 @@ impl Inner {
     }
 
     /// Blocks.
-    pub(super) fn explain(&self, head: &Head) -> Result<Response, Problem> {
+    pub(super) async fn explain(self: Arc<Self>, head: Head) -> Result<Response, Problem> {
+        let inner = self.clone();
+        let work = move || {
+            // What is cached tells which URLs were visited.
+            let may_read = head.caller == Caller::Owner
+                || inner.authorise(Callers::Readers, &head.headers, head.login.as_ref()).is_ok();
+            inner
+                .routing(&head)
+                .map(|(explained, request)| (explained, may_read.then_some(request)))
+        };
+        let (mut explained, request) =
+            tokio::task::spawn_blocking(work).await.map_err(|_error| broken())??;
+        if let Some(request) = request {
+            self.explain_caches(&mut explained, &request).await;
+        }
+        Ok(answer(StatusCode::OK, &explained))
+    }
+
+    /// The explanation of a request, and its head. Blocks.
+    fn routing(&self, head: &Head) -> Result<(Value, http::request::Parts), Problem> {
         let query = &head.query;
         let url = query.get("url").ok_or_else(|| Problem::bad_request("`url` is missing"))?;
         let method = query.get("method").unwrap_or("GET");
         let headers = query.all("header");
         let (now, settings) = (self.parts.readiness.view.load(), self.parts.settings()?);
-        let explained =
-            Explained::new(method, url, &headers, query.get("client")).and_then(|asked| {
-                let asked = asked.with_model(query.get("model"));
-                let addresses = &self.parts.addresses;
-                asked.answer_with_flow(&now.compiled, &settings, query.get("entryPoint"), addresses)
-            });
+        let asked = Explained::new(method, url, &headers, query.get("client"))
+            .map_err(Problem::bad_request)?
+            .with_model(query.get("model"));
+        let explained = asked.answer_with_flow(
+            &now.compiled,
+            &settings,
+            query.get("entryPoint"),
+            &self.parts.addresses,
+        );
         let mut explained = explained.map_err(Problem::bad_request)?;
-        if let Some(fields) = explained.as_object_mut() {
-            fields.insert("revision".to_owned(), json!(now.revision));
-        }
-        Ok(answer(StatusCode::OK, &head.visible(explained)))
+        super::certificates::set(&mut explained, "revision", json!(now.revision));
+        Ok((head.visible(explained), asked.into_head()))
     }
 
     /// The problems of a document that is not stored.

@@ -35,7 +35,7 @@ impl Inner {
         let Asked { head, permit, .. } = asked;
         let watch = self.parts.requests.watch(selection(&head)?).await;
         let watch = watch.ok_or_else(|| Problem::busy("watches"))?;
-        let (response, events) = Events::open(self, head.caller, head.headers);
+        let (response, events) = Events::open(self, head);
         drop(self.parts.control.spawn(async move {
             feed(watch, events).await;
             drop(permit);

@@ -76,7 +76,7 @@ const WRITE: Callers = Callers::Writers(Role::Write);
 const ADMIN: Callers = Callers::Writers(Role::Admin);
 
 /// All calls. Of two paths that fit, the first one counts.
-static ROWS: [Row; 67] = [
+static ROWS: [Row; 72] = [
     row("GET", "/api/config", SECRETS, |inner, asked| {
         Box::pin(async move { inner.read_document(&asked.head).await })
     }),
@@ -162,9 +162,7 @@ static ROWS: [Row; 67] = [
     member("/api/cluster/transfer", |inner, asked| {
         Box::pin(async move { inner.change_members(Wish::Transfer, &asked.head).await })
     }),
-    row("GET", "/api/explain", ANY, |inner, asked| {
-        Box::pin(async move { blocking(move || inner.explain(&asked.head)).await })
-    }),
+    row("GET", "/api/explain", ANY, |inner, asked| Box::pin(inner.explain(asked.head))),
     row("GET", "/api/problems", ANY, |inner, asked| {
         Box::pin(async move { inner.problems(&asked.head).await })
     }),
@@ -243,6 +241,27 @@ static ROWS: [Row; 67] = [
     action("DELETE", "/api/bans/{address}/{bits}", WRITE, |inner, asked| {
         Box::pin(async move { inner.remove_bans(&asked).await })
     }),
+    row("GET", "/api/cache", READ, |inner, _| {
+        Box::pin(async move { Ok(inner.cache_statistics().await) })
+    }),
+    action("POST", "/api/cache/purge", WRITE, |inner, asked| {
+        Box::pin(async move { inner.purge_cache(&asked).await })
+    }),
+    row("GET", "/api/logins", READ, |inner, asked| {
+        Box::pin(blocking(move || Ok(inner.logins(&asked.head))))
+    }),
+    Row {
+        parameters: &["user", "middleware"],
+        ..action("DELETE", "/api/logins", WRITE, |inner, asked| {
+            Box::pin(async move { inner.end_logins(&asked).await })
+        })
+    },
+    Row {
+        parameters: &["user", "middleware"],
+        ..action("DELETE", "/api/logins/{id}", WRITE, |inner, asked| {
+            Box::pin(async move { inner.end_logins(&asked).await })
+        })
+    },
     row("GET", "/api/maintenance", READ, |inner, _| {
         Box::pin(async move { Ok(inner.maintenance()) })
     }),

@@ -8,6 +8,7 @@ use http::StatusCode;
 use pontoon_api::calls::Calls;
 use pontoon_api::dashboard::Dashboard;
 use pontoon_api::flow::Addresses;
+use pontoon_api::login_roles::LoginRoles;
 use pontoon_api::parts::{Parts, SettledLater};
 use pontoon_api::ping::Ping;
 use pontoon_api::rest::Rest;
@@ -169,6 +170,7 @@ pub(super) fn calls(
         readiness: plane.readiness.clone(),
         control: tokio::runtime::Handle::current(),
         writable: api.writable,
+        login_roles: login_roles(startup).map_err(anyhow::Error::msg)?,
         token_file: (!api.token_file.is_empty()).then(|| api.token_file.clone().into()),
         timeout: timeout.unwrap_or(CONTROL_GRACE),
         resolvers: startup
@@ -189,6 +191,14 @@ pub(super) fn calls(
         addresses: addresses(startup),
     })?;
     Ok(Some(calls))
+}
+
+/// `api.login`
+pub(super) fn login_roles(startup: &Startup) -> Result<Option<LoginRoles>, String> {
+    let login = startup.api.as_ref().and_then(|api| api.login.as_ref());
+    login
+        .map(|login| LoginRoles::new(&login.middleware, [&login.admin, &login.write, &login.read]))
+        .transpose()
 }
 
 /// The peer's name in its cluster; alone, that of the machine.

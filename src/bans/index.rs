@@ -1,4 +1,4 @@
-//! Records that are keyed by networks, as sorted ranges that a request can search without a lock or a clock.
+//! Records that are keyed by networks, as sets that a request can search without a lock or a clock.
 //!
 //! A key is `NETWORK[#TAG][ SCOPE]`. The index is rebuilt when records change or expire.
 
@@ -11,54 +11,19 @@ use arc_swap::{ArcSwap, Guard};
 use ipnet::IpNet;
 use pontoon_base::clock;
 use pontoon_base::task::Group;
-use pontoon_cluster::records::{Kind, Table, Write};
-use pontoon_cluster::{ProposeError, Replica, Reply, Revision, WriteRecords};
-use pontoon_http::networks::{self, Ranges};
+use pontoon_cluster::records::{Kind, Table};
+use pontoon_cluster::{Replica, Revision};
+use pontoon_http::networks;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::address_set::AddressSet;
 
 /// The pause after a rebuild, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 /// The wall clock may jump, so the next expiry is looked at again after this.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(10);
-const WRITES_AT_ONCE: usize = 2000;
-
-#[derive(Debug, thiserror::Error)]
-pub enum WriteError {
-    #[error(transparent)]
-    Propose(#[from] ProposeError),
-    #[error("rejected: {0}")]
-    Refused(String),
-}
-
-/// Carries out any number of writes, in parts. Returns the revision of the last.
-pub async fn write(
-    replica: &Replica,
-    writes: &[Write],
-    fence: Option<&(String, u64)>,
-) -> Result<Revision, WriteError> {
-    let mut revision = Revision(0);
-    for part in writes.chunks(WRITES_AT_ONCE) {
-        let applied = replica
-            .propose(WriteRecords { writes: part.to_vec(), fence: fence.cloned() }.into())
-            .await?;
-        if let Reply::Refused { reason, .. } = applied.reply {
-            return Err(WriteError::Refused(reason));
-        }
-        revision = applied.revision;
-    }
-    Ok(revision)
-}
-
-/// A write that expires. A lifetime of 0 would mean never.
-pub fn expiring(write: Write, lifetime: Duration) -> Write {
-    Write { ttl_ms: milliseconds(lifetime).max(1), ..write }
-}
-
-pub fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
 
 /// A single address is written without a prefix length.
 pub fn text(network: IpNet) -> String {
@@ -83,7 +48,7 @@ pub fn parse(key: &str) -> Option<(IpNet, &str)> {
 pub struct Snapshot {
     /// What it was built from.
     pub table: Table,
-    scopes: BTreeMap<String, Ranges>,
+    scopes: BTreeMap<String, AddressSet>,
     next_expiry_ms: Option<u64>,
 }
 
@@ -100,7 +65,7 @@ impl Snapshot {
         }
         let scopes = scopes
             .into_iter()
-            .map(|(scope, all)| (scope.to_owned(), all.into_iter().collect()))
+            .map(|(scope, all)| (scope.to_owned(), AddressSet::new(all)))
             .collect();
         Self { table, scopes, next_expiry_ms }
     }
@@ -165,7 +130,7 @@ impl Index {
         if is_stale {
             let index = self.clone();
             let rebuild = move || {
-                index.snapshot.store(Arc::new(Snapshot::new(table, milliseconds(clock::now()))));
+                index.snapshot.store(Arc::new(Snapshot::new(table, clock::now_ms())));
             };
             drop(tokio::task::spawn_blocking(rebuild).await);
         }

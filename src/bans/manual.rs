@@ -6,11 +6,11 @@ use std::time::Duration;
 use ipnet::IpNet;
 use pontoon_base::clock;
 use pontoon_cluster::records::{Kind, Table, Write};
-use pontoon_cluster::{Replica, Revision};
+use pontoon_cluster::{Replica, Revision, WriteError};
 use pontoon_http::networks::{self, NetworkError};
 use tokio::time::Instant;
 
-use crate::index::{self, WriteError, milliseconds};
+use crate::index;
 use crate::{Bans, EVERYWHERE};
 
 const REASON_BYTES_MAX: usize = 500;
@@ -54,7 +54,7 @@ pub fn network(text: &str) -> Result<IpNet, Error> {
 }
 
 fn stored(table: &Table) -> impl Iterator<Item = Entry> {
-    let now_ms = milliseconds(clock::now());
+    let now_ms = clock::now_ms();
     table.records().iter().filter(move |(_, record)| record.is_live(now_ms)).filter_map(
         |(key, record)| {
             let ((network, scope), reason) =
@@ -117,10 +117,8 @@ impl Bans {
             {
                 return Err(Error::Exempt(index::text(*network)));
             }
-            Ok(index::expiring(
-                Write::put(Kind::Bans, index::key(*network, EVERYWHERE), reason.clone()),
-                duration,
-            ))
+            Ok(Write::put(Kind::Bans, index::key(*network, EVERYWHERE), reason.clone())
+                .expiring(duration))
         };
         self.commit(replica, &banned.iter().map(write).collect::<Result<Vec<_>, _>>()?).await
     }
@@ -152,7 +150,7 @@ impl Bans {
     }
 
     async fn commit(&self, replica: &Replica, writes: &[Write]) -> Result<Revision, Error> {
-        let revision = index::write(replica, writes, None).await?;
+        let revision = replica.write_records(writes, None).await?;
         self.index.wait(INDEX_WAIT_MAX, |reached| reached >= revision).await;
         Ok(revision)
     }

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::FutureExt as _;
 use http::StatusCode;
 use pontoon_config::value::Duration;
 use pontoon_http::networks::Networks;
-use pontoon_http::{Failure, ProxyError, Request, Response};
+use pontoon_http::{Answering, Failure, ProxyError, Request, Response, pinned};
 use pontoon_middleware::ban::Ban;
 use pontoon_middleware::plugin::Builder;
 use pontoon_middleware::statuses::Statuses;
@@ -131,17 +131,27 @@ impl Banner {
     }
 }
 
-#[async_trait]
 impl Middleware for Banner {
-    async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
+    /// It often runs for every request of an entry point, so its future is built in place.
+    fn handle<'s, 'n, 'f>(&'s self, request: Request, next: Next<'n>) -> Answering<'f>
+    where
+        's: 'f,
+        'n: 'f,
+        Self: 'f,
+    {
         let client = request.exchange().client();
         if self.jail.is_banned(client) && !self.exempt.contains(client) {
-            return Ok(because("the client is banned", status_response(self.status)));
+            return Box::pin(std::future::ready(Ok(because(
+                "the client is banned",
+                status_response(self.status),
+            ))));
         }
-        let result = next.run(request).await;
-        if self.is_failure(&result) && !self.exempt.contains(client) {
-            self.jail.fail(client);
-        }
-        result
+        pinned(move || {
+            next.run(request).inspect(move |result| {
+                if self.is_failure(result) && !self.exempt.contains(client) {
+                    self.jail.fail(client);
+                }
+            })
+        })
     }
 }

@@ -154,14 +154,11 @@ impl Bans {
             let writes: HashMap<_, _> =
                 bans.iter().map(|ban| (index::key(ban.network, &ban.rule.scope), ban)).collect();
             let write = |(key, ban): (String, &Provisional)| {
-                index::expiring(
-                    Write::put(Kind::Bans, key, ban.rule.reason.as_bytes()),
-                    ban.until - now,
-                )
+                Write::put(Kind::Bans, key, ban.rule.reason.as_bytes()).expiring(ban.until - now)
             };
-            let Err(error) =
-                index::write(replica, &writes.into_iter().map(write).collect::<Vec<_>>(), None)
-                    .await
+            let Err(error) = replica
+                .write_records(&writes.into_iter().map(write).collect::<Vec<_>>(), None)
+                .await
             else {
                 for Provisional { rule, network, .. } in &bans {
                     info!(

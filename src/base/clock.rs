@@ -21,6 +21,16 @@ pub fn now() -> Duration {
     if skew_ms < 0 { system().saturating_add(skew) } else { system().saturating_sub(skew) }
 }
 
+/// [`now`] in milliseconds.
+pub fn now_ms() -> u64 {
+    milliseconds(now())
+}
+
+/// Whole milliseconds.
+pub fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// As [`now`], without the correction.
 #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the wall clock")]
 pub fn system() -> Duration {

@@ -7,6 +7,7 @@ pub mod hashed;
 pub mod hex;
 pub mod html;
 pub mod log_throttle;
+pub mod lookups;
 pub mod parent_domains;
 pub mod percent;
 pub mod recent;

@@ -143,6 +143,9 @@ fn told(one: &Value, with_internal: bool) -> Vec<String> {
             text(middleware, "name"),
             text(middleware, "type")
         ));
+        for state in middleware["cache"].as_array().into_iter().flatten() {
+            lines.push(format!("    at {}: {}", text(state, "peer"), text(state, "state")));
+        }
     }
     if one["service"].is_object() {
         add_service(&one["service"], 1, &mut lines);

@@ -2,6 +2,7 @@
 
 mod ai;
 mod ban;
+mod cache;
 mod certificate;
 mod check;
 mod client;
@@ -14,6 +15,7 @@ mod geoip;
 mod healthcheck;
 mod http;
 mod list_file;
+mod logins;
 mod maintenance;
 mod man;
 mod members;
@@ -93,6 +95,10 @@ enum Command {
     Waf(waf::Arguments),
     /// Ban addresses and networks on all peers, list bans, and lift them
     Ban(ban::Arguments),
+    /// Show the HTTP cache's hit ratio and size, and purge it on all peers
+    Cache(cache::Arguments),
+    /// List the users who have logged in through OIDC, and end their logins
+    Logins(logins::Arguments),
     /// Install and query the databases of countries and autonomous systems
     Geoip(geoip::Arguments),
     /// Take a router out of service on all peers, and put it back
@@ -180,6 +186,8 @@ fn command(command: Command) -> anyhow::Result<ExitCode> {
         Command::Ai(arguments) => ai::run(arguments),
         Command::Waf(arguments) => waf::run(&arguments),
         Command::Ban(arguments) => ban::run(&arguments),
+        Command::Cache(arguments) => cache::run(&arguments),
+        Command::Logins(arguments) => logins::run(&arguments),
         Command::Geoip(arguments) => geoip::run(&arguments),
         Command::Maintenance(arguments) => maintenance::run(&arguments),
         Command::Server(arguments) => server::run(&arguments),

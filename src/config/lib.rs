@@ -10,5 +10,6 @@ pub mod invisible;
 pub mod node;
 pub mod quote;
 pub mod reason;
+pub mod size;
 pub mod text;
 pub mod value;

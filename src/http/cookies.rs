@@ -27,7 +27,13 @@ pub fn get<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 /// Removes the cookies whose name `is_unwanted` accepts.
 pub fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&[u8]) -> bool) {
     let is_kept = |pair: &&[u8]| !pair.split(|byte| *byte == b'=').next().is_some_and(&is_unwanted);
-    let rest = pairs(headers).filter(is_kept).collect::<Vec<_>>().join(&b"; "[..]);
+    let mut rest = Vec::new();
+    for pair in pairs(headers).filter(is_kept) {
+        if !rest.is_empty() {
+            rest.extend_from_slice(b"; ");
+        }
+        rest.extend_from_slice(pair);
+    }
     match HeaderValue::from_bytes(&rest) {
         Ok(rest) if !rest.is_empty() => headers.insert(COOKIE, rest),
         _ => headers.remove(COOKIE),

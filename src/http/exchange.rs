@@ -1,7 +1,7 @@
 //! One request and its response: what access log, metrics and traces will tell of it.
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use ::http::HeaderMap;
@@ -23,6 +23,7 @@ pub struct Exchange {
     pub started: Instant,
     record: Mutex<Record>,
     request_bytes: AtomicU64,
+    is_identified: AtomicBool,
     /// For interim responses, where the client understands them.
     pub informational: Option<Informational>,
     /// The name that the host is an alias of, or the host itself; only with `hostResolver.cnameFlattening`.
@@ -132,6 +133,7 @@ impl Exchange {
             started,
             record: Mutex::default(),
             request_bytes: AtomicU64::new(0),
+            is_identified: AtomicBool::new(false),
             informational: None,
             flat_host: OnceLock::new(),
             trace: OnceLock::new(),
@@ -152,6 +154,17 @@ impl Exchange {
     /// The record, for a moment: never across an await. Nobody else holds it, so this does not wait.
     pub fn record(&self) -> MutexGuard<'_, Record> {
         self.record.lock()
+    }
+
+    /// The request enters a middleware that identifies its user.
+    pub fn note_identification(&self) {
+        self.is_identified.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a guard or a client certificate has identified the user. The request may no longer show the credentials.
+    pub fn is_identified(&self) -> bool {
+        self.is_identified.load(Ordering::Relaxed)
+            || self.connection.tls.as_ref().is_some_and(|tls| !tls.peer_certificates.is_empty())
     }
 
     /// Counts bytes of the request's body.

@@ -8,7 +8,9 @@ mod boxed_in_place;
 mod cancel_limit;
 pub mod client_address;
 mod client_resources;
+pub mod conditions;
 mod connection;
+pub mod content;
 pub mod cookies;
 mod date;
 mod drain;
@@ -30,8 +32,10 @@ mod interim;
 pub mod linger;
 pub mod networks;
 pub mod outcomes;
+mod pages;
 pub mod path;
 pub mod pattern;
+pub mod ranges;
 mod request;
 mod request_timeouts;
 pub mod splice;
@@ -135,6 +139,11 @@ pub trait Handler: Send + Sync {
     /// False where it hands requests straight to servers, whose heads can get the forwarded headers as text.
     fn reads_forwarded(&self) -> bool {
         true
+    }
+
+    /// Whether a request may pass a middleware here that admits only some clients.
+    fn has_guard(&self) -> bool {
+        false
     }
 }
 

@@ -1,5 +1,6 @@
 //! A request: its head, its body, and what is known of the exchange that it belongs to.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -103,6 +104,16 @@ impl Request {
     /// The `Host` header as it came; `None` when the client sent none.
     pub fn host(&self) -> Option<&str> {
         self.parts.headers.get(::http::header::HOST).and_then(|host| host.to_str().ok())
+    }
+
+    /// What `stripPrefix`, or a trusted proxy, has taken off the path.
+    pub fn stripped_prefix(&self) -> Cow<'_, str> {
+        let lines = self.parts.headers.get_all("x-forwarded-prefix");
+        let parts = lines
+            .iter()
+            .filter_map(|line| line.to_str().ok())
+            .map(|part| part.trim_end_matches('/'));
+        parts.filter(|part| part.starts_with('/')).fold(Cow::Borrowed(""), |all, part| all + part)
     }
 
     /// The scheme that the client used, as far as we know it.

@@ -4,7 +4,8 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::ops::Range;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
@@ -13,12 +14,17 @@ use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice
 use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::TcpStream;
 
+use crate::pages::Pages;
+
 /// Less than this is cheaper to copy.
 pub const BYTES_MIN: u64 = 16 * 1024;
-/// Pipes of the process: together half of what Linux lets a user have (`fs.pipe-user-pages-soft`).
+/// Pipes of the process: together about two thirds of what Linux lets a user have (`fs.pipe-user-pages-soft`).
 pub const PIPES_MAX: usize = 128;
 /// Linux counts a page for each fragment of a packet, however large that is.
 const PIPE_SIZE: usize = 256 * 1024;
+/// For content in memory, which then needs fewer calls. The most that Linux allows by default (`fs.pipe-max-size`).
+const LARGE_PIPE_SIZE: usize = 1024 * 1024;
+const LARGE_PIPES_MAX: usize = 16;
 /// What a slow reader can keep waiting in a pipe.
 const FILL_MAX: usize = 1024 * 1024;
 /// Empty pipes that a core keeps.
@@ -26,6 +32,7 @@ const IDLE_MAX: usize = 4;
 
 static LIMIT: AtomicUsize = AtomicUsize::new(PIPES_MAX);
 static OPEN: AtomicUsize = AtomicUsize::new(0);
+static LARGE: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     static IDLE: RefCell<Vec<Ends>> = const { RefCell::new(Vec::new()) };
@@ -68,6 +75,7 @@ impl Socket for TcpStream {
 struct Ends {
     read: OwnedFd,
     write: OwnedFd,
+    is_large: bool,
 }
 
 impl Ends {
@@ -81,7 +89,17 @@ impl Ends {
         if let Err(error) = fcntl_setpipe_size(&write, PIPE_SIZE) {
             tracing::debug!(%error, "cannot enlarge a pipe");
         }
-        Some(Self { read, write })
+        Some(Self { read, write, is_large: false })
+    }
+
+    fn enlarge(&mut self) {
+        let one_more = |large| (large < LARGE_PIPES_MAX).then_some(large + 1);
+        if !self.is_large && LARGE.fetch_update(Relaxed, Relaxed, one_more).is_ok() {
+            self.is_large = true;
+            if let Err(error) = fcntl_setpipe_size(&self.write, LARGE_PIPE_SIZE) {
+                tracing::debug!(%error, "cannot enlarge a pipe");
+            }
+        }
     }
 
     /// Only for an empty pipe: whoever takes it next would get another client's bytes.
@@ -97,6 +115,9 @@ impl Ends {
 impl Drop for Ends {
     fn drop(&mut self) {
         OPEN.fetch_sub(1, Relaxed);
+        if self.is_large {
+            LARGE.fetch_sub(1, Relaxed);
+        }
     }
 }
 
@@ -104,6 +125,8 @@ impl Drop for Ends {
 pub struct Piped {
     ends: Ends,
     bytes: usize,
+    /// More follows at once, so the last packet need not go out half full.
+    has_more: bool,
 }
 
 impl Piped {
@@ -118,7 +141,7 @@ impl Piped {
                 Ok(splice(socket, None, &ends.write, None, most, SpliceFlags::NONBLOCK)?)
             });
             if let Ok(bytes @ 1..) = filled {
-                return Poll::Ready(Some(Self { ends, bytes }));
+                return Poll::Ready(Some(Self { ends, bytes, has_more: false }));
             }
             ends.put_back();
             if !filled.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
@@ -128,14 +151,14 @@ impl Piped {
         Poll::Ready(None)
     }
 
-    /// Takes up to `most` bytes of a file that is in memory, from `offset` on. `None` where an ordinary read has to.
-    pub fn of_file(file: &std::fs::File, mut offset: u64, most: u64) -> Option<Self> {
-        let most = usize::try_from(most).unwrap_or(FILL_MAX).min(FILL_MAX);
-        let ends = IDLE.with_borrow_mut(Vec::pop).or_else(Ends::open)?;
-        let filled =
-            splice(file, Some(&mut offset), &ends.write, None, most, SpliceFlags::NONBLOCK);
-        if let Ok(bytes @ 1..) = filled {
-            return Some(Self { ends, bytes });
+    /// Takes the first bytes of `range`. `None` where they have to be copied.
+    pub(crate) fn of_pages(pages: &Pages, range: Range<usize>) -> Option<Self> {
+        let (mut ends, wanted) = (IDLE.with_borrow_mut(Vec::pop).or_else(Ends::open)?, range.len());
+        if wanted > PIPE_SIZE {
+            ends.enlarge();
+        }
+        if let Some(bytes @ 1..) = pages.lend(ends.write.as_fd(), range) {
+            return Some(Self { ends, bytes, has_more: bytes < wanted });
         }
         ends.put_back();
         None
@@ -152,11 +175,13 @@ impl Piped {
         socket: &TcpStream,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        let Some(Self { ends, bytes }) = slot else { return Poll::Ready(Ok(0)) };
+        let Some(Self { ends, bytes, has_more }) = slot else { return Poll::Ready(Ok(0)) };
+        let flags = SpliceFlags::NONBLOCK
+            | if *has_more { SpliceFlags::MORE } else { SpliceFlags::empty() };
         let count = loop {
             ready!(socket.poll_write_ready(cx))?;
             let drained = socket.try_io(Interest::WRITABLE, || {
-                Ok(splice(&ends.read, None, socket, None, *bytes, SpliceFlags::NONBLOCK)?)
+                Ok(splice(&ends.read, None, socket, None, *bytes, flags)?)
             });
             match drained {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

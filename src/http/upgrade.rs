@@ -12,7 +12,7 @@ use http_body::Body as _;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::Response;
 use super::splice::Socket;
@@ -139,12 +139,29 @@ impl Future for OnUpgrade {
 
 /// In the extensions of a response that opens a tunnel: keeps values for as long as the tunnel lasts.
 #[derive(Clone, Default)]
-pub struct UntilEnd(Arc<Mutex<Vec<Box<dyn Send>>>>);
+pub struct UntilEnd(Arc<Tunnel>);
+
+#[derive(Default)]
+struct Tunnel {
+    kept: Mutex<Vec<Box<dyn Send>>>,
+    close: Notify,
+}
 
 impl UntilEnd {
     /// `value` is dropped with the tunnel; at once where that has ended already.
     pub fn keep(self, value: impl Send + 'static) {
-        self.0.lock().push(Box::new(value));
+        self.0.kept.lock().push(Box::new(value));
+    }
+
+    /// A function that closes the tunnel, and does not keep it alive.
+    pub fn closer(&self) -> impl FnOnce() + Send + use<> {
+        let tunnel = Arc::downgrade(&self.0);
+        move || tunnel.upgrade().iter().for_each(|tunnel| tunnel.close.notify_one())
+    }
+
+    /// Completes when the tunnel has to close.
+    pub async fn closing(&self) {
+        self.0.close.notified().await;
     }
 }
 

@@ -7,6 +7,14 @@ pub fn host_of(authority: &str) -> &str {
     authority.rsplit_once('@').map_or(authority, |(_login, host)| host)
 }
 
+/// `HOST` of `HOST:PORT`. An IPv6 address keeps its brackets.
+pub fn without_port(authority: &str) -> &str {
+    authority
+        .rsplit_once(':')
+        .filter(|(_, port)| !port.contains(']'))
+        .map_or(authority, |(host, _)| host)
+}
+
 /// `url` with `stand_in` in the place of its `NAME:PASSWORD@`, where it has one.
 pub fn replace_login<'a>(url: &'a str, stand_in: &str) -> Cow<'a, str> {
     let replaced = || {

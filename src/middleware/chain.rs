@@ -63,6 +63,10 @@ impl Chain {
 }
 
 impl Handler for Chain {
+    fn has_guard(&self) -> bool {
+        Next { rest: &self.middlewares, last: Last::Handler(&self.last) }.has_guard()
+    }
+
     fn handle<'s, 'f>(&'s self, request: Request) -> Answering<'f>
     where
         's: 'f,
@@ -91,6 +95,24 @@ impl Next<'_> {
     /// The first annotation of type `T` among the middlewares that follow.
     pub fn annotation<T: 'static>(&self) -> Option<&T> {
         self.rest.iter().find_map(|middleware| middleware.annotation()?.downcast_ref())
+    }
+
+    /// Whether a middleware that follows admits only some clients. Those of child routers are not known here.
+    pub fn has_guard(&self) -> bool {
+        self.rest.iter().any(|middleware| middleware.is_guard())
+            || match self.last {
+                Last::Handler(handler) => handler.has_guard(),
+                Last::Outer(next) => next.has_guard(),
+            }
+    }
+
+    /// What follows, for work that outlives the request.
+    pub fn detached(self) -> Chain {
+        let last = match self.last {
+            Last::Handler(handler) => handler.clone(),
+            Last::Outer(next) => Arc::new(next.detached()),
+        };
+        Chain::new(self.rest.to_vec(), last)
     }
 
     pub async fn run(self, mut request: Request) -> Result<Response, ProxyError> {

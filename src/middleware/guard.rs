@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::Options;
+use super::plugin::Registry;
 use super::source::{AddressKind, IpStrategy, SourceCriterion};
 
 /// Types that only change requests and responses. Any other type is a guard, so that a new one fails closed.
@@ -46,7 +47,30 @@ pub enum Reliance {
     ForwardedHeaders,
 }
 
+/// Whom a middleware admits. A cache must not hand its responses to others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// Every client, though it may limit rates or reject what a request contains.
+    Open,
+    /// Some clients, by their address.
+    Restricted,
+    /// Users whom it has identified.
+    Identified,
+}
+
 impl Options {
+    /// An unknown type counts as identifying, so that a new one fails closed.
+    pub fn access(&self, plugins: &Registry) -> Access {
+        match self.kinds().first().copied().unwrap_or_default() {
+            "plugin" => plugins.access(&self.type_name()),
+            "ban" | "geoIP" | "ipAllowList" | "ipDenyList" | "ipWhiteList" => Access::Restricted,
+            "buffering" | "chain" | "encodedCharacters" | "fixedStatus" | "headers"
+            | "inFlightReq" | "rateLimit" | "serverName" => Access::Open,
+            kind if TRANSFORMERS.contains(&kind) => Access::Open,
+            _ => Access::Identified,
+        }
+    }
+
     /// Whether it may reject requests; without a type, that is unknown. A chain counts too, whatever its parts are.
     pub fn is_guard(&self) -> bool {
         let kinds = self.kinds();

@@ -92,6 +92,11 @@ pub trait Middleware: Send + Sync {
         None
     }
 
+    /// Whether it admits only some clients, which [`named`] knows.
+    fn is_guard(&self) -> bool {
+        false
+    }
+
     /// Its qualified name, which [`named`] gives it.
     fn name(&self) -> Option<&Arc<str>> {
         None

@@ -1,24 +1,26 @@
-//! A middleware with its name, which failure reasons need.
+//! A middleware with its name, which failure reasons need, and with whom it admits, which caches need.
 
 use std::any::Any;
 use std::sync::Arc;
 
 use pontoon_http::{Answering, Request};
 
+use super::guard::Access;
 use super::{Middleware, Next, Shared};
 
 struct Named {
     name: Arc<str>,
+    access: Access,
     inner: Shared,
 }
 
 /// `inner` under the qualified `name`.
-pub fn named(name: &str, inner: Shared) -> Shared {
+pub fn named(name: &str, access: Access, inner: Shared) -> Shared {
     // One that only edits never responds itself.
     if inner.edits().is_some() {
         return inner;
     }
-    Arc::new(Named { name: name.into(), inner })
+    Arc::new(Named { name: name.into(), access, inner })
 }
 
 impl Middleware for Named {
@@ -29,7 +31,14 @@ impl Middleware for Named {
         'n: 'f,
         Self: 'f,
     {
+        if self.access == Access::Identified {
+            request.exchange().note_identification();
+        }
         self.inner.handle(request, next)
+    }
+
+    fn is_guard(&self) -> bool {
+        self.access != Access::Open
     }
 
     fn annotation(&self) -> Option<&dyn Any> {

@@ -20,6 +20,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::ban::Ban;
+use super::guard::Access;
 use super::{Build, BuildContext, BuildError, Middleware, Next, Shared, status_text, unavailable};
 
 pub use config::SECRETS;
@@ -43,6 +44,11 @@ pub trait Builder: Send + Sync {
         options: &Value,
         context: &BuildContext<'_>,
     ) -> Option<Result<Shared, BuildError>>;
+
+    /// Whom the middlewares of one of its names admit.
+    fn access(&self, _name: &str) -> Access {
+        Access::Identified
+    }
 
     /// Builds the middleware `ban`, if this is its builder.
     fn build_ban(&self, _: &Ban, _: &BuildContext<'_>) -> Option<Result<Shared, BuildError>> {
@@ -70,6 +76,16 @@ impl Registry {
     ) -> Result<Shared, BuildError> {
         let built = self.builders.iter().find_map(|builder| builder.build_ban(options, context));
         built.unwrap_or_else(|| Err(BuildError::option("ban", "this binary has no bans")))
+    }
+
+    pub(super) fn access(&self, name: &str) -> Access {
+        let knows = |builder: &&Arc<dyn Builder>| builder.names().iter().any(|known| known == name);
+        let loosely = |builder: &&Arc<dyn Builder>| {
+            builder.names().iter().any(|known| known.eq_ignore_ascii_case(name))
+        };
+        let builder =
+            self.builders.iter().find(knows).or_else(|| self.builders.iter().find(loosely));
+        builder.map_or(Access::Identified, |builder| builder.access(name))
     }
 
     fn unknown(&self, name: &str) -> BuildError {

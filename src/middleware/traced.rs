@@ -42,6 +42,10 @@ impl Middleware for Traced {
         self.inner.annotation()
     }
 
+    fn is_guard(&self) -> bool {
+        self.inner.is_guard()
+    }
+
     fn name(&self) -> Option<&Arc<str>> {
         Some(&self.name)
     }

@@ -22,6 +22,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use pontoon_base::cores::is_sweep_due;
 use pontoon_http::geo;
+use pontoon_middleware::guard::Access;
 use pontoon_middleware::plugin::config::typed;
 use pontoon_middleware::plugin::{Absent, Builder, OnFailure};
 use pontoon_middleware::{BuildContext, BuildError, Shared};
@@ -82,6 +83,10 @@ impl Default for Firewalls {
 }
 
 impl Builder for Firewalls {
+    fn access(&self, _name: &str) -> Access {
+        Access::Open
+    }
+
     fn names(&self) -> Vec<String> {
         vec![NAME.to_owned()]
     }

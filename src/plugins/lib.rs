@@ -22,8 +22,11 @@ use pontoon_adapters::Adapters;
 use pontoon_bans::Bans;
 use pontoon_base::backoff::Backoff;
 use pontoon_base::task::Group;
+use pontoon_cache::Caches;
 use pontoon_control::documents::Store;
+use pontoon_control::lag::Monitored;
 use pontoon_http::networks::{self, Networks};
+use pontoon_login::Logins;
 use pontoon_middleware::plugin::{Builder, Registry};
 use pontoon_startup::Startup;
 use tokio::time::sleep;
@@ -47,6 +50,8 @@ pub struct Plugins {
     pub registry: Arc<Registry>,
     pub firewalls: Arc<Firewalls>,
     pub bans: Arc<Bans>,
+    pub caches: Arc<Caches>,
+    logins: Arc<Logins>,
     pub adapters: Arc<Adapters>,
     pub databases: Arc<geo::Databases>,
     guests: Arc<Guests>,
@@ -66,13 +71,18 @@ impl Plugins {
         }
         let (bans, databases) =
             (Bans::new(&trusted_proxies(startup)), geo::Databases::new(startup));
-        let mut native: Vec<Arc<dyn Builder>> =
-            vec![firewalls.clone(), Arc::new(pontoon_bans::Middlewares(bans.clone()))];
+        let (caches, logins) = (Caches::new(startup), Arc::<Logins>::default());
+        let mut native: Vec<Arc<dyn Builder>> = vec![
+            firewalls.clone(),
+            Arc::new(pontoon_bans::Middlewares(bans.clone())),
+            Arc::new(pontoon_cache::Middlewares(caches.clone())),
+            Arc::new(pontoon_login::Middlewares(logins.clone())),
+        ];
         native.extend(built_in);
         let adapters = Arc::new(Adapters::new(startup, bans.clone(), native.clone()));
         let declared: [Arc<dyn Builder>; 2] = [guests.clone(), adapters.clone()];
         let registry = Arc::new(Registry::new(declared.into_iter().chain(native).collect()));
-        Self { registry, firewalls, bans, adapters, databases, guests }
+        Self { registry, firewalls, bans, caches, logins, adapters, databases, guests }
     }
 }
 
@@ -108,6 +118,7 @@ pub fn problems(startup: &Startup) -> Vec<String> {
     plugins
         .chain(rules.map(|error| format!("waf.rules: {error}")))
         .chain(geo::problems(startup))
+        .chain(pontoon_cache::startup_problem(startup))
         .collect()
 }
 
@@ -144,7 +155,13 @@ impl Loader {
         loader.answer_surveys();
         let first = join_all(loader.plugins.iter().map(|plugin| loader.load(plugin)));
         let (results, ()) = tokio::join!(first, loader.start_installed(tasks));
-        let Plugins { bans, adapters, databases, registry, .. } = &loader.loaded;
+        let Plugins { bans, caches, logins, adapters, databases, registry, .. } = &loader.loaded;
+        let node = Monitored::new(store.replica(), tasks);
+        caches.attach(&node);
+        logins.attach(&node);
+        if let Some(problem) = pontoon_cache::startup_problem(startup) {
+            error!("{problem}: the cache uses only memory");
+        }
         bans.start(store.replica(), tasks).await;
         adapters.start(store.replica(), tasks).await;
         databases.watch(registry, tasks);

@@ -109,6 +109,10 @@ impl Failover {
 
 #[async_trait]
 impl Handler for Failover {
+    fn has_guard(&self) -> bool {
+        self.main.has_guard() || self.fallback.has_guard()
+    }
+
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         if !self.main_up() {
             return self.fall_back(request).await;

@@ -1,6 +1,5 @@
 //! The service `files`: maps a request to a file below a root.
 
-mod body;
 mod conditions;
 mod store;
 

@@ -42,6 +42,10 @@ impl HighestRandomWeight {
 
 #[async_trait]
 impl Handler for HighestRandomWeight {
+    fn has_guard(&self) -> bool {
+        self.children.iter().any(|(service, _)| service.has_guard())
+    }
+
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let client = request.exchange().connection.remote_ip.as_bytes();
         let index = self.balancer.pick(client, &|index| self.usable(index));

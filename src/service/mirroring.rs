@@ -165,6 +165,10 @@ async fn run(mirror: &dyn Service, request: Request) {
 
 #[async_trait]
 impl Handler for Mirroring {
+    fn has_guard(&self) -> bool {
+        self.main.has_guard()
+    }
+
     /// Differs: mirrors start once the head of the answer is here; Traefik waits for its body too. The metrics of a
     /// mirror's service do not count the copies that it gets.
     async fn handle(&self, mut request: Request) -> Result<Response, ProxyError> {

@@ -74,6 +74,10 @@ fn of_part(error: BuildError, name: &str) -> BuildError {
 
 #[async_trait]
 impl Handler for Weighted {
+    fn has_guard(&self) -> bool {
+        self.children.iter().any(|child| child.service.has_guard())
+    }
+
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let Some((service, cookie)) = self.pick(request.headers()) else {
             return Err(ProxyError::NoServer);

@@ -42,6 +42,10 @@ pub struct Behind<H> {
 
 #[async_trait]
 impl<H: Handler> Handler for Behind<H> {
+    fn has_guard(&self) -> bool {
+        self.handler.has_guard()
+    }
+
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         self.handler.handle(request).await
     }

@@ -32,8 +32,8 @@ pub use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
 pub use not_built::not_built;
 
 pub use options::{
-    Api, Core, Experimental, GeoIp, Global, Hub, Ocsp, Ping, Plugin, PluginSettings,
-    ServersTransport, Spiffe, TcpServersTransport, Waf,
+    Api, ApiLogin, Core, Experimental, GeoIp, Global, HttpCache, Hub, Ocsp, Ping, Plugin,
+    PluginSettings, ServersTransport, Spiffe, TcpServersTransport, Waf,
 };
 
 pub use providers::{PRECEDENCE, Providers};
@@ -98,6 +98,8 @@ pub struct Startup {
     /// Pontoon extension. Databases of countries and autonomous systems. Default: none.
     #[serde(rename = "geoIP")]
     pub geo_ip: Option<GeoIp>,
+    /// Pontoon extension. The disk tier of the HTTP cache. Default: none.
+    pub http_cache: Option<HttpCache>,
     /// Pontoon extension. Limits of the AI gateway, under Traefik Hub's keys. The gateway does not need to be enabled.
     pub hub: Option<Hub>,
     /// High availability with other peers. Default: standalone.

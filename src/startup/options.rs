@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_config::size::ByteSize;
 use pontoon_config::value::{Duration, FileOrContent};
 use pontoon_middleware::plugin::OnFailure;
 use pontoon_options::options;
@@ -153,10 +154,27 @@ pub struct Api {
     pub disable_dashboard_ad: bool,
     /// Name shown in the dashboard. Default: none.
     pub dashboard_name: String,
-    /// Enables endpoints that change the configuration; requires `tokenFile` or a cluster. Default: false. Pontoon extension.
+    /// Enables endpoints that change the configuration; requires `tokenFile`, `login` or a cluster. Default: false. Pontoon extension.
     pub writable: bool,
     /// File with API tokens, one `name role sha256:HEX` per line; reloaded when it changes. Default: none. Pontoon extension.
     pub token_file: String,
+    /// Gives roles to users who have logged in through `plugin.oidc`. Default: none. Pontoon extension.
+    pub login: Option<ApiLogin>,
+}
+
+/// `api.login`. A user gets the highest role whose condition holds.
+#[options]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ApiLogin {
+    /// Qualified name of the `plugin.oidc` middleware in front of `api@internal`, such as `sso@file`. Required. Pontoon extension.
+    pub middleware: String,
+    /// Condition on the claims for the role `admin`. Default: nobody. Pontoon extension.
+    pub admin: String,
+    /// Condition on the claims for the role `write`. Default: nobody. Pontoon extension.
+    pub write: String,
+    /// Condition on the claims for the role `read`. Default: nobody. Pontoon extension.
+    pub read: String,
 }
 
 /// `ping`.
@@ -269,6 +287,18 @@ pub struct GeoIp {
     /// Pontoon extension. Local `MaxMind` DB files (`.mmdb`) of up to 256 MiB, read again when they change. Default: the databases
     /// from `pontoon geoip install`.
     pub databases: Vec<String>,
+}
+
+/// `httpCache`: what the middlewares `plugin.httpCache` of a peer share.
+#[options]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HttpCache {
+    /// Pontoon extension. Directory for a second tier of the cache, which survives restarts; not within `cluster.dataDir`. Default: none.
+    pub directory: String,
+    /// Pontoon extension. Size of that tier, such as `20Gi`. Default: 1Gi.
+    #[default(ByteSize(1 << 30))]
+    pub disk_limit: ByteSize,
 }
 
 /// `hub`.

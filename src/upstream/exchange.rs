@@ -320,8 +320,10 @@ impl Server {
         let until_end = UntilEnd::default();
         response.extensions_mut().insert(until_end.clone());
         super::spawn(async move {
-            tunnel::run(on_upgrade, upgraded).await;
-            drop(until_end);
+            tokio::select! {
+                () = tunnel::run(on_upgrade, upgraded) => {}
+                () = until_end.closing() => {}
+            }
         });
         Ok(response)
     }

@@ -108,10 +108,22 @@ impl Transport {
         tls: &ClientTls,
         max_idle_conns_per_host: i64,
     ) -> Result<Arc<Self>, BuildError> {
+        Self::build(&Options { max_idle_conns_per_host, ..Self::client_options(tls)? })
+    }
+
+    /// The TLS settings of such a transport, for a protocol other than HTTP.
+    pub fn client_config(tls: &ClientTls) -> Result<Arc<rustls::ClientConfig>, BuildError> {
+        let options = Self::client_options(tls)?;
+        check_files(&options)?;
+        let mut config = Arc::unwrap_or_clone(Configs::build(&options, None)?.http1);
+        config.alpn_protocols.clear();
+        Ok(Arc::new(config))
+    }
+
+    fn client_options(tls: &ClientTls) -> Result<Options, BuildError> {
         let mut options = Options {
             insecure_skip_verify: tls.insecure_skip_verify,
             server_name: tls.server_name.clone(),
-            max_idle_conns_per_host,
             ..Options::default()
         };
         if !tls.ca.is_empty() {
@@ -124,7 +136,7 @@ impl Transport {
             let (cert_file, key_file) = (tls.cert.clone(), tls.key.clone());
             options.certificates.push(Certificate { cert_file, key_file });
         }
-        Self::build(&options)
+        Ok(options)
     }
 
     /// From the end of a request until the head of its response.

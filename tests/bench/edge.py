@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import importlib
 import ipaddress
+import itertools
 import json
 import os
 import random
@@ -18,6 +19,7 @@ import statistics
 import subprocess
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -25,8 +27,12 @@ from typing import Any
 proxybench: Any = importlib.import_module("proxybench")
 
 BANS = 100_000
+API_PORT = 20999
+API = {"insecure": True, "writable": True}
+PEERS = {"one": "127.0.0.1:{h2c}"}
 SECRET = os.urandom(32).hex()
-SETTLE_SECONDS = 15
+CLUSTER = {"name": "one", "address": PEERS["one"], "dataDir": "{dir}/data", "secret": SECRET, "initialPeers": PEERS}
+SETTLE_SECONDS = 7
 FILES = {"1 kB": (1024, 64), "1 MB": (1 << 20, 16)}
 NGINX = """
 worker_processes 1; user root; error_log {dir}/error.log crit; pid {dir}/nginx.pid;
@@ -50,23 +56,15 @@ request = function() at = at % #requests + 1; return requests[at] end
 """
 
 
-def configuration(service: dict[str, Any], middlewares: list[str], api_port: int) -> str:
+def configuration(service: dict[str, Any], middleware: dict[str, Any] | None = None, **startup: Any) -> str:
     web = {"address": "127.0.0.1:{http}", "forwardedHeaders": {"trustedIPs": ["127.0.0.1"]}}
-    router = {"entryPoints": ["web"], "rule": "PathPrefix(`/`)", "service": "all", "middlewares": middlewares}
-    peer = "127.0.0.1:{h2c}"
-    peers = {"one": peer}
-    everything = {
-        "entryPoints": {"web": web, "traefik": {"address": f"127.0.0.1:{api_port}"}},
-        "api": {"insecure": True, "writable": True},
-        "cluster": {"name": "one", "address": peer, "dataDir": "{dir}/data", "secret": SECRET, "initialPeers": peers},
-        "providers": {"file": {"filename": "{dir}/config.yml"}},
-        "http": {
-            "routers": {"all": router},
-            "services": {"all": service},
-            "middlewares": {"ban": {"ban": {"status": ["401"]}}},
-        },
-    }
-    return json.dumps(everything, indent=1)
+    router: dict[str, Any] = {"entryPoints": ["web"], "rule": "PathPrefix(`/`)", "service": "all"}
+    http: dict[str, Any] = {"routers": {"all": router}, "services": {"all": service}}
+    if middleware:
+        router["middlewares"], http["middlewares"] = ["one"], {"one": middleware}
+    entry_points = {"web": web, **({"traefik": {"address": f"127.0.0.1:{API_PORT}"}} if "api" in startup else {})}
+    providers = {"file": {"filename": "{dir}/config.yml"}}
+    return json.dumps({"entryPoints": entry_points, "providers": providers, "http": http, **startup}, indent=1)
 
 
 def servers(setup: argparse.Namespace, templates: dict[str, str]) -> list[Any]:
@@ -74,8 +72,11 @@ def servers(setup: argparse.Namespace, templates: dict[str, str]) -> list[Any]:
     for name, text in templates.items():
         path = Path(setup.workdir, f"{name}.yml")
         path.write_text(text)
-        nginx, pontoon = "nginx -p {dir} -c {config} -g 'daemon off;'", f"{setup.pontoon} --configFile={{config}}"
-        setup.proxy.append(f"{name}={nginx if name.startswith('nginx') else pontoon}")
+        commands = {
+            "nginx": "nginx -p {dir} -c {config} -g 'daemon off;'",
+            "Varnish": "varnishd -j none -F -n {dir}/work -a 127.0.0.1:{http} -f {config} -s malloc,256m",
+        }
+        setup.proxy.append(f"{name}={commands.get(name.split('-')[0], f'{setup.pontoon} --configFile={{config}}')}")
         setup.config.append(f"{name}={path}")
     return list(proxybench.make_proxies(setup, []))
 
@@ -102,7 +103,7 @@ def files(setup: argparse.Namespace) -> None:
     templates = {
         "nginx": NGINX % ("", root),
         "nginx-with-open_file_cache": NGINX % ("open_file_cache max=100;", root),
-        "Pontoon": configuration({"files": {"root": str(root)}}, [], 0),
+        "Pontoon": configuration({"files": {"root": str(root)}}),
     }
     all_servers = servers(setup, templates)
     for title, (size, connections) in FILES.items():
@@ -111,52 +112,61 @@ def files(setup: argparse.Namespace) -> None:
         compare(title, all_servers, setup)
 
 
-def memory_mb(server: Any) -> float:
+def resident_mb(server: Any, after_seconds: int = 0) -> float:
     """Without the pages of the binary, which depend on the code that has run."""
-    time.sleep(SETTLE_SECONDS)
+    time.sleep(after_seconds)
     status = dict(line.split(":") for line in Path(f"/proc/{server.p.pid}/status").read_text().splitlines())
     return int(status["RssAnon"].split()[0]) * 1.024e-3
 
 
-def fill(server: Any, setup: argparse.Namespace, api_port: int) -> None:
-    numbers = random.Random(1).sample(range(11 << 24, 100 << 24, 2), BANS)
+def use_script(setup: argparse.Namespace, workload: str, lua: str, connections: int) -> None:
+    script = Path(setup.workdir, f"{workload}.lua")
+    script.write_text(lua)
+    proxybench.W[workload] = ("wrk", "http", "/", connections, {}, workload)
+    proxybench.head_arguments = lambda asked: ["-s", str(script)] if asked == workload else []
+
+
+def fill(server: Any, setup: argparse.Namespace, token: str, lists: int) -> str:
+    """Adds so many lists of bans, and returns the memory that each has taken."""
+    numbers = random.Random(1).sample(range(11 << 24, 100 << 24, 2), lists * BANS)
     listed = Path(setup.workdir, "addresses")
-    listed.write_text("".join(f"{ipaddress.ip_address(number)}\n" for number in numbers))
+    add = [setup.pontoon, "ban", "add", "--file", str(listed), "--api", f"http://127.0.0.1:{API_PORT}"]
     try:
         server.start()
-        empty = memory_mb(server)
-        create = [setup.pontoon, "token", "create", "bench", "--role", "write", "--pid", str(server.p.pid)]
-        token = subprocess.check_output(create, text=True).strip()
-        add = [setup.pontoon, "ban", "add", "--file", str(listed), "--api", f"http://127.0.0.1:{api_port}"]
-        subprocess.run(add, check=True, env={**os.environ, "PONTOON_TOKEN": token}, stdout=subprocess.DEVNULL)
-        added = memory_mb(server)
-        server.stop()
-        server.start()
-        restarted = memory_mb(server)
+        sizes = [resident_mb(server, SETTLE_SECONDS)]
+        for first in range(lists):
+            listed.write_text("".join(f"{ipaddress.ip_address(number)}\n" for number in numbers[first::lists]))
+            subprocess.run(add, check=True, env={**os.environ, "PONTOON_TOKEN": token}, capture_output=True)
+            sizes.append(resident_mb(server, SETTLE_SECONDS))
     finally:
         server.stop()
-    print(f"{BANS:,} bans: {added - empty:.1f} MB once added, {restarted - empty:.1f} MB after a restart", flush=True)
+    return ", ".join(f"{after - before:.1f}" for before, after in itertools.pairwise(sizes))
 
 
 def bans(setup: argparse.Namespace) -> None:
-    service, api_port = {"respond": {"body": "ok"}}, setup.base_port - 1
+    service, ban = {"respond": {"body": "ok"}}, {"ban": {"status": ["401"]}}
+    made = subprocess.check_output([setup.pontoon, "token", "bench", "--role", "write"], text=True)
+    token, line = (line.split(": ")[1] for line in made.splitlines())
+    Path(setup.workdir, "tokens").write_text(line)
+    api = {**API, "tokenFile": f"{setup.workdir}/tokens"}
     templates = {
-        "without-ban": configuration(service, [], 0),
-        "empty-list": configuration(service, ["ban"], 0),
-        "full-list": configuration(service, ["ban"], api_port),
+        "alone": configuration(service, ban, api=api),
+        "cluster": configuration(service, ban, api=api, cluster=CLUSTER),
+        "full-list": configuration(service, ban, api=api, cluster=CLUSTER),
     }
-    all_servers = servers(setup, templates)
-    fill(all_servers[-1], setup, api_port)
-    script = Path(setup.workdir, "clients.lua")
-    script.write_text(CLIENTS)
-    proxybench.W["bans"] = ("wrk", "http", "/", 64, {}, "bans")
-    proxybench.head_arguments = lambda workload: ["-s", str(script)] if workload == "bans" else []
-    compare("bans", all_servers, setup)
+    *growing, full = servers(setup, templates)
+    for server in growing:
+        print(f"memory for each {BANS:,} bans, {server.name}: {fill(server, setup, token, 3)} MB", flush=True)
+    fill(full, setup, token, 1)
+    guards = {"without-ban": None, "empty-list": ban, "full-list": ban}
+    use_script(setup, "bans", CLIENTS, 64)
+    # The third finds the list in its data directory.
+    templates = {name: configuration(service, guard, cluster=CLUSTER) for name, guard in guards.items()}
+    compare("bans", servers(setup, templates), setup)
 
 
-def main() -> None:
-    parts = {"files": files, "bans": bans}
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+def run(parts: dict[str, Callable[[argparse.Namespace], None]], description: str) -> None:
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("pontoon", type=Path, help="the Pontoon binary")
     parser.add_argument("--only", choices=parts, help="run one part")
     parser.add_argument("--rounds", type=int, default=7)
@@ -165,7 +175,7 @@ def main() -> None:
     proxybench.own_netns()
     cores = sorted(os.sched_getaffinity(0))
     os.sched_setaffinity(0, {cores[-1]})
-    setup.threads, setup.duration, setup.base_port, setup.backend_port = 1, 2, 21000, 0
+    setup.threads, setup.duration, setup.base_port, setup.backend_port = 1, 2, 21000, 20998
     setup.proxy_cpus, setup.load_cpus = {cores[0]}, {cores[-1]}
     with tempfile.TemporaryDirectory(prefix="pontoon-edge-") as setup.workdir:
         proxybench.make_cert(setup)
@@ -175,4 +185,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run({"files": files, "bans": bans}, __doc__)

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pontoon_state::Value;
 use pontoon_state::command::{Operation, Revision, WriteRecords};
 use pontoon_state::records::{Kind, Record, Records, Write};
 use prost::Message as _;
@@ -20,7 +21,7 @@ pub(super) fn command_to(command: &WriteRecords) -> proto::WriteRecords {
         proto::RecordWrite {
             kind: write.kind as u32,
             key: write.key.clone(),
-            value: write.value.as_ref().map(pontoon_state::Value::to_bytes),
+            value: write.value.as_ref().map(Value::to_bytes),
             expected,
             present,
             ttl_ms: write.ttl_ms,
@@ -31,12 +32,24 @@ pub(super) fn command_to(command: &WriteRecords) -> proto::WriteRecords {
     proto::WriteRecords { writes, fence_name, fence_term }
 }
 
+/// Makes values, of which equal neighbors share their memory: a list of bans has one reason.
+fn sharing() -> impl FnMut(Bytes) -> Value {
+    let mut last = Value::default();
+    move |bytes| {
+        if *last != *bytes {
+            last = bytes.into();
+        }
+        last.clone()
+    }
+}
+
 pub(super) fn command_of(message: proto::WriteRecords) -> Result<Operation, Error> {
+    let mut shared = sharing();
     let write = |write: proto::RecordWrite| {
         Ok(Write {
             kind: Kind::from_number(write.kind).ok_or(Error::Newer)?,
             key: write.key,
-            value: write.value.map(Into::into),
+            value: write.value.map(&mut shared),
             expected: expected_of(write.expected, write.present),
             ttl_ms: write.ttl_ms,
         })
@@ -77,8 +90,9 @@ pub(crate) fn batches(records: &Records) -> impl Iterator<Item = Vec<u8>> + Send
 /// The kind of a batch, and its records.
 pub(crate) fn batch_of(bytes: Bytes) -> Result<(Kind, Vec<(String, Record)>), Error> {
     let batch = proto::RecordBatch::decode(bytes)?;
+    let mut shared = sharing();
     let record = |proto::StoredRecord { key, value, revision, expires_ms }| {
-        (key, Record { revision: Revision(revision), expires_ms, value: value.into() })
+        (key, Record { revision: Revision(revision), expires_ms, value: shared(value) })
     };
     let kind = Kind::from_number(batch.kind).ok_or(Error::Newer)?;
     Ok((kind, batch.records.into_iter().map(record).collect()))

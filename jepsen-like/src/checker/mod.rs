@@ -16,6 +16,7 @@ pub(crate) mod liveness;
 pub(crate) mod members;
 pub(crate) mod provider;
 pub(crate) mod registers;
+pub(crate) mod revocations;
 pub(crate) mod sessions;
 pub(crate) mod sets;
 pub(crate) mod traffic;
@@ -118,6 +119,9 @@ pub(crate) fn judge(history: &History) -> Vec<String> {
         let seen = history.guarded.get(&guard).cloned().unwrap_or_default();
         say(guard.name(), guards::check(guard, &seen, &absences, stalls));
     }
+    for (kind, seen) in history.revoked.iter().filter(|_| ended) {
+        say(kind.name(), revocations::check(seen, &history.troubles));
+    }
     say("liveness", liveness::check(history));
     say("agreement before the restart", agreement::check(&history.before_restart));
     say("agreement", agreement::check(&history.ends));
@@ -139,6 +143,12 @@ pub(crate) fn tallies(history: &History) -> Vec<(&'static str, Tally)> {
         let answered = [seen.served.as_slice(), &seen.refused].concat();
         tallies.push((guard.name(), traffic::tally(&answered, &seen.losses, &absences, stalls)));
     }
+    tallies.extend(
+        history
+            .revoked
+            .iter()
+            .map(|(kind, seen)| (kind.name(), revocations::tally(seen, &history.troubles))),
+    );
     tallies.retain(|(_, tally)| tally.judged > 0);
     tallies
 }

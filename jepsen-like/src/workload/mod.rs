@@ -9,6 +9,7 @@ pub(crate) mod guards;
 pub(crate) mod limits;
 pub(crate) mod members;
 pub(crate) mod provider;
+pub(crate) mod revocations;
 pub(crate) mod sessions;
 pub(crate) mod sets;
 pub(crate) mod traffic;
@@ -25,6 +26,7 @@ use crate::client::Client;
 use crate::history::Clock;
 use crate::journal::Journal;
 use guards::Guard;
+use revocations::{Pages, Revocation};
 
 /// What users do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +45,8 @@ pub(crate) enum Workload {
     Budgets,
     Plugin,
     Firewall,
+    Purges,
+    Logouts,
     Floating,
 }
 
@@ -89,6 +93,8 @@ pub(crate) const WORKLOADS: &[(Workload, &str, &str)] = &[
         "requests that a WebAssembly plugin marks, while its options change",
     ),
     (Workload::Firewall, "firewall", "harmless and forbidden requests, while the rules change"),
+    (Workload::Purges, "purges", "pages that are cached at every peer, changed and purged"),
+    (Workload::Logouts, "logouts", "OIDC logins that are used at every peer and ended"),
     (Workload::Floating, "floating", "floating addresses; only if it is named, or with --all"),
 ];
 
@@ -101,6 +107,12 @@ impl Workload {
     pub(crate) fn guard(self) -> Option<Guard> {
         let guards = [(Self::Plugin, Guard::Plugin), (Self::Firewall, Guard::Firewall)];
         guards.into_iter().find(|(one, _)| *one == self).map(|(_, guard)| guard)
+    }
+
+    /// What it revokes, for the workloads of `revocations`.
+    pub(crate) fn revocation(self) -> Option<Revocation> {
+        let all = [(Self::Purges, Revocation::Purge), (Self::Logouts, Revocation::Logout)];
+        all.into_iter().find(|(one, _)| *one == self).map(|(_, kind)| kind)
     }
 
     /// What this machine lacks for it.
@@ -120,6 +132,8 @@ pub(crate) struct Setting {
     pub(crate) clock: Clock,
     pub(crate) seed: u64,
     pub(crate) journal: Arc<Journal>,
+    /// Of the server behind the cache.
+    pub(crate) pages: Pages,
     /// The load ends.
     pub(crate) stop: CancellationToken,
     /// No more faults begin.

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_bans::index::{self, WriteError, milliseconds};
+use pontoon_bans::index;
+use pontoon_base::clock::milliseconds;
 use pontoon_base::{clock, hex};
 use pontoon_cluster::Replica;
+use pontoon_cluster::WriteError;
 use pontoon_cluster::records::{Kind, Table, Write};
 use pontoon_http::networks;
 use sha2::{Digest as _, Sha256};
@@ -111,10 +113,9 @@ impl Keys {
             }) {
                 update.writes.remove(&key);
             } else {
-                update.writes.insert(
-                    key.clone(),
-                    index::expiring(Write::put(Kind::Decisions, key, &[][..]), left),
-                );
+                update
+                    .writes
+                    .insert(key.clone(), Write::put(Kind::Decisions, key, &[][..]).expiring(left));
             }
         }
         update
@@ -172,12 +173,7 @@ impl Poller {
         let (api, keys, records) = (self.api.clone(), self.keys.clone(), self.replica.records());
         let compare = move || {
             api.changes(&answer).map(|changes| {
-                keys.update(
-                    records.of(Kind::Decisions),
-                    &changes,
-                    wants_all,
-                    milliseconds(clock::now()),
-                )
+                keys.update(records.of(Kind::Decisions), &changes, wants_all, clock::now_ms())
             })
         };
         let update = tokio::task::spawn_blocking(compare).await??;
@@ -185,7 +181,7 @@ impl Poller {
         let (mut writes, deletions): (Vec<_>, Vec<_>) =
             update.writes.into_values().partition(|write| write.value.is_some());
         writes.extend(deletions);
-        index::write(&self.replica, &writes, Some(&self.fence)).await?;
+        self.replica.write_records(&writes, Some(&self.fence)).await?;
         Ok(update.is_ambiguous && self.keys.has_ids)
     }
 
@@ -209,7 +205,8 @@ impl Poller {
             &*scopes.status,
             serde_json::to_vec(status).unwrap_or_default(),
         );
-        index::write(&self.replica, &[index::expiring(write, STATUS_LIFETIME)], Some(&self.fence))
+        self.replica
+            .write_records(&[write.expiring(STATUS_LIFETIME)], Some(&self.fence))
             .await
             .is_ok()
     }

@@ -252,12 +252,10 @@ impl Streams {
         let (scope, network) = (&subscription.scopes.solved, of_host(client));
         self.unstored.lock().insert((scope.clone(), network), Instant::now() + grace, 1);
         let Some(replica) = self.replica.get() else { return };
-        let write = index::expiring(
-            Write::put(Kind::Decisions, index::key(network, scope), &[][..]),
-            grace,
-        );
+        let write =
+            Write::put(Kind::Decisions, index::key(network, scope), &[][..]).expiring(grace);
         match (
-            timeout(SHARE_TIMEOUT, index::write(replica, &[write], None)).await,
+            timeout(SHARE_TIMEOUT, replica.write_records(&[write], None)).await,
             replica.cluster(),
         ) {
             (Ok(Ok(revision)), Some(cluster)) => {

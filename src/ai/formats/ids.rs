@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
+use memchr::memmem::Finder;
 use regex::bytes::Regex;
 
 use crate::seal::MARKER;
@@ -31,7 +32,13 @@ pub fn account(name: &str) -> String {
 
 /// False if `bytes` certainly have nothing that the gateway has made.
 pub fn may_have_any(bytes: &[u8]) -> bool {
-    memchr::memmem::find(bytes, MARKER.as_bytes()).is_some()
+    static FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(MARKER));
+    // The word also occurs in prompts. Ours has the letter of its kind behind it, and is never preceded by a space.
+    let is_ours = |at: usize| {
+        matches!(bytes.get(at + MARKER.len()), Some(b'a' | b's' | b't'))
+            && at.checked_sub(1).and_then(|before| bytes.get(before)) != Some(&b' ')
+    };
+    FINDER.find_iter(bytes).any(is_ours)
 }
 
 /// JSON, or whole events, with the mark of `account` in each id.
@@ -61,4 +68,21 @@ pub(crate) fn translated(nonce: u128) -> String {
 /// The [`Context::id`](crate::Context::id) of the translated response that an item belongs to.
 pub fn response_of(item_id: &str) -> Option<&str> {
     item_id.split('_').nth(1).filter(|id| id.starts_with(TRANSLATED))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_word_in_a_prompt_is_no_mark() {
+        assert!(!may_have_any(b"What is a pontoon? Why do pontoons float?"));
+        for ours in [
+            format!(r#""id":"resp_{}1""#, account("a")),
+            format!("_{}", translated(1)),
+            "\"pontoonseyJ".to_owned(),
+        ] {
+            assert!(may_have_any(ours.as_bytes()), "{ours}");
+        }
+    }
 }

@@ -13,7 +13,6 @@ mod format;
 mod gemini;
 pub mod guard;
 pub mod ids;
-pub mod json;
 mod messages;
 mod model;
 mod prompt;
@@ -28,6 +27,8 @@ mod tool;
 mod translate;
 mod usage;
 mod writer;
+
+pub use pontoon_json as json;
 
 pub use adapt::{adapt, needs_responses};
 pub use answer::Answer;

@@ -28,12 +28,12 @@ use tokio::sync::Semaphore;
 use super::limit::Cashier;
 use super::resource::unauthorized;
 use super::step::{Context, Halt, Place, Step};
-use super::strip_credentials;
 use crate::body;
 use crate::budget::{Limit, LimitsOptions};
 use crate::caller::Caller;
 use crate::keys::{GROUP, Key, KeyOptions, Keys};
 use crate::passed::Restricted;
+use pontoon_identity::credentials;
 
 /// Requires an API key, and removes it from the request.
 #[derive(Default, Deserialize)]
@@ -206,15 +206,14 @@ impl Guard {
         &self,
         request: &mut Request,
     ) -> Result<(Arc<Key>, [u8; 32]), [&'static str; 2]> {
-        let in_headers = self.headers.iter().filter_map(|(name, scheme)| {
-            strip_credentials::in_header(request.headers(), name, scheme)
-        });
+        let in_headers = self
+            .headers
+            .iter()
+            .filter_map(|(name, scheme)| credentials::in_header(request.headers(), name, scheme));
         let mut given: Vec<_> = in_headers.map(str::to_owned).collect();
         if given.is_empty() {
-            let other = strip_credentials::take_parameter(request, &self.source.query);
-            given.extend(
-                other.or_else(|| strip_credentials::take_cookie(request, &self.source.cookie)),
-            );
+            let other = credentials::take_parameter(request, &self.source.query);
+            given.extend(other.or_else(|| credentials::take_cookie(request, &self.source.cookie)));
         }
         let mut rejection = ["missing_api_key", "the request has no API key"];
         given.dedup();

@@ -1,8 +1,5 @@
 //! `jwt`: lets in who has a signed token (RFC 7519) with the right claims.
 
-mod issuer;
-mod key;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -11,23 +8,23 @@ use ::http::header::AUTHORIZATION;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pontoon_ai_formats::Failure;
-use pontoon_ai_formats::json::{items, printed, text};
-use pontoon_base::clock;
+use pontoon_ai_formats::json::text;
 use pontoon_config::value::{Duration, Secret};
 use pontoon_http::{FoundToken, Request, Response};
 use pontoon_middleware::claimed::{Names, claim};
-use pontoon_middleware::{Next, Shared, in_a_header};
+use pontoon_middleware::{Next, Shared};
 use serde::Deserialize;
 use serde_json::Value;
 
-use self::issuer::Issuer;
-use self::key::{Key, Token};
-use super::client::{self, Client};
-use super::predicate::{Facts, Predicate};
 use super::resource::{AudienceChecked, unauthorized};
 use super::step::{Context, Halt, Step};
-use super::strip_credentials;
-use crate::caller::{Caller, member};
+use crate::caller::Caller;
+use pontoon_identity::claims::{self, Expected};
+use pontoon_identity::client::{self, Client};
+use pontoon_identity::credentials;
+use pontoon_identity::issuer::Issuer;
+use pontoon_identity::key::{Key, Token};
+use pontoon_identity::predicate::{Facts, Predicate};
 
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 /// The shortest secret that HS256 may have (RFC 7518, 3.2).
@@ -145,15 +142,7 @@ pub(super) fn build(options: Options, context: &Context<'_>) -> Result<Shared, S
                 .to_owned(),
         );
     }
-    let mut forwarded: Vec<(HeaderName, String)> = Vec::new();
-    for (name, path) in &options.forward_headers {
-        forwarded.push((
-            name.parse().map_err(|_invalid| {
-                format!("`forwardHeaders`: `{name}` is not a valid header name")
-            })?,
-            path.clone(),
-        ));
-    }
+    let forwarded = claims::forwarded(&options.forward_headers)?;
     let names = forwarded
         .iter()
         .map(|(name, _)| name.clone())
@@ -198,30 +187,12 @@ impl Guard {
         let is_signed = is_signed.ok_or_else(|| {
             Failure::new(503, "keys_unavailable", "the issuer's keys are currently unavailable")
         })?;
+        if !is_signed {
+            return Err(invalid("the token is not signed by a known key"));
+        }
         let Options { issuer, audience, leeway, .. } = &self.options;
-        let (now, leeway) =
-            (clock::now().as_secs_f64(), std::time::Duration::from(*leeway).as_secs_f64());
-        let holds = |name: &str, test: &dyn Fn(f64) -> bool| {
-            claims.get(name).is_none_or(|time| time.as_f64().is_some_and(test))
-        };
-        let checks = [
-            (is_signed, "the token is not signed by a known key"),
-            (holds("exp", &|time| now - leeway < time), "the token has expired"),
-            (holds("nbf", &|time| now + leeway >= time), "the token is not valid yet"),
-            (issuer.is_empty() || claims["iss"] == *issuer, "the token is from another issuer"),
-            (
-                audience.is_empty()
-                    || items(&claims["aud"])
-                        .iter()
-                        .chain([&claims["aud"]])
-                        .any(|one| one == audience),
-                "the token is for another audience",
-            ),
-        ];
-        checks
-            .iter()
-            .find(|(passes, _)| !passes)
-            .map_or(Ok(token.claims), |(_, message)| Err(invalid(message)))
+        Expected { issuer, audience, leeway: (*leeway).into() }.check(claims).map_err(invalid)?;
+        Ok(token.claims)
     }
 }
 
@@ -229,19 +200,18 @@ impl Step for Guard {
     async fn run(&self, mut request: Request, next: Next<'_>) -> Result<Response, Halt> {
         let found = request.extensions_mut().remove::<FoundToken>().map(|found| found.0);
         let token = found.or_else(|| {
-            strip_credentials::in_header(request.headers(), &AUTHORIZATION, "Bearer")
-                .map(str::to_owned)
+            credentials::in_header(request.headers(), &AUTHORIZATION, "Bearer").map(str::to_owned)
         });
-        let token = token
-            .or_else(|| strip_credentials::take_parameter(&mut request, &self.options.token_key));
+        let token =
+            token.or_else(|| credentials::take_parameter(&mut request, &self.options.token_key));
         let claims = match self.verify(token).await {
             Err(Failure { status: 401, code, message }) => {
                 return Ok(unauthorized(&request, next.annotation(), &code, &message));
             }
             verified => verified?,
         };
-        let user = member(&claims, self.options.username_claim.as_deref().unwrap_or("sub"));
-        request.exchange().record().username = user.map(|user| in_a_header(&printed(user)));
+        request.exchange().record().username =
+            claims::username(&claims, self.options.username_claim.as_deref());
         if self
             .options
             .claims
@@ -257,14 +227,7 @@ impl Step for Guard {
         }
         claim(&mut request, &self.names, |headers| {
             for (name, path) in &self.forwarded {
-                let values = member(&claims, path).map(|value| {
-                    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
-                });
-                for value in values
-                    .unwrap_or_default()
-                    .iter()
-                    .filter_map(|value| in_a_header(&printed(value)).parse().ok())
-                {
+                for value in claims::header_values(&claims, path) {
                     headers.append(name, value);
                 }
             }

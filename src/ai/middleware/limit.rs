@@ -22,12 +22,13 @@ use super::step::{Context, Halt, Place, Step};
 use crate::budget::{
     self, Asked, Ceiling, Limit, LimitOptions, LimitsOptions, OUTPUT_ESTIMATE, Tab,
 };
-use crate::caller::{Caller, member};
+use crate::caller::Caller;
 use crate::meter::{Served, metered};
 use crate::passed::{self, Restricted};
 use crate::price;
 use crate::statistics::Kind;
 use crate::{body, form};
+use pontoon_ai_formats::json::member;
 
 /// A limit on output below this is one that every model takes.
 const SMALL_OUTPUT: u64 = 4096;
@@ -308,5 +309,6 @@ fn forward(request: &mut Request, call: &Call, tab: &Tab, output: u64) {
             .get_or_insert_with(|| Ceiling { tokens, original: call.clone() });
         ceiling.tokens = ceiling.tokens.min(tokens);
     }
+    body::remember(request, call);
     body::forward(request, bytes);
 }

@@ -17,12 +17,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::warn;
 
-use super::client::{self, Client, Error};
 use super::deny::{ClientFormat, Deny};
-use super::predicate::{Facts, Predicate};
 use super::step::{Context, Halt, Place, Step};
 use crate::statistics::Kind;
 use crate::{body, credentials};
+use pontoon_identity::client::{self, Client, Error};
+use pontoon_identity::predicate::{Facts, Predicate};
 
 /// Has another model judge prompts or responses.
 #[derive(Default, Deserialize)]

@@ -19,13 +19,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::policy::{Action, Policies, Policy};
-use super::predicate::Facts;
 use super::resource::{self, AudienceChecked, Resource, unauthorized};
 use super::step::{Context, Halt, Place, Step};
 use crate::body;
 use crate::caller::Caller;
 use crate::statistics::{Kind, Labels, Sample};
 use crate::stream_filter::{Filter, Flow, filter};
+use pontoon_identity::predicate::Facts;
 
 const SESSION: HeaderName = HeaderName::from_static("mcp-session-id");
 const VERSION: HeaderName = HeaderName::from_static("mcp-protocol-version");

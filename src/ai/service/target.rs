@@ -24,7 +24,7 @@ use super::vertex::{self, Login};
 use crate::budget::Charges;
 use crate::caller::Caller;
 use crate::gateway::Gateway;
-use crate::meter::{Meter, Relayed, Served, metered};
+use crate::meter::{Measured, Meter, Relayed, Served, metered};
 use crate::models::Catalog;
 use crate::provider::{self, Endpoint};
 use crate::targets::{Profile, model_key};
@@ -136,7 +136,7 @@ impl Target {
             options.provider,
             &url,
             token,
-            provider::headers(&options.headers)?,
+            pontoon_identity::client::headers(&options.headers)?,
             transport,
         )?;
         if options.price.is_some_and(|price| !price::is_valid(&price)) {
@@ -281,12 +281,16 @@ impl Target {
         }
         match Answer::convert(format, whole.clone(), call, clock::coarse_seconds()) {
             Ok((bytes, progress)) => {
-                body::replace(&mut response, |_| bytes.into());
+                body::replace(&mut response, |_| bytes.clone().into());
                 response
                     .headers_mut()
                     .insert(CONTENT_TYPE, if call.streams { body::EVENTS } else { body::JSON });
                 report.finish(&progress, None);
-                unless_refused(refusal_cost(&progress), response)
+                let billed = refusal_cost(&progress);
+                if format == call.format {
+                    response.extensions_mut().insert(Measured(format, bytes, progress));
+                }
+                unless_refused(billed, response)
             }
             Err(failure) => {
                 let progress = Answer::of_failed(format, &whole, call);

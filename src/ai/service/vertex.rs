@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use tracing::error;
 
 use crate::gateway::{FindCredentials, TokenSource};
-use crate::provider;
 
 const VERSION: &str = "vertex-2023-10-16";
 
@@ -62,7 +61,7 @@ impl Login {
         request: &mut ::http::Request<Bytes>,
     ) -> Result<(), Failure> {
         let value = self.token().await.and_then(|token| {
-            provider::sensitive(&format!("Bearer {token}"))
+            pontoon_identity::client::sensitive(&format!("Bearer {token}"))
                 .ok_or_else(|| "the token is not valid in a header".to_owned())
         });
         let value = value.map_err(|error| {

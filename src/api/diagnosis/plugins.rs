@@ -1,4 +1,4 @@
-//! Findings about what guards depend on, and about routers in maintenance.
+//! Findings about what guards and caches depend on, and about routers in maintenance.
 
 use pontoon_control::maintenance::{DOCUMENT, notices};
 
@@ -22,6 +22,20 @@ pub(super) fn look(parts: &Parts) -> Vec<Finding> {
             "Replace the file, or run `pontoon geoip install` again.".to_owned(),
         )
     });
+    let misplaced = loaded.caches.misplaced().into_iter().map(|name| {
+        Finding::new(Severity::Warn, "middlewares", &name, "cache-order").saying(
+            format!("{name} caches nothing where a guard follows it"),
+            "A hit would skip the guard, so those requests bypass the cache.".to_owned(),
+            "List the cache after authentication, allow lists and bans.".to_owned(),
+        )
+    });
+    let disk = loaded.caches.disk_error().map(|error| {
+        Finding::new(Severity::Warn, "peers", &parts.name, "cache-disk").saying(
+            "The disk tier of the HTTP cache fails".to_owned(),
+            format!("{error}. Responses are still cached in memory."),
+            "Check the free space and the permissions of `httpCache.directory`, or lower `httpCache.diskLimit`.".to_owned(),
+        )
+    });
     let document = parts.store.document(DOCUMENT).unwrap_or_default();
     let closed = notices(&document).map(|(router, notice)| {
         Finding::new(Severity::Warn, "routers", router, "maintenance").saying(
@@ -30,5 +44,5 @@ pub(super) fn look(parts: &Parts) -> Vec<Finding> {
             "`pontoon maintenance off ROUTER` ends it.".to_owned(),
         )
     });
-    streams.chain(databases).chain(closed).collect()
+    streams.chain(databases).chain(misplaced).chain(disk).chain(closed).collect()
 }

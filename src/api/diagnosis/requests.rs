@@ -107,7 +107,7 @@ fn remedy(kind: FailureKind) -> &'static str {
         }
         FailureKind::NoHealthyServer => "See the servers of its service.",
         FailureKind::AuthenticatorFailed => {
-            "Check `forwardAuth.address`, and that the authentication server runs."
+            "Check the middleware's `address`, `issuer` or `url`, and that the authentication server runs."
         }
         FailureKind::RouterDisabled => "Fix the error in the router's configuration.",
         FailureKind::NoRouter

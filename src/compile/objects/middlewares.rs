@@ -168,7 +168,9 @@ impl<'a> Objects<'a> {
             plugins: &self.settings.plugins,
             warnings,
         };
-        let result = options.build(&context).map(|built| middleware::named(name, built));
+        let result = options
+            .build(&context)
+            .map(|built| middleware::named(name, options.access(context.plugins), built));
         let warnings = warnings.take();
         if !warnings.is_empty() {
             // An operator must know that a guard is weak, whatever the level of the log; but not once for each router.

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{Builder, config};
+use crate::guard::Access;
 use crate::rate_limit::RateLimit;
 use crate::source::SourceCriterion;
 use crate::{Build as _, BuildContext, BuildError, Shared};
@@ -36,6 +37,10 @@ struct Options {
 pub struct DistributedRateLimit;
 
 impl Builder for DistributedRateLimit {
+    fn access(&self, _name: &str) -> Access {
+        Access::Open
+    }
+
     fn names(&self) -> Vec<String> {
         vec![NAME.to_owned()]
     }

@@ -22,6 +22,13 @@ pub const ALL: [&str; 18] = [
     "semantic-cache",
 ];
 
+/// The middlewares that log users in.
+pub const LOGINS: [&str; 3] = ["ldap", "oAuthIntrospection", "oidc"];
+
+pub fn find_login(name: &str) -> Option<&'static str> {
+    LOGINS.into_iter().find(|known| known.eq_ignore_ascii_case(name))
+}
+
 /// Labels may have lost the case of a name.
 pub fn find(name: &str) -> Option<&'static str> {
     ALL.into_iter().find(|known| known.eq_ignore_ascii_case(name))
@@ -29,5 +36,6 @@ pub fn find(name: &str) -> Option<&'static str> {
 
 /// Whether the options of this plugin may hold credentials.
 pub fn has_credentials(name: &str) -> bool {
-    find(name).is_some() || name.eq_ignore_ascii_case(super::distributed_rate_limit::NAME)
+    find(name).or_else(|| find_login(name)).is_some()
+        || name.eq_ignore_ascii_case(super::distributed_rate_limit::NAME)
 }

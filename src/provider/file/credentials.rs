@@ -1,4 +1,4 @@
-//! Credentials of the AI gateway from files and from the environment, put in their place so that every peer has them.
+//! Credentials of the AI gateway and of login middlewares from files and from the environment, put in their place so that every peer has them.
 //!
 //! Only configuration files may name them: who writes a label, or through the API, could have any secret of this machine sent to a
 //! server of his own.
@@ -33,7 +33,9 @@ pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) 
         .values_mut()
         .filter_map(|middleware| middleware.plugin.as_mut())
         .flat_map(|plugin| &mut plugin.0);
-    for (_, options) in plugins.filter(|(name, _)| hub_names::find(name).is_some()) {
+    for (_, options) in plugins
+        .filter(|(name, _)| hub_names::find(name).or_else(|| hub_names::find_login(name)).is_some())
+    {
         walk(options, inlined);
     }
 }
@@ -57,7 +59,7 @@ fn read(option: &str, name: &str, inlined: &mut Inlined) -> Option<String> {
     let text = match option {
         _ if !file.is_path() || name.starts_with('{') => return None,
         "tokenenv" => std::env::var(name).ok()?,
-        "tokenfile" | "jwksfile" | "publickey" | "ca" | "cert" | "key" => {
+        "tokenfile" | "jwksfile" | "publickey" | "ca" | "certificateauthority" | "cert" | "key" => {
             inlined.any = true;
             content(&mut file).inspect_err(|_| inlined.unread.push(name.to_owned())).ok()?;
             file.0

@@ -5,7 +5,7 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind, Read as _};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -13,15 +13,13 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ::http::HeaderValue;
-use bytes::Bytes;
 use parking_lot::Mutex;
 use pontoon_base::recent::Recent;
 use pontoon_base::task::run_blocking;
 use pontoon_base::{clock, hex};
 use pontoon_http::ProxyError;
-use rustix::fs::{
-    CWD, FileType, MemfdFlags, Mode, OFlags, ResolveFlags, fstat, memfd_create, openat2,
-};
+use pontoon_http::content::{Content, PageSize};
+use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2};
 use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 use tokio::runtime::Handle;
@@ -29,8 +27,6 @@ use tokio::sync::Semaphore;
 
 use super::is_hidden;
 
-/// Up to here a file is copied to sockets; above, splicing is cheaper, but takes a descriptor.
-const HEAP_BYTES_MAX: u64 = 256 << 10;
 /// Larger files are read from disk for each request.
 const MEMORY_BYTES_MAX: u64 = 16 << 20;
 /// Larger files are tagged by size and time, since a hash would delay the first response by seconds.
@@ -40,9 +36,6 @@ const CACHE_BYTES_MAX: usize = 128 << 20;
 const ENTRY_BYTES: usize = 1024;
 /// File times advance in ticks: a file this young could change again without getting another time.
 const SETTLED_AFTER: Duration = Duration::from_millis(20);
-/// `MemoryDenyWriteExecute` and `vm.memfd_noexec` allow no other kind; kernels before 6.3 do not know the flag.
-const MEMFD_FLAGS: [MemfdFlags; 2] =
-    [MemfdFlags::CLOEXEC.union(MemfdFlags::NOEXEC_SEAL), MemfdFlags::CLOEXEC];
 
 /// By root and name. They are separate, since a link may leave one root and stay inside another.
 static CACHE: LazyLock<Mutex<Recent<Vec<u8>, Arc<File>>>> =
@@ -74,15 +67,6 @@ impl Version {
         };
         Ok((FileType::from_raw_mode(status.st_mode), version))
     }
-}
-
-#[derive(Clone)]
-pub(super) enum Content {
-    Heap(Bytes),
-    /// An anonymous file, whose pages sockets can share.
-    Memory(Arc<fs::File>),
-    /// Open for one request; `None` in the cache, which would otherwise keep deleted files on disk.
-    Disk(Option<Arc<fs::File>>),
 }
 
 #[derive(Clone)]
@@ -236,7 +220,7 @@ fn read_and_keep(
     if is_settled && is_whole {
         let (kept, bytes) = match file.content {
             Content::Disk(_) => (file.on_disk(None), 0),
-            Content::Heap(_) | Content::Memory(_) => {
+            Content::Heap(_) | Content::Pages(_) => {
                 (file.clone(), usize::try_from(size).unwrap_or(CACHE_BYTES_MAX))
             }
         };
@@ -265,12 +249,5 @@ fn read(file: fs::File, version: Version) -> io::Result<(Content, String, u64)> 
     let mut bytes = Vec::with_capacity(usize::try_from(size).unwrap_or(0));
     let size = file.take(size).read_to_end(&mut bytes)? as u64;
     hash.update(&bytes);
-    let anonymous = || {
-        let mut copy = fs::File::from(
-            MEMFD_FLAGS.into_iter().find_map(|flags| memfd_create("pontoon-file", flags).ok())?,
-        );
-        copy.write_all(&bytes).ok().map(|()| Content::Memory(Arc::new(copy)))
-    };
-    let content = (size > HEAP_BYTES_MAX).then(anonymous).flatten();
-    Ok((content.unwrap_or_else(|| Content::Heap(bytes.into())), hex::lower(&hash.finalize()), size))
+    Ok((Content::in_memory(&[&bytes], PageSize::Huge, ()), hex::lower(&hash.finalize()), size))
 }

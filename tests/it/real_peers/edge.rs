@@ -1,4 +1,4 @@
-//! Bans, countries, files and the built-in Go plugins: the tests are those of the directory `edge`, each file with peers of its own.
+//! Bans, countries, files, the cache, logins and the built-in Go plugins: the tests are those of the directory `edge`, each file with peers of its own.
 
 use std::path::Path;
 
@@ -13,6 +13,7 @@ fn script(mut command: Command, name: &str) -> Command {
     command
         .arg(here.join(format!("edge/{name}.py")))
         .env("PONTOON", env!("CARGO_BIN_EXE_pontoon"))
+        .env("OIDC_PROVIDER", kept().join("oidc-provider"))
         .env("CROWDSEC", kept().join("crowdsec"))
         .env("PYTHONPATH", std::env::join_paths([here.join("ai"), kept().join("mmdb")]).unwrap())
         .env("PYTHONDONTWRITEBYTECODE", "1");
@@ -46,6 +47,31 @@ async fn the_most_used_plugins_do_what_their_originals_did() {
 #[tokio::test]
 async fn adapters_stream_fail_closed_and_lack_the_known_bugs() {
     file_passes("adapters").await;
+}
+
+#[tokio::test]
+async fn the_cache_never_gives_one_users_response_to_another() {
+    file_passes("cache").await;
+}
+
+#[tokio::test]
+async fn no_peer_misses_a_purge() {
+    file_passes("purges").await;
+}
+
+#[tokio::test]
+async fn logins_hold_at_all_peers_and_bad_tokens_are_rejected() {
+    file_passes("logins").await;
+}
+
+#[tokio::test]
+async fn chromium_logs_in_at_real_providers_while_leaders_are_killed() {
+    file_passes("real_logins").await;
+}
+
+#[tokio::test]
+async fn a_real_slapd_checks_passwords() {
+    file_passes("ldap").await;
 }
 
 #[tokio::test]

@@ -162,7 +162,7 @@ impl Rules {
             // Queries that were written for another format must not leave this one unguarded.
             if rule.queries.is_empty()
                 || (format != Format::Custom
-                    && rule.queries.iter().all(|query| query.is_for_another_format(&root)))
+                    && rule.queries.iter().all(|query| is_for_another_format(query, &root)))
             {
                 places.push(String::new());
             }
@@ -178,4 +178,10 @@ impl Rules {
             root.to_string().into()
         }))
     }
+}
+
+/// True if `query` begins where some format has its texts, and `root` has nothing there.
+fn is_for_another_format(query: &Query, root: &Value) -> bool {
+    let lists = ["messages", "input", "choices", "content", "output"];
+    query.first_member().is_some_and(|name| lists.contains(&name) && root.get(name).is_none())
 }

@@ -9,8 +9,8 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::credentials;
-use crate::middleware::client::{self, Error};
 use crate::provider::{self, Endpoint, Operation};
+use pontoon_identity::client::{self, Error};
 
 const DIMENSIONS_MAX: usize = 8192;
 
@@ -61,7 +61,7 @@ impl Vectorizer {
         }
         let token =
             credentials::token(options.token.expose(), &options.token_file, &options.token_env)?;
-        let headers = provider::headers(&options.client_config.headers)?;
+        let headers = client::headers(&options.client_config.headers)?;
         let endpoint = Endpoint::new(
             provider,
             &options.base_url,

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::message::{self, ReadPaths};
-use crate::middleware::predicate::{Facts, Predicate};
+use pontoon_identity::predicate::{Facts, Predicate};
 
 /// Lists of results: their member, the method that lists, and the one that uses an item.
 const LISTS: [[&str; 3]; 4] = [

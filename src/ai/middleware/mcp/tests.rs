@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::policy::{Action, Policies};
-use crate::middleware::predicate::Facts;
+use pontoon_identity::predicate::Facts;
 
 fn policies(default: Action, all: &[(&str, &str)]) -> Policies {
     let all: Value = all

@@ -17,8 +17,12 @@ const PATIENCE_TO_WRITE = 60000;
 
 /** Kept in this tab's memory only. It has a field of its own: `Authorization` may be for a middleware before the API. */
 let token = '';
-export const holdsToken = () => token !== '';
-export const setToken = value => { token = value; };
+/** The user's OIDC login, once it is known to have a role. */
+let login = null;
+export const setLogin = value => { login = value; };
+export const ownLogin = () => token === '' ? login : null;
+export const holdsToken = () => token !== '' || login !== null;
+export const setToken = value => { token = value; login = null; };
 
 // A reload passes the token on in the history entry: `sessionStorage` would show it to every application on this origin.
 // `pontoon demo --ai` prints a link that ends in `?token=`.
@@ -100,7 +104,9 @@ const key = () => [...crypto.getRandomValues(new Uint8Array(16))].map(byte => by
 const TRIES = 3;
 
 const write = async (method, path, body, type, query, tag) => {
-  const headers = {'content-type': type, 'idempotency-key': key(), ...tag && (tag === '*' ? {'if-none-match': '*'} : {'if-match': tag})};
+  // `X-Requested-With` shows that a write with a login comes from this page; a login with `csrf` wants its cookie repeated.
+  const csrf = document.cookie.match(/(?:^|; )hub-csrf-token=([\w-]+)/)?.[1];
+  const headers = {'content-type': type, 'x-requested-with': 'dashboard', ...csrf && {'hub-csrf-token': csrf}, 'idempotency-key': key(), ...tag && (tag === '*' ? {'if-none-match': '*'} : {'if-match': tag})};
   for (let tried = 1; ; tried++) {
     try {
       return await read(await ask(path, query, {method, headers, body}));

@@ -17,6 +17,8 @@ import * as entryPoints from './pages/entry-points.js';
 import * as explain from './pages/explain.js';
 import * as ai from './pages/ai.js';
 import * as bans from './pages/bans.js';
+import * as cache from './pages/cache.js';
+import * as logins from './pages/logins.js';
 import * as firewall from './pages/firewall.js';
 import * as history from './pages/history.js';
 import * as incident from './pages/incident.js';
@@ -46,7 +48,7 @@ import * as write from './pages/write.js';
 const lost = {title: () => 'No such page', load: async () => null, view: () => [h('h1', {}, 'There is no such page'),
   h('p', {}, h('a', {href: '#/'}, 'Go to the overview'))]};
 /** @type {Record<string, Page[]>} By the first part of the address; with a name behind it, the second one. */
-const KNOWN = {'': [overview], problems: [problems], requests: [requests], routers: [routers, router], services: [services, service], middlewares: [middlewares, middleware], firewall: [firewall, incident], bans: [bans], ai: [ai],
+const KNOWN = {'': [overview], problems: [problems], requests: [requests], routers: [routers, router], services: [services, service], middlewares: [middlewares, middleware], firewall: [firewall, incident], bans: [bans], logins: [logins], cache: [cache], ai: [ai],
   certificates: [certificates, certificate], entrypoints: [entryPoints], tls: [tls], peers: [peers], history: [history], explain: [explain], edit: [edit, edit], write: [lost, write]};
 /** How long a peer may be silent before the page says so, in ms. */
 const SILENCE = 1500;

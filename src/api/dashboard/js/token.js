@@ -1,5 +1,5 @@
 // A token is asked for where a call needs one, and forgotten with the tab.
-import {get, holdsToken, Refusal, setToken} from './api.js';
+import {get, holdsToken, ownLogin, Refusal, setLogin, setToken} from './api.js';
 import {h} from './element.js';
 import {badge} from './icons.js';
 import {isolate} from './text.js';
@@ -23,6 +23,12 @@ const welcome = ({name, role, writable}) => `Signed in as ${name}, who ${ROLES[r
 export const signIn = async () => {
   // Where there are no tokens, there is nothing to ask for.
   const none = await get('tokens/self').catch(error => error.status === 403 ? error : null);
+  if (none?.login) {
+    setLogin(none.login);
+    toast(welcome({...none, name: none.login.user}));
+    refresh();
+    return true;
+  }
   if (none?.status === 403) {
     await dialog('Nothing can be changed here', h('p', {}, isolate(none.message)), [['', 'Close']]);
     return false;
@@ -51,6 +57,8 @@ export const signIn = async () => {
 };
 
 export const signOut = () => {
+  const logout = ownLogin()?.logoutUrl;
+  if (logout) location.assign(/^(\/|https?:)/i.test(logout) ? logout : `//${logout}`);
   setToken('');
   toast('Signed out.');
   refresh();

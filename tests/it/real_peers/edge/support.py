@@ -61,7 +61,7 @@ class Server(http.server.ThreadingHTTPServer):
                 self.end_headers()
                 self.wfile.write(b"" if self.command == "HEAD" else body)
 
-            do_GET = do_POST = do_HEAD = do_PUT = serve
+            do_GET = do_POST = do_HEAD = do_PUT = do_DELETE = serve
 
             def log_message(self, *_):
                 pass
@@ -127,6 +127,27 @@ def request(address, target="/", client=None, headers=(), method="GET", body=Non
     return SimpleNamespace(
         status=response.status, headers=response.headers, body=body, json=json.loads(body) if is_json else None
     )
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+def listens(port):
+    def accepts():
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    eventually(accepts)
+
+
+def start_program(case, *command):
+    """It ends with `case`, a test or a class of tests."""
+    words = ["setpriv", "--pdeathsig", "KILL", *map(str, command)]
+    process = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    (case.addClassCleanup if isinstance(case, type) else case.addCleanup)(lambda: (process.kill(), process.wait()))
+    return process
 
 
 def declare(**modules):
@@ -199,8 +220,8 @@ class Case(harness.Case):
     def errors(self, kind, name):
         return " ".join(self.api("GET", f"http/{kind}/{name}").json.get("error", []))
 
-    def problem(self, words):
-        eventually(lambda: words in self.api("GET", "problems").raw.decode())
+    def problem(self, words, provoke=lambda: None):
+        eventually(lambda: (provoke(), words in self.api("GET", "problems").raw.decode())[1])
 
     def fails(self, words, *command):
         ran = subprocess.run(

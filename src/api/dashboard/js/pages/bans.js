@@ -1,6 +1,7 @@
 // The bans of the cluster: finds, adds and lifts them.
 import {page, path, send} from '../api.js';
-import {EXACT, h} from '../element.js';
+import {h} from '../element.js';
+import {field, submitted} from '../form.js';
 import {icon} from '../icons.js';
 import {days, duration, isolate, link, number} from '../text.js';
 import {dialog, everywhere, withToken} from '../token.js';
@@ -13,12 +14,6 @@ let search = '';
 
 export const title = () => 'Bans';
 export const load = () => page('bans', {search, per_page: ROWS_MAX});
-
-/** @param {SubmitEvent} event @returns {Record<string, string>} */
-const submitted = event => {
-  event.preventDefault();
-  return Object.fromEntries([...new FormData(event.target)].map(([name, value]) => [name, String(value).trim()]));
-};
 
 /** @param {SubmitEvent} event */
 const find = event => {
@@ -52,9 +47,6 @@ const row = ban => h('li', {}, icon('bad', 'banned'),
   h('div', {}, isolate(ban.address), h('p', {}, isolate(ban.reason), ban.middleware && [', at ', link('middlewares', ban.middleware)],
     `; ends in ${duration(Math.max(0, days(ban.until) * 86400))}`, !ban.stored && '; not stored yet')),
   h('button', {'aria-label': `Lift the ban of ${ban.address}`, onclick: () => lift(ban)}, 'Lift'));
-
-/** @param {string} name @param {string} label @param {object} [more] */
-const field = (name, label, more) => h('input', {name, 'aria-label': label, placeholder: label, ...EXACT, ...more});
 
 /** @param {{body: Ban[], total: number}} bans */
 export const view = ({body, total}) => [h('h1', {}, title()),

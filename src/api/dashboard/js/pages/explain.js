@@ -40,11 +40,13 @@ const others = ({others: all, omitted}) => {
 };
 
 const flowOf = one => one.flow ?? {entryPoint: {name: one.entryPoint}, middlewares: one.middlewares, service: one.service};
+const cached = one => (one.middlewares ?? []).flatMap(({name, cache = []}) =>
+  cache.map(({peer, state}) => h('p', {class: 'hint'}, link('middlewares', name), ' at ', isolate(peer), ': ', isolate(state))));
 const answer = (one, url) => h('section', {class: 'answer'},
   h('h2', {}, one.router ? [icon('ok', 'taken'), ' ', link('routers', one.router.name), ' matches this URL']
     : [icon('bad', 'no match'), ' No router matches: 404'], h('span', {class: 'hint'}, ' on ', isolate(one.entryPoint))),
   one.disabled ? h('p', {}, badge('bad', isolate(`It is disabled, and responds with 503: ${one.disabled}`))) : one.router ? flowView(flowOf(one), {...one.router, priority: order(one.router.priority)}, {protocol: 'http'}, {through: one.through})
-    : h('a', {class: 'button', href: `#/edit?${new URLSearchParams({url})}`}, 'New router for it'), others(one));
+    : h('a', {class: 'button', href: `#/edit?${new URLSearchParams({url})}`}, 'New router for it'), cached(one), others(one));
 
 /** The dashboard and its like take any host: nobody who asks for a site of their own means them. An entry point's redirection is for all sites. */
 const isOwn = one => one.router?.name.endsWith('@internal') && one.service?.name !== 'noop@internal';

@@ -7,13 +7,13 @@ use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
-use pontoon_ai_formats::json::{items, text};
+use pontoon_json::{items, text};
 use serde_json::Value;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
-pub(super) struct Key {
+pub struct Key {
     /// Empty ones fit any token.
     id: String,
     algorithm: String,
@@ -28,9 +28,9 @@ enum Material {
 }
 
 /// A token whose signature is not checked yet.
-pub(super) struct Token<'a> {
+pub struct Token<'a> {
     header: Value,
-    pub(super) claims: Value,
+    pub claims: Value,
     signed: &'a [u8],
     /// In Base64, without padding.
     signature: &'a str,
@@ -41,7 +41,7 @@ fn decoded(text: &str) -> Option<Vec<u8>> {
 }
 
 impl<'a> Token<'a> {
-    pub(super) fn parse(token: &'a str) -> Option<Self> {
+    pub fn parse(token: &'a str) -> Option<Self> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let object = |part| serde_json::from_slice(&decoded(part)?).ok().filter(Value::is_object);
@@ -56,7 +56,7 @@ impl<'a> Token<'a> {
         })
     }
 
-    pub(super) fn is_signed_by(&self, keys: &[Key]) -> bool {
+    pub fn is_signed_by(&self, keys: &[Key]) -> bool {
         let header = &self.header;
         let (id, algorithm) = (text(&header["kid"]), text(&header["alg"]));
         let fits = |own: &str, told: &str| own.is_empty() || told.is_empty() || own == told;
@@ -95,12 +95,12 @@ impl Key {
     }
 
     /// `None` for an empty secret.
-    pub(super) fn secret(secret: &[u8]) -> Option<Self> {
+    pub fn secret(secret: &[u8]) -> Option<Self> {
         DecodingKey::from_secret(secret).ok().map(Material::Typed).map(Self::new)
     }
 
     /// Public keys and certificates.
-    pub(super) fn of_pem(text: &str) -> Vec<Self> {
+    pub fn of_pem(text: &str) -> Vec<Self> {
         let key = |pem: Pem| {
             // The format of a public key is told from its bytes: labels are often wrong.
             let bytes = match SubjectPublicKeyInfo::from_der(&pem.contents) {
@@ -123,7 +123,7 @@ impl Key {
     }
 
     /// The public keys for signatures in a JWK set.
-    pub(super) fn of_set(set: &Value) -> Vec<Self> {
+    pub fn of_set(set: &Value) -> Vec<Self> {
         let key = |jwk: &Value| {
             let part = |name: &str| decoded(jwk[name].as_str()?);
             let number = |name| {

@@ -5,11 +5,7 @@ use percent_encoding::percent_decode_str;
 use pontoon_http::{Request, cookies};
 
 /// The value of a header behind its `scheme`, where it has to have one.
-pub(super) fn in_header<'a>(
-    headers: &'a HeaderMap,
-    name: &HeaderName,
-    scheme: &str,
-) -> Option<&'a str> {
+pub fn in_header<'a>(headers: &'a HeaderMap, name: &HeaderName, scheme: &str) -> Option<&'a str> {
     let value = headers.get(name)?.to_str().ok()?.trim();
     if scheme.is_empty() {
         return Some(value);
@@ -29,7 +25,7 @@ fn part<'a>(pairs: impl Iterator<Item = &'a str>, name: &str) -> Option<(String,
     ))
 }
 
-pub(super) fn take_parameter(request: &mut Request, name: &str) -> Option<String> {
+pub fn take_parameter(request: &mut Request, name: &str) -> Option<String> {
     let (value, others) = part(request.uri().query()?.split('&'), name)?;
     let mark = if others.is_empty() { "" } else { "?" };
     *request.uri_mut() =
@@ -37,7 +33,7 @@ pub(super) fn take_parameter(request: &mut Request, name: &str) -> Option<String
     Some(value)
 }
 
-pub(super) fn take_cookie(request: &mut Request, name: &str) -> Option<String> {
+pub fn take_cookie(request: &mut Request, name: &str) -> Option<String> {
     let value = cookies::get(request.headers(), name).filter(|_| !name.is_empty())?;
     let value = percent_decode_str(value).decode_utf8().ok()?.into_owned();
     cookies::remove(request.headers_mut(), |key| key == name.as_bytes());

@@ -1,36 +1,33 @@
-//! Results of calls to a server, by client: bounded, expiring, and fetched once for all who wait.
+//! Results of calls to a server, by key: bounded, expiring, and fetched once for all who wait.
 
-use std::net::IpAddr;
+use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_base::recent::Recent;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
+use crate::recent::Recent;
+
 type Cell<V> = Arc<OnceCell<(V, Instant)>>;
 
-pub(crate) struct Lookups<V>(Mutex<Recent<IpAddr, Cell<V>>>);
+pub struct Lookups<K, V>(Mutex<Recent<K, Cell<V>>>);
 
-impl<V: Clone> Lookups<V> {
-    pub(crate) fn new(entries_max: usize) -> Self {
+impl<K: Hash + Eq, V: Clone> Lookups<K, V> {
+    pub fn new(entries_max: usize) -> Self {
         Self(Mutex::new(Recent::new(entries_max)))
     }
 
     /// `fetch` gives the value, and how long it is valid.
-    pub(crate) async fn get(
-        &self,
-        client: IpAddr,
-        fetch: impl Future<Output = (V, Duration)>,
-    ) -> V {
+    pub async fn get(&self, key: K, fetch: impl Future<Output = (V, Duration)>) -> V {
         let cell = {
             let mut all = self.0.lock();
             let known = all
-                .get(&client)
+                .get(&key)
                 .filter(|cell| cell.get().is_none_or(|(_, until)| Instant::now() < *until))
                 .cloned();
-            known.unwrap_or_else(|| all.insert(client, Cell::default(), 1).clone())
+            known.unwrap_or_else(|| all.insert(key, Cell::default(), 1).clone())
         };
         let fetched = || async {
             let (value, lifetime) = fetch.await;

@@ -2,20 +2,18 @@
 
 use std::borrow::Cow;
 
-use pontoon_ai_formats::json::{Query, printed};
 use pontoon_http::pattern::Pattern;
+use pontoon_json::{Query, member, printed};
 use pontoon_middleware::condition::{self, Condition, Literal, Operator, Parser};
 use serde::Deserialize;
 use serde_json::Value;
-
-use crate::caller::member;
 
 const FUNCTIONS: &str =
     "Equals, OneOf, Prefix, Contains, SplitContains, Regex, Exists, Lt, Lte, Gt, Gte";
 
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
-pub(super) struct Predicate(Condition<Term>);
+pub struct Predicate(Condition<Term>);
 
 enum Term {
     Not(Box<Condition<Self>>),
@@ -42,15 +40,15 @@ enum Test {
 
 /// What a predicate looks at.
 #[derive(Clone, Copy)]
-pub(super) struct Facts<'a> {
-    pub(super) root: &'a Value,
-    pub(super) said: &'a Value,
+pub struct Facts<'a> {
+    pub root: &'a Value,
+    pub said: &'a Value,
     /// The path of what is not known yet.
-    pub(super) unknown: Option<&'a str>,
+    pub unknown: Option<&'a str>,
 }
 
 impl<'a> Facts<'a> {
-    pub(super) fn of(root: &'a Value) -> Self {
+    pub fn of(root: &'a Value) -> Self {
         Self { root, said: &Value::Null, unknown: None }
     }
 }
@@ -114,12 +112,12 @@ fn term(parser: &mut Parser<'_>) -> Result<Term, String> {
 
 impl Predicate {
     /// `assumed` is what it comes to where that depends on what is unknown.
-    pub(super) fn holds(&self, facts: Facts<'_>, assumed: bool) -> bool {
+    pub fn holds(&self, facts: Facts<'_>, assumed: bool) -> bool {
         self.0.holds(&|term| term.holds(facts, assumed))
     }
 
     /// The paths and queries that it reads, as they were written.
-    pub(super) fn paths(&self) -> Vec<&str> {
+    pub fn paths(&self) -> Vec<&str> {
         paths(&self.0)
     }
 }

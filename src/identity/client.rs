@@ -4,29 +4,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::{HeaderMap, Method, Uri};
+use ::http::header::{CONTENT_TYPE, USER_AGENT};
+use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use bytes::Bytes;
 use pontoon_config::value::{ClientTls, Secret};
 use pontoon_upstream::{FetchError, Server, Transport};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::provider;
-
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const IDLE_CONNECTIONS: i64 = 64;
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(super) struct Options {
+pub struct Options {
     /// Extra request headers. Default: none.
-    pub(super) headers: BTreeMap<String, Secret>,
+    pub headers: BTreeMap<String, Secret>,
     /// Timeout of a request in seconds. Default: 5.
-    timeout_seconds: u16,
+    pub timeout_seconds: u16,
     /// Retries of a failed request. Default: 1.
-    max_retries: u8,
+    pub max_retries: u8,
     /// TLS settings.
-    tls: ClientTls,
+    pub tls: ClientTls,
 }
 
 impl Default for Options {
@@ -41,7 +40,7 @@ impl Default for Options {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub enum Error {
     #[error(transparent)]
     Fetch(#[from] FetchError),
     #[error("it returned {0}")]
@@ -51,7 +50,7 @@ pub(super) enum Error {
 }
 
 impl Options {
-    pub(super) fn transport(&self) -> Result<Arc<Transport>, String> {
+    pub fn transport(&self) -> Result<Arc<Transport>, String> {
         if self.timeout_seconds == 0 || self.max_retries > 10 {
             return Err(
                 "`clientConfig`: `timeoutSeconds` must be at least 1, and `maxRetries` at most 10"
@@ -62,13 +61,17 @@ impl Options {
             .map_err(|error| format!("`clientConfig.tls`: {error}"))
     }
 
+    pub fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout_seconds.into())
+    }
+
     /// The answer as JSON, or else as a text.
-    pub(super) async fn fetch(
+    pub async fn fetch(
         &self,
         server: &Server,
         request: ::http::Request<Bytes>,
     ) -> Result<Value, Error> {
-        let (timeout, mut tries) = (Duration::from_secs(self.timeout_seconds.into()), 0);
+        let (timeout, mut tries) = (self.timeout(), 0);
         loop {
             let error =
                 match Box::pin(server.fetch(request.clone(), false, timeout, ANSWER_BYTES_MAX))
@@ -94,7 +97,7 @@ impl Options {
     }
 }
 
-pub(super) struct Client {
+pub struct Client {
     server: Server,
     target: Uri,
     headers: HeaderMap,
@@ -102,19 +105,65 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(option: &str, url: &str, options: Options) -> Result<Self, String> {
+    pub fn new(option: &str, url: &str, options: Options) -> Result<Self, String> {
         let wrong = || format!("`{option}` must be a URL that begins with `http://` or `https://`");
         let uri: Uri = url.trim().parse().map_err(|_invalid| wrong())?;
         let server = Server::new(url.trim(), false, false, options.transport()?)
             .map_err(|_invalid| wrong())?;
         let target = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-        Ok(Self { server, target, headers: provider::headers(&options.headers)?, options })
+        Ok(Self { server, target, headers: headers(&options.headers)?, options })
     }
 
-    pub(super) async fn ask(&self, method: Method, body: Bytes) -> Result<Value, Error> {
+    pub async fn ask(&self, method: Method, body: Bytes) -> Result<Value, Error> {
+        self.ask_with(method, HeaderMap::new(), body).await
+    }
+
+    /// `headers` replace those of the options.
+    pub async fn ask_with(
+        &self,
+        method: Method,
+        headers: HeaderMap,
+        body: Bytes,
+    ) -> Result<Value, Error> {
+        self.options.fetch(&self.server, self.request(method, headers, body)).await
+    }
+
+    /// Posts what must not be sent twice, and returns the response whatever its status.
+    pub async fn post_once(
+        &self,
+        headers: HeaderMap,
+        body: Bytes,
+    ) -> Result<::http::Response<Bytes>, FetchError> {
+        let request = self.request(Method::POST, headers, body);
+        Box::pin(self.server.fetch(request, false, self.options.timeout(), ANSWER_BYTES_MAX)).await
+    }
+
+    fn request(&self, method: Method, headers: HeaderMap, body: Bytes) -> ::http::Request<Bytes> {
         let mut request = ::http::Request::new(body);
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
             (method, self.target.clone(), self.headers.clone());
-        self.options.fetch(&self.server, request).await
+        request.headers_mut().extend(headers);
+        request
     }
+}
+
+/// Headers of options; their values may be credentials.
+pub fn headers(given: &BTreeMap<String, Secret>) -> Result<HeaderMap, String> {
+    let mut headers = HeaderMap::new();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(USER_AGENT, HeaderValue::from_static("pontoon"));
+    for (name, value) in given {
+        let field = HeaderName::try_from(name).ok().zip(sensitive(value.expose().trim()));
+        let (name, value) = field.ok_or_else(|| {
+            format!("`{name}` is not a valid header name, or its value is invalid")
+        })?;
+        headers.insert(name, value);
+    }
+    Ok(headers)
+}
+
+pub fn sensitive(text: &str) -> Option<HeaderValue> {
+    let mut value = HeaderValue::from_str(text).ok()?;
+    value.set_sensitive(true);
+    Some(value)
 }

@@ -117,7 +117,7 @@ impl<'a> Members<'a> {
 }
 
 /// Without a byte order mark.
-pub(crate) fn without_mark(bytes: &[u8]) -> &[u8] {
+pub fn without_mark(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
 }
 
@@ -127,7 +127,7 @@ pub fn may_be_object(bytes: &[u8]) -> bool {
 }
 
 /// The length of a string's content, given what follows its opening quote.
-pub(crate) fn string_length(bytes: &[u8]) -> Option<usize> {
+pub fn string_length(bytes: &[u8]) -> Option<usize> {
     let mut at = 0;
     loop {
         match bytes.get(at)? {
@@ -153,8 +153,13 @@ pub fn parse(bytes: &[u8]) -> Result<Value, Error> {
     Ok(serde_json::from_slice(without_mark(bytes))?)
 }
 
-pub(crate) fn write(out: &mut Vec<u8>, value: &impl serde::Serialize) {
+pub fn write(out: &mut Vec<u8>, value: &impl serde::Serialize) {
     serde_json::to_writer(out, value).expect("texts and JSON values can be written to memory");
+}
+
+/// `null` for a member that is missing.
+pub fn get<'a>(object: &'a Value, name: &str) -> &'a Value {
+    &object[name]
 }
 
 /// Empty for what is no string.
@@ -188,6 +193,12 @@ pub fn option<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
         .as_object()?
         .iter()
         .find_map(|(known, value)| known.eq_ignore_ascii_case(name).then_some(value))
+}
+
+/// A member by its name, or by a path with dots.
+pub fn member<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
+    let below = |(at, _)| member(object.get(path.get(..at)?)?, path.get(at + 1..)?);
+    object.get(path).or_else(|| path.match_indices('.').find_map(below))
 }
 
 /// Sets a member, if it is an object.
@@ -239,14 +250,13 @@ impl TryFrom<String> for Query {
 }
 
 impl Query {
-    /// True if it begins where some format has its texts, and `root` has nothing there.
-    pub(crate) fn is_for_another_format(&self, root: &Value) -> bool {
-        let lists = ["messages", "input", "choices", "content", "output"];
-        matches!(self.0.first(), Some(Step::Member(name)) if lists.contains(&name.as_str()) && root.get(name).is_none())
+    /// The member that it begins with.
+    pub fn first_member(&self) -> Option<&str> {
+        if let Some(Step::Member(name)) = self.0.first() { Some(name) } else { None }
     }
 
     /// Where it leads in `root`, as JSON pointers.
-    pub(crate) fn pointers(&self, root: &Value) -> Vec<String> {
+    pub fn pointers(&self, root: &Value) -> Vec<String> {
         let mut found = vec![String::new()];
         for step in &self.0 {
             let below = |place: &String| {

@@ -11,16 +11,16 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::key::{Key, Token};
-use crate::middleware::client::{Client, Error};
+use crate::client::{Client, Error};
 
 /// A key that was withdrawn counts for so long.
 const KEPT: Duration = Duration::from_mins(5);
 /// Between two fetches: anybody can send tokens of unknown keys.
 const PAUSE: Duration = Duration::from_secs(5);
 
-pub(super) struct Issuer {
+pub struct Issuer {
     /// Empty: whatever `iss` says.
-    pub(super) name: String,
+    pub name: String,
     client: Client,
     known: ArcSwapOption<(Instant, Vec<Key>)>,
     /// When it was last asked; held while it is.
@@ -28,12 +28,12 @@ pub(super) struct Issuer {
 }
 
 impl Issuer {
-    pub(super) fn new(name: String, client: Client) -> Self {
+    pub fn new(name: String, client: Client) -> Self {
         Self { name, client, known: ArcSwapOption::empty(), asked: Arc::default() }
     }
 
     /// `None` while none of its keys is known.
-    pub(super) async fn has_signed(self: &Arc<Self>, token: &Token<'_>) -> Option<bool> {
+    pub async fn has_signed(self: &Arc<Self>, token: &Token<'_>) -> Option<bool> {
         let fetched = self
             .known
             .load()

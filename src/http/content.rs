@@ -1,4 +1,4 @@
-//! Ranges of a file as a response body.
+//! Content that is at hand, in memory or in a file, and ranges of it as a response body.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -6,44 +6,92 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
-use pontoon_http::splice::Piped;
-use pontoon_http::{Body, BodyError, Piece, Source};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::store::Content;
+pub use crate::pages::PageSize;
+use crate::pages::Pages;
+use crate::splice::Piped;
+use crate::{Body, BodyError, Piece, Source};
 
-const MEMORY_READ_BYTES: u64 = 64 << 10;
-/// Larger, since each read takes a trip to another thread.
+/// From here on, content is cheaper to splice than to copy.
+pub const PAGES_BYTES_MIN: usize = 48 << 10;
+/// Large, since each read takes a trip to another thread.
 const DISK_READ_BYTES: u64 = 256 << 10;
 
-pub(super) enum Part {
+#[derive(Clone)]
+pub enum Content {
+    Heap(Bytes),
+    Pages(Pages),
+    /// Open for one request; `None` in a cache, which would otherwise keep deleted files on disk.
+    Disk(Option<Arc<File>>),
+}
+
+impl Content {
+    /// A copy of `parts`. `guard` is dropped when no response refers to it any more.
+    pub fn in_memory<G: Send + 'static>(parts: &[&[u8]], page_size: PageSize, guard: G) -> Self {
+        let is_large = parts.iter().map(|part| part.len()).sum::<usize>() >= PAGES_BYTES_MIN;
+        let pages = if is_large { Pages::of(parts, page_size, guard) } else { Err(guard) };
+        pages.map_or_else(
+            |guard| Self::Heap(Bytes::from_owner(Guarded(parts.concat(), guard))),
+            Self::Pages,
+        )
+    }
+
+    /// Empty for what is on disk.
+    pub fn bytes(&self) -> &Bytes {
+        static NONE: Bytes = Bytes::new();
+        match self {
+            Self::Heap(bytes) => bytes,
+            Self::Pages(pages) => pages.bytes(),
+            Self::Disk(_) => &NONE,
+        }
+    }
+}
+
+struct Guarded<G>(Vec<u8>, G);
+
+impl<G> AsRef<[u8]> for Guarded<G> {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+pub(crate) enum Part {
     Text(Bytes),
     Range(Range<u64>),
 }
 
-pub(super) fn of(content: &Content, range: Range<u64>) -> Body {
+pub fn of(content: &Content, range: Range<u64>) -> Body {
     match content {
         Content::Heap(bytes) => slice(bytes, &range).into(),
-        Content::Memory(_) | Content::Disk(_) => of_parts(content, [Part::Range(range)].into()),
+        Content::Pages(_) | Content::Disk(_) => of_parts(content, [Part::Range(range)].into()),
     }
 }
 
-pub(super) fn of_parts(content: &Content, parts: VecDeque<Part>) -> Body {
+pub(crate) fn of_parts(content: &Content, parts: VecDeque<Part>) -> Body {
     Body::stream(Reader { content: content.clone(), parts, reading: None })
 }
 
-fn slice(bytes: &Bytes, range: &Range<u64>) -> Bytes {
+fn within(bytes: &Bytes, range: &Range<u64>) -> Range<usize> {
     let place = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
-    bytes.slice(place(range.start)..place(range.end))
+    place(range.start)..place(range.end)
 }
 
-fn read(file: &File, range: &Range<u64>, most: u64) -> io::Result<Bytes> {
-    let mut bytes =
-        vec![0; usize::try_from(most.min(range.end - range.start)).map_err(io::Error::other)?];
+fn slice(bytes: &Bytes, range: &Range<u64>) -> Bytes {
+    bytes.slice(within(bytes, range))
+}
+
+fn read(file: &File, range: &Range<u64>) -> io::Result<Bytes> {
+    let mut bytes = vec![
+        0;
+        usize::try_from(DISK_READ_BYTES.min(range.end - range.start))
+            .map_err(io::Error::other)?
+    ];
     file.read_exact_at(&mut bytes, range.start)?;
     Ok(bytes.into())
 }
@@ -64,18 +112,17 @@ impl Reader {
     ) -> Poll<io::Result<Piece>> {
         let bytes = match &self.content {
             Content::Heap(bytes) => slice(bytes, &range),
-            Content::Memory(file) => match splices
-                .then(|| Piped::of_file(file, range.start, range.end - range.start))
+            Content::Pages(pages) => match splices
+                .then(|| Piped::of_pages(pages, within(pages.bytes(), &range)))
                 .flatten()
             {
                 Some(piped) => return Poll::Ready(Ok(Piece::Piped(piped))),
-                None => read(file, &range, MEMORY_READ_BYTES)?,
+                None => slice(pages.bytes(), &range),
             },
             Content::Disk(file) => {
                 let file = file.clone().ok_or(io::ErrorKind::NotFound)?;
-                let reading = self.reading.get_or_insert_with(|| {
-                    spawn_blocking(move || read(&file, &range, DISK_READ_BYTES))
-                });
+                let reading =
+                    self.reading.get_or_insert_with(|| spawn_blocking(move || read(&file, &range)));
                 let bytes = ready!(Pin::new(reading).poll(cx));
                 self.reading = None;
                 bytes??

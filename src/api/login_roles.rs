@@ -1,0 +1,81 @@
+//! `api.login`: the roles of users whom `plugin.oidc` has admitted to the API.
+
+use http::{HeaderMap, StatusCode};
+use pontoon_identity::predicate::{Facts, Predicate};
+use pontoon_login::Login;
+
+use super::parts::Callers;
+use super::problem::Problem;
+use super::tokens::Role;
+
+/// A browser sends cookies by itself, but lets no other site add a header.
+const INTENT: &str = "x-requested-with";
+
+pub struct LoginRoles {
+    middleware: String,
+    /// Highest first.
+    conditions: Vec<(Role, Predicate)>,
+}
+
+impl LoginRoles {
+    /// The conditions are those of the roles admin, write and read; an empty one holds for nobody.
+    pub fn new(middleware: &str, conditions: [&str; 3]) -> Result<Self, String> {
+        if !middleware.contains('@') {
+            return Err(
+                "api.login.middleware must be a name with its provider, such as `sso@file`"
+                    .to_owned(),
+            );
+        }
+        let given = [Role::Admin, Role::Write, Role::Read]
+            .into_iter()
+            .zip(conditions)
+            .filter(|(_, text)| !text.trim().is_empty());
+        let parse = |(role, text): (Role, &str)| {
+            Ok((
+                role,
+                Predicate::try_from(text.to_owned())
+                    .map_err(|error| format!("api.login.{}: {error}", role.as_str()))?,
+            ))
+        };
+        let conditions: Vec<_> = given.map(parse).collect::<Result<_, String>>()?;
+        if conditions.is_empty() {
+            return Err("api.login needs a condition in `admin`, `write` or `read`".to_owned());
+        }
+        Ok(Self { middleware: middleware.to_owned(), conditions })
+    }
+
+    /// Another middleware may trust another provider, so its logins do not count.
+    pub(super) fn accepts(&self, login: &Login) -> bool {
+        *login.0.middleware == *self.middleware
+    }
+
+    pub(super) fn role(&self, login: &Login) -> Option<Role> {
+        let holds = |(_, condition): &&(Role, Predicate)| {
+            condition.holds(Facts::of(&login.0.claims), false)
+        };
+        self.conditions.iter().find(holds).map(|(role, _)| *role).filter(|_| self.accepts(login))
+    }
+
+    pub(super) fn check(
+        &self,
+        login: &Login,
+        callers: Callers,
+        headers: &HeaderMap,
+    ) -> Result<(), Problem> {
+        let (role, needed) = (self.role(login), callers.role().unwrap_or(Role::Read));
+        let detail = match role {
+            None => format!("`api.login` gives `{}` no role", login.0.name),
+            Some(role) if role < needed => format!(
+                "`{}` has the role {}, this endpoint requires {}",
+                login.0.name,
+                role.as_str(),
+                needed.as_str()
+            ),
+            Some(_) if callers.write() && !headers.contains_key(INTENT) => {
+                "a write with a login needs the header `X-Requested-With`".to_owned()
+            }
+            Some(_) => return Ok(()),
+        };
+        Err(Problem::new(StatusCode::FORBIDDEN, detail))
+    }
+}

@@ -1,0 +1,75 @@
+//! `/api/logins`: lists and ends the sessions of `plugin.oidc`.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use pontoon_cluster::records::{Kind, Table};
+use pontoon_http::Response;
+use pontoon_login::sessions::{self, Error, Listed};
+use serde_json::{Value, json};
+
+use super::parts::{Asked, Head, Inner};
+use super::problem::Problem;
+use super::{answer, certificates, list};
+
+fn shown(login: &Listed) -> Value {
+    let instant =
+        |time: Duration| certificates::instant(time.as_secs().try_into().unwrap_or(i64::MAX));
+    json!({
+        "id": login.id(),
+        "user": login.user,
+        "subject": login.subject,
+        "middleware": login.middleware,
+        "since": instant(login.since),
+        "until": instant(login.until),
+    })
+}
+
+impl Inner {
+    /// Newest first. Blocks.
+    pub(super) fn logins(&self, head: &Head) -> Response {
+        let (search, records) = (
+            head.query.get("search").unwrap_or_default().trim().to_lowercase(),
+            self.replica().records(),
+        );
+        let is_found = |login: &Listed| {
+            [login.id(), &login.user, &login.subject, &login.middleware]
+                .iter()
+                .any(|text| text.to_lowercase().contains(&search))
+        };
+        let mut all: Vec<_> = sessions::list(records.of(Kind::Logins)).filter(is_found).collect();
+        all.sort_by_key(|login| std::cmp::Reverse(login.since));
+        list::page_of(all, &head.query, |login| shown(&login))
+    }
+
+    /// Those that fit the id in the path, and the parameters `user` and `middleware`.
+    pub(super) async fn end_logins(&self, asked: &Asked) -> Result<Response, Problem> {
+        let (id, query) = (asked.values.0.first(), &asked.head.query);
+        let (user, middleware) = (query.get("user"), query.get("middleware"));
+        if id.is_none() && user.is_none() && middleware.is_none() {
+            return Err(Problem::bad_request("give `user` or `middleware`; nothing was changed"));
+        }
+        let is_meant = |login: &Listed| {
+            id.is_none_or(|id| id == login.id())
+                && user.is_none_or(|user| user == login.user || user == login.subject)
+                && middleware.is_none_or(|name| {
+                    *name == *login.middleware || login.middleware.split('@').next() == Some(name)
+                })
+        };
+        let select =
+            |table: &Table| sessions::list(table).filter(is_meant).map(|login| login.key).collect();
+        let (revision, ended) =
+            sessions::end(self.replica(), select).await.map_err(|error| match error {
+                Error::Read(error) => error.into(),
+                Error::Write(error) => error.into(),
+                Error::Pending(_) => {
+                    Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+                        .with("outcome", json!("unknown"))
+                }
+            })?;
+        if ended == 0 && id.is_some() {
+            return Err(Problem::not_found("no login has this id"));
+        }
+        Ok(answer(StatusCode::OK, &json!({"ended": ended, "revision": revision})))
+    }
+}

@@ -1,0 +1,293 @@
+//! A stored response, and the responses that are made from it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use http::header::{
+    AGE, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_LOCATION, CONTENT_RANGE, DATE,
+    ETAG, EXPIRES, IF_MODIFIED_SINCE, IF_NONE_MATCH, LAST_MODIFIED, VARY,
+};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use pontoon_http::conditions::Validators;
+use pontoon_http::content::{self, Content};
+use pontoon_http::{Body, Failure, FromService, Response, fields, ranges};
+use tokio::time::Instant;
+
+use crate::budget::allocated;
+use crate::directives::date;
+use crate::key::{Digest, Key, Privacy};
+use crate::policy::{Freshness, KEPT_MAX};
+
+/// What an entry takes beside its texts: its structs, and its places in the store.
+const ENTRY_BYTES: u64 = 640;
+const FIELD_BYTES: usize = 96;
+/// For `Age`, the length, the two status headers, and what the connection adds.
+const ADDED_FIELDS: usize = 6;
+
+/// What a lookup or a purge needs to know of a response, in memory or on disk.
+pub(crate) struct Label {
+    pub(crate) url: Arc<str>,
+    pub(crate) id: Digest,
+    pub(crate) vary: Box<[HeaderName]>,
+    pub(crate) audience: Privacy,
+    /// One on each line.
+    pub(crate) tags: Box<str>,
+    /// No purge up to this revision concerns it. It starts as the last purge before its fetch began.
+    pub(crate) unpurged: AtomicU64,
+}
+
+impl Label {
+    pub(crate) fn fits(&self, key: &Key, headers: &HeaderMap) -> bool {
+        key.privacy <= self.audience && key.id(&self.vary, headers) == self.id
+    }
+
+    pub(crate) fn weight(&self) -> u64 {
+        ENTRY_BYTES
+            + allocated(self.url.len() as u64)
+            + allocated(self.tags.len() as u64)
+            + 64 * self.vary.len() as u64
+    }
+}
+
+/// The tags by which a response can be purged, one on each line.
+pub(crate) fn tags(headers: &HeaderMap) -> Box<str> {
+    let mut all = Vec::new();
+    for (name, has_spaces) in [
+        ("cache-tag", false),
+        ("cache-tags", true),
+        ("edge-cache-tag", false),
+        ("surrogate-key", true),
+        ("xkey", true),
+    ] {
+        for line in headers.get_all(name) {
+            let line = String::from_utf8_lossy(line.as_bytes());
+            let tags =
+                line.split(|letter: char| letter == ',' || has_spaces && letter.is_whitespace());
+            all.extend(tags.map(|tag| tag.trim().to_owned()));
+        }
+    }
+    for line in headers.get_all("cache-groups") {
+        match sfv::Parser::new(line.as_bytes()).parse::<sfv::List>() {
+            Ok(list) => all.extend(list.iter().filter_map(group)),
+            // A tag that is lost would make a purge miss the response.
+            Err(_invalid) => all.extend(
+                String::from_utf8_lossy(line.as_bytes())
+                    .split(',')
+                    .map(|tag| tag.trim().trim_matches('"').to_owned()),
+            ),
+        }
+    }
+    all.retain(|tag| !tag.is_empty());
+    all.join("\n").into()
+}
+
+fn group(member: &sfv::ListEntry) -> Option<String> {
+    let sfv::ListEntry::Item(sfv::Item { bare_item, .. }) = member else { return None };
+    let text = bare_item
+        .as_string()
+        .map(sfv::StringRef::as_str)
+        .or_else(|| bare_item.as_token().map(sfv::TokenRef::as_str));
+    text.map(str::to_owned).or_else(|| bare_item.as_integer().map(|number| number.to_string()))
+}
+
+/// All of a response but its body.
+pub(crate) struct Head {
+    pub(crate) label: Arc<Label>,
+    pub(crate) status: StatusCode,
+    /// Without `Age` and `Content-Length`.
+    pub(crate) fields: Box<[(HeaderName, HeaderValue)]>,
+    pub(crate) freshness: Freshness,
+    pub(crate) arrived: Instant,
+    /// Time that it had spent on disk or at another peer by then.
+    pub(crate) kept_before: Duration,
+}
+
+/// Copies the fields that are stored (RFC 9111, section 3.1). The originals would keep the buffers of their connection alive.
+pub(crate) fn stored_fields(
+    headers: &HeaderMap,
+    withheld: &[HeaderName],
+) -> Box<[(HeaderName, HeaderValue)]> {
+    let is_stored = |name: &HeaderName| {
+        let text = name.as_str();
+        !matches!(
+            text,
+            "age"
+                | "connection"
+                | "content-length"
+                | "keep-alive"
+                | "set-cookie"
+                | "set-cookie2"
+                | "te"
+                | "trailer"
+                | "transfer-encoding"
+                | "upgrade"
+                | "authentication-info"
+        ) && !text.starts_with("proxy-")
+            && !withheld.contains(name)
+    };
+    let stored = || headers.iter().filter(|(name, _)| is_stored(name));
+    let mut text =
+        Bytes::from(stored().map(|(_, value)| value.as_bytes()).collect::<Vec<_>>().concat());
+    let copy = |(name, value): (&HeaderName, &HeaderValue)| {
+        Some((name.clone(), HeaderValue::from_maybe_shared(text.split_to(value.len())).ok()?))
+    };
+    stored().filter_map(copy).collect()
+}
+
+impl Head {
+    pub(crate) fn kept_for(&self, now: Instant) -> Duration {
+        self.kept_before + (now - self.arrived)
+    }
+
+    pub(crate) fn age(&self, now: Instant) -> u64 {
+        self.freshness.age + self.kept_for(now).as_secs()
+    }
+
+    /// Seconds until it expires; 0 or less once it has.
+    pub(crate) fn ttl(&self, now: Instant) -> i64 {
+        self.freshness.lifetime.cast_signed() - self.age(now).cast_signed()
+    }
+
+    /// Whether it has not been stale for `window` seconds yet.
+    pub(crate) fn is_within(&self, window: u64, now: Instant) -> bool {
+        self.age(now) < self.freshness.lifetime + window
+    }
+
+    pub(crate) fn is_obsolete(&self, now: Instant) -> bool {
+        self.kept_for(now).as_secs() >= KEPT_MAX
+    }
+
+    pub(crate) fn field(&self, name: &HeaderName) -> Option<&HeaderValue> {
+        self.fields.iter().find_map(|(own, value)| (own == name).then_some(value))
+    }
+
+    pub(crate) fn headers(&self) -> HeaderMap {
+        let mut headers = HeaderMap::with_capacity(self.fields.len() + ADDED_FIELDS);
+        for (name, value) in &self.fields {
+            headers.append(name, value.clone());
+        }
+        headers
+    }
+
+    /// Its headers, updated by those of a 304 (section 3.2).
+    pub(crate) fn updated(&self, mut newer: HeaderMap) -> HeaderMap {
+        let mut headers = self.headers();
+        fields::remove(&mut newer, |name| {
+            [CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE].contains(name)
+        });
+        headers.extend(newer);
+        headers
+    }
+
+    /// The whole response, or 304 if the request's conditions ask for that.
+    pub(crate) fn respond(
+        &self,
+        asked: &HeaderMap,
+        now: Instant,
+        size: Option<u64>,
+        body: impl FnOnce() -> Body,
+    ) -> Response {
+        let mut response = Response::new(Body::Empty);
+        *response.status_mut() = self.status;
+        let headers = response.headers_mut();
+        *headers = self.headers();
+        if self.status.is_success() && is_unchanged(headers, asked) {
+            let is_kept = |name: &HeaderName| {
+                [CACHE_CONTROL, CONTENT_LOCATION, DATE, ETAG, EXPIRES, LAST_MODIFIED, VARY]
+                    .contains(name)
+                    || !name.as_str().starts_with("content-")
+            };
+            fields::remove(headers, |name| !is_kept(name));
+            headers.insert(AGE, self.age(now).into());
+            *response.status_mut() = StatusCode::NOT_MODIFIED;
+            return response;
+        }
+        headers.insert(AGE, self.age(now).into());
+        if let Some(size) = size.filter(|_| self.status != StatusCode::NO_CONTENT) {
+            headers.insert(CONTENT_LENGTH, size.into());
+        }
+        *response.body_mut() = body();
+        if pontoon_http::has_failed(&response) {
+            response.extensions_mut().insert(Failure::of_status(self.status.as_u16()));
+            response.extensions_mut().insert(FromService);
+        }
+        response
+    }
+}
+
+/// Section 4.3.2.
+fn is_unchanged(own: &HeaderMap, asked: &HeaderMap) -> bool {
+    if !asked.contains_key(IF_NONE_MATCH) && !asked.contains_key(IF_MODIFIED_SINCE) {
+        return false;
+    }
+    let modified = date(own, LAST_MODIFIED)
+        .or_else(|| date(own, DATE))
+        .map(|second| UNIX_EPOCH + Duration::from_secs(second));
+    Validators { tag: own.get(ETAG), modified }.failure(asked) == Some(StatusCode::NOT_MODIFIED)
+}
+
+pub(crate) struct Entry {
+    pub(crate) head: Arc<Head>,
+    pub(crate) content: Content,
+}
+
+impl Entry {
+    pub(crate) fn size(&self) -> u64 {
+        self.content.bytes().len() as u64
+    }
+
+    pub(crate) fn body(&self) -> Body {
+        content::of(&self.content, 0..self.size())
+    }
+
+    /// About the memory that it takes.
+    pub(crate) fn weight(&self) -> u64 {
+        let fields = self
+            .head
+            .fields
+            .iter()
+            .map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len());
+        self.head.label.weight() + fields.sum::<usize>() as u64 + allocated(self.size())
+    }
+
+    pub(crate) fn respond(&self, request: &Parts, now: Instant) -> Response {
+        let (asked, size, is_get) = (&request.headers, self.size(), request.method == Method::GET);
+        let response = self
+            .head
+            .respond(asked, now, Some(size), || if is_get { self.body() } else { Body::Empty });
+        match ranges::wanted(asked, response.headers(), size)
+            .filter(|_| is_get && response.status() == StatusCode::OK)
+        {
+            Some(ranges) => ranges::partial(response, &self.content, size, &ranges),
+            None => response,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_tag_header_is_split_in_its_own_way() {
+        let lines = [
+            ("cache-tag", "a b, c"),
+            ("surrogate-key", "d  e,f"),
+            ("cache-groups", r#""g, h";x=1, i"#),
+            ("cache-groups", "1/2, é"),
+        ];
+        let headers = lines
+            .iter()
+            .map(|(name, value)| {
+                (HeaderName::from_static(name), HeaderValue::from_bytes(value.as_bytes()).unwrap())
+            })
+            .collect();
+        assert_eq!(
+            tags(&headers).lines().collect::<Vec<_>>(),
+            ["a b", "c", "d", "e", "f", "g, h", "i", "1/2", "é"]
+        );
+    }
+}

@@ -1,0 +1,147 @@
+//! The middleware `plugin.httpCache`: a shared cache after RFC 9111.
+//!
+//! Each middleware has a store in memory (`store.rs`), above an optional tier on disk (`disk.rs`). A request is looked up in
+//! `middleware.rs`; concurrent misses share one fetch (`fetch.rs`) and read its body while it arrives (`fill.rs`). `policy.rs`
+//! decides what is stored and for how long. Bodies never enter the Raft log: only purges do (`purge.rs`).
+
+mod budget;
+mod codec;
+mod directives;
+mod disk;
+mod entry;
+mod fetch;
+mod fill;
+mod flights;
+mod key;
+mod middleware;
+mod options;
+mod peers;
+mod policy;
+pub mod purge;
+mod reason;
+pub mod report;
+mod status;
+mod store;
+mod sweep;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Once, OnceLock, Weak};
+
+use parking_lot::Mutex;
+use pontoon_control::lag::Monitored;
+use pontoon_middleware::guard::Access;
+use pontoon_middleware::plugin::Builder;
+use pontoon_middleware::plugin::config::typed;
+use pontoon_middleware::{BuildContext, BuildError, Shared};
+use pontoon_startup::Startup;
+use serde_json::Value;
+
+use self::disk::Disk;
+use self::options::{Options, Settings};
+use self::store::Store;
+
+pub use self::disk::problem as startup_problem;
+
+/// Traefik Hub uses both.
+const NAMES: [&str; 2] = ["httpCache", "cache"];
+
+/// The stores of one peer.
+pub struct Caches {
+    /// By the name of their middleware. A name has two while a change of its options is checked or takes effect.
+    stores: Mutex<BTreeMap<Arc<str>, Vec<Weak<Store>>>>,
+    disk: Option<Arc<Disk>>,
+    /// Absent while a configuration is only checked.
+    node: OnceLock<Arc<Monitored>>,
+    peers: peers::State,
+    started: Once,
+}
+
+impl Caches {
+    pub fn new(startup: &Startup) -> Arc<Self> {
+        let (stores, peers) = Default::default();
+        Arc::new(Self {
+            stores,
+            peers,
+            disk: Disk::new(startup),
+            node: OnceLock::new(),
+            started: Once::new(),
+        })
+    }
+
+    /// Nothing runs in the background until a middleware is built.
+    pub fn attach(self: &Arc<Self>, node: &Arc<Monitored>) {
+        self.node.get_or_init(|| node.clone());
+        if let Some(cluster) = node.replica.cluster() {
+            self.answer_peers(cluster);
+        }
+    }
+
+    fn start(self: &Arc<Self>) {
+        let Some(node) = self.node.get() else { return };
+        self.started.call_once(|| {
+            node.lag(tokio::time::Instant::now());
+            node.tasks.spawn_until_stopped(self.clone().sweep_after_purges(node.clone()));
+            if let Some(cluster) = node.replica.cluster() {
+                node.tasks.spawn_until_stopped(self.clone().send_invalidations(cluster.clone()));
+            }
+            if let Some(disk) = &self.disk {
+                node.tasks.spawn_until_stopped(disk.clone().run(node.clone()));
+            }
+        });
+    }
+
+    fn stores(&self) -> Vec<Arc<Store>> {
+        self.stores.lock().values().flatten().filter_map(Weak::upgrade).collect()
+    }
+
+    fn named(&self, name: &str) -> Vec<Arc<Store>> {
+        self.stores.lock().get(name).into_iter().flatten().filter_map(Weak::upgrade).collect()
+    }
+
+    /// A middleware that is built again with equal options keeps its entries.
+    fn store(self: &Arc<Self>, name: &str, settings: Settings) -> Arc<Store> {
+        if let Some(store) =
+            self.named(name).into_iter().find(|store| store.settings.digest == settings.digest)
+        {
+            return store;
+        }
+        let store = Arc::new(Store::new(name, settings, self.clone()));
+        let mut all = self.stores.lock();
+        if pontoon_base::cores::is_sweep_due(all.len()) {
+            all.retain(|_, stores| stores.iter().any(|store| store.strong_count() > 0));
+        }
+        let stores = all.entry(store.name.clone()).or_default();
+        stores.retain(|store| store.strong_count() > 0);
+        stores.push(Arc::downgrade(&store));
+        store
+    }
+}
+
+/// Builds the middlewares of one peer.
+pub struct Middlewares(pub Arc<Caches>);
+
+impl Builder for Middlewares {
+    fn names(&self) -> Vec<String> {
+        NAMES.map(str::to_owned).into()
+    }
+
+    fn access(&self, _name: &str) -> Access {
+        Access::Open
+    }
+
+    fn build(
+        &self,
+        name: &str,
+        options: &Value,
+        context: &BuildContext<'_>,
+    ) -> Option<Result<Shared, BuildError>> {
+        NAMES.iter().find(|known| known.eq_ignore_ascii_case(name))?;
+        let options = typed::<Options>(options).map_err(BuildError::Other);
+        let settings = options.and_then(|options| Settings::new(&options, context));
+        let built = settings.map(|settings| {
+            self.0.start();
+            Arc::new(middleware::Cache(self.0.store(context.name, settings))) as Shared
+        });
+        Some(built.map_err(|error| BuildError::Other(format!("plugin `{name}`: {error}"))))
+    }
+}

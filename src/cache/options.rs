@@ -1,0 +1,149 @@
+//! The options of `plugin.httpCache`, and their checked form.
+
+use http::HeaderName;
+use pontoon_config::size::ByteSize;
+use pontoon_config::value::Duration;
+use pontoon_http::pattern::Pattern;
+use pontoon_middleware::statuses::Statuses;
+use pontoon_middleware::{BuildContext, BuildError, optional_header};
+use pontoon_options::options;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+use crate::key::Digest;
+
+const LIMIT_MIN: ByteSize = ByteSize(1 << 20);
+/// One response may take this share of the memory limit.
+const OBJECTS_MIN: u64 = 16;
+
+/// Stores responses and serves them again, as RFC 9111 describes for a shared cache.
+#[options]
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(crate) struct Options {
+    /// Longest time that a response counts as fresh, whatever it says; at most 6 days have an effect. Default: 300 seconds.
+    #[default(Duration::from_secs(300))]
+    max_ttl: Duration,
+    /// Lifetime of a response that states none, for requests without cookies. Default: a tenth of the time since `Last-Modified`. Pontoon extension.
+    default_ttl: Duration,
+    /// Longest staleness that a client can accept with `max-stale`. Default: 0s.
+    max_stale: Duration,
+    /// How long an expired response replaces an upstream error, unless it has `stale-if-error` or forbids it. Default: 10s. Pontoon extension.
+    #[default(Duration::from_secs(10))]
+    stale_if_error: Duration,
+    /// Statuses and ranges that are not stored, such as `404` and `500-599`. Default: none.
+    excluded_response_codes: Vec<String>,
+    /// Regular expressions for paths, with their query, that bypass the cache. Default: none. Pontoon extension.
+    excluded_paths: Vec<String>,
+    /// Request headers that select a response as if `Vary` listed them. Default: none. Pontoon extension.
+    vary_headers: Vec<String>,
+    /// Ignores `Cache-Control` and `Pragma` of requests, so that a reload does not reach the upstream. Default: false. Pontoon extension.
+    ignore_client_directives: bool,
+    /// Sends neither `Cache-Status` nor `X-Cache-Status`. Default: false.
+    disable_cache_status_header: bool,
+    /// Largest body that is stored. Default and maximum: a sixteenth of `store.memory.limit`. Pontoon extension.
+    max_object_size: ByteSize,
+    /// On a miss, takes the response from a peer that has it or is fetching it. For peers at one site. Default: false. Pontoon extension.
+    shared_fetch: bool,
+    /// Where responses are kept.
+    store: StoreOptions,
+}
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct StoreOptions {
+    /// The tier in memory.
+    memory: Memory,
+    /// Accepted and ignored: peers need no Redis.
+    redis: Option<Value>,
+}
+
+#[options]
+#[derive(PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct Memory {
+    /// Memory of this middleware on each peer, at least `1Mi`. Default: 256Mi.
+    #[default(ByteSize(256 << 20))]
+    limit: ByteSize,
+}
+
+/// Times are in seconds.
+pub(crate) struct Settings {
+    /// Of the name and the options: entries on disk and at other peers count only if it is equal.
+    pub(crate) digest: Digest,
+    pub(crate) max_ttl: u64,
+    pub(crate) default_ttl: u64,
+    pub(crate) max_stale: u64,
+    pub(crate) stale_if_error: u64,
+    pub(crate) excluded_statuses: Statuses,
+    pub(crate) excluded_paths: Vec<Pattern>,
+    pub(crate) vary: Vec<HeaderName>,
+    pub(crate) obeys_clients: bool,
+    pub(crate) shows_status: bool,
+    pub(crate) shares_fetches: bool,
+    pub(crate) bytes_max: u64,
+    pub(crate) body_bytes_max: u64,
+}
+
+impl Settings {
+    pub(crate) fn new(options: &Options, context: &BuildContext<'_>) -> Result<Self, BuildError> {
+        if options.store.redis.is_some() {
+            context.warn("`store.redis` is ignored: each peer keeps its own responses, and purges reach all peers");
+        }
+        Self::named(context.name, options)
+    }
+
+    pub(crate) fn named(name: &str, options: &Options) -> Result<Self, BuildError> {
+        let limit = options.store.memory.limit;
+        if limit < LIMIT_MIN {
+            return Err(BuildError::option(
+                "store.memory.limit",
+                format!("{limit} is less than {LIMIT_MIN}: add a unit, as in `256Mi`"),
+            ));
+        }
+        let body_bytes_max = match options.max_object_size.0 {
+            0 => limit.0 / OBJECTS_MIN,
+            size if size <= limit.0 / OBJECTS_MIN => size,
+            size => {
+                let needed = ByteSize(size.saturating_mul(OBJECTS_MIN));
+                return Err(BuildError::option(
+                    "maxObjectSize",
+                    format!("it needs a `store.memory.limit` of {needed} or more"),
+                ));
+            }
+        };
+        let seconds = |option, time: Duration| {
+            let negative = || BuildError::option(option, "must not be negative");
+            (!time.is_negative())
+                .then(|| std::time::Duration::from(time).as_secs())
+                .ok_or_else(negative)
+        };
+        let pattern = |text: &String| {
+            Pattern::new(text)
+                .map_err(|error| BuildError::option("excludedPaths", error.to_string()))
+        };
+        let vary = options
+            .vary_headers
+            .iter()
+            .filter_map(|name| optional_header("varyHeaders", name).transpose());
+        Ok(Self {
+            digest: Sha256::digest(serde_json::to_vec(&(name, options)).unwrap_or_default()).into(),
+            max_ttl: seconds("maxTtl", options.max_ttl)?,
+            default_ttl: seconds("defaultTtl", options.default_ttl)?,
+            max_stale: seconds("maxStale", options.max_stale)?,
+            stale_if_error: seconds("staleIfError", options.stale_if_error)?,
+            excluded_statuses: Statuses::new(
+                "excludedResponseCodes",
+                &options.excluded_response_codes,
+            )?,
+            excluded_paths: options.excluded_paths.iter().map(pattern).collect::<Result<_, _>>()?,
+            vary: vary.collect::<Result<_, _>>()?,
+            obeys_clients: !options.ignore_client_directives,
+            shows_status: !options.disable_cache_status_header,
+            shares_fetches: options.shared_fetch,
+            bytes_max: limit.0,
+            body_bytes_max,
+        })
+    }
+}

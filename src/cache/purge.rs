@@ -1,0 +1,269 @@
+//! Purges are replicated records, so no peer can miss one.
+//!
+//! The revision of a record tells when its tag, URL or prefix was last purged. An entry notes the last purge before its fetch began,
+//! and is checked whenever there is a newer one. Records outlive every entry that they could concern.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+use pontoon_cluster::records::{Kind, Records, Write};
+use pontoon_cluster::{Replica, Revision, WriteError};
+use serde::{Deserialize, Serialize};
+
+use crate::entry::Label;
+use crate::policy::KEPT_MAX;
+use crate::{Caches, key};
+
+/// Keys of records. The others begin with `t `, `u ` or `p `, for a tag, a URL or a prefix.
+const LAST: &str = "last";
+const LAST_PREFIX: &str = "last prefix";
+const ALL: &str = "all";
+const REMEMBERED: Duration = Duration::from_secs(KEPT_MAX + 86_400);
+/// Of one call, which is one command.
+pub const ITEMS_MAX: usize = 1000;
+/// A longer URL is purged by this much of its beginning.
+const TEXT_BYTES_MAX: usize = 1000;
+/// Beyond this, a purge of everything replaces the records.
+const RECORD_BYTES_MAX: usize = 48 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("give 1 to {ITEMS_MAX} `tags`, `urls` or `prefixes`, or `all: true`")]
+    Count,
+    #[error("a tag has 1 to {TEXT_BYTES_MAX} bytes")]
+    Tag,
+    #[error("`{0}` is not a URL: write `https://example.com/page`, or `/page` for all hosts")]
+    Url(String),
+    #[error(
+        "`{0}` ends in `*`, which is not a wildcard here: give it as a prefix, without the `*`"
+    )]
+    Wildcard(String),
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
+/// What to purge. Scheme and port of a URL do not count, and one without a host stands for all hosts.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Purge {
+    pub tags: Vec<String>,
+    pub urls: Vec<String>,
+    pub prefixes: Vec<String>,
+    pub all: bool,
+}
+
+impl Purge {
+    fn keys(&self) -> Result<BTreeSet<String>, Error> {
+        let mut keys = BTreeSet::from_iter(self.all.then(|| ALL.to_owned()));
+        for tag in self.tags.iter().map(|tag| tag.trim()) {
+            keys.insert(
+                (1..=TEXT_BYTES_MAX)
+                    .contains(&tag.len())
+                    .then(|| format!("t {tag}"))
+                    .ok_or(Error::Tag)?,
+            );
+        }
+        for (kind, text) in self
+            .urls
+            .iter()
+            .map(|url| ('u', url))
+            .chain(self.prefixes.iter().map(|prefix| ('p', prefix)))
+        {
+            let mut url = subject(text)?;
+            let kind = if url.len() > TEXT_BYTES_MAX { 'p' } else { kind };
+            url.truncate(url.floor_char_boundary(TEXT_BYTES_MAX));
+            keys.insert(format!("{kind} {url}"));
+        }
+        if (1..=ITEMS_MAX).contains(&keys.len()) { Ok(keys) } else { Err(Error::Count) }
+    }
+}
+
+/// A URL as people write it, in the form that records have.
+fn subject(text: &str) -> Result<String, Error> {
+    let url = text.trim().split('#').next().unwrap_or_default();
+    let rest = url
+        .split_once("://")
+        .filter(|(scheme, _)| !scheme.contains(['/', '?']))
+        .map_or(url, |(_, rest)| rest);
+    let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    if rest.ends_with('*') {
+        return Err(Error::Wildcard(text.to_owned()));
+    }
+    if rest.is_empty()
+        || !authority.is_empty() && authority.parse::<http::uri::Authority>().is_err()
+    {
+        return Err(Error::Url(text.to_owned()));
+    }
+    Ok(decoded(&key::url(
+        pontoon_http::url::host_of(authority),
+        if target.starts_with('/') { "" } else { "/" },
+        target,
+    )))
+}
+
+/// So that a purge finds a URL however it is percent-encoded.
+fn decoded(url: &str) -> String {
+    percent_decode_str(url).decode_utf8_lossy().into_owned()
+}
+
+/// The purges that this peer has applied.
+#[derive(Default)]
+pub(crate) struct Purges(Option<Arc<Records>>);
+
+impl Purges {
+    pub(crate) fn of(replica: &Replica) -> Self {
+        Self(Some(replica.records()))
+    }
+
+    fn revision(&self, key: &str) -> u64 {
+        self.0
+            .as_ref()
+            .and_then(|records| records.of(Kind::Purges).get(key))
+            .map_or(0, |record| record.revision.0)
+    }
+
+    pub(crate) fn last(&self) -> u64 {
+        self.revision(LAST)
+    }
+
+    pub(crate) fn cover(&self, label: &Label) -> bool {
+        let (last, since) = (self.last(), label.unpurged.load(Relaxed));
+        if last <= since {
+            return false;
+        }
+        let is_newer = |kind: &str, text: &str| self.revision(&[kind, text].concat()) > since;
+        let url = decoded(&label.url);
+        let forms = [Some(&*url), url.find('/').and_then(|path| url.get(path..))];
+        let has_prefix = |form: &str| {
+            (1..=form.len().min(TEXT_BYTES_MAX))
+                .filter_map(|end| form.get(..end))
+                .any(|prefix| is_newer("p ", prefix))
+        };
+        let is_purged = is_newer(ALL, "")
+            || label.tags.lines().any(|tag| is_newer("t ", tag))
+            || forms
+                .into_iter()
+                .flatten()
+                .any(|form| is_newer("u ", form) || is_newer(LAST_PREFIX, "") && has_prefix(form));
+        if !is_purged {
+            label.unpurged.fetch_max(last, Relaxed);
+        }
+        is_purged
+    }
+}
+
+/// Returns the revision of the purge.
+async fn write(replica: &Replica, mut keys: BTreeSet<String>) -> Result<Revision, WriteError> {
+    let put = |key: &str| Write::put(Kind::Purges, key, &[][..]);
+    let records = replica.records();
+    if records.of(Kind::Purges).bytes() > RECORD_BYTES_MAX {
+        tracing::warn!(
+            "the list of purges is full, so the whole cache is purged; purge by tags instead of URLs"
+        );
+        let old: Vec<_> = records
+            .of(Kind::Purges)
+            .records()
+            .keys()
+            .filter(|key| ![LAST, LAST_PREFIX, ALL].contains(&&***key))
+            .collect();
+        // Each command purges everything, since it may delete a purge that is newer than the command before.
+        for part in old.chunks(ITEMS_MAX) {
+            let writes = part
+                .iter()
+                .map(|key| Write::delete(Kind::Purges, &***key))
+                .chain([put(ALL), put(LAST)]);
+            replica.write_records(&writes.collect::<Vec<_>>(), None).await?;
+        }
+    }
+    if keys.iter().any(|key| key.starts_with("p ")) {
+        keys.insert(LAST_PREFIX.to_owned());
+    }
+    let writes = keys.iter().map(|key| put(key).expiring(REMEMBERED)).chain([put(LAST)]);
+    replica.write_records(&writes.collect::<Vec<_>>(), None).await
+}
+
+impl Caches {
+    /// Returns the revision from which on a peer no longer serves what is purged.
+    pub async fn purge(
+        self: &Arc<Self>,
+        replica: &Replica,
+        purge: &Purge,
+    ) -> Result<Revision, Error> {
+        let revision = write(replica, purge.keys()?).await?;
+        // Without a cluster the record is lost at a restart, so the files have to be gone by now.
+        if let Some(disk) = self.disk.as_ref().filter(|_| replica.cluster().is_none()) {
+            self.start();
+            disk.settle(replica).await;
+        }
+        Ok(revision)
+    }
+
+    /// False if no middleware caches anything.
+    pub fn are_used(&self) -> bool {
+        !self.stores().is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::Privacy;
+
+    fn label(url: &str, tags: &str, since: u64) -> Label {
+        Label {
+            url: url.into(),
+            id: [0; 32],
+            vary: [].into(),
+            audience: Privacy::Cookie,
+            tags: tags.into(),
+            unpurged: since.into(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_purge_covers_what_it_names_and_only_what_began_before_it() {
+        let long = format!("/{}", "é".repeat(600));
+        for (json, expected) in [
+            (r#"{"tags": ["b"]}"#, true),
+            (r#"{"tags": ["B", "a\nb"]}"#, false),
+            (r#"{"urls": ["HTTPS://Shop.test:8443/café/1?x=1#top"]}"#, true),
+            (r#"{"urls": ["/caf%c3%a9/1?x=1"]}"#, true),
+            (r#"{"urls": ["shop.test/café/1", "other.test/café/1?x=1", "shop.test"]}"#, false),
+            (r#"{"prefixes": ["shop.test"]}"#, true),
+            (r#"{"prefixes": ["/café/"]}"#, true),
+            (r#"{"prefixes": ["shop.tes", "/café/2"]}"#, false),
+            (r#"{"all": true}"#, true),
+        ] {
+            let replica = Replica::alone();
+            let revision =
+                write(&replica, serde_json::from_str::<Purge>(json).unwrap().keys().unwrap())
+                    .await
+                    .unwrap();
+            let covers = |since| {
+                Purges::of(&replica).cover(&label("shop.test/caf%C3%A9/1?x=1", "a\nb", since))
+            };
+            assert_eq!((covers(0), covers(revision.0)), (expected, false), "{json}");
+        }
+        let replica = Replica::alone();
+        write(&replica, Purge { urls: vec![long.clone()], ..Purge::default() }.keys().unwrap())
+            .await
+            .unwrap();
+        assert!(Purges::of(&replica).cover(&label(&format!("shop.test{long}"), "", 0)));
+    }
+
+    #[test]
+    fn a_purge_that_would_match_nothing_by_mistake_is_rejected() {
+        for json in [
+            "{}",
+            r#"{"tags": [" "]}"#,
+            r#"{"prefixes": [""]}"#,
+            r#"{"urls": ["/a/*"]}"#,
+            r#"{"urls": ["a b/c"]}"#,
+        ] {
+            assert!(serde_json::from_str::<Purge>(json).unwrap().keys().is_err(), "{json}");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! `pontoon logins`: lists and ends the sessions of `plugin.oidc`.
+
+use std::process::ExitCode;
+
+use clap::{ArgGroup, Args, Subcommand};
+
+use super::client::{Api, Read, escape};
+use super::http::Call;
+use super::output;
+
+const EXAMPLES: &str = "\
+A user who is still logged in at the provider can log in again at once.
+  pontoon logins list ann
+  pontoon logins end --user ann@example.com";
+
+#[derive(Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// List the logins, newest first
+    List {
+        /// Only those whose user, subject, middleware or id contains this text
+        search: Option<String>,
+        #[command(flatten)]
+        read: Read,
+    },
+    /// End logins, and wait until no reachable peer admits them
+    End(End),
+}
+
+#[derive(Args)]
+#[command(group = ArgGroup::new("which").required(true).multiple(true))]
+struct End {
+    /// One login, as `list` shows it
+    #[arg(group = "which")]
+    id: Option<String>,
+    /// Those of this user name or subject
+    #[arg(long, value_name = "NAME", group = "which")]
+    user: Option<String>,
+    /// Those of this middleware
+    #[arg(long, value_name = "NAME", group = "which")]
+    middleware: Option<String>,
+    #[command(flatten)]
+    api: Api,
+}
+
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    match &arguments.command {
+        Command::List { search, read } => {
+            let search = escape(search.as_deref().unwrap_or_default());
+            read.show(&format!("/api/logins?per_page=1000000&search={search}"), |all| {
+                Ok(output::listing(
+                    all,
+                    ["id", "user", "middleware", "since", "until"],
+                    "no logins",
+                ))
+            })?;
+        }
+        Command::End(End { id, user, middleware, api }) => {
+            let filters = [("user", user), ("middleware", middleware)].into_iter();
+            let query: Vec<_> = filters
+                .filter_map(|(name, value)| Some(format!("{name}={}", escape(value.as_ref()?))))
+                .collect();
+            let id = id.as_ref().map(|id| format!("/{}", escape(id))).unwrap_or_default();
+            let answer =
+                &api.json(&Call::new("DELETE", format!("/api/logins{id}?{}", query.join("&"))))?;
+            output::line(&format!("{} ended", output::plural(&answer["ended"], "login")));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,197 @@
+//! `plugin.ldap`: admits users whose name and password, sent by HTTP Basic authentication, a directory accepts.
+
+mod directory;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
+use http::{HeaderName, HeaderValue, StatusCode};
+use pontoon_base::lookups::Lookups;
+use pontoon_config::value::{self, FileOrContent, Secret};
+use pontoon_http::{ProxyError, Request, Response};
+use pontoon_identity::credentials;
+use pontoon_middleware::claimed::{Names, claim};
+use pontoon_middleware::{BuildContext, Middleware, Next, Shared, optional_header};
+use pontoon_options::options;
+use serde::Deserialize;
+
+use self::directory::Directory;
+use crate::page;
+use crate::secret::{Digest, digest};
+
+const CREDENTIALS_BYTES_MAX: usize = 1024;
+const KNOWN_MAX: usize = 20_000;
+/// A page's parallel requests with an outdated password count as one attempt, and do not lock the account.
+const REJECTION_KEPT: Duration = Duration::from_secs(1);
+
+/// Requires a name and password that an LDAP server accepts; others get 401, and all get 503 while it is down.
+#[options]
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(crate) struct Options {
+    /// URL of the server, with `ldap://` or `ldaps://`. Required.
+    url: String,
+    /// Where the users are. Required.
+    #[serde(rename = "baseDN")]
+    base_dn: String,
+    /// Without `searchFilter`, the user binds as `ATTRIBUTE=NAME,BASEDN`. Default: `cn`.
+    #[default("cn".to_owned())]
+    attribute: String,
+    /// Filter that must find exactly one entry below `baseDN`; `%s` stands for the name. Default: none.
+    search_filter: String,
+    /// Who searches. Default: anonymous.
+    #[serde(rename = "bindDN")]
+    bind_dn: String,
+    /// Password of `bindDN`. Default: none.
+    bind_password: Secret,
+    /// Upgrades an `ldap://` connection to TLS. Default: false.
+    #[serde(rename = "startTLS")]
+    start_tls: bool,
+    /// CA certificates that verify the server: PEM or, in a configuration file, a path. Default: the system CAs.
+    certificate_authority: FileOrContent,
+    /// Does not verify the server's certificate. Default: false.
+    insecure_skip_verify: bool,
+    /// Connections to the server.
+    conn_pool: Pool,
+    /// Sends the name to the upstream. Default: false.
+    forward_username: bool,
+    /// Header for the name. Default: `Username`.
+    #[default("Username".to_owned())]
+    forward_username_header: String,
+    /// Keeps `Authorization` in the upstream request. Default: false.
+    forward_authorization: bool,
+    /// Sends `WWW-Authenticate`, without which a browser does not ask for a password. Default: false.
+    www_authenticate_header: bool,
+    /// Realm in that header. Default: none.
+    www_authenticate_header_realm: String,
+    /// How long accepted credentials are not checked again. Default: 5s. Pontoon extension.
+    #[default(value::Duration::from_secs(5))]
+    cache_duration: value::Duration,
+}
+
+#[options]
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct Pool {
+    /// Connections that are kept open. Default: 10.
+    #[default(10)]
+    size: u16,
+    /// Further connections under load. Default: 5.
+    #[default(5)]
+    burst: u16,
+    /// How long a connection is reused. Default: 60s.
+    #[default(value::Duration::from_secs(60))]
+    ttl: value::Duration,
+}
+
+pub(crate) fn build(options: Options, context: &BuildContext<'_>) -> Result<Shared, String> {
+    let header = optional_header("forwardUsernameHeader", &options.forward_username_header)
+        .map_err(|error| error.to_string())?;
+    let header = header.filter(|_| options.forward_username);
+    let realm = options.www_authenticate_header_realm.replace('\\', "\\\\").replace('"', "\\\"");
+    let challenge = HeaderValue::try_from(format!("Basic realm=\"{realm}\", charset=\"UTF-8\""));
+    let challenge =
+        challenge.map_err(|_invalid| "`wwwAuthenticateHeaderRealm` has a control character")?;
+    Ok(Arc::new(Guard {
+        name: context.name.to_owned(),
+        names: header
+            .iter()
+            .cloned()
+            .chain((!options.forward_authorization).then_some(AUTHORIZATION))
+            .collect(),
+        header,
+        challenge: options.www_authenticate_header.then_some(challenge),
+        accepted_for: options.cache_duration.into(),
+        salt: rand::random(),
+        known: Lookups::new(KNOWN_MAX),
+        directory: Directory::new(options)?,
+    }))
+}
+
+struct Guard {
+    name: String,
+    directory: Directory,
+    header: Option<HeaderName>,
+    /// What a client must not say to the upstream.
+    names: Names,
+    challenge: Option<HeaderValue>,
+    accepted_for: Duration,
+    salt: Digest,
+    known: Lookups<Digest, Result<bool, Arc<directory::Error>>>,
+}
+
+/// Name and password. An empty password would be an anonymous bind, which succeeds (RFC 4513, section 5.1.2).
+fn credentials(encoded: &str) -> Option<(String, String)> {
+    let text = String::from_utf8(STANDARD.decode(encoded).ok()?)
+        .ok()
+        .filter(|text| text.len() <= CREDENTIALS_BYTES_MAX)?;
+    let (name, password) = text.split_once(':')?;
+    let is_usable = !name.is_empty()
+        && name == name.trim()
+        && !name.contains(char::is_control)
+        && !password.is_empty()
+        && !password.contains('\0');
+    is_usable.then(|| (name.to_owned(), password.to_owned()))
+}
+
+impl Guard {
+    fn unauthorized(&self, message: &'static str) -> Response {
+        let mut response = page::text(StatusCode::UNAUTHORIZED, message);
+        response
+            .headers_mut()
+            .extend(self.challenge.clone().map(|challenge| (WWW_AUTHENTICATE, challenge)));
+        response
+    }
+}
+
+#[async_trait]
+impl Middleware for Guard {
+    async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
+        let Some((name, password)) =
+            credentials::in_header(request.headers(), &AUTHORIZATION, "Basic")
+                .and_then(credentials)
+        else {
+            return Ok(self.unauthorized("a name and a password are required"));
+        };
+        let check = async {
+            let verdict =
+                Box::pin(self.directory.accepts(&name, &password)).await.map_err(Arc::new);
+            let kept = verdict.as_ref().map_or(Duration::ZERO, |accepts| {
+                if *accepts { self.accepted_for } else { REJECTION_KEPT }
+            });
+            (verdict, kept)
+        };
+        match self
+            .known
+            .get(digest(&[&self.salt, name.as_bytes(), password.as_bytes()]), check)
+            .await
+        {
+            Ok(true) => {}
+            Ok(false) => return Ok(self.unauthorized("the name or the password is wrong")),
+            Err(error) => return Ok(page::unavailable(&self.name, "the directory", &error)),
+        }
+        claim(&mut request, &self.names, |headers| {
+            headers.extend(self.header.clone().zip(name.parse::<HeaderValue>().ok()));
+        });
+        request.exchange().record().username = Some(name);
+        next.run(request).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_that_a_directory_would_read_differently_are_rejected() {
+        let read = |text: &str| credentials(&STANDARD.encode(text));
+        assert_eq!(read("rené:a:b"), Some(("rené".to_owned(), "a:b".to_owned())));
+        for text in ["ann:", ":secret", "ann", "ann:\0", " ann:secret", "ann\0x:secret"] {
+            assert_eq!(read(text), None, "{text:?}");
+        }
+    }
+}

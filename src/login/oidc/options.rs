@@ -1,0 +1,195 @@
+//! The options of `plugin.oidc`.
+
+use std::collections::BTreeMap;
+
+use pontoon_config::value::{Duration, Secret};
+use pontoon_identity::client;
+use pontoon_identity::predicate::Predicate;
+use pontoon_middleware::BuildContext;
+use pontoon_options::options;
+use serde::Deserialize;
+use serde_json::Value;
+
+/// What the protocol relies on.
+const OWN_PARAMETERS: [&str; 8] = [
+    "client_id",
+    "code_challenge",
+    "code_challenge_method",
+    "nonce",
+    "redirect_uri",
+    "response_mode",
+    "response_type",
+    "state",
+];
+
+/// Requires a login at an `OpenID` Connect provider. URLs may be `/path`, `host/path` or whole; the router's rule must match them.
+#[options]
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(crate) struct Options {
+    /// URL of the provider, as in its tokens' `iss`. Required.
+    pub(super) issuer: String,
+    /// Another name that the provider may give itself. Default: none.
+    pub(super) trusted_issuer: String,
+    /// Accepts any `iss` in tokens that the provider's keys have signed. Default: false.
+    pub(super) disable_issuer_check: bool,
+    /// Query parameters of the discovery request. Default: none.
+    pub(super) discovery_params: BTreeMap<String, String>,
+    /// Client id. Required.
+    #[serde(alias = "clientID")]
+    pub(super) client_id: String,
+    /// Client secret. Default: none, for a public client.
+    pub(super) client_secret: Secret,
+    /// Where the provider sends the user back to. Required.
+    pub(super) redirect_url: String,
+    /// Requested scopes; `openid` is added. Many providers issue a refresh token only for `offline_access`. Default: `openid`.
+    pub(super) scopes: Vec<String>,
+    /// Further parameters of the authorization request; empty ones are left out. Default: none.
+    pub(super) auth_params: BTreeMap<String, String>,
+    /// Uses PKCE with S256. Default: true. Differs: Traefik Hub's default is false.
+    #[default(true)]
+    pub(super) pkce: bool,
+    /// If set, only this URL begins a login, and other requests without a session get 401. Default: none.
+    pub(super) login_url: String,
+    /// With `loginUrl`, redirects other navigations to the provider all the same. Default: false. Pontoon extension.
+    pub(super) auto_login: bool,
+    /// Where the user goes after a login. Default: the URL that was requested.
+    pub(super) post_login_redirect_url: String,
+    /// Responds with 401 instead of redirecting to the provider. Default: false.
+    pub(super) disable_login: bool,
+    /// Path prefixes that get 401 instead of a redirect. Default: none.
+    pub(super) disable_auth_redirection_paths: Vec<String>,
+    /// Ends the session, and then the one at the provider if that offers it. Default: none.
+    pub(super) logout_url: String,
+    /// Where the user goes after a logout; it must be registered at the provider. Default: none.
+    pub(super) post_logout_redirect_url: String,
+    /// Has the provider return to `redirectUrl` after a logout, so that only that URL needs to be registered. Default: false. Pontoon extension.
+    pub(super) logout_through_callback: bool,
+    /// Where the provider posts logout tokens. Default: none.
+    pub(super) backchannel_logout_url: String,
+    /// Rejects logout tokens without `sid`. Default: false.
+    pub(super) backchannel_logout_sessions_required: bool,
+    /// Condition on the claims of the ID token; 403 if it is false. Those of the access token begin with `access_token.`. Default: none.
+    pub(super) claims: Option<Predicate>,
+    /// Maps request headers to claims of the ID token, or else of the access token; a missing claim gives an empty header. Default: none.
+    pub(super) forward_headers: BTreeMap<String, String>,
+    /// Maps request headers to Go templates over `.claims`, `.accessToken`, `.idToken` and `.refreshToken`. Default: none. Pontoon extension.
+    pub(super) header_templates: BTreeMap<String, String>,
+    /// Claim for the user in the access log and in the list of logins. Default: `sub`.
+    pub(super) username_claim: Option<String>,
+    /// Adds the claims of the userinfo endpoint. Default: only if the tokens lack a claim that an option names. Pontoon extension.
+    pub(super) user_info: Option<bool>,
+    /// The session and its cookie.
+    pub(super) session: SessionOptions,
+    /// The cookie of a login in progress.
+    pub(super) state_cookie: StateCookie,
+    /// Requires unsafe requests to repeat the cookie `hub-csrf-token` in a header. Default: off.
+    pub(super) csrf: Option<Csrf>,
+    /// HTTP client settings. A code or a refresh token is never sent twice, whatever `maxRetries` says.
+    pub(super) client_config: client::Options,
+    /// Accepted and ignored: cookies need no key.
+    #[serde(rename = "sessionKey")]
+    _session_key: Secret,
+    /// Accepted and ignored: cookies need no key.
+    #[serde(rename = "secret")]
+    _secret: Secret,
+}
+
+#[options]
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct SessionOptions {
+    /// Name of the cookie. Default: `MIDDLEWARE-session`.
+    pub(super) name: String,
+    /// Path of the cookie. Default: `/`.
+    pub(super) path: String,
+    /// Domain of the cookie, for one login across subdomains. Default: only the host.
+    pub(super) domain: String,
+    /// Lifetime of a session. Default: 86400 seconds.
+    #[default(Duration::from_secs(86_400))]
+    pub(super) expiry: Duration,
+    /// Counts `expiry` from the last request, to within a tenth. Default: true.
+    #[default(true)]
+    pub(super) sliding: bool,
+    /// Renews tokens before they expire, and ends a session whose tokens cannot be renewed. If false, only `expiry` counts. Default: true.
+    #[default(true)]
+    pub(super) refresh: bool,
+    /// `lax`, `strict` or `none`. Default: `lax`.
+    pub(super) same_site: String,
+    /// Hides the cookie from scripts. Default: true.
+    #[default(true)]
+    pub(super) http_only: bool,
+    /// Sends the cookie only over HTTPS. Default: if the login was over HTTPS. Differs: Traefik Hub's default is false.
+    pub(super) secure: Option<bool>,
+    /// Accepted and ignored: sessions are replicated.
+    store: Option<Value>,
+}
+
+#[options]
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct StateCookie {
+    /// Beginning of the cookie's name. Default: `MIDDLEWARE-state`.
+    pub(super) name: String,
+    /// Path of the cookie. Default: `/`.
+    pub(super) path: String,
+    /// Domain of the cookie. Default: `session.domain`.
+    pub(super) domain: String,
+    /// Time that a user has to log in. Default: 600 seconds.
+    #[default(Duration::from_secs(600))]
+    pub(super) max_age: Duration,
+    /// `lax` or `none`. Default: `lax`.
+    pub(super) same_site: String,
+    /// Hides the cookie from scripts. Default: true.
+    #[default(true)]
+    pub(super) http_only: bool,
+    /// Sends the cookie only over HTTPS. Default: if the login is over HTTPS.
+    pub(super) secure: Option<bool>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct Csrf {
+    /// Sends the cookie only over HTTPS. Default: as the session's cookie.
+    pub(super) secure: Option<bool>,
+    /// The header that repeats it. Default: `Hub-Csrf-Token`.
+    pub(super) header_name: String,
+}
+
+impl Options {
+    pub(super) fn check(&self, context: &BuildContext<'_>) -> Result<(), String> {
+        let required = [
+            ("issuer", &self.issuer),
+            ("clientId", &self.client_id),
+            ("redirectUrl", &self.redirect_url),
+        ];
+        if let Some((name, _)) = required.iter().find(|(_, value)| value.trim().is_empty()) {
+            return Err(format!("`{name}` is required"));
+        }
+        for (name, text) in required {
+            crate::resolved(name, &text.clone().into())?;
+        }
+        for (name, time) in [
+            ("session.expiry", self.session.expiry),
+            ("stateCookie.maxAge", self.state_cookie.max_age),
+        ] {
+            time.positive()
+                .filter(|time| time.as_secs() > 0)
+                .ok_or_else(|| format!("`{name}` must be at least a second"))?;
+        }
+        if let Some(name) = OWN_PARAMETERS.iter().find(|name| self.auth_params.contains_key(**name))
+        {
+            return Err(format!("`authParams` cannot set `{name}`, which the login relies on"));
+        }
+        if crate::resolved("clientSecret", &self.client_secret)?.is_empty() && !self.pkce {
+            return Err("a client without `clientSecret` needs `pkce`".to_owned());
+        }
+        if self.session.store.is_some() {
+            context.warn("`session.store` is ignored: sessions are replicated among the peers");
+        }
+        if self.disable_issuer_check && self.claims.is_none() {
+            context.warn("with `disableIssuerCheck` and without `claims`, users of any tenant of the provider are admitted");
+        }
+        Ok(())
+    }
+}
