@@ -81,3 +81,11 @@ async fn decisions_of_a_real_crowdsec_block_at_three_peers() {
     isolated.args(["--net", PYTHON]);
     passes(&mut script(isolated, "crowdsec")).await;
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_full_disk_costs_the_cache_only_hits() {
+    let mut isolated = program("unshare", "util-linux");
+    isolated.args(["--mount", PYTHON]);
+    passes(&mut script(isolated, "full_disk")).await;
+}

@@ -201,6 +201,21 @@ class Logins(Case):
             self.start()
             eventually(lambda ann=ann, bob=bob: ann.statuses() + bob.statuses() == [401] * 3 + [200] * 3)
 
+    def test_a_peer_with_a_wrong_clock_logs_in_admits_and_logs_out(self):
+        self.guard()
+        for offset in ["-2h", "+2h"]:
+            self.set_clock(self.peers[2], offset)
+            for peer in self.peers:
+                ann = User(self, self.provider)
+                callback = self.provider.authorize(ann.get("/", NAVIGATION, peer=peer).headers["Location"], "ann")
+                self.assertEqual(ann.get(callback, NAVIGATION, peer=peer).status, 302, offset)
+                self.assertEqual(ann.statuses(), [200] * 3, offset)
+                stolen = dict(ann.cookies)
+                self.assertEqual(ann.get("/logout", method="DELETE", peer=peer).status, 204)
+                ann.cookies = stolen
+                self.assertEqual(ann.statuses(), [401] * 3, offset)
+        self.assertFalse(self.provider.refreshes())
+
     def test_a_valid_login_needs_no_quorum_and_a_logout_does(self):
         self.guard()
         ann = self.user()

@@ -106,6 +106,18 @@ class Three(Case):
             self.assertEqual(self.versions(purged), [2] * 3)
             self.start()
 
+    def test_a_peer_with_a_wrong_clock_caches_and_purges(self):
+        for offset in ["-2h", "+2h"]:
+            self.set_clock(self.peers[2], offset)
+            self.cache()
+            for purger in [0, 2]:
+                page = Page(("Cache-Tag", "timed"))
+                self.versions(page)
+                page.version = 2
+                self.assertEqual(self.versions(page), [1] * 3, offset)
+                self.purge(purger, tags=["timed"])
+                self.assertEqual(self.versions(page), [2] * 3, offset)
+
     def test_hits_need_no_quorum(self):
         page = Page()
         self.versions(page)

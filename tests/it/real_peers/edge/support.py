@@ -12,6 +12,7 @@ import socket
 import subprocess
 import threading
 import time
+from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import parse_qsl, urlsplit
 
@@ -195,6 +196,19 @@ class Case(harness.Case):
             **more,
         )
         return [f"{name}@file" for name in named]
+
+    def set_clock(self, peer, offset):
+        """Restarts `peer` with its clock wrong by `offset`, such as `-2h`, until the test ends."""
+
+        def restart(environment):
+            peer.kill()
+            peer.environment = environment
+            self.start(peer)
+
+        (library,) = Path("/usr/lib").glob("*/faketime/libfaketime.so.1")
+        self.addCleanup(restart, self.ENVIRONMENT)
+        restart({**self.ENVIRONMENT, "LD_PRELOAD": str(library), "FAKETIME": offset, "DONT_FAKE_MONOTONIC": "1"})
+        eventually(lambda: "clock" in request(peer.api, "/api/problems").body.decode())
 
     def running(self):
         return [peer for peer in self.peers if peer.process.poll() is None]
