@@ -29,6 +29,8 @@ const CHUNK_BYTES: u64 = 64;
 const WINDOW_BYTES: u64 = 256 << 10;
 /// In total, a relay keeps its fastest client waiting for so long; then it drops the slowest.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// What is left of the patience after that, so that a client is not dropped only because it runs a moment after another.
+const GRACE: Duration = Duration::from_secs(1);
 /// A fetch without clients ends after so long without data.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
@@ -161,17 +163,17 @@ impl Fill {
     async fn relay(&self, mut body: Body, lease: Lease) {
         let (mut lease, mut waited) = (Some(lease), Duration::ZERO);
         loop {
-            let Some((is_full, is_wanted)) = self.state.lock().trim(waited >= PATIENCE) else {
+            if waited >= PATIENCE && self.state.lock().drop_slow() {
+                waited = PATIENCE.saturating_sub(GRACE);
+            }
+            let Some((is_full, is_wanted)) = self.state.lock().trim() else {
                 return;
             };
             if is_full {
                 let since = Instant::now();
                 drop(
-                    timeout(
-                        PATIENCE.saturating_sub(waited).max(Duration::from_secs(1)),
-                        self.progress.notified(),
-                    )
-                    .await,
+                    timeout(PATIENCE.saturating_sub(waited).max(GRACE), self.progress.notified())
+                        .await,
                 );
                 waited += if is_wanted { since.elapsed() } else { Duration::ZERO };
                 continue;
@@ -204,13 +206,23 @@ impl State {
         self.readers.values_mut().filter_map(|(_, waker)| waker.take()).for_each(Waker::wake);
     }
 
-    /// Drops what all clients have. Returns whether the window is full, and whether a client waits; `None` without clients.
-    fn trim(&mut self, drops_slow: bool) -> Option<(bool, bool)> {
-        let size = self.size;
-        let is_wanted = self.readers.values().any(|(offset, _)| *offset == size);
-        if drops_slow && is_wanted {
+    /// Whether a client has all that has arrived.
+    fn is_wanted(&self) -> bool {
+        self.readers.values().any(|(offset, _)| *offset == self.size)
+    }
+
+    /// Drops the clients that keep another waiting. False if none waits.
+    fn drop_slow(&mut self) -> bool {
+        let (size, is_wanted) = (self.size, self.is_wanted());
+        if is_wanted {
             self.readers.retain(|_, (offset, _)| size - *offset < WINDOW_BYTES);
         }
+        is_wanted
+    }
+
+    /// Drops what all clients have. Returns whether the window is full, and whether a client waits; `None` without clients.
+    fn trim(&mut self) -> Option<(bool, bool)> {
+        let (size, is_wanted) = (self.size, self.is_wanted());
         let slowest = self.readers.values().map(|(offset, _)| *offset).min()?;
         while self
             .chunks
