@@ -1,4 +1,4 @@
-//! The fetches that are under way, which other requests can join, and the URLs for which joining is of no use.
+//! The fetches that are in flight, which other requests can join, and the URLs for which joining is of no use.
 
 use std::collections::HashMap;
 use std::sync::Arc;

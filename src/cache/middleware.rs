@@ -311,12 +311,7 @@ impl Lookup<'_> {
             Progress::Arriving(head, _) => head,
             Progress::Stored(entry) => &entry.head,
             Progress::Failed(status) => {
-                let replacement = stored.filter(|entry| {
-                    !self.store.purges().cover(&entry.head.label)
-                        && matches!(status, 500 | 502..=504)
-                });
-                let response =
-                    replacement.and_then(|entry| fetch::replace_error(entry, &self.request.head));
+                let response = self.stale_for_error(stored, *status);
                 return response.map_or(Joined::Alone, |response| {
                     Joined::Served(response, Fetched::Replaced(*status))
                 });
@@ -344,7 +339,15 @@ impl Lookup<'_> {
         response.map_or(Joined::Alone, |response| Joined::Served(response, Fetched::Collapsed))
     }
 
-    /// Fetches the whole response in the background, unless that is under way.
+    /// The stored response, if it may replace an error with `status`.
+    fn stale_for_error(&self, stored: Option<&Entry>, status: u16) -> Option<Response> {
+        let entry = stored.filter(|entry| {
+            matches!(status, 500 | 502..=504) && !self.store.purges().cover(&entry.head.label)
+        })?;
+        fetch::replace_error(entry, &self.request.head)
+    }
+
+    /// Fetches the whole response in the background, unless that is in flight.
     fn refresh(&self, stored: Option<Arc<Entry>>) {
         let id = self.key.id(&self.known_vary(), self.request.headers());
         let mut flights = self.store.flights.lock();
@@ -370,12 +373,7 @@ impl Lookup<'_> {
     async fn forward_partial(self, stored: Option<Arc<Entry>>) -> Answer {
         let result = self.next.run(self.request.request()).await;
         let status = result.as_ref().map_or_else(ProxyError::status, Response::status).as_u16();
-        let replacement = stored.as_ref().filter(|entry| {
-            matches!(status, 500 | 502..=504) && !self.store.purges().cover(&entry.head.label)
-        });
-        if let Some(response) =
-            replacement.and_then(|entry| fetch::replace_error(entry, &self.request.head))
-        {
+        if let Some(response) = self.stale_for_error(stored.as_deref(), status) {
             return (Ok(response), Fetched::Replaced(status));
         }
         if let Ok(response) = &result

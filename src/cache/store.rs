@@ -198,7 +198,7 @@ impl Store {
         }
     }
 
-    /// Removes all variants of `url` from this peer, and keeps fetches that are under way from being stored.
+    /// Removes all variants of `url` from this peer, and keeps fetches that are in flight from being stored.
     pub(crate) fn invalidate(&self, url: &Arc<str>) {
         let mut flights = self.flights.lock();
         flights.spoil(url);
