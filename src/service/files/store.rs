@@ -6,9 +6,11 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, ErrorKind, Read as _};
-use std::os::fd::AsFd;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,7 +21,7 @@ use pontoon_base::task::run_blocking;
 use pontoon_base::{clock, hex};
 use pontoon_http::ProxyError;
 use pontoon_http::content::{Content, PageSize};
-use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2};
+use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, Stat, fstat, openat, openat2, stat};
 use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 use tokio::runtime::Handle;
@@ -54,8 +56,7 @@ struct Version {
 }
 
 impl Version {
-    fn of(file: impl AsFd) -> Result<(FileType, Self), Errno> {
-        let status = fstat(file)?;
+    fn of(status: &Stat) -> (FileType, Self) {
         let time = |seconds: i64, nanos: u64| {
             Duration::from_secs(seconds.max(0).cast_unsigned()) + Duration::from_nanos(nanos)
         };
@@ -65,13 +66,15 @@ impl Version {
             modified: time(status.st_mtime, status.st_mtime_nsec),
             changed: time(status.st_ctime, status.st_ctime_nsec),
         };
-        Ok((FileType::from_raw_mode(status.st_mode), version))
+        (FileType::from_raw_mode(status.st_mode), version)
     }
 }
 
 #[derive(Clone)]
 pub(super) struct File {
     version: Version,
+    /// The last second in which the kernel has had the file's whole path in its caches.
+    resolved: Arc<AtomicU64>,
     pub(super) content: Content,
     pub(super) tag: HeaderValue,
     /// In whole seconds, as `Last-Modified` has it.
@@ -131,18 +134,29 @@ impl Root {
 
     /// `None` where a blocking thread has to look.
     fn find_cached(&self, name: &Path) -> Option<Found> {
-        let opened = openat2(
-            CWD,
-            self.0.join(name),
-            OFlags::PATH | OFlags::CLOEXEC,
-            Mode::empty(),
-            ResolveFlags::CACHED,
-        );
-        match opened.and_then(Version::of) {
+        let (mut path, now) = (self.key(name), clock::coarse_seconds());
+        let known = CACHE.lock().get(path.as_slice()).cloned();
+        *path.get_mut(self.0.as_os_str().len())? = b'/';
+        // One system call instead of three, for a path that cannot have left the caches yet.
+        let is_hot = known.as_ref().is_some_and(|file| file.resolved.load(Relaxed) == now);
+        let status = if is_hot {
+            stat(path.as_slice())
+        } else {
+            let flags = OFlags::PATH | OFlags::CLOEXEC;
+            openat2(CWD, path.as_slice(), flags, Mode::empty(), ResolveFlags::CACHED)
+                .and_then(fstat)
+        };
+        match status.map(|status| Version::of(&status)) {
             Ok((FileType::Directory, _)) => Some(Found::Directory),
-            Ok((_, version)) => cached(&self.key(name), version)
-                .filter(|file| !matches!(file.content, Content::Disk(_)))
-                .map(Found::File),
+            Ok((_, version)) => {
+                let file = known.filter(|file| {
+                    file.version == version && !matches!(file.content, Content::Disk(_))
+                })?;
+                if !is_hot {
+                    file.resolved.store(now, Relaxed);
+                }
+                Some(Found::File(file))
+            }
             Err(error) => (error == Errno::NOENT).then_some(Found::Nothing),
         }
     }
@@ -159,7 +173,10 @@ impl Root {
             Some(known) if matches!(known.content, Content::Disk(_)) => {
                 Ok(known.on_disk(Some(file)))
             }
-            Some(known) => Ok(known),
+            Some(known) => {
+                known.resolved.store(clock::coarse_seconds(), Relaxed);
+                Ok(known)
+            }
             None => read_and_keep(key, file, version, media_type),
         };
         run_blocking(&runtime, if is_quick { &OPENS } else { &LARGE_READS }, work)
@@ -180,13 +197,28 @@ impl Root {
         }
         // No segment may have become a link since, and a named pipe must not block.
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
-        let file = match openat2(CWD, &real, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS) {
+        let file = match open_without_links(&real, flags) {
             Err(Errno::NXIO) => return Err(ErrorKind::NotFound.into()),
             opened => fs::File::from(opened?),
         };
-        let (kind, version) = Version::of(&file)?;
+        let (kind, version) = Version::of(&fstat(&file)?);
         Ok((file, kind, version))
     }
+}
+
+/// Opens an absolute path segment by segment. `openat2` could do it at once, but systemd's `RestrictSUIDSGID` forbids it.
+fn open_without_links(path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
+    let passing = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+    let mut directory = openat(CWD, "/", passing, Mode::empty())?;
+    for segment in path.parent().into_iter().flatten().skip(1) {
+        directory = openat(&directory, segment, passing, Mode::empty())?;
+    }
+    openat(
+        directory,
+        path.file_name().unwrap_or(".".as_ref()),
+        flags | OFlags::NOFOLLOW,
+        Mode::empty(),
+    )
 }
 
 fn cached(key: &[u8], version: Version) -> Option<Arc<File>> {
@@ -216,7 +248,15 @@ fn read_and_keep(
     let modified = UNIX_EPOCH + Duration::from_secs(second);
     let (tag, modified_text) =
         (value(format!("\"{digest:.32}\""))?, value(pontoon_http::date_text(second))?);
-    let file = Arc::new(File { version, content, tag, modified, modified_text, media_type });
+    let file = Arc::new(File {
+        version,
+        resolved: Arc::default(),
+        content,
+        tag,
+        modified,
+        modified_text,
+        media_type,
+    });
     if is_settled && is_whole {
         let (kept, bytes) = match file.content {
             Content::Disk(_) => (file.on_disk(None), 0),
@@ -250,4 +290,18 @@ fn read(file: fs::File, version: Version) -> io::Result<(Content, String, u64)> 
     let size = file.take(size).read_to_end(&mut bytes)? as u64;
     hash.update(&bytes);
     Ok((Content::in_memory(&[&bytes], PageSize::Huge, ()), hex::lower(&hash.finalize()), size))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_segment_may_be_a_link() {
+        let open = |path: &str| open_without_links(Path::new(path), OFlags::RDONLY).map(drop);
+        let own = fs::canonicalize("/proc/self").unwrap().display().to_string();
+        assert_eq!((open("/"), open(&format!("{own}/status"))), (Ok(()), Ok(())));
+        assert_eq!(open("/proc/self/status"), Err(Errno::NOTDIR));
+        assert_eq!(open(&format!("{own}/exe")), Err(Errno::LOOP));
+    }
 }

@@ -29,6 +29,7 @@ pub(crate) mod pebble;
 mod presence;
 mod promises;
 mod redis;
+mod sandbox;
 mod schemas;
 mod shells;
 mod socket;
