@@ -254,7 +254,7 @@ fn read(path: &Path) -> Result<(Arc<[Token]>, Vec<Error>), Error> {
 fn parse(text: &str) -> (Arc<[Token]>, Vec<(usize, String)>) {
     let mut tokens: Vec<Token> = Vec::new();
     let mut mistakes = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
+    for (number, line) in (1..).zip(text.lines().flat_map(|line| line.split('\r'))) {
         let line = line.split('#').next().unwrap_or_default().trim();
         if line.is_empty() {
             continue;
@@ -409,5 +409,15 @@ mod tests {
         let basic = headers("Basic secret");
         assert_eq!(tokens.check(&basic, Role::Read).unwrap_err().status(), 401);
         assert_eq!(tokens.check(&HeaderMap::new(), Role::Read).unwrap_err().status(), 401);
+    }
+
+    #[test]
+    fn every_kind_of_line_ending_separates_tokens() {
+        let line = |name: &str| format!("{name} read sha256:{}", name.repeat(64));
+        for ending in ["\n", "\r\n", "\r"] {
+            let (tokens, mistakes) =
+                parse(&["# tokens", &line("a"), &line("b"), "wrong"].join(ending));
+            assert_eq!((tokens.len(), mistakes.len(), mistakes[0].0), (2, 1, 4), "{ending:?}");
+        }
     }
 }

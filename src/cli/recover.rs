@@ -32,7 +32,7 @@ pub(super) struct Recover {
 impl Recover {
     fn secrets(&self) -> anyhow::Result<Vec<String>> {
         if let Some(file) = &self.secret_file {
-            let text = std::fs::read_to_string(file);
+            let text = pontoon_config::value::read_text(file);
             return Ok(vec![text.with_context(|| format!("reading {}", file.display()))?]);
         }
         let file = self.config_file.as_ref();
