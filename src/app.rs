@@ -116,6 +116,7 @@ fn run_logged(start: Start<'_>, log: observe::log::Handle, helper: Option<Helper
     let control = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(CONTROL_THREADS)
         .thread_name("control")
+        .on_thread_park(allocator::release_thread_cache)
         .enable_all()
         .build()
         .context("starting the control plane's runtime")?;

@@ -6,6 +6,8 @@ use pontoon_state::records::Write;
 use crate::{ProposeError, Replica};
 
 const WRITES_AT_ONCE: usize = 2000;
+/// A command takes more writes while they fit into this: with every few commands, sled rewrites the ones before.
+const SMALL_WRITES_BYTES_MAX: usize = 1536 << 10;
 
 /// Why records were not written.
 #[derive(Debug, thiserror::Error)]
@@ -22,14 +24,15 @@ pub enum Error {
 }
 
 impl Replica {
-    /// Carries out any number of writes; each 2,000 are atomic. Returns the revision of the last.
+    /// Carries out any number of writes; up to 2,000 are atomic. Returns the revision of the last.
     pub async fn write_records(
         &self,
         writes: &[Write],
         fence: Option<&(String, u64)>,
     ) -> Result<Revision, Error> {
         let mut revision = Revision(0);
-        for part in writes.chunks(WRITES_AT_ONCE) {
+        let largest = writes.iter().map(Write::bytes).max().unwrap_or(1);
+        for part in writes.chunks(WRITES_AT_ONCE.max(SMALL_WRITES_BYTES_MAX / largest)) {
             let command = WriteRecords { writes: part.to_vec(), fence: fence.cloned() };
             let applied = self.propose(command.into()).await?;
             match applied.reply {

@@ -5,6 +5,7 @@
 
 #![expect(unsafe_code, reason = "jemalloc is told and asked through a C function")]
 
+use std::cell::Cell;
 use std::ffi::{CStr, CString, c_int, c_void};
 use std::ptr;
 use std::time::Duration;
@@ -61,6 +62,19 @@ pub(crate) async fn run(stop: CancellationToken) {
     }
 }
 
+/// For a thread of the control plane that becomes idle. After heavy work its cache pins megabytes, and jemalloc only trims
+/// the cache of a thread that allocates.
+pub(crate) fn release_thread_cache() {
+    thread_local! {
+        static FREED_BEFORE: Cell<u64> = const { Cell::new(0) };
+    }
+    let freed = get::<u64>(c"thread.deallocated").unwrap_or(0);
+    if freed.wrapping_sub(FREED_BEFORE.get()) > KEPT_BYTES as u64 {
+        FREED_BEFORE.set(freed);
+        release(c"thread.tcache.flush");
+    }
+}
+
 /// Bytes that the allocator holds and nobody uses.
 fn free_bytes() -> usize {
     // What is read is as of the last write to `epoch`.
@@ -69,10 +83,13 @@ fn free_bytes() -> usize {
 }
 
 fn give_back() {
+    release(GIVE_BACK);
+}
+
+fn release(command: &CStr) {
     // SAFETY: the name ends with a zero byte; this call neither reads nor writes anything of ours.
-    let code = unsafe {
-        mallctl(GIVE_BACK.as_ptr(), ptr::null_mut(), ptr::null_mut(), ptr::null_mut(), 0)
-    };
+    let code =
+        unsafe { mallctl(command.as_ptr(), ptr::null_mut(), ptr::null_mut(), ptr::null_mut(), 0) };
     if code != 0 {
         warn!(code, "the allocator cannot release memory");
     }
@@ -117,5 +134,12 @@ mod tests {
         });
         let (kept, left) = work.join().unwrap();
         assert!(kept > BYTES / 2 && left < BYTES / 2, "{kept} bytes free, then {left}");
+    }
+
+    #[test]
+    fn the_allocator_counts_what_a_thread_frees() {
+        let before = get::<u64>(c"thread.deallocated").unwrap();
+        drop(std::hint::black_box(vec![1_u8; KEPT_BYTES]));
+        assert!(get::<u64>(c"thread.deallocated").unwrap() - before >= KEPT_BYTES as u64);
     }
 }

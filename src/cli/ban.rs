@@ -95,19 +95,21 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 
 impl Add {
     fn run(&self) -> anyhow::Result<()> {
-        let addresses = list_file::items(&self.addresses, self.file.as_deref())?;
+        let mut addresses = list_file::items(&self.addresses, self.file.as_deref())?;
         addresses
             .iter()
             .try_for_each(|text| networks::network(text).map(drop))
             .context("nothing was changed")?;
         anyhow::ensure!(!addresses.is_empty(), "the file lists no address");
+        // Parts of neighboring addresses take less room in the log, and change fewer chunks of the table.
+        addresses.sort_by_cached_key(|text| networks::network(text).ok());
         for (number, part) in addresses.chunks(PART).enumerate() {
             let body = json!({"addresses": part, "duration": self.duration, "reason": self.reason.as_deref().unwrap_or_default()});
             let stored = self.api.json(&Call::json("POST", "/api/bans?wait=all", &body));
             let answer = &if number == 0 {
                 stored
             } else {
-                stored.context(format!("only the first {} addresses were banned", number * PART))
+                stored.context(format!("only the lowest {} addresses were banned", number * PART))
             }?;
             let banned = match answer["addresses"].as_array().map(Vec::as_slice).unwrap_or_default()
             {

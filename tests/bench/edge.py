@@ -32,7 +32,8 @@ API = {"insecure": True, "writable": True}
 PEERS = {"one": "127.0.0.1:{h2c}"}
 SECRET = os.urandom(32).hex()
 CLUSTER = {"name": "one", "address": PEERS["one"], "dataDir": "{dir}/data", "secret": SECRET, "initialPeers": PEERS}
-SETTLE_SECONDS = 7
+# Idle helper threads end after 10 s, and free memory is released every 5 s.
+SETTLE_SECONDS = 17
 FILES = {"1 kB": (1024, 64), "1 MB": (1 << 20, 16)}
 NGINX = """
 worker_processes 1; user root; error_log {dir}/error.log crit; pid {dir}/nginx.pid;

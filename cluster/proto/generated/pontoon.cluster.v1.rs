@@ -79,6 +79,12 @@ pub struct RecordWrite {
     /// 0: it does not expire.
     #[prost(uint64, tag = "6")]
     pub ttl_ms: u64,
+    /// Further writes that differ from this one only in their keys, as in a list of bans.
+    #[prost(string, repeated, tag = "7")]
+    pub key_endings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For each of them, how many bytes of the key before it come in front of its ending.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub shared_bytes: ::prost::bytes::Bytes,
 }
 /// Since level 4.
 #[derive(Clone, PartialEq, ::prost::Message)]

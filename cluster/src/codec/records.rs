@@ -16,20 +16,39 @@ const BATCH_BYTES: usize = 256 << 10;
 const RECORD_BYTES: usize = 24;
 
 pub(super) fn command_to(command: &WriteRecords) -> proto::WriteRecords {
-    let write = |write: &Write| {
-        let (expected, present) = expected_to(write.expected);
-        proto::RecordWrite {
-            kind: write.kind as u32,
-            key: write.key.clone(),
-            value: write.value.as_ref().map(Value::to_bytes),
-            expected,
-            present,
-            ttl_ms: write.ttl_ms,
-        }
-    };
     let (fence_name, fence_term) = command.fence.clone().unwrap_or_default();
-    let writes = command.writes.iter().map(write).collect();
+    let writes = command.writes.chunk_by(differ_only_in_key).filter_map(run_to).collect();
     proto::WriteRecords { writes, fence_name, fence_term }
+}
+
+fn differ_only_in_key(one: &Write, other: &Write) -> bool {
+    let Write { kind, key: _, value, expected, ttl_ms } = one;
+    (kind, value, expected, ttl_ms) == (&other.kind, &other.value, &other.expected, &other.ttl_ms)
+}
+
+/// The log and the database keep several copies of a recent command in memory, so a long list is worth compressing.
+fn run_to(run: &[Write]) -> Option<proto::RecordWrite> {
+    let (first, rest) = run.split_first()?;
+    let (expected, present) = expected_to(first.expected);
+    let (shared_bytes, key_endings): (Vec<u8>, _) =
+        run.iter().zip(rest).map(|(before, write)| ending(&before.key, &write.key)).unzip();
+    Some(proto::RecordWrite {
+        kind: first.kind as u32,
+        key: first.key.clone(),
+        value: first.value.as_ref().map(Value::to_bytes),
+        expected,
+        present,
+        ttl_ms: first.ttl_ms,
+        key_endings,
+        shared_bytes: shared_bytes.into(),
+    })
+}
+
+/// How many bytes `key` shares with the key before it, and its rest.
+fn ending(before: &str, key: &str) -> (u8, String) {
+    let equal = before.bytes().zip(key.bytes()).take_while(|(one, other)| one == other).count();
+    let shared = key.floor_char_boundary(equal.min(u8::MAX.into()));
+    (u8::try_from(shared).expect("it is limited above"), key.split_at(shared).1.to_owned())
 }
 
 /// Makes values, of which equal neighbors share their memory: a list of bans has one reason.
@@ -44,18 +63,26 @@ fn sharing() -> impl FnMut(Bytes) -> Value {
 }
 
 pub(super) fn command_of(message: proto::WriteRecords) -> Result<Operation, Error> {
-    let mut shared = sharing();
-    let write = |write: proto::RecordWrite| {
-        Ok(Write {
-            kind: Kind::from_number(write.kind).ok_or(Error::Newer)?,
-            key: write.key,
-            value: write.value.map(&mut shared),
-            expected: expected_of(write.expected, write.present),
-            ttl_ms: write.ttl_ms,
-        })
-    };
+    let (mut shared, mut writes) = (sharing(), Vec::new());
+    for run in message.writes {
+        let mut write = Write {
+            kind: Kind::from_number(run.kind).ok_or(Error::Newer)?,
+            key: run.key,
+            value: run.value.map(&mut shared),
+            expected: expected_of(run.expected, run.present),
+            ttl_ms: run.ttl_ms,
+        };
+        for (place, ending) in run.key_endings.iter().enumerate() {
+            let start =
+                run.shared_bytes.get(place).and_then(|bytes| write.key.get(..usize::from(*bytes)));
+            let key = [start.ok_or(Error::Missing("shared_bytes"))?, ending].concat();
+            let next = Write { key, value: write.value.clone(), ..write };
+            writes.push(std::mem::replace(&mut write, next));
+        }
+        writes.push(write);
+    }
     Ok(Operation::Records(WriteRecords {
-        writes: message.writes.into_iter().map(write).collect::<Result<_, Error>>()?,
+        writes,
         fence: Some((message.fence_name, message.fence_term)).filter(|(name, _)| !name.is_empty()),
     }))
 }
@@ -119,4 +146,43 @@ pub(crate) fn sample(count: u64) -> Records {
         }
     }
     records
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bans(keys: impl IntoIterator<Item = String>) -> WriteRecords {
+        let writes =
+            keys.into_iter().map(|key| Write::put(Kind::Bans, key, "added by an operator"));
+        WriteRecords { writes: writes.collect(), fence: None }
+    }
+
+    #[test]
+    fn similar_writes_survive_compression() {
+        let long = "é".repeat(200);
+        let mut command = bans(
+            ["aé", "aè", "aè", "a", "", &long, &long, "b", "c", "d", "e", "f"].map(String::from),
+        );
+        command.writes[8].ttl_ms = 5;
+        command.writes[10].value = None;
+        let decoded = command_of(command_to(&command)).unwrap();
+        assert_eq!(decoded, Operation::Records(command));
+    }
+
+    #[test]
+    fn a_ban_in_a_list_takes_under_ten_bytes() {
+        let command =
+            bans((0..2000).map(|number| format!("198.18.{}.{}", number / 10, number % 250)));
+        assert!(command_to(&command).encoded_len() < 20_000);
+    }
+
+    #[test]
+    fn a_prefix_that_the_key_lacks_is_an_error() {
+        for wrong in [vec![], vec![1], vec![3]] {
+            let mut message = command_to(&bans(["é", "éa"].map(String::from)));
+            message.writes[0].shared_bytes = wrong.into();
+            assert!(command_of(message).is_err());
+        }
+    }
 }
