@@ -14,3 +14,4 @@ pub mod recent;
 pub mod task;
 pub mod timer;
 pub mod wildcard;
+pub mod words;

@@ -190,6 +190,6 @@ mod tests {
         let open =
             Open::new(&core.entry, core.places.try_take().unwrap(), batch, &core.connections);
         let future = connection(socket, Ends { remote: local, local }, open);
-        assert!(size_of_val(&future) <= 256, "{} bytes", size_of_val(&future));
+        assert!(size_of_val(&future) <= 16, "{} bytes", size_of_val(&future));
     }
 }

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use bytes::{Buf, Bytes};
 use pontoon_base::task::Group;
 use pontoon_http::Drain;
-use pontoon_http::splice::Socket;
+use pontoon_http::socket::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
@@ -122,7 +122,11 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.rest).poll_write_vectored(cx, slices)
+        match slices {
+            // One TLS record. Unlike `writev`, `send` does not pass the kernel's file layer.
+            [one] => self.poll_write(cx, one),
+            _ => Pin::new(&mut self.rest).poll_write_vectored(cx, slices),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -5,11 +5,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt;
+use futures_util::future::Either;
 use pontoon_base::timer::Timer;
-use pontoon_http::splice::Socket;
+use pontoon_http::socket::Socket;
 use pontoon_http::{Drain, h1, h2, pinned};
 use pontoon_plan::Streams;
 use pontoon_tcp::{self as tcp, Admission, Ending};
@@ -51,12 +53,19 @@ pub(super) fn connection(
         }
         None
     });
-    async move {
-        let conversation = begin.await;
-        if let Some(conversation) = conversation {
-            conversation.await;
+    // Smaller than an `async` block, so that the task fits into 128 bytes.
+    let mut half: Either<_, Conversation> = Either::Left(begin);
+    poll_fn(move |cx| {
+        loop {
+            match &mut half {
+                Either::Left(begin) => match ready!(begin.as_mut().poll(cx)) {
+                    Some(conversation) => half = Either::Right(conversation),
+                    None => return Poll::Ready(()),
+                },
+                Either::Right(conversation) => return conversation.as_mut().poll(cx),
+            }
         }
-    }
+    })
 }
 
 /// Why a connection did not get as far as HTTP.
@@ -110,7 +119,8 @@ async fn begin(
             if is_http2 {
                 http2(stream, requests, drain)
             } else {
-                http1(stream, Bytes::new(), requests, drain)
+                // It is moved with each request, and has a kilobyte.
+                http1(Box::new(stream), Bytes::new(), requests, drain)
             }
         }
         Speaks::Other { route, starttls } => {

@@ -6,23 +6,30 @@
 
 mod send;
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::os::fd::AsRawFd as _;
+use std::io::{IoSlice, Write};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
+use tokio_rustls::rustls::ConnectionCommon;
 
 use self::send::{MESSAGES_MAX, Message, Sender};
-use super::splice::Socket;
+use super::socket::Socket;
 
 /// A batch is sent once it has so many bytes.
 const BYTES_MAX: usize = 64 * 1024;
+/// After so many batches of one message in a row, batching only delays them.
+const LONE_BATCHES_MAX: usize = 8;
+/// So many messages are then written at once. The batches after them show whether the load has grown.
+const UNBATCHED: usize = 128;
 
 thread_local! {
     static QUEUE: OnceCell<Arc<Mutex<Queue>>> = const { OnceCell::new() };
+    static UNBATCHED_LEFT: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Behind a lock, since a connection may be used or dropped by another thread while its message waits.
@@ -74,10 +81,10 @@ fn flush(queue: &Mutex<Queue>) {
 
 /// Sends the batches of the calling thread, which runs a current-thread runtime. Without it nothing is queued there.
 pub async fn run() {
-    run_with(Sender::new()).await;
+    run_with(Sender::new(), UNBATCHED).await;
 }
 
-async fn run_with(sender: Sender) {
+async fn run_with(sender: Sender, unbatched: usize) {
     let flusher = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
     let queue = Queue {
         sender,
@@ -88,8 +95,15 @@ async fn run_with(sender: Sender) {
         flusher,
     };
     let queue = QUEUE.with(|own| own.get_or_init(|| Arc::new(Mutex::new(queue))).clone());
+    let (mut sent, mut lone_batches) = (0, 0_usize);
     poll_fn(|_| {
         flush(&queue);
+        let before = std::mem::replace(&mut sent, queue.lock().first);
+        lone_batches = if sent - before == 1 { lone_batches + 1 } else { 0 };
+        if lone_batches == LONE_BATCHES_MAX {
+            lone_batches = 0;
+            UNBATCHED_LEFT.set(unbatched);
+        }
         Poll::<()>::Pending
     })
     .await;
@@ -163,22 +177,27 @@ impl<IO> Batched<IO> {
 
 impl<IO: Socket> Batched<IO> {
     /// Copies a message into this thread's batch. False where it has to be written.
-    pub fn queue(&mut self, cx: &Context<'_>, parts: &[&[u8]]) -> bool {
-        let (Some(socket), None) = (self.io.plain_tcp(), &self.ticket.0) else { return false };
+    pub fn queue(&mut self, cx: &Context<'_>, parts: &[IoSlice<'_>]) -> bool {
+        if let Some(left) = UNBATCHED_LEFT.get().checked_sub(1) {
+            UNBATCHED_LEFT.set(left);
+            return false;
+        }
+        let (Some(socket), None) = (self.io.tcp().map(AsRawFd::as_raw_fd), &self.ticket.0) else {
+            return false;
+        };
         let Some(shared) = QUEUE.with(|own| own.get().cloned()) else { return false };
         let mut queue = shared.lock();
-        let before = queue.messages.len();
+        let (before, start) = (queue.messages.len(), queue.bytes.len());
+        if !self.io.encode(parts, &mut queue.bytes) {
+            return false;
+        }
         if before == 0 {
             // That puts it behind all tasks that are ready.
             queue.flusher.wake_by_ref();
         }
-        let start = queue.bytes.len();
-        for part in parts {
-            queue.bytes.extend_from_slice(part);
-        }
         let (range, waker) = (start..queue.bytes.len(), cx.waker().clone());
         let is_full = before + 1 >= MESSAGES_MAX || range.end >= BYTES_MAX;
-        queue.messages.push(Message { socket: socket.as_raw_fd(), range, written: 0, waker });
+        queue.messages.push(Message { socket, range, written: 0, waker });
         let number = queue.first + before as u64;
         drop(queue);
         if is_full {
@@ -187,6 +206,27 @@ impl<IO: Socket> Batched<IO> {
         self.ticket.0 = Some((shared, number));
         true
     }
+}
+
+/// [`Socket::encode`] without TLS.
+#[inline]
+pub fn copy(parts: &[IoSlice<'_>], out: &mut Vec<u8>) -> bool {
+    for part in parts.iter().filter(|part| !part.is_empty()) {
+        out.extend_from_slice(part);
+    }
+    true
+}
+
+/// [`Socket::encode`] with TLS.
+pub fn encrypt<D>(tls: &mut ConnectionCommon<D>, parts: &[IoSlice<'_>], out: &mut Vec<u8>) -> bool {
+    if tls.wants_write() || tls.is_handshaking() {
+        return false;
+    }
+    // Its buffer is empty, and holds 64 kB: far more than a message of a batch.
+    let taken = tls.writer().write_vectored(parts).ok();
+    debug_assert_eq!(taken, Some(parts.iter().map(|part| part.len()).sum()));
+    while tls.wants_write() && tls.write_tls(out).is_ok() {}
+    taken.is_some()
 }
 
 #[doc(hidden)]

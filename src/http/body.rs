@@ -164,11 +164,16 @@ impl Body {
     where
         T: Fn(&mut HeaderMap) -> Result<(), BodyError> + Send + Unpin + 'static,
     {
-        match &self {
-            Self::Empty | Self::Full(_) => self,
+        if self.may_have_trailers() { Self::stream(Treated { body: self, treat }) } else { self }
+    }
+
+    #[inline]
+    pub fn may_have_trailers(&self) -> bool {
+        match self {
+            Self::Empty | Self::Full(_) => false,
             // Over HTTP/1, only what has no length has trailers.
-            Self::Client(body) if body.left().exact().is_some() => self,
-            Self::Client(_) | Self::Stream(_) => Self::stream(Treated { body: self, treat }),
+            Self::Client(body) => body.left().exact().is_none(),
+            Self::Stream(_) => true,
         }
     }
 

@@ -10,12 +10,14 @@ const THINGS_MAX: usize = 8;
 
 /// Costs nothing for clients that have nothing.
 #[derive(Default)]
-pub struct Own(OnceLock<Mutex<Vec<Box<dyn Any + Send>>>>);
+pub struct Own(OnceLock<Box<Things>>);
+
+type Things = Mutex<Vec<Box<dyn Any + Send>>>;
 
 impl Own {
     /// From now on the client may have things of its own.
     pub fn begin(&self) {
-        self.0.get_or_init(Mutex::default);
+        self.0.get_or_init(Box::default);
     }
 
     pub fn is_used(&self) -> bool {
@@ -23,7 +25,7 @@ impl Own {
     }
 
     pub fn put(&self, thing: impl Any + Send) {
-        let mut things = self.0.get_or_init(Mutex::default).lock();
+        let mut things = self.0.get_or_init(Box::default).lock();
         // Dropped behind the lock.
         let _first = (things.len() >= THINGS_MAX).then(|| things.remove(0));
         things.push(Box::new(thing));

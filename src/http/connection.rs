@@ -1,6 +1,6 @@
 //! What is known of a client's connection: computed once, shared by all its requests.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
 use ::http::HeaderValue;
@@ -18,7 +18,7 @@ pub struct Connection {
     /// `remote`'s IP as text, without zone: what goes to `X-Forwarded-For` and `X-Real-Ip`.
     pub remote_ip: HeaderValue,
     /// Present on TLS.
-    pub tls: Option<TlsSession>,
+    pub tls: Option<Box<TlsSession>>,
     /// Whether `remote_ip` goes to `X-Forwarded-For`: entry-point option `forwardedHeaders.notAppendXForwardedFor`.
     pub append_forwarded_for: bool,
     /// No log and no trace reads the headers of its requests, so that forwarded ones may be deferred.
@@ -34,13 +34,13 @@ pub struct Connection {
 
 impl Connection {
     pub fn new(remote: SocketAddr, entry_point: Arc<str>, tls: Option<TlsSession>) -> Self {
-        let remote_ip = HeaderValue::try_from(remote.ip().to_canonical().to_string())
-            .unwrap_or(HeaderValue::from_static("unknown"));
+        let remote_ip =
+            address_text(remote.ip().to_canonical()).unwrap_or(HeaderValue::from_static("unknown"));
         Self {
             remote,
             entry_point,
             remote_ip,
-            tls,
+            tls: tls.map(Box::new),
             append_forwarded_for: true,
             defers_forwarded: false,
             noted: Noted::default(),
@@ -61,6 +61,17 @@ impl Connection {
     }
 }
 
+/// `Display` takes a thousand instructions for an IPv4 address.
+fn address_text(address: IpAddr) -> Option<HeaderValue> {
+    let IpAddr::V4(address) = address else { return address.to_string().parse().ok() };
+    let mut text = String::with_capacity(16);
+    for octet in address.octets() {
+        text.push_str(itoa::Buffer::new().format(octet));
+        text.push('.');
+    }
+    text.trim_end_matches('.').parse().ok()
+}
+
 /// What access log and metrics want to know of requests to servers and of their responses.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Noted {
@@ -77,15 +88,15 @@ impl Noted {
 
 /// The first valid value, for others that are the same.
 #[derive(Debug, Default)]
-struct Remembered(OnceLock<HeaderValue>);
+struct Remembered(OnceLock<Box<HeaderValue>>);
 
 impl Remembered {
     fn value(&self, text: &[u8], is_valid: impl FnOnce(&[u8]) -> bool) -> Option<HeaderValue> {
         match self.0.get() {
-            Some(known) if known.as_bytes() == text => Some(known.clone()),
+            Some(known) if known.as_bytes() == text => Some(HeaderValue::clone(known)),
             _ if is_valid(text) => {
                 let value = HeaderValue::from_bytes(text).ok()?;
-                self.0.get_or_init(|| value.clone());
+                self.0.get_or_init(|| Box::new(value.clone()));
                 Some(value)
             }
             _ => None,

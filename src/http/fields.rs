@@ -1,6 +1,6 @@
 //! Fields of heads and of trailers.
 
-use ::http::header::{CONNECTION, TE, TRANSFER_ENCODING, UPGRADE};
+use ::http::header::{CONNECTION, HOST, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE};
 use ::http::{HeaderMap, HeaderName};
 
 /// A request gets so many fields on its way to a server: the map would grow again and again for them.
@@ -30,6 +30,15 @@ pub(super) const HTTP1_RESPONSE_FIELDS: [HeaderName; 6] = [
     TRANSFER_ENCODING,
     UPGRADE,
 ];
+
+/// The `Host` of a request. Nearly all clients send it first, which spares hashing the name for each of its many readers.
+#[inline]
+pub fn host(headers: &HeaderMap) -> Option<&HeaderValue> {
+    match headers.iter().next() {
+        Some((name, value)) if *name == HOST => Some(value),
+        _ => headers.get(HOST),
+    }
+}
 
 /// Removes the fields with the names that are meant. False: there was none.
 pub fn remove(fields: &mut HeaderMap, is_meant: impl Fn(&HeaderName) -> bool) -> bool {

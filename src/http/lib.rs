@@ -38,6 +38,7 @@ pub mod pattern;
 pub mod ranges;
 mod request;
 mod request_timeouts;
+pub mod socket;
 pub mod splice;
 mod token_bucket;
 pub mod trace_ids;

@@ -11,7 +11,7 @@ use socket2::SockRef;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep_until};
 
-use crate::splice::Socket;
+use crate::socket::Socket;
 
 /// How long a peer may accept nothing of what is left for it.
 pub const STALL_MAX: Duration = Duration::from_mins(5);

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
-use tokio::io::{AsyncRead, AsyncWrite, Interest};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use crate::pages::Pages;
@@ -41,35 +41,6 @@ thread_local! {
 /// Lets the process have no more than `pipes`.
 pub fn limit(pipes: usize) {
     LIMIT.store(pipes, Relaxed);
-}
-
-/// A connection to a client or an upstream.
-pub trait Socket: AsyncRead + AsyncWrite + Unpin {
-    /// Its socket, where nothing stands in between: no TLS, no buffer, no time limit.
-    fn plain_tcp(&self) -> Option<&TcpStream> {
-        None
-    }
-
-    /// Its socket, whatever stands in between: for options and queue lengths, not for data.
-    fn tcp(&self) -> Option<&TcpStream> {
-        self.plain_tcp()
-    }
-}
-
-impl<IO: Socket> Socket for tokio_rustls::server::TlsStream<IO> {
-    fn tcp(&self) -> Option<&TcpStream> {
-        self.get_ref().0.tcp()
-    }
-}
-
-impl Socket for tokio::net::UnixStream {}
-
-impl Socket for tokio::io::DuplexStream {}
-
-impl Socket for TcpStream {
-    fn plain_tcp(&self) -> Option<&TcpStream> {
-        Some(self)
-    }
 }
 
 struct Ends {

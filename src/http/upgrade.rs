@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, oneshot};
 
 use super::Response;
-use super::splice::Socket;
+use super::socket::Socket;
 
 /// A stream of bytes both ways.
 pub trait Stream: Socket + Send {}

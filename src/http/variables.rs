@@ -156,7 +156,7 @@ impl Part {
         let uri = request.uri();
         let target = || uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let exchange = request.exchange();
-        let (connection, tls) = (&exchange.connection, exchange.connection.tls.as_ref());
+        let (connection, tls) = (&exchange.connection, exchange.connection.tls.as_deref());
         let known = |text: Option<String>| Cow::from(text.unwrap_or_default());
         match self {
             Self::Text(text) => text.into(),

@@ -7,7 +7,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use pontoon_http::splice::Socket;
+use pontoon_http::batch;
+use pontoon_http::socket::Socket;
 use pontoon_http::{ConnectReason, ConnectStage, ProxyError};
 use rustls::CertificateError;
 use rustls_pki_types::ServerName;
@@ -290,6 +291,21 @@ impl Socket for Stream {
             Self::Tls(stream) => Some(stream.get_ref().0.tcp()),
             Self::Unix(_) => None,
             Self::Limited(limited) => limited.stream.tcp(),
+        }
+    }
+
+    fn unbuffered_tcp(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Tls(stream) if stream.get_ref().1.wants_read() => self.tcp(),
+            _ => self.plain_tcp(),
+        }
+    }
+
+    fn encode(&mut self, parts: &[IoSlice<'_>], out: &mut Vec<u8>) -> bool {
+        match self {
+            Self::Plain(_) => batch::copy(parts, out),
+            Self::Tls(stream) => batch::encrypt(stream.get_mut().1, parts, out),
+            Self::Unix(_) | Self::Limited(_) => false,
         }
     }
 }

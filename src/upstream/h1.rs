@@ -4,6 +4,7 @@
 //! does. Only a request that is answered before it was sent gets a task, which sends the rest (`apart`). The connection
 //! comes back through `give_back` when both are through and nothing speaks against another request.
 
+mod cancelable;
 mod early_response;
 mod send;
 
@@ -12,7 +13,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use ::http::request::Parts;
@@ -21,13 +22,14 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use pontoon_base::timer::Timer;
 use pontoon_http::h1::{self, Decoder, Limits, ResponseHead, Wire};
-use pontoon_http::splice::Socket;
+use pontoon_http::socket::Socket;
 use pontoon_http::{
     Body, BodyError, Connection as Client, Informational, Piece, Response, Source, TokenBucket,
     Upgraded,
 };
 use tokio::time::Instant;
 
+use self::cancelable::Cancelable;
 use self::send::Sending;
 
 /// Heads of responses.
@@ -124,8 +126,7 @@ impl<IO> Connection<IO> {
 impl<IO: Socket + Send + 'static> Connection<IO> {
     /// False where the server has closed the connection, or has sent something that nobody asked for.
     pub(crate) fn is_alive(&mut self) -> bool {
-        let mut cx = Context::from_waker(Waker::noop());
-        self.wire.read.is_empty() && self.wire.poll_fill_lean(&mut cx).is_pending()
+        !self.wire.has_input()
     }
 
     /// Sends a request and waits for the head of its response. Field names and their order are as in `parts`, except
@@ -346,7 +347,7 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
         if matches!(response.body(), Body::Empty) && !receiving.has_ended() {
             *response.body_mut() = match &receiving.talk {
                 Some(talk) if talk.sending.goes_on() => early_response::receive(receiving),
-                _ => Body::stream(receiving),
+                _ => Body::stream(Cancelable(receiving)),
             };
         }
         Ok(Answer::Response(response))

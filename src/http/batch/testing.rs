@@ -10,13 +10,13 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{QUEUE, Sender, run_with};
 
-/// Gives the test's thread a queue.
+/// Gives the test's thread a queue, which batches even a lone message.
 pub async fn start() {
     start_with(Sender::new()).await;
 }
 
 pub(super) async fn start_with(sender: Sender) {
-    drop(tokio::spawn(run_with(sender)));
+    drop(tokio::spawn(run_with(sender, 0)));
     while QUEUE.with(|own| own.get().is_none()) {
         tokio::task::yield_now().await;
     }

@@ -12,7 +12,7 @@ const TOO_MUCH: usize = BYTES_MAX - 1024;
 
 fn queued(socket: TcpStream, bytes: impl AsRef<[u8]>) -> Batched<TcpStream> {
     let mut batched = Batched::new(socket);
-    assert!(batched.queue(&Context::from_waker(Waker::noop()), &[bytes.as_ref()]));
+    assert!(batched.queue(&Context::from_waker(Waker::noop()), &[IoSlice::new(bytes.as_ref())]));
     batched
 }
 
@@ -67,4 +67,27 @@ async fn a_message_leaves_before_its_socket_is_closed_by_any_thread() {
         assert_eq!((queue.messages.len(), queue.unsent.len()), (0, 0));
     });
     assert_eq!(rest_of(far).await, b"last words");
+}
+
+#[tokio::test]
+async fn lone_messages_bypass_the_batch_for_a_while() {
+    let (near, mut far) = narrow_pair().await;
+    let mut near = Batched::new(near);
+    let sending = async {
+        let mut outcomes = Vec::new();
+        for _ in 0..=LONE_BATCHES_MAX + UNBATCHED {
+            let is_queued = near.queue(&Context::from_waker(Waker::noop()), &[IoSlice::new(b"x")]);
+            if is_queued {
+                far.read_u8().await.unwrap();
+                assert!(near.settle().is_none());
+            }
+            outcomes.push(is_queued);
+        }
+        outcomes
+    };
+    let expected = [vec![true; LONE_BATCHES_MAX], vec![false; UNBATCHED], vec![true]].concat();
+    let tasks = pontoon_base::task::Group::new(tokio::runtime::Handle::current());
+    tasks.spawn(run());
+    tokio::task::yield_now().await;
+    assert_eq!(sending.await, expected);
 }

@@ -12,7 +12,7 @@ use http_body::{Body as _, Frame};
 use super::chunked::may_be_trailer;
 use super::common;
 use super::wire::{COPIED_MAX, Wire};
-use crate::splice::Socket;
+use crate::socket::Socket;
 use crate::{Body, BodyError, Piece, reason};
 
 /// Room that is made for a head and a small body: a parked connection has no buffer, and this is one step to the size
@@ -156,6 +156,7 @@ pub fn put_field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
 }
 
 /// Writes `Content-Length`.
+#[inline]
 pub fn put_length(out: &mut Vec<u8>, length: u64) {
     out.extend_from_slice(b"Content-Length: ");
     out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());

@@ -34,8 +34,8 @@ pub struct Limits {
 const HEADERS_MAX: usize = 16 * 1024;
 /// Heads with more fields than this are parsed on the heap.
 const HEADERS_ON_STACK: usize = 100;
-/// Fields that a response may get on its way back: `Date`, a cookie.
-const ADDED_TO_RESPONSES: usize = 2;
+/// Fields that a response may get on its way back: security headers, a cookie.
+const ADDED_TO_RESPONSES: usize = 6;
 /// What clients send as it is and `Uri` refuses.
 const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 
@@ -336,9 +336,9 @@ fn collect(
         // httparse has cut the blanks before the value; those after it go here.
         let value = head.get(field.value.0..field.value.1).unwrap_or_default();
         let end = field.value.0 + value.trim_ascii_end().len();
-        let value = HeaderValue::from_maybe_shared(head.slice(field.value.0..end))
-            .or_else(|_error| HeaderValue::from_bytes(&unfolded(value)))
-            .map_err(|_error| "invalid header value")?;
+        let value = super::value::parse(head.slice(field.value.0..end))
+            .or_else(|| HeaderValue::from_bytes(&unfolded(value)).ok())
+            .ok_or("invalid header value")?;
         facts.note(&name, &value);
         map.try_append(name, value).map_err(|_error| "the request has too many headers")?;
     }
@@ -405,7 +405,7 @@ fn check_host(headers: &HeaderMap, facts: &Facts, version: Version) -> Result<()
     match facts.hosts {
         0 if version == Version::HTTP_10 => Ok(()),
         0 => Err(NO_HOST),
-        1 if headers.get(header::HOST).is_some_and(|host| is_host(host.as_bytes())) => Ok(()),
+        1 if crate::fields::host(headers).is_some_and(|host| is_host(host.as_bytes())) => Ok(()),
         1 => Err(BAD_HOST),
         _ => Err(bad("duplicate Host header")),
     }

@@ -13,6 +13,7 @@ mod framing;
 mod head;
 mod incoming;
 mod server;
+mod value;
 mod wire;
 
 pub(crate) use chunked::clean_trailers;

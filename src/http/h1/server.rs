@@ -6,24 +6,26 @@
 //! Differs: of a response that breaks off at once, clients of HTTP/1.0 get nothing, since they would take it for whole.
 
 mod exchange;
+mod idle;
 
 use std::future::{Future, poll_fn};
-use std::pin::Pin;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
-use pontoon_base::timer::Timer;
 use tokio::time::Instant;
 
+use self::idle::{Event, Session};
 use super::encode::put_length;
 use super::framing::Decoder;
 use super::head::{self, Limits, Refusal, RequestHead};
 use super::incoming::Owned;
 use super::wire::Wire;
-use crate::splice::Socket;
+use crate::batch::Batched;
+use crate::socket::Socket;
 use crate::upgrade::{self, Upgraded};
 use crate::{Body, Drain, Informational, Response, linger, pinned, reason};
 
@@ -118,7 +120,7 @@ enum After {
 /// Serves a connection to its end. `already_read` is what was read of `io` before, to tell protocols apart. Once
 /// `drain` has begun, the next response says `Connection: close`; a client that asks nothing any more has some time to.
 ///
-/// No `async fn`: its future would keep room for `io` twice, and TLS makes that a kilobyte.
+/// No `async fn`: its future would keep room for `io` twice.
 pub fn serve<IO, S>(
     io: IO,
     already_read: Bytes,
@@ -130,55 +132,80 @@ where
     IO: Socket + Send + 'static,
     S: Service,
 {
-    let mut connection = Connection::new(Wire::new(io, already_read), settings);
+    let (mut io, mut session) = (Some(Batched::new(io)), Session::new(settings));
+    let mut first = (!already_read.is_empty()).then(|| Box::new(already_read));
     async move {
-        let mut draining = std::pin::pin!(drain.begun());
+        session.begin_read();
+        let mut draining = pin!(drain.begun());
         loop {
-            connection.begin_wait();
-            let next = poll_fn(|cx| connection.poll_head(cx, &drain, draining.as_mut())).await;
-            let exchange = match next {
-                // In a box: an idle connection holds no room for a request.
-                Ok(head) => pinned(|| connection.exchange(head, &service, &drain)),
-                Err(NoRequest::Ended(ended)) => {
-                    connection.close(false, &drain).await;
-                    return ended;
-                }
-                Err(NoRequest::Refused(refusal)) => {
-                    connection.refuse(refusal, &drain).await;
-                    return Ended::Refused(refusal.status.as_u16());
-                }
+            // In a box: an idle connection holds no room for a request.
+            let busy = {
+                let event = poll_fn(|cx| match (first.take(), &mut io) {
+                    (Some(first), _) => Poll::Ready(Event::Read((*first).into())),
+                    (None, Some(io)) => session.poll_event(cx, io, &drain, draining.as_mut()),
+                    (None, None) => Poll::Ready(Event::Ended(Ended::Closed)),
+                })
+                .await;
+                pinned(|| serve_until_idle(&mut io, &mut session, event, &service, &drain))
             };
-            match exchange.await {
-                Ok(After::KeepAlive) => {}
-                Ok(After::Close) => {
-                    connection.close(connection.is_unread(), &drain).await;
-                    return Ended::Closed;
-                }
-                Ok(After::Upgrade(sender)) => {
-                    let Connection { wire, .. } = connection;
-                    let (io, read) = wire.into_parts();
-                    sender.give(Upgraded::new(io, read));
-                    return Ended::Upgraded;
-                }
-                Err(ended) => return ended,
+            if let Err(ended) = busy.await {
+                return ended;
             }
         }
     }
 }
 
+/// Takes the stream out of `io`, and puts it back unless the connection ends.
+async fn serve_until_idle<IO: Socket + Send + 'static>(
+    io: &mut Option<Batched<IO>>,
+    session: &mut Session,
+    event: Event,
+    service: &impl Service,
+    drain: &Drain,
+) -> Result<(), Ended> {
+    let mut connection = Connection::new(io.take().ok_or(Ended::Closed)?, session);
+    let mut ended = connection.resume(event)?;
+    while ended.is_none() && !(connection.wire.read.is_empty() && connection.wire.is_written()) {
+        match poll_fn(|cx| connection.poll_head(cx, drain)).await {
+            Ok(head) => match connection.exchange(head, service, drain).await? {
+                After::KeepAlive => connection.begin_wait(),
+                After::Close => ended = Some(Ended::Closed),
+                After::Upgrade(sender) => {
+                    let (io, read) = connection.wire.into_parts();
+                    sender.give(Upgraded::new(io, read));
+                    return Err(Ended::Upgraded);
+                }
+            },
+            Err(NoRequest::Idle) => {}
+            Err(NoRequest::Ended(reason)) => ended = Some(reason),
+            Err(NoRequest::Refused(refusal)) => {
+                connection.refuse(refusal, drain).await;
+                return Err(Ended::Refused(refusal.status.as_u16()));
+            }
+        }
+    }
+    if let Some(ended) = ended {
+        connection.close(connection.is_unread(), drain).await;
+        return Err(ended);
+    }
+    connection.session.written = connection.wire.written;
+    *io = Some(connection.wire.suspend());
+    Ok(())
+}
+
 enum NoRequest {
+    /// Nothing is buffered in either direction.
+    Idle,
     Ended(Ended),
     Refused(Refusal),
 }
 
-struct Connection<IO> {
+/// A connection while it has a request or a response.
+struct Connection<'s, IO> {
     wire: Wire<IO>,
-    settings: Arc<Settings>,
+    session: &'s mut Session,
     /// Shared with the handles of the request in flight.
     cell: Owned,
-    timer: Timer,
-    started: Instant,
-    requests: u64,
     /// How much of an incomplete head was looked at.
     scanned: usize,
     /// Of the body of the request in flight.
@@ -190,66 +217,69 @@ struct Connection<IO> {
     /// The request could not be read to its end; nothing that follows can be understood.
     broken: bool,
     read_deadline: Option<Instant>,
-    write_deadline: Option<Instant>,
-    /// A drain has begun while the next request was waited for: it has to come soon.
-    hurried: bool,
 }
 
-impl<IO> Connection<IO> {
-    fn new(wire: Wire<IO>, settings: Arc<Settings>) -> Self {
+impl<'s, IO> Connection<'s, IO> {
+    fn new(io: Batched<IO>, session: &'s mut Session) -> Self {
         Self {
-            wire,
-            settings,
+            wire: Wire::resume(io),
+            session,
             cell: Owned::default(),
-            timer: Timer::default(),
-            started: Instant::now(),
-            requests: 0,
             scanned: 0,
             decoder: Decoder::Done,
             expects_continue: false,
             head_put: false,
             broken: false,
             read_deadline: None,
-            write_deadline: None,
-            hurried: false,
         }
+    }
+
+    /// Returns the reason if `event` ends the connection: as an error if it needs no orderly close.
+    fn resume(&mut self, event: Event) -> Result<Option<Ended>, Ended> {
+        self.wire.written = self.session.written;
+        match event {
+            Event::Read(read) => {
+                self.wire.read = read;
+                if self.session.requests > 0 {
+                    self.begin_read();
+                } else if let Some(limit) = self.session.settings.read_timeout {
+                    self.read_deadline = self.session.started.checked_add(limit);
+                }
+            }
+            Event::Unsent(unsent) => {
+                self.wire.take_back(unsent);
+                self.session.timer.set(self.session.write_deadline);
+            }
+            Event::Ended(ended) => return Ok(Some(ended)),
+            Event::Reset => return Err(Ended::ClientGone),
+        }
+        Ok(None)
     }
 
     fn limits(&self) -> Limits {
         Limits {
-            head_bytes_max: self.settings.head_bytes_max,
-            headers_max: self.settings.headers_max,
+            head_bytes_max: self.session.settings.head_bytes_max,
+            headers_max: self.session.settings.headers_max,
         }
     }
 
     /// Starts the clock for the next head.
     fn begin_wait(&mut self) {
         self.read_deadline = None;
-        if self.requests == 0 || !self.wire.read.is_empty() {
+        if !self.wire.read.is_empty() {
             self.begin_read();
         } else {
-            self.timer.set_after(self.settings.idle_timeout);
+            self.session.timer.set_after(self.session.settings.idle_timeout);
         }
     }
 
-    /// Starts the clock for the whole of a request. Where there is no read timeout, at least its head has to come
-    /// before a connection would count as idle.
     fn begin_read(&mut self) {
-        let read = self.settings.read_timeout;
-        self.timer.set_after(read.or(self.settings.idle_timeout));
-        self.read_deadline = read.and_then(|_| self.timer.deadline());
-    }
-
-    /// Leaves the next head less time.
-    fn hurry(&mut self, patience: Duration) {
-        self.hurried = true;
-        let left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
-        let left = self.timer.deadline().map_or(patience, left);
-        self.timer.set_after(Some(left.min(patience)));
+        self.session.begin_read();
+        self.read_deadline = self.session.settings.read_timeout.and(self.session.timer.deadline());
     }
 }
 
-impl<IO: Socket> Connection<IO> {
+impl<IO: Socket> Connection<'_, IO> {
     /// Writes what the batch has left of the last response, within that response's time and before another request is looked at.
     fn poll_deferred(&mut self, cx: &mut Context<'_>, drain: &Drain) -> Poll<Result<(), Ended>> {
         let is_back = if self.wire.read.is_empty() {
@@ -258,17 +288,17 @@ impl<IO: Socket> Connection<IO> {
             self.wire.settle()
         };
         if is_back {
-            self.timer.set(self.write_deadline);
+            self.session.timer.set(self.session.write_deadline);
         }
         if self.wire.is_written() {
             return Poll::Ready(Ok(()));
         }
         let Poll::Ready(flushed) = self.wire.poll_flush(cx) else {
-            return self.timer.poll(cx).map(|()| Err(Ended::TimedOut));
+            return self.session.timer.poll(cx).map(|()| Err(Ended::TimedOut));
         };
         self.begin_wait();
-        if self.hurried {
-            self.hurry(drain.patience_for_next());
+        if self.session.hurried {
+            self.session.hurry(drain.patience_for_next());
         }
         Poll::Ready(flushed.map_err(|_error| Ended::ClientGone))
     }
@@ -278,53 +308,26 @@ impl<IO: Socket> Connection<IO> {
         &mut self,
         cx: &mut Context<'_>,
         drain: &Drain,
-        mut draining: Pin<&mut impl Future<Output = ()>>,
     ) -> Poll<Result<RequestHead, NoRequest>> {
         loop {
             ready!(self.poll_deferred(cx, drain)).map_err(NoRequest::Ended)?;
-            if !self.wire.read.is_empty() {
-                let limits = self.limits();
-                match head::request(&mut self.wire.read, &mut self.scanned, &limits) {
-                    Ok(Some(head)) => return Poll::Ready(Ok(head)),
-                    Ok(None) => {}
-                    Err(refusal) => return Poll::Ready(Err(NoRequest::Refused(refusal))),
-                }
+            let limits = self.limits();
+            match head::request(&mut self.wire.read, &mut self.scanned, &limits) {
+                Ok(Some(head)) => return Poll::Ready(Ok(head)),
+                Ok(None) if self.wire.read.is_empty() => return Poll::Ready(Err(NoRequest::Idle)),
+                Ok(None) => {}
+                Err(refusal) => return Poll::Ready(Err(NoRequest::Refused(refusal))),
             }
-            match self.wire.poll_fill_lean(cx) {
-                Poll::Ready(Ok(count @ 1..)) => {
-                    // The first bytes of a request after a pause.
-                    if count == self.wire.read.len() && self.requests > 0 {
-                        self.begin_read();
-                    }
-                }
-                Poll::Ready(Ok(0)) if self.wire.read.is_empty() => {
-                    return Poll::Ready(Err(NoRequest::Ended(Ended::Closed)));
-                }
-                Poll::Ready(Ok(0) | Err(_)) => {
-                    return Poll::Ready(Err(NoRequest::Ended(Ended::ClientGone)));
-                }
+            let ended = match self.wire.poll_fill_lean(cx) {
+                Poll::Ready(Ok(1..)) => continue,
+                Poll::Ready(Ok(0) | Err(_)) => Ended::ClientGone,
                 Poll::Pending => {
                     self.wire.park();
-                    if self.wire.read.is_empty()
-                        && !self.hurried
-                        && draining.as_mut().poll(cx).is_ready()
-                    {
-                        let patience = if self.requests == 0 {
-                            drain.patience_for_first()
-                        } else {
-                            drain.patience_for_next()
-                        };
-                        if patience.is_zero() {
-                            return Poll::Ready(Err(NoRequest::Ended(Ended::Closed)));
-                        }
-                        self.hurry(patience);
-                    }
-                    ready!(self.timer.poll(cx));
-                    let is_idle = self.hurried && self.wire.read.is_empty();
-                    let ended = if is_idle { Ended::Closed } else { Ended::TimedOut };
-                    return Poll::Ready(Err(NoRequest::Ended(ended)));
+                    ready!(self.session.timer.poll(cx));
+                    Ended::TimedOut
                 }
-            }
+            };
+            return Poll::Ready(Err(NoRequest::Ended(ended)));
         }
     }
 
@@ -352,13 +355,13 @@ impl<IO: Socket> Connection<IO> {
         let is_queued = may_be_queued && linger::unacknowledged(self.wire.socket()) > 0;
         let begun = Instant::now();
         let mut shut = false;
-        self.timer.set_after(Some(SILENCE_MAX));
+        self.session.timer.set_after(Some(SILENCE_MAX));
         poll_fn(|cx| {
             if !shut {
                 match self.poll_shut(cx) {
                     Poll::Ready(Ok(())) if unread => shut = true,
                     Poll::Ready(_) => return Poll::Ready(()),
-                    Poll::Pending => return self.timer.poll(cx),
+                    Poll::Pending => return self.session.timer.poll(cx),
                 }
             }
             while let Poll::Ready(read) = self.wire.poll_fill(cx, DISCARD_READ) {
@@ -367,14 +370,14 @@ impl<IO: Socket> Connection<IO> {
                 if !matches!(read, Ok(1..)) || begun.elapsed() > max {
                     return Poll::Ready(());
                 }
-                self.timer.set_after(Some(SILENCE_MAX));
+                self.session.timer.set_after(Some(SILENCE_MAX));
             }
             self.wire.park();
-            self.timer.poll(cx)
+            self.session.timer.poll(cx)
         })
         .await;
         if is_queued {
-            let limit = self.settings.write_timeout;
+            let limit = self.session.settings.write_timeout;
             let stall_max = || drain.patience_for_delivery(limit);
             // The FIN counts as one byte.
             Box::pin(linger::until_delivered(self.wire.socket(), 1, stall_max)).await;

@@ -4,17 +4,18 @@ use std::cell::Cell;
 use std::io;
 use std::io::IoSlice;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use socket2::SockRef;
-use tokio::io::AsyncRead;
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio_util::io::poll_read_buf;
 
 use super::framing::Decoder;
 use crate::batch::{Batched, Unsent};
-use crate::splice::{self, Piped, Socket};
+use crate::socket::Socket;
+use crate::splice::{self, Piped};
 
 /// Room of a thread's own buffer.
 const SCRATCH_BYTES: usize = 16 * 1024;
@@ -41,6 +42,8 @@ pub struct Wire<IO> {
     /// Heads, chunk sizes, small bodies: written first.
     flat: Vec<u8>,
     flat_written: usize,
+    /// Up to here, `flat` has come back from a batch. With TLS it is encrypted, so it goes straight to the socket.
+    encoded: usize,
     /// Written second.
     body: Bytes,
     /// Written third.
@@ -56,11 +59,22 @@ pub struct Wire<IO> {
 
 impl<IO> Wire<IO> {
     pub fn new(io: IO, already_read: Bytes) -> Self {
+        Self { read: already_read.into(), ..Self::resume(Batched::new(io)) }
+    }
+
+    /// The stream of a wire that has nothing buffered, for [`Self::resume`].
+    pub(super) fn suspend(self) -> Batched<IO> {
+        debug_assert!(self.read.is_empty() && self.is_written(), "bytes would be lost");
+        self.io
+    }
+
+    pub(super) fn resume(io: Batched<IO>) -> Self {
         Self {
-            io: Batched::new(io),
-            read: BytesMut::from(already_read),
+            io,
+            read: BytesMut::new(),
             flat: Vec::new(),
             flat_written: 0,
+            encoded: 0,
             body: Bytes::new(),
             tail: Bytes::new(),
             piped: None,
@@ -85,7 +99,8 @@ impl<IO> Wire<IO> {
         self.io.settle().map(|unsent| self.take_back(unsent)).is_some()
     }
 
-    fn take_back(&mut self, Unsent { mut bytes, written }: Unsent) {
+    pub(super) fn take_back(&mut self, Unsent { mut bytes, written }: Unsent) {
+        self.encoded = bytes.len();
         bytes.append(&mut self.flat);
         (self.flat, self.flat_written, self.written) = (bytes, written, written as u64);
     }
@@ -158,7 +173,7 @@ impl<IO> Wire<IO> {
         self.tail.advance((count - flat - body).min(self.tail.len()));
         if self.flat_written == self.flat.len() {
             self.flat.clear();
-            self.flat_written = 0;
+            (self.flat_written, self.encoded) = (0, 0);
             if self.flat.capacity() > FLAT_KEPT_MAX {
                 self.flat = Vec::new();
             }
@@ -166,7 +181,7 @@ impl<IO> Wire<IO> {
     }
 }
 
-impl<IO: AsyncRead + Unpin> Wire<IO> {
+impl<IO: Socket> Wire<IO> {
     /// Reads once, behind what is there. At least `room` bytes are asked for.
     pub fn poll_fill(&mut self, cx: &mut Context<'_>, room: usize) -> Poll<io::Result<usize>> {
         self.read.reserve(room);
@@ -178,22 +193,16 @@ impl<IO: AsyncRead + Unpin> Wire<IO> {
         if !self.read.is_empty() {
             return self.poll_fill(cx, HEAD_READ);
         }
-        let mut scratch = SCRATCH.take().unwrap_or_else(|| BytesMut::with_capacity(SCRATCH_BYTES));
-        let polled = poll_read_buf(Pin::new(self.io.get_mut()), cx, &mut scratch);
-        if scratch.len() > HEAD_READ {
-            self.read = scratch;
-            return polled;
-        }
-        if !scratch.is_empty() {
-            self.read = BytesMut::from(&*scratch);
-            scratch.clear();
-        }
-        SCRATCH.set(Some(scratch));
-        polled
+        poll_first_bytes(self.io.get_mut(), cx, &mut self.read)
     }
-}
 
-impl<IO: Socket> Wire<IO> {
+    /// Whether something was read, or the stream has ended. No task is woken for what comes later.
+    pub fn has_input(&mut self) -> bool {
+        let cx = &mut Context::from_waker(Waker::noop());
+        !self.read.is_empty()
+            || silent_socket(self.io.get()).is_none() && self.poll_fill_lean(cx).is_ready()
+    }
+
     pub(super) fn socket(&mut self) -> &mut IO {
         self.io.get_mut()
     }
@@ -217,8 +226,9 @@ impl<IO: Socket> Wire<IO> {
         let length = self.flat.len() + self.body.len() + self.tail.len();
         let is_whole = self.written == 0 && self.flat_written == 0 && self.piped.is_none();
         let is_deferred = is_whole
+            && self.encoded == 0
             && length <= DEFERRED_MAX
-            && self.io.queue(cx, &[&self.flat, &self.body, &self.tail]);
+            && self.io.queue(cx, &[&*self.flat, &self.body, &self.tail].map(IoSlice::new));
         if is_deferred {
             self.advance(length);
         }
@@ -245,6 +255,9 @@ impl<IO: Socket> Wire<IO> {
     /// Writes all that waits, and flushes.
     pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.settle();
+        if self.flat_written < self.encoded {
+            ready!(self.poll_encoded(cx))?;
+        }
         while !self.are_buffers_written() {
             let flat = self.flat.get(self.flat_written..).unwrap_or_default();
             let all = [IoSlice::new(flat), IoSlice::new(&self.body), IoSlice::new(&self.tail)];
@@ -274,6 +287,20 @@ impl<IO: Socket> Wire<IO> {
         Poll::Ready(Ok(()))
     }
 
+    #[cold]
+    fn poll_encoded(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while let Some(bytes @ [_, ..]) = self.flat.get(self.flat_written..self.encoded) {
+            let socket = self.io.get().tcp().ok_or(io::ErrorKind::Unsupported)?;
+            ready!(socket.poll_write_ready(cx))?;
+            match socket.try_write(bytes) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.advance(written?),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
     /// Ends the writing side.
     pub fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(self.io.get_mut()).poll_shutdown(cx)
@@ -284,4 +311,33 @@ impl<IO: Socket> Wire<IO> {
 /// where an ordinary write has to wait, or to say what is wrong.
 fn send_corked(socket: &TcpStream, bytes: &[IoSlice<'_>]) -> Option<usize> {
     SockRef::from(socket).send_vectored_with_flags(bytes, libc::MSG_MORE | libc::MSG_NOSIGNAL).ok()
+}
+
+/// Reads once into `read`, which is empty and gets memory only if something arrives.
+pub(super) fn poll_first_bytes(
+    io: &mut impl Socket,
+    cx: &mut Context<'_>,
+    read: &mut BytesMut,
+) -> Poll<io::Result<usize>> {
+    if silent_socket(io).is_some_and(|socket| socket.poll_read_ready(cx).is_pending()) {
+        return Poll::Pending;
+    }
+    let mut scratch = SCRATCH.take().unwrap_or_else(|| BytesMut::with_capacity(SCRATCH_BYTES));
+    let polled = poll_read_buf(Pin::new(io), cx, &mut scratch);
+    if scratch.len() > HEAD_READ {
+        *read = scratch;
+        return polled;
+    }
+    if !scratch.is_empty() {
+        *read = BytesMut::from(&*scratch);
+        scratch.clear();
+    }
+    SCRATCH.set(Some(scratch));
+    polled
+}
+
+/// The socket, if a read would certainly wait for it. Most reads do, and this is much cheaper than to try one.
+#[inline]
+fn silent_socket(io: &impl Socket) -> Option<&TcpStream> {
+    io.unbuffered_tcp().filter(|socket| socket.try_io(Interest::READABLE, || Ok(())).is_err())
 }

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::output::Output;
-use crate::splice::Socket;
+use crate::socket::Socket;
 use crate::{Drain, linger};
 
 /// What arrives after our last frame is discarded for so long, because a reset could take that frame away from the client.

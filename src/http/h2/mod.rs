@@ -52,7 +52,7 @@ pub(super) use self::head::{complete, remove_foreign};
 
 use pontoon_base::timer::Timer;
 
-use super::splice::Socket;
+use super::socket::Socket;
 use super::{Body, Drain, Informational, Response};
 
 /// What a client sends first.

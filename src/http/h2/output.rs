@@ -1,5 +1,6 @@
 //! What is on its way to the client: frames are gathered here and written all at once.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -16,11 +17,14 @@ const COPIED_MAX: usize = 1024;
 const FULL: usize = 64 * 1024;
 /// The client is not read while so much waits, because its frames ask for more: acknowledgements, resets, window updates.
 const READ_MAX: usize = 2 * FULL;
-/// A buffer that has grown over this is given back once it is empty.
-const KEPT_MAX: usize = 16 * 1024;
-/// And one that has grown over this, while nothing is under way.
-const KEPT_IDLE_MAX: usize = 512;
+/// A buffer that has grown over this is freed once it is empty.
+const KEPT_MAX: usize = READ_MAX;
 const SLICES_MAX: usize = 32;
+
+thread_local! {
+    /// Passes from one connection to the next, so that it stays in the cache and does not grow again each time.
+    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// A large piece of a body.
 struct Piece {
@@ -58,14 +62,20 @@ impl Output {
 
     /// Gives memory back while nothing happens.
     pub(super) fn park(&mut self) {
-        if self.is_empty() && self.flat.capacity() > KEPT_IDLE_MAX {
-            self.flat = Vec::new();
+        if self.is_empty() {
             self.pieces = VecDeque::new();
         }
     }
 
+    fn buffer(&mut self) -> &mut Vec<u8> {
+        if self.flat.capacity() == 0 {
+            self.flat = SPARE.take();
+        }
+        &mut self.flat
+    }
+
     fn put(&mut self, bytes: &[u8]) {
-        self.flat.extend_from_slice(bytes);
+        self.buffer().extend_from_slice(bytes);
         self.waiting += bytes.len();
     }
 
@@ -88,7 +98,7 @@ impl Output {
     /// A head, or trailers: `fill` writes the fields. Where they are longer than a frame, others follow.
     pub(super) fn put_fields(&mut self, stream: u32, ends: bool, fill: impl FnOnce(&mut Vec<u8>)) {
         let start = self.flat.len();
-        self.flat.extend_from_slice(&[0; HEAD_BYTES]);
+        self.buffer().extend_from_slice(&[0; HEAD_BYTES]);
         fill(&mut self.flat);
         let length = self.flat.len() - start - HEAD_BYTES;
         let ends = if ends { frame::END_STREAM } else { 0 };
@@ -162,8 +172,9 @@ impl Output {
         if self.waiting == 0 {
             self.flat_written = 0;
             self.flat.clear();
-            if self.flat.capacity() > KEPT_MAX {
-                self.flat = Vec::new();
+            let flat = std::mem::take(&mut self.flat);
+            if flat.capacity() <= KEPT_MAX {
+                SPARE.set(flat);
             }
         } else if self.flat_written >= FULL {
             // For a slow client, something is always waiting.

@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use itoa::Integer;
+use pontoon_base::words::{HIGH, any, below_space, equal};
 
 pub(super) fn number(out: &mut Vec<u8>, value: impl Integer) {
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
@@ -10,7 +11,7 @@ pub(super) fn number(out: &mut Vec<u8>, value: impl Integer) {
 
 /// A JSON string (RFC 8259, section 7).
 pub(super) fn json(out: &mut Vec<u8>, text: &str) {
-    if any(text, |word| below_space(word) | equal(word, b'"') | equal(word, b'\\')) {
+    if any(text.as_bytes(), |word| below_space(word) | equal(word, b'"') | equal(word, b'\\')) {
         serde_json::to_writer(out, text).expect("a string always has a JSON form");
     } else {
         out.push(b'"');
@@ -28,7 +29,7 @@ pub(super) fn escaped(out: &mut Vec<u8>, text: &str) {
             | equal(word, b'"')
             | equal(word, b'\\')
     };
-    if !any(text, needs_escape) {
+    if !any(text.as_bytes(), needs_escape) {
         return out.extend_from_slice(text.as_bytes());
     }
     for character in text.chars() {
@@ -39,39 +40,6 @@ pub(super) fn escaped(out: &mut Vec<u8>, text: &str) {
         }
         .expect("writing to memory does not fail");
     }
-}
-
-const LOW: u64 = u64::from_ne_bytes([0x01; 8]);
-const HIGH: u64 = u64::from_ne_bytes([0x80; 8]);
-
-/// Whether `find` finds something (is not 0) in one of the text's words of eight bytes. Values are short: a loop over
-/// their bytes, or one that is made for long texts, takes several times as long.
-fn any(text: &str, find: impl Fn(u64) -> u64) -> bool {
-    let bytes = text.as_bytes();
-    let (words, rest) = bytes.as_chunks::<8>();
-    let found = words.iter().fold(0, |found, word| found | find(u64::from_ne_bytes(*word)));
-    let last = match bytes.last_chunk::<8>() {
-        _ if rest.is_empty() => return found != 0,
-        // Looks at some bytes again.
-        Some(last) => *last,
-        None => {
-            let mut last = [b' '; 8];
-            last.iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
-            last
-        }
-    };
-    found | find(u64::from_ne_bytes(last)) != 0
-}
-
-/// Not 0 if a byte of `word` is a control character below the space.
-fn below_space(word: u64) -> u64 {
-    word.wrapping_sub(LOW * 0x20) & !word & HIGH
-}
-
-/// Not 0 if a byte of `word` is `byte`.
-fn equal(word: u64, byte: u8) -> u64 {
-    let zero_where_equal = word ^ (LOW * u64::from(byte));
-    zero_where_equal.wrapping_sub(LOW) & !zero_where_equal & HIGH
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use pontoon_http::splice::Socket;
+use pontoon_http::socket::Socket;
 use pontoon_http::{Body, BodyError, Piece, Source as _};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};

@@ -6,7 +6,7 @@ use ::http::request::Parts;
 use ::http::{Method, header};
 use http_body::Body as _;
 use pontoon_http::h1::{BodyEncoder, HEAD_WRITE, Wire, put_field, put_length};
-use pontoon_http::splice::Socket;
+use pontoon_http::socket::Socket;
 use pontoon_http::{Body, Connection as Client, Spelled, forwarded};
 
 use super::Error;
@@ -80,7 +80,7 @@ impl Sending {
         }
         out.extend_from_slice(path.as_bytes());
         out.extend_from_slice(b" HTTP/1.1\r\n");
-        if let Some(host) = parts.headers.get(header::HOST) {
+        if let Some(host) = pontoon_http::fields::host(&parts.headers) {
             put_field(out, &header::HOST, host.as_bytes());
             if let Some(client) = forwarded {
                 forwarded::put(out, host, client);

@@ -326,3 +326,17 @@ async fn a_post_that_a_batch_could_not_write_may_be_sent_again() {
     let Err(Failure { unsent: Some(Body::Full(body)), .. }) = answer else { panic!("it is lost") };
     assert_eq!(body, "body");
 }
+
+#[tokio::test]
+async fn a_canceled_response_keeps_its_connection_only_if_exactly_its_rest_has_arrived() {
+    for (arrived, is_kept) in [(50_000, true), (49_999, false), (50_001, false)] {
+        let (connection, mut far) = pair();
+        let head = "HTTP/1.1 200 OK\r\nContent-Length: 50000\r\n\r\n";
+        far.write_all((head.to_owned() + &"x".repeat(arrived)).as_bytes()).await.unwrap();
+        let (returned, keep) = keeper();
+        let unread = response(connection.send(&get("/"), extras(Body::Empty), keep).await);
+        assert!(returned.lock().is_none());
+        drop(unread);
+        assert_eq!(returned.lock().is_some(), is_kept, "{arrived}");
+    }
+}

@@ -17,7 +17,8 @@ use crate::h1::encode::{BodyEncoder, HEAD_WRITE, put_field, put_length, put_stat
 use crate::h1::framing::{Decoder, Framing};
 use crate::h1::head::{RequestHead, parse_length};
 use crate::h1::incoming::{Fault, Incoming, Interim};
-use crate::splice::{self, Socket};
+use crate::socket::Socket;
+use crate::splice;
 use crate::{Body, Drain, Informational, Piece, Response, date, linger, upgrade};
 
 /// Room that is made to read a part of a body.
@@ -40,7 +41,7 @@ struct Call {
     interim: Option<Informational>,
 }
 
-impl<IO: Socket> Connection<IO> {
+impl<IO: Socket> Connection<'_, IO> {
     /// Has a request answered, and writes the answer.
     pub(super) async fn exchange<S: Service>(
         &mut self,
@@ -91,7 +92,7 @@ impl<IO: Socket> Connection<IO> {
     fn begin(&mut self, head: RequestHead) -> (Call, Meta, Option<upgrade::Sender>) {
         let RequestHead { mut parts, framing, keep_alive, expect_continue, upgrade } = head;
         let meta = Meta { version: parts.version, head: parts.method == Method::HEAD, keep_alive };
-        self.requests += 1;
+        self.session.requests += 1;
         self.head_put = false;
         self.wire.written = 0;
         self.decoder = Decoder::new(framing);
@@ -102,8 +103,8 @@ impl<IO: Socket> Connection<IO> {
             Body::Client(Incoming::new(self.cell.0.clone(), number, length))
         });
         self.expects_continue = expect_continue && !self.decoder.is_done();
-        let now = self.settings.write_timeout.map(|limit| (Instant::now(), limit));
-        self.write_deadline = now.and_then(|(now, limit)| now.checked_add(limit));
+        let now = self.session.settings.write_timeout.map(|limit| (Instant::now(), limit));
+        self.session.write_deadline = now.and_then(|(now, limit)| now.checked_add(limit));
         self.set_timer();
         let interim = Some(Informational::Http1(Interim::new(self.cell.0.clone(), number)));
         let sender = upgrade.then(|| {
@@ -132,11 +133,11 @@ impl<IO: Socket> Connection<IO> {
         if self.decoder.is_done() {
             self.read_deadline = None;
         }
-        let deadline = match (self.read_deadline, self.write_deadline) {
+        let deadline = match (self.read_deadline, self.session.write_deadline) {
             (Some(read), Some(write)) => Some(read.min(write)),
             (read, write) => read.or(write),
         };
-        self.timer.set(deadline);
+        self.session.timer.set(deadline);
     }
 
     fn poll_response<F: Future<Output = Response>>(
@@ -165,7 +166,8 @@ impl<IO: Socket> Connection<IO> {
         };
         if let Some(deadlines) = deadlines {
             self.read_deadline = deadlines.read.map_or(self.read_deadline, Into::into);
-            self.write_deadline = deadlines.write.map_or(self.write_deadline, Into::into);
+            self.session.write_deadline =
+                deadlines.write.map_or(self.session.write_deadline, Into::into);
             self.set_timer();
         }
         if !self.head_put {
@@ -181,7 +183,7 @@ impl<IO: Socket> Connection<IO> {
                 return Err(Ended::ClientGone);
             }
         }
-        if self.timer.poll(cx).is_ready() {
+        if self.session.timer.poll(cx).is_ready() {
             return self.on_deadline();
         }
         if self.broken {
@@ -210,7 +212,7 @@ impl<IO: Socket> Connection<IO> {
     }
 
     fn on_deadline(&mut self) -> Result<bool, Ended> {
-        if self.write_deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+        if self.session.write_deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(Ended::TimedOut);
         }
         self.broken = true;
@@ -322,7 +324,7 @@ impl<IO: Socket> Connection<IO> {
 
     /// False where the connection's limits are reached, or where the rest of the request is in the way.
     fn may_stay(&self) -> bool {
-        let settings = &self.settings;
+        let settings = &self.session.settings;
         let unread = if self.decoder.is_done() {
             false
         } else {
@@ -331,8 +333,8 @@ impl<IO: Socket> Connection<IO> {
         };
         !unread
             && !self.broken
-            && settings.requests_max.is_none_or(|max| self.requests < max)
-            && settings.connection_time_max.is_none_or(|max| self.started.elapsed() < max)
+            && settings.requests_max.is_none_or(|max| self.session.requests < max)
+            && settings.connection_time_max.is_none_or(|max| self.session.started.elapsed() < max)
     }
 
     /// True where the client may still be sending.
@@ -395,11 +397,11 @@ impl<IO: Socket> Connection<IO> {
             return Ok(After::Close);
         }
         if !self.decoder.is_done() {
-            self.timer.set_after(Some(DISCARD_TIME_MAX));
+            self.session.timer.set_after(Some(DISCARD_TIME_MAX));
             let mut discarded = 0;
             let discard =
                 poll_fn(|cx| match self.poll_discard(cx, &mut discarded, DISCARD_BYTES_MAX) {
-                    Poll::Pending => self.timer.poll(cx).map(|()| false),
+                    Poll::Pending => self.session.timer.poll(cx).map(|()| false),
                     ready @ Poll::Ready(_) => ready,
                 });
             if !discard.await {
@@ -415,7 +417,7 @@ impl<IO: Socket> Connection<IO> {
         let latest = Instant::now() + HAND_ON_TIME_MAX;
         let latest = self.read_deadline.take().map_or(latest, |read| read.min(latest));
         if !keep_alive {
-            self.write_deadline = Some(latest.min(Instant::now() + HAND_ON_OPEN));
+            self.session.write_deadline = Some(latest.min(Instant::now() + HAND_ON_OPEN));
             self.set_timer();
             if poll_fn(|cx| self.poll_hand_on(cx)).await
                 || poll_fn(|cx| self.wire.poll_shutdown(cx)).await.is_err()
@@ -423,7 +425,7 @@ impl<IO: Socket> Connection<IO> {
                 return;
             }
         }
-        self.write_deadline = Some(latest);
+        self.session.write_deadline = Some(latest);
         self.set_timer();
         poll_fn(|cx| self.poll_hand_on(cx)).await;
     }
@@ -439,7 +441,7 @@ impl<IO: Socket> Connection<IO> {
                 }
                 state.wanted && !self.decoder.is_done()
             };
-            if self.timer.poll(cx).is_ready() {
+            if self.session.timer.poll(cx).is_ready() {
                 return Poll::Ready(false);
             }
             match if wanted { self.poll_body(cx) } else { Ok(false) } {
@@ -499,7 +501,7 @@ impl<IO: Socket> Connection<IO> {
     async fn switch(&mut self, upgrade: upgrade::Sender) -> Result<After, Ended> {
         poll_fn(|cx| match self.wire.poll_flush(cx) {
             Poll::Ready(result) => Poll::Ready(result.map_err(|_error| Ended::ClientGone)),
-            Poll::Pending => self.timer.poll(cx).map(|()| Err(Ended::TimedOut)),
+            Poll::Pending => self.session.timer.poll(cx).map(|()| Err(Ended::TimedOut)),
         })
         .await?;
         Ok(After::Upgrade(upgrade))

@@ -605,10 +605,18 @@ proptest::proptest! {
 async fn clogged(
     settings: Settings,
 ) -> (tokio::net::TcpStream, usize, tokio::task::JoinHandle<Ended>) {
+    let (near, far) = batch::testing::narrow_pair().await;
+    far.set_nodelay(true).unwrap();
+    clog(near, far, settings).await
+}
+
+async fn clog<C: AsyncWriteExt + Unpin>(
+    near: impl Socket + Send + 'static,
+    mut far: C,
+    settings: Settings,
+) -> (C, usize, tokio::task::JoinHandle<Ended>) {
     const REQUESTS: usize = 60;
     batch::testing::start().await;
-    let (near, mut far) = batch::testing::narrow_pair().await;
-    far.set_nodelay(true).unwrap();
     let serving =
         tokio::spawn(serve(near, Bytes::new(), Arc::new(settings), Paths, Drain::default()));
     for number in 0..REQUESTS {
@@ -624,7 +632,36 @@ async fn clogged(
 
 #[tokio::test]
 async fn responses_that_a_batch_leaves_arrive_whole_and_in_order() {
-    let (mut far, asked, serving) = clogged(settings()).await;
+    let (far, asked, serving) = clogged(settings()).await;
+    assert_whole_and_in_order(far, asked, serving).await;
+}
+
+#[tokio::test]
+async fn tls_records_that_a_batch_leaves_are_not_encrypted_again() {
+    let made = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
+    let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(made.cert.der().clone()).unwrap();
+    drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
+    let server = rustls::ServerConfig::builder().with_no_client_auth();
+    let server = server.with_single_cert(vec![made.cert.der().clone()], key.into()).unwrap();
+    let client =
+        rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let (near, far) = batch::testing::narrow_pair().await;
+    far.set_nodelay(true).unwrap();
+    let accepting = tokio_rustls::TlsAcceptor::from(Arc::new(server)).accept(near);
+    let connecting =
+        tokio_rustls::TlsConnector::from(Arc::new(client)).connect("a".try_into().unwrap(), far);
+    let (near, far) = tokio::try_join!(accepting, connecting).unwrap();
+    let (far, asked, serving) = clog(Box::new(near), far, settings()).await;
+    assert_whole_and_in_order(far, asked, serving).await;
+}
+
+async fn assert_whole_and_in_order(
+    mut far: impl AsyncReadExt + AsyncWriteExt + Unpin,
+    asked: usize,
+    serving: tokio::task::JoinHandle<Ended>,
+) {
     far.write_all(b"GET /204 HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.unwrap();
     let mut all = String::new();
     far.read_to_string(&mut all).await.unwrap();

@@ -1,0 +1,106 @@
+//! A connection between two requests, when it holds no more than its socket, its timer and a few counters.
+
+use std::io::ErrorKind;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use pontoon_base::timer::Timer;
+use tokio::time::Instant;
+
+use super::{Ended, Settings};
+use crate::Drain;
+use crate::batch::{Batched, Unsent};
+use crate::h1::wire::poll_first_bytes;
+use crate::socket::Socket;
+
+/// The state that lasts from one request to the next.
+pub(super) struct Session {
+    pub(super) settings: Arc<Settings>,
+    pub(super) timer: Timer,
+    pub(super) started: Instant,
+    pub(super) requests: u64,
+    /// The deadline and the size of the last response, which may not be delivered yet.
+    pub(super) write_deadline: Option<Instant>,
+    pub(super) written: u64,
+    /// A drain has begun while the connection was idle: the next request has to come soon.
+    pub(super) hurried: bool,
+}
+
+/// Why a connection is no longer idle.
+pub(super) enum Event {
+    Read(BytesMut),
+    /// The socket has not taken all of a batched response.
+    Unsent(Unsent),
+    Ended(Ended),
+    /// Nothing can be delivered any more.
+    Reset,
+}
+
+impl Session {
+    pub(super) fn new(settings: Arc<Settings>) -> Self {
+        let (timer, started) = (Timer::default(), Instant::now());
+        Self {
+            settings,
+            timer,
+            started,
+            requests: 0,
+            write_deadline: None,
+            written: 0,
+            hurried: false,
+        }
+    }
+
+    /// Starts the timeout for a whole request. Without a read timeout, its headers have to come within the idle timeout.
+    pub(super) fn begin_read(&mut self) {
+        self.timer.set_after(self.settings.read_timeout.or(self.settings.idle_timeout));
+    }
+
+    /// Leaves the next request less time.
+    pub(super) fn hurry(&mut self, patience: Duration) {
+        self.hurried = true;
+        let left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
+        let left = self.timer.deadline().map_or(patience, left);
+        self.timer.set_after(Some(left.min(patience)));
+    }
+
+    pub(super) fn poll_event(
+        &mut self,
+        cx: &mut Context<'_>,
+        io: &mut Batched<impl Socket>,
+        drain: &Drain,
+        draining: Pin<&mut impl Future<Output = ()>>,
+    ) -> Poll<Event> {
+        if let Some(unsent) = io.unsent(cx) {
+            return Poll::Ready(Event::Unsent(unsent));
+        }
+        let mut read = BytesMut::new();
+        Poll::Ready(match poll_first_bytes(io.get_mut(), cx, &mut read) {
+            Poll::Ready(Ok(0)) => Event::Ended(Ended::Closed),
+            Poll::Ready(Ok(_)) => Event::Read(read),
+            Poll::Ready(Err(error)) if error.kind() == ErrorKind::ConnectionReset => Event::Reset,
+            Poll::Ready(Err(_)) => Event::Ended(Ended::ClientGone),
+            Poll::Pending => Event::Ended(ready!(self.poll_end(cx, drain, draining))),
+        })
+    }
+
+    fn poll_end(
+        &mut self,
+        cx: &mut Context<'_>,
+        drain: &Drain,
+        draining: Pin<&mut impl Future<Output = ()>>,
+    ) -> Poll<Ended> {
+        if !self.hurried && draining.poll(cx).is_ready() {
+            let is_first = self.requests == 0;
+            let patience =
+                if is_first { drain.patience_for_first() } else { drain.patience_for_next() };
+            if patience.is_zero() {
+                return Poll::Ready(Ended::Closed);
+            }
+            self.hurry(patience);
+        }
+        self.timer.poll(cx).map(|()| if self.hurried { Ended::Closed } else { Ended::TimedOut })
+    }
+}

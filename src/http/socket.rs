@@ -1,0 +1,76 @@
+//! What the protocols need to know about the layers of a connection.
+
+use std::io::IoSlice;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+
+use crate::batch;
+
+/// A connection to a client or an upstream.
+pub trait Socket: AsyncRead + AsyncWrite + Unpin {
+    /// Its socket, where nothing stands in between: no TLS, no buffer, no time limit.
+    fn plain_tcp(&self) -> Option<&TcpStream> {
+        None
+    }
+
+    /// Its socket, whatever stands in between: for options and queue lengths, not for data.
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.plain_tcp()
+    }
+
+    /// Its socket, if the next read depends on that alone.
+    fn unbuffered_tcp(&self) -> Option<&TcpStream> {
+        self.plain_tcp()
+    }
+
+    /// Appends the bytes that [`Self::tcp`] has to send for `parts`, before anything else is written. False, and without any
+    /// effect, if they have to be written in the ordinary way.
+    fn encode(&mut self, parts: &[IoSlice<'_>], out: &mut Vec<u8>) -> bool {
+        self.plain_tcp().is_some() && batch::copy(parts, out)
+    }
+}
+
+impl<IO: Socket> Socket for tokio_rustls::server::TlsStream<IO> {
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.get_ref().0.tcp()
+    }
+
+    fn unbuffered_tcp(&self) -> Option<&TcpStream> {
+        let (io, tls) = self.get_ref();
+        io.plain_tcp().filter(|_| tls.wants_read())
+    }
+
+    fn encode(&mut self, parts: &[IoSlice<'_>], out: &mut Vec<u8>) -> bool {
+        let (io, tls) = self.get_mut();
+        io.plain_tcp().is_some() && batch::encrypt(tls, parts, out)
+    }
+}
+
+impl<IO: Socket> Socket for Box<IO> {
+    fn plain_tcp(&self) -> Option<&TcpStream> {
+        (**self).plain_tcp()
+    }
+
+    fn tcp(&self) -> Option<&TcpStream> {
+        (**self).tcp()
+    }
+
+    fn unbuffered_tcp(&self) -> Option<&TcpStream> {
+        (**self).unbuffered_tcp()
+    }
+
+    fn encode(&mut self, parts: &[IoSlice<'_>], out: &mut Vec<u8>) -> bool {
+        (**self).encode(parts, out)
+    }
+}
+
+impl Socket for tokio::net::UnixStream {}
+
+impl Socket for tokio::io::DuplexStream {}
+
+impl Socket for TcpStream {
+    fn plain_tcp(&self) -> Option<&TcpStream> {
+        Some(self)
+    }
+}
