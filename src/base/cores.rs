@@ -14,6 +14,8 @@ use tokio::time::{Duration, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
+use crate::core_local;
+
 /// Sets the number of data-plane cores; without it, the machine's parallelism.
 const COUNT_VARIABLE: &str = "PONTOON_CORES";
 /// Threads of a core's runtime for what blocks, such as the check of a password.
@@ -34,6 +36,7 @@ pub fn is_sweep_due(entries: usize) -> bool {
 }
 
 /// Number of data-plane cores: `PONTOON_CORES` or the machine's parallelism.
+#[inline]
 pub fn count() -> usize {
     *COUNT.get_or_init(|| {
         let asked = std::env::var(COUNT_VARIABLE).ok().and_then(|text| text.trim().parse().ok());
@@ -44,11 +47,13 @@ pub fn count() -> usize {
 }
 
 /// The core that the calling thread stands for. Threads outside the data plane share core 0.
+#[inline]
 pub fn current() -> usize {
     CURRENT.get().unwrap_or(0)
 }
 
 /// The core that the calling thread stands for; `None` outside the data plane.
+#[inline]
 pub fn here() -> Option<usize> {
     CURRENT.get()
 }
@@ -126,6 +131,14 @@ impl Cores {
     }
 }
 
+async fn release_references() {
+    let mut releases = core_local::releases();
+    loop {
+        _ = timeout(STANDING_ALARM, releases.changed()).await;
+        core_local::release_on_this_core();
+    }
+}
+
 /// Tasks that panic end alone: the runtime catches it, and their connection is closed.
 fn start(core: usize, stop: CancellationToken) -> io::Result<Core> {
     let name = format!("core-{core}");
@@ -137,8 +150,7 @@ fn start(core: usize, stop: CancellationToken) -> io::Result<Core> {
     let handle = runtime.handle().clone();
     let thread = thread::Builder::new().name(name).spawn(move || {
         enter(core);
-        runtime
-            .block_on(async { while timeout(STANDING_ALARM, stop.cancelled()).await.is_err() {} });
+        runtime.block_on(stop.run_until_cancelled(release_references()));
         // Does not wait for what blocks: a shutdown must not hang on a password check.
         runtime.shutdown_background();
     })?;

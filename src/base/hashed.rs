@@ -15,6 +15,7 @@ impl Hasher for First {
         self.0
     }
 
+    #[inline]
     fn write(&mut self, bytes: &[u8]) {
         self.0 = bytes.first_chunk().map_or(0, |first| u64::from_ne_bytes(*first));
     }

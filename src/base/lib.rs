@@ -2,6 +2,7 @@
 
 pub mod backoff;
 pub mod clock;
+pub mod core_local;
 pub mod cores;
 pub mod hashed;
 pub mod hex;
@@ -11,6 +12,7 @@ pub mod lookups;
 pub mod parent_domains;
 pub mod percent;
 pub mod recent;
+pub mod sequence;
 pub mod task;
 pub mod timer;
 pub mod wildcard;

@@ -12,11 +12,13 @@ use ::http::request::Parts;
 use ::http::{HeaderValue, Method, StatusCode};
 use futures_util::FutureExt;
 use http_body::Body as _;
+use pontoon_base::core_local::Local;
 use pontoon_http::outcomes::Subject;
 use pontoon_http::{
     Body, Connection, Exchange, Informational, Noted, ProxyError, Request, Response, TlsSession,
     h1, has_failed, plain_text,
 };
+use pontoon_observe::Observer;
 use pontoon_observe::trace::{Incoming, Recorded};
 use pontoon_plan::{EntryPoint, Route, Routed};
 use pontoon_router::{Late, Target, canonical_host};
@@ -38,7 +40,7 @@ pub(super) struct Ends {
 }
 
 /// The route of a request, and the request unless its path is refused there; or why there is no route.
-type Found = Result<(Arc<Routed>, Result<Request, ProxyError>), ProxyError>;
+type Found = Result<(Local<Routed>, Result<Request, ProxyError>), ProxyError>;
 
 /// What was found for a request, with its spans where it is recorded.
 type Traced = (Found, Option<Box<Recorded>>);
@@ -62,14 +64,15 @@ pub(super) struct Requests {
     /// The client's `X-Forwarded-*` headers are believed.
     trusted: bool,
     /// Told to clients that could speak HTTP/3 instead.
-    alt_svc: Option<Arc<HeaderValue>>,
+    alt_svc: Option<&'static HeaderValue>,
+    observer: Option<Local<dyn Observer>>,
 }
 
 impl Requests {
     /// For a client's connection, with what a handshake has settled.
     pub(super) fn new(entry: Arc<Entry>, ends: Ends, session: Option<tls::Session>) -> Self {
         let trusted = entry.proxies.trusts(ends.remote.ip());
-        let alt_svc = entry.alt_svc.clone().filter(|_| session.is_some());
+        let alt_svc = entry.alt_svc.filter(|_| session.is_some());
         let session = session.map(|session| TlsSession {
             version: session.version,
             cipher: session.cipher,
@@ -85,7 +88,8 @@ impl Requests {
         }
         connection.defers_forwarded = entry.tracer.is_none() && !connection.noted.headers;
         let local = ends.local.ip();
-        Self { entry, connection: Arc::new(connection), local, trusted, alt_svc }
+        let observer = entry.observer.as_ref().map(Local::of);
+        Self { entry, connection: Arc::new(connection), local, trusted, alt_svc, observer }
     }
 
     /// For a connection that speaks HTTP/3 already.
@@ -115,12 +119,9 @@ impl Requests {
         // In front of all that observes, as Go's server and Traefik do.
         let ours = answered_here(&parts);
         let mut observation = match ours {
-            None => Observation::begin(
-                self.entry.observer.as_ref(),
-                self.entry.observed,
-                &exchange,
-                &parts,
-            ),
+            None => {
+                Observation::begin(self.observer.as_ref(), self.entry.observed, &exchange, &parts)
+            }
             Some(_) => Observation::none(),
         };
         let body = self.entry.pipeline.guard(observation.count_request(body));
@@ -141,7 +142,7 @@ impl Requests {
                 }
             }
         };
-        let alt_svc = self.alt_svc.clone();
+        let alt_svc = self.alt_svc;
         async move {
             let (routed, recorded) = match routing {
                 Routing::Now(routed) => routed,
@@ -172,7 +173,7 @@ impl Requests {
                 route.value.outcomes.succeeded();
             }
             if let Some(value) = alt_svc {
-                response.headers_mut().append(ALT_SVC, HeaderValue::clone(&value));
+                response.headers_mut().append(ALT_SVC, value.clone());
             }
             observation.answered(response)
         }
@@ -226,7 +227,7 @@ impl Requests {
         &self,
         request: &mut Request,
         model: Option<&str>,
-    ) -> Option<Result<Arc<Routed>, ProxyError>> {
+    ) -> Option<Result<Local<Routed>, ProxyError>> {
         loop {
             let late = Late { model, exchange: Some(request.exchange()), ..Late::default() };
             let route = self.route(request, &late);
@@ -237,7 +238,7 @@ impl Requests {
         }
     }
 
-    fn enter(&self, route: Result<Arc<Routed>, ProxyError>, mut request: Request) -> Traced {
+    fn enter(&self, route: Result<Local<Routed>, ProxyError>, mut request: Request) -> Traced {
         let value = route.as_deref().ok().map(|router| &router.value);
         if value.is_some_and(|route| route.handler.reads_forwarded()) {
             request.insert_forwarded();
@@ -266,7 +267,7 @@ impl Requests {
     }
 
     /// The route in the plan that is in force now; the request keeps it to its end.
-    fn route(&self, request: &Request, late: &Late<'_>) -> Result<Arc<Routed>, ProxyError> {
+    fn route(&self, request: &Request, late: &Late<'_>) -> Result<Local<Routed>, ProxyError> {
         let exchange = request.exchange();
         let plan = self.entry.plan.load();
         let found = plan.entry_points.get(&self.entry.name);
@@ -300,7 +301,7 @@ impl Requests {
         {
             return Err(ProxyError::Misdirected);
         }
-        Ok(route.clone())
+        Ok(Local::of(route))
     }
 }
 

@@ -200,7 +200,7 @@ struct Entry {
     h1: Arc<h1::Settings>,
     h2: Arc<h2::Settings>,
     /// What HTTPS responses say of HTTP/3, where the entry point has it.
-    alt_svc: Option<Arc<HeaderValue>>,
+    alt_svc: Option<&'static HeaderValue>,
 }
 
 impl Entry {
@@ -345,8 +345,10 @@ fn h3_settings(options: &Options) -> h3::Settings {
 }
 
 /// For browsers: HTTP/3 is to be had at `port`, for 30 days as Traefik says.
-fn alt_svc(port: u16) -> Option<Arc<HeaderValue>> {
-    HeaderValue::try_from(format!("h3=\":{port}\"; ma=2592000")).ok().map(Arc::new)
+fn alt_svc(port: u16) -> Option<&'static HeaderValue> {
+    let value = HeaderValue::try_from(format!("h3=\":{port}\"; ma=2592000")).ok()?;
+    // An entry point lasts as long as the process.
+    Some(Box::leak(Box::new(pontoon_http::interned::value(value))))
 }
 
 /// An entry point that has its port, and does not accept yet.

@@ -10,6 +10,7 @@ use ::http::request::Parts;
 use ::http::uri::PathAndQuery;
 use ::http::{Method, Uri, Version};
 use http_body::Body as _;
+use pontoon_base::core_local::Local;
 use pontoon_config::value::IngressMetadata;
 use pontoon_http::{
     Body, BodyError, Exchange, Failure, FailureKind, Piece, Reason, Response, UntilEnd, boxed,
@@ -47,7 +48,7 @@ struct Head {
 }
 
 struct Inner {
-    observer: Option<Arc<dyn Observer>>,
+    observer: Option<Local<dyn Observer>>,
     wants_headers: bool,
     failure: Option<Box<Failure>>,
     exchange: Arc<Exchange>,
@@ -67,14 +68,14 @@ struct Inner {
     /// The client gets the response while the server still sends it.
     streams: bool,
     observed: Observed,
-    ingress: Option<Arc<IngressMetadata>>,
+    ingress: Option<Local<IngressMetadata>>,
     internal: bool,
 }
 
 impl Observation {
     /// Begins with the request as it came; [`Self::prepared`] adds its target.
     pub(super) fn begin(
-        observer: Option<&Arc<dyn Observer>>,
+        observer: Option<&Local<dyn Observer>>,
         observed: Observed,
         exchange: &Arc<Exchange>,
         parts: &Parts,
@@ -139,7 +140,7 @@ impl Observation {
         let route = &router.value;
         inner.exchange.record().enter(&router.name, &route.service, route.leads_on);
         inner.observed = route.observed;
-        inner.ingress.clone_from(&route.ingress);
+        inner.ingress = route.ingress.as_ref().map(Local::of);
         inner.internal = route.internal;
     }
 
@@ -252,7 +253,7 @@ impl Observation {
 impl Inner {
     #[inline]
     fn new(
-        observer: Option<&Arc<dyn Observer>>,
+        observer: Option<&Local<dyn Observer>>,
         observed: Observed,
         exchange: Arc<Exchange>,
         method: Method,

@@ -302,7 +302,7 @@ mod tests {
         let datagrams = Some(Arc::new(route));
         let entry = EntryPoint { datagrams, ..EntryPoint::default() };
         let plan = plan::Handle::default();
-        let entry_points = HashMap::from([("dns".into(), Arc::new(entry))]);
+        let entry_points = std::collections::BTreeMap::from([("dns".into(), Arc::new(entry))]);
         plan.store(Arc::new(Plan { generation: 1, entry_points, ..Plan::default() }));
         let (sessions, stop) =
             (Group::new(tokio::runtime::Handle::current()), CancellationToken::new());

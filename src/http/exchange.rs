@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use ::http::HeaderMap;
 use ::http::header::HOST;
 use parking_lot::{Mutex, MutexGuard};
+use pontoon_base::core_local;
 use tokio::time::Instant;
 
 use super::trace_ids::Ids;
@@ -92,15 +93,16 @@ impl Record {
 
     /// A router takes the request: to `service`, or on to other routers.
     pub fn enter(&mut self, router: &Arc<str>, service: &Arc<str>, leads_on: bool) {
-        self.router = Some(router.clone());
+        let service = core_local::name(service);
+        self.router = Some(core_local::name(router));
         self.service = (!leads_on).then(|| service.clone());
-        self.routed_to = Some(service.clone());
+        self.routed_to = Some(service);
     }
 
     /// `service` is asked for an answer, whatever came of those before it.
     pub fn ask(&mut self, service: &Arc<str>) {
         self.asked = None;
-        let before = self.service.replace(service.clone());
+        let before = self.service.replace(core_local::name(service));
         let status = std::mem::take(&mut self.origin_status);
         if let Some(before) = before.filter(|_| status != 0) {
             self.answered.push((before, status, self.origin_duration));
@@ -125,6 +127,7 @@ impl Record {
 }
 
 impl Exchange {
+    #[inline]
     pub fn new(connection: Arc<Connection>, started: Instant) -> Self {
         Self {
             connection,
@@ -141,6 +144,7 @@ impl Exchange {
     }
 
     /// The name that the host is an alias of; `None` where nobody has asked for it.
+    #[inline]
     pub fn flat_host(&self) -> Option<&str> {
         self.flat_host.get().map(|host| &**host)
     }
@@ -152,6 +156,7 @@ impl Exchange {
     }
 
     /// The record, for a moment: never across an await. Nobody else holds it, so this does not wait.
+    #[inline]
     pub fn record(&self) -> MutexGuard<'_, Record> {
         self.record.lock()
     }

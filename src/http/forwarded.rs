@@ -70,7 +70,7 @@ impl Forwarded {
         }
         let defers = connection.defers_forwarded
             && !(seen.managed || seen.upgrade || self.adds_scheme)
-            && headers.contains_key(HOST);
+            && fields::host(headers).is_some();
         if !defers {
             rewrite(headers, connection, seen);
         }
@@ -285,7 +285,10 @@ fn host_name() -> Option<&'static HeaderValue> {
     static NAME: OnceLock<Option<HeaderValue>> = OnceLock::new();
     NAME.get_or_init(|| {
         let name = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-        HeaderValue::from_str(name.trim()).ok().filter(|name| !name.is_empty())
+        HeaderValue::from_str(name.trim())
+            .ok()
+            .filter(|name| !name.is_empty())
+            .map(crate::interned::value)
     })
     .as_ref()
 }

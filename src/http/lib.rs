@@ -29,6 +29,7 @@ pub mod held;
 mod huffman;
 mod informational;
 mod interim;
+pub mod interned;
 pub mod linger;
 pub mod networks;
 pub mod outcomes;

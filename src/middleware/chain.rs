@@ -54,15 +54,22 @@ fn bounded(mut work: Answering<'_>) -> impl Future<Output = Result<Response, Pro
 pub struct Chain {
     middlewares: Box<[Shared]>,
     last: SharedHandler,
+    reads_forwarded: bool,
 }
 
 impl Chain {
     pub fn new(middlewares: Vec<Shared>, last: SharedHandler) -> Self {
-        Self { middlewares: middlewares.into(), last }
+        let reads_forwarded =
+            last.reads_forwarded() || middlewares.iter().any(|one| one.reads_forwarded());
+        Self { middlewares: middlewares.into(), last, reads_forwarded }
     }
 }
 
 impl Handler for Chain {
+    fn reads_forwarded(&self) -> bool {
+        self.reads_forwarded
+    }
+
     fn has_guard(&self) -> bool {
         Next { rest: &self.middlewares, last: Last::Handler(&self.last) }.has_guard()
     }

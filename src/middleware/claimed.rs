@@ -68,9 +68,11 @@ pub fn claim<T>(
     put: impl FnOnce(&mut HeaderMap) -> T,
 ) -> T {
     take_off(request.headers_mut(), fields);
-    let body = request.take_body();
-    let ours = fields.clone();
-    request.replace_body(body.without_trailers(move |name| ours.cover(name)));
+    let (_, body, _) = request.parts_mut();
+    if body.may_have_trailers() {
+        let ours = fields.clone();
+        *body = std::mem::take(body).without_trailers(move |name| ours.cover(name));
+    }
     let done = put(request.headers_mut());
     note(request);
     done
@@ -78,7 +80,7 @@ pub fn claim<T>(
 
 /// Keeps `fields` out of the trailers of a response.
 pub(super) fn withhold(response: &mut Response, fields: &Names) {
-    if fields.is_empty() {
+    if fields.is_empty() || !response.body().may_have_trailers() {
         return;
     }
     let body = std::mem::take(response.body_mut());

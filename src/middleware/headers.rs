@@ -187,6 +187,10 @@ struct Editor {
 
 #[async_trait]
 impl Middleware for Editor {
+    fn reads_forwarded(&self) -> bool {
+        self.edits().is_none() || self.request.affects_forwarded()
+    }
+
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         if let Some(preflight) = self.cors.as_ref().and_then(|cors| cors.preflight(&request)) {
             return Ok(preflight);

@@ -87,6 +87,11 @@ pub trait Middleware: Send + Sync {
         None
     }
 
+    /// False if it neither uses nor affects the forwarded headers, which may then be [deferred](pontoon_http::forwarded).
+    fn reads_forwarded(&self) -> bool {
+        true
+    }
+
     /// A value that middlewares in front of this one can read with [`Next::annotation`].
     fn annotation(&self) -> Option<&dyn Any> {
         None

@@ -24,6 +24,10 @@ pub fn named(name: &str, access: Access, inner: Shared) -> Shared {
 }
 
 impl Middleware for Named {
+    fn reads_forwarded(&self) -> bool {
+        self.inner.reads_forwarded()
+    }
+
     /// Passes the future on, where `async_trait` would allocate a second one.
     fn handle<'s, 'n, 'f>(&'s self, request: Request, next: Next<'n>) -> Answering<'f>
     where

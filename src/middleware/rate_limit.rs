@@ -14,6 +14,7 @@ use std::time::Duration as Wait;
 use ::http::{HeaderValue, StatusCode, header};
 use async_trait::async_trait;
 use pontoon_config::value::{ClientTls, Duration};
+use pontoon_http::forwarded;
 use pontoon_http::{ProxyError, Request, Response, plain_text};
 use pontoon_options::options;
 use pontoon_replica::limits::OnNoQuorum;
@@ -180,6 +181,10 @@ enum Store {
 
 #[async_trait]
 impl Middleware for Limiter {
+    fn reads_forwarded(&self) -> bool {
+        matches!(&self.source, Source::Header(name) if forwarded::is_managed(name.as_str()))
+    }
+
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         if let Some(refusal) = self.refuse(&mut request).await {
             return Ok(refusal);
@@ -224,7 +229,7 @@ impl Limiter {
         self.tally.count(taken.is_ok());
         match taken {
             Ok(wait) if wait.is_zero() => {}
-            Ok(wait) => tokio::time::sleep(wait).await,
+            Ok(wait) => Box::pin(tokio::time::sleep(wait)).await,
             Err(wait) => return Some(refusal(wait)),
         }
         None

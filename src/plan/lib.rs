@@ -1,11 +1,12 @@
 //! The plan: what the data plane follows. Compiled from all documents, immutable, swapped atomically.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 use async_trait::async_trait;
+use pontoon_base::core_local::{self, Local};
 use pontoon_base::parent_domains::Depths;
 use pontoon_config::value::IngressMetadata;
 use pontoon_http::{Handler, ProxyError, Request, Response, SharedHandler};
@@ -21,7 +22,7 @@ pub struct Plan {
     /// Counts the plans of this process, so that a connection can see that there is a newer one.
     pub generation: u64,
     /// By name; an entry point without routers is present and empty.
-    pub entry_points: HashMap<Arc<str>, Arc<EntryPoint>>,
+    pub entry_points: BTreeMap<Arc<str>, Arc<EntryPoint>>,
     /// What routers want of connections to one address of the machine, by address and entry point. Usually there is nothing.
     pub near: HashMap<IpAddr, HashMap<Arc<str>, Arc<EntryPoint>>>,
 }
@@ -193,14 +194,14 @@ impl Below {
         &self,
         request: &Request,
         model: Option<&str>,
-    ) -> Result<Option<Arc<Routed>>, ProxyError> {
+    ) -> Result<Option<Local<Routed>>, ProxyError> {
         let client = request.exchange().connection.remote.ip();
         let late = Late { model, exchange: Some(request.exchange()), ..Late::default() };
         let target = Target::new(request.method(), request.uri(), request.headers(), client)
             .map_err(|_invalid| ProxyError::BadRequest("percent-encoding of the path"))?
             .noting(&late)
             .with_flat_host(request.exchange().flat_host());
-        let router = self.table.find(&target).cloned().ok_or(ProxyError::NotFound);
+        let router = self.table.find(&target).map(Local::of).ok_or(ProxyError::NotFound);
         late.check()?;
         (!late.wants_model.get()).then_some(router).transpose()
     }
@@ -254,5 +255,6 @@ impl Handle {
     /// Puts `plan` in force.
     pub fn store(&self, plan: Arc<Plan>) {
         self.0.store(plan);
+        core_local::release();
     }
 }

@@ -15,6 +15,7 @@ use ::http::request::Parts;
 use ::http::uri::{Authority, PathAndQuery};
 use ::http::{HeaderMap, HeaderValue, Method, Uri, Version, uri};
 use http_body::Body as _;
+use pontoon_base::core_local;
 use pontoon_http::{
     Body, Connection as Client, Informational, KeepForwardedFor, OnUpgrade, ProxyError, Record,
     Response, SilentInterim, UntilEnd, Upgraded,
@@ -214,8 +215,8 @@ impl Server {
     }
 
     pub(super) fn note_asked(&self, record: &mut Record, at: Instant) {
-        record.server_url = Some(self.url.clone());
-        record.server_address = Some(self.address.clone());
+        record.server_url = Some(core_local::name(&self.url));
+        record.server_address = Some(core_local::name(&self.address));
         record.asked = Some(at);
     }
 
@@ -406,7 +407,7 @@ impl Server {
         mut leased: Option<Lease>,
     ) -> Result<Answer, ProxyError> {
         let Way { leaves_http, informational, started, client, defers_forwarded, dials } = way;
-        if !parts.headers.contains_key(HOST) {
+        if pontoon_http::fields::host(&parts.headers).is_none() {
             parts.headers.insert(HOST, self.host.clone());
         }
         let head_timeout = self.transport.response_header_timeout();

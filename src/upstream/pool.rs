@@ -225,6 +225,7 @@ impl Drop for DialGuard<'_> {
 }
 
 /// One core's connections to the server.
+#[repr(align(64))] // The cells of all cores are allocated side by side.
 pub(super) struct Cell {
     state: Mutex<State>,
     idle_timeout: Option<Duration>,

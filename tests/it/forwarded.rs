@@ -4,7 +4,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::h1::Reader;
-use crate::support::running::{Running, STARTUP, send};
+use crate::support::running::{Running, STARTUP, get, send};
 
 /// A server that answers with the fields that it got, sorted.
 async fn mirror() -> String {
@@ -60,5 +60,58 @@ http:
         assert_eq!(ask("/middleware").await.text(), as_text);
         assert_eq!(ask("/rule").await.text(), as_text);
         assert_eq!(ask("/negated").await.status, 404);
+    }
+}
+
+#[tokio::test]
+async fn a_middleware_has_the_same_effect_whether_or_not_another_one_reads_them() {
+    let middlewares = [
+        "headers: {customRequestHeaders: {X-Tenant: blue}, frameDeny: true}",
+        "headers: {customRequestHeaders: {Host: 'other.test:81'}}",
+        "headers: {customRequestHeaders: {Host: ''}}",
+        "headers: {customRequestHeaders: {X-Forwarded-Proto: https}}",
+        "headers: {customRequestHeaders: {X-Forwarded-For: ''}}",
+        "headers: {customRequestHeaders: {X_Real_Ip: ''}}",
+        "headers: {customRequestHeaders: {Connection: x-real-ip}}",
+        "headers: {customRequestHeaders: {X-Copy: $http_x_real_ip}, variables: true}",
+        "rateLimit: {average: 100, burst: 100}",
+        "ipAllowList: {sourceRange: [127.0.0.1]}",
+    ];
+    let url = mirror().await;
+    for middleware in middlewares {
+        let routes = format!(
+            "
+http:
+  routers:
+    alone: {{rule: 'Path(`/alone`)', service: app, middlewares: [tested]}}
+    beside: {{rule: 'Path(`/beside`)', service: app, middlewares: [prefix, tested]}}
+  middlewares: {{prefix: {{addPrefix: {{prefix: /a}}}}, tested: {{{middleware}}}}}
+  services: {{app: {{loadBalancer: {{servers: [{{url: '{url}'}}]}}}}}}
+"
+        );
+        let proxy = Running::start(STARTUP, &[("app.yml", &routes)]).await;
+        let alone = get(proxy.address("web"), "/alone").await.unwrap();
+        let beside = get(proxy.address("web"), "/beside").await.unwrap();
+        assert_eq!((alone.status, alone.text()), (200, beside.text()), "{middleware}");
+    }
+}
+
+#[tokio::test]
+async fn a_rate_limit_can_count_by_one_of_them() {
+    let routes = format!(
+        "
+http:
+  routers: {{all: {{rule: 'Path(`/`)', service: app, middlewares: [limit]}}}}
+  middlewares:
+    limit: {{rateLimit: {{average: 1, period: 1h, sourceCriterion: {{requestHeaderName: X-Forwarded-Host}}}}}}
+  services: {{app: {{loadBalancer: {{servers: [{{url: '{}'}}]}}}}}}
+",
+        mirror().await
+    );
+    let proxy = Running::start(STARTUP, &[("app.yml", &routes)]).await;
+    let mut client = Reader::new(TcpStream::connect(proxy.address("web")).await.unwrap());
+    for (host, status) in [("a.test", 200), ("b.test", 200), ("a.test", 429)] {
+        let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n");
+        assert_eq!(send(&mut client, request.as_bytes()).await.unwrap().status, status, "{host}");
     }
 }

@@ -1,7 +1,9 @@
 //! Custom headers of requests and responses.
 
+use ::http::header::{CONNECTION, HOST};
 use ::http::{HeaderMap, HeaderName, HeaderValue};
 use pontoon_http::{KeepForwardedFor, Request, Response};
+use pontoon_http::{forwarded, interned};
 
 use crate::claimed::{Names, claim, withhold};
 use crate::{BuildContext, BuildError};
@@ -33,7 +35,7 @@ pub(super) fn can_be_sent(option: &str, name: &str, context: &BuildContext<'_>) 
 
 fn edit_of(option: &'static str, name: &str, value: &str) -> Result<Edit, BuildError> {
     let value = if value.is_empty() { None } else { Some(header_value(option, value)?) };
-    Ok(Edit { name: header_name(option, name)?, value })
+    Ok(Edit { name: interned::name(header_name(option, name)?), value })
 }
 
 pub(crate) fn header_name(option: &'static str, name: &str) -> Result<HeaderName, BuildError> {
@@ -46,6 +48,7 @@ pub(crate) fn header_name(option: &'static str, name: &str) -> Result<HeaderName
 pub(super) fn header_value(option: &'static str, value: &str) -> Result<HeaderValue, BuildError> {
     let line = value.replace(['\r', '\n'], " ");
     HeaderValue::from_bytes(line.trim_ascii().as_bytes())
+        .map(interned::value)
         .map_err(|error| BuildError::option(option, error.to_string()))
 }
 
@@ -64,6 +67,13 @@ impl Custom {
     pub(super) fn of_responses(edits: Vec<Edit>) -> Self {
         let deleted = edits.iter().filter(|edit| edit.value.is_none());
         Self { claimed: deleted.map(|edit| edit.name.clone()).collect(), edits }
+    }
+
+    /// Whether it edits a forwarded header, the host that they report, or the list of headers to remove.
+    pub(super) fn affects_forwarded(&self) -> bool {
+        self.claimed
+            .iter()
+            .any(|name| name == HOST || name == CONNECTION || forwarded::is_managed(name.as_str()))
     }
 
     pub(super) fn request(&self, request: &mut Request) {

@@ -21,9 +21,10 @@ pub(super) use times::{local_offset, put_rfc3339};
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use pontoon_base::clock;
+use pontoon_base::sequence::Sequence;
 use tracing::error;
 
 use self::fields::{Field, Fields};
@@ -43,7 +44,7 @@ pub(super) struct AccessLog {
     fields: Fields,
     filter: Filter,
     add_internals: bool,
-    count: AtomicU64,
+    count: Sequence,
     /// Absent where lines go to a collector only.
     writer: Option<Writer>,
     /// Present where lines go to a collector.
@@ -75,7 +76,7 @@ impl AccessLog {
             fields: Fields::new(options.fields.as_ref()),
             filter: Filter::new(options.filters.as_ref()),
             add_internals: options.add_internals,
-            count: AtomicU64::new(0),
+            count: Sequence::default(),
             writer,
             records: queue,
         };
@@ -98,7 +99,7 @@ impl AccessLog {
         if !summary.access_logs || (summary.internal && !self.add_internals) {
             return;
         }
-        let count = self.count.fetch_add(1, Ordering::Relaxed) + 1;
+        let count = self.count.next() as u64 + 1;
         if !self.filter.passes(summary) {
             return;
         }

@@ -1,11 +1,12 @@
 //! `wrr`: weighted round robin, scheduled by the earliest deadline (EDF).
 //!
 //! Every pick moves a member's deadline by 1/weight. Seen from its start, that order repeats after each member has had
-//! as many turns as its weight, so it is worked out once, and a pick is one addition that all cores share.
+//! as many turns as its weight, so it is worked out once, and a pick takes the next number of a [`Sequence`].
+
+use pontoon_base::sequence::Sequence;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::{Balancer, Member, Phases};
 
@@ -17,7 +18,7 @@ pub struct Wrr {
     members: Box<[(Arc<str>, u32, f64)]>,
     /// A round: indexes into `members`, by deadline.
     turns: Box<[u32]>,
-    next: AtomicUsize,
+    next: Sequence,
 }
 
 impl Wrr {
@@ -40,23 +41,27 @@ impl Wrr {
         }
         deadlines.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
         let turns = deadlines.into_iter().map(|(_, index)| index).collect();
-        Self { members, turns, next: AtomicUsize::new(0) }
+        Self { members, turns, next: Sequence::default() }
     }
 
     /// The next member that is `usable`. Members that are not lose their turn.
     pub fn next(&self, usable: &dyn Fn(usize) -> bool) -> Option<usize> {
+        if let [only] = *self.turns {
+            return Some(only as usize).filter(|index| usable(*index));
+        }
         for tried in 0..self.turns.len() {
             // A long round may hold few members: find out early that there is nothing to find.
             if tried == self.members.len() && !(0..self.members.len()).any(usable) {
                 return None;
             }
-            let turn = self.next.fetch_add(1, Relaxed).checked_rem(self.turns.len())?;
+            let turn = self.next.next().checked_rem(self.turns.len())?;
             let index = usize::try_from(*self.turns.get(turn)?).ok()?;
             if usable(index) {
                 return Some(index);
             }
         }
-        None
+        // Other cores may have taken every turn of the usable members.
+        self.turns.iter().map(|index| *index as usize).find(|index| usable(*index))
     }
 }
 
@@ -66,7 +71,7 @@ impl Balancer for Wrr {
     }
 
     fn phases(&self) -> Phases {
-        let done = self.next.load(Relaxed).checked_rem(self.turns.len()).unwrap_or(0);
+        let done = self.next.position().checked_rem(self.turns.len()).unwrap_or(0);
         let mut had: HashMap<u32, u32> = HashMap::new();
         let mut now = 0.0_f64;
         for &index in self.turns.iter().take(done) {
@@ -160,5 +165,15 @@ mod tests {
             Wrr::new(&members(&[("a", i64::MAX), ("b", 3), ("c", i64::MAX)]), &Phases::new());
         assert!(balancer.turns.len() <= 16_385);
         assert!(picks(&balancer, balancer.turns.len()).contains(&1), "a small share is a share");
+    }
+
+    #[test]
+    fn the_only_healthy_member_is_found_while_another_core_takes_its_turns() {
+        let balancer = Wrr::new(&members(&[("down", 1), ("up", 1)]), &Phases::new());
+        let interrupted = |index| {
+            balancer.next(&|_| true);
+            index == 1
+        };
+        assert_eq!(balancer.next(&interrupted), Some(1));
     }
 }
