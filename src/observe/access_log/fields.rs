@@ -74,13 +74,13 @@ pub(super) enum Field {
 /// The name of a member, and how JSON has it.
 pub(super) struct Name {
     pub(super) text: &'static str,
-    /// `,"NAME":` and zeros. A copy of so many bytes needs no call, unlike one of as many as there are.
+    /// `,"NAME":`, filled up with quotes.
     member: [u8; 32],
 }
 
 impl Name {
     pub(super) const fn new(text: &'static str) -> Self {
-        let mut member = [0; 32];
+        let mut member = [b'"'; 32];
         let (room, name) = (member.split_at_mut(2).1, text.as_bytes());
         room.split_at_mut(name.len()).0.copy_from_slice(name);
         room.split_at_mut(name.len()).1.split_at_mut(2).0.copy_from_slice(b"\":");
@@ -88,16 +88,26 @@ impl Name {
         Self { text, member }
     }
 
-    /// Appends the name with a comma before it and a colon behind it.
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        let end = out.len() + self.text.len() + 4;
-        out.extend_from_slice(&self.member);
-        out.truncate(end);
+    /// `,"NAME":`
+    #[inline]
+    pub(super) fn before_value(&self) -> &[u8] {
+        self.member.split_at(self.text.len() + 4).0
+    }
+
+    /// `,"NAME":"`
+    #[inline]
+    pub(super) fn before_text(&self) -> &[u8] {
+        self.member.split_at(self.text.len() + 5).0
     }
 }
 
-/// So many of [`FIELDS`], at its beginning, belong to the AI gateway.
-pub(super) const AI_FIELDS: usize = 8;
+impl Field {
+    #[expect(clippy::indexing_slicing, reason = "the table has each field at its number")]
+    #[inline]
+    pub(super) fn name(self) -> &'static Name {
+        &FIELDS[self as usize].1
+    }
+}
 
 /// Fields under their names, in order.
 pub(super) static FIELDS: [(Field, Name); 54] = [

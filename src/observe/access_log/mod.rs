@@ -8,6 +8,8 @@
 
 mod fields;
 mod line;
+mod members;
+mod structured;
 mod subject;
 #[cfg(test)]
 mod tests;

@@ -299,3 +299,10 @@ fn lines_reach_the_file_and_follow_its_name() {
     assert_eq!(std::fs::read_to_string(path).unwrap().lines().count(), 1000);
     assert_eq!(log.dropped().unwrap().load(Ordering::Relaxed), 0);
 }
+
+#[test]
+fn each_field_finds_its_own_name() {
+    for (field, name) in &super::fields::FIELDS {
+        assert_eq!(field.name().before_text(), format!(",\"{}\":\"", name.text).as_bytes());
+    }
+}

@@ -22,9 +22,9 @@ use crate::file::LineFile;
 /// Messages that may wait.
 const QUEUE_MAX: usize = 256;
 /// Full buffers that may wait to be written.
-const FULL_MAX: usize = 256;
+const FULL_MAX: usize = 64;
 /// A buffer of this size is handed over.
-const HAND_OVER_BYTES: usize = 64 << 10;
+const HAND_OVER_BYTES: usize = 256 << 10;
 /// Room that a buffer has from the beginning, so that it does not grow line by line.
 const ROOM_BYTES: usize = HAND_OVER_BYTES + (4 << 10);
 /// Beyond this a core drops lines.
@@ -128,7 +128,7 @@ impl Spares {
     fn put(&self, mut buffer: Buffer) {
         let mut spares = self.0.lock();
         if (ROOM_BYTES..=2 * ROOM_BYTES).contains(&buffer.bytes.capacity())
-            && spares.len() < cores::count()
+            && spares.len() <= cores::count()
         {
             buffer.bytes.clear();
             buffer.lines.clear();
@@ -361,7 +361,10 @@ fn merge(buffers: &[Buffer], room: &mut Vec<u8>, mut write: impl FnMut(&[u8])) {
     while let Some(Reverse((_, place))) = order.pop() {
         let until = order.peek().map_or(u64::MAX, |Reverse((time, _))| *time);
         let Some(rest) = rests.get_mut(place) else { return };
-        room.extend_from_slice(rest.take(until));
+        match rest.take(until) {
+            lines if room.is_empty() && lines.len() >= HAND_OVER_BYTES => write(lines),
+            lines => room.extend_from_slice(lines),
+        }
         order.extend(next(place, rest));
         if room.len() >= HAND_OVER_BYTES || order.is_empty() {
             write(room);
