@@ -437,7 +437,7 @@ def load(wl, px, dur, a, n=None):
             if m:
                 r[k] = unit_s(m[1])
     elif tool == "h2load":
-        out = sh(["h2load", "-t1", f"-c{conns}", f"-m{ex['m']}", f"-n{n}" if n else f"-D{dur}", url], px, dur + 120)
+        out = sh(["h2load", "-t1", f"-c{conns}", f"-m{ex['m']}", f"-n{n}" if n else f"-D{dur}", *head_arguments(wl), *ex.get("arguments", []), url], px, dur + 120)
         m = re.search(r"requests: (\d+) total, \d+ started, \d+ done, (\d+) succeeded", out)
         s = re.search(r"finished in ([\d.]+)(us|ms|s|m)", out)
         if not m or not s:
