@@ -3,6 +3,7 @@
 
 The neighbors download slowly, pause a download, cancel requests, or send requests and read nothing,
 over HTTP/1.1 and HTTP/2. Each proxy runs on one core, and everything else on another.
+The proxies take turns, each with its own neighbors, so that a machine whose speed varies slows all alike.
 Needs from Debian: haproxy nginx openssl gcc.
 
     python3 tests/bench/neighbors.py target/release/pontoon
@@ -24,7 +25,8 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from multiprocessing.synchronize import Event
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +39,9 @@ LARGE = "/b/16000000"
 UNREAD_BURST = 1000
 SETTLE_SECONDS = 4.0
 PROBE_INTERVAL_SECONDS = 0.001
+TURN_REQUESTS = 100
+# The first requests of a turn find the caches filled by another proxy.
+TURN_WARM_UP_REQUESTS = 5
 DATA, HEADERS, RST_STREAM, SETTINGS, WINDOW_UPDATE = 0, 1, 3, 4, 8
 END_STREAM, ACK, END_HEADERS = 1, 1, 4
 
@@ -117,24 +122,32 @@ def canceling(ports: Ports, http2: bool) -> Neighbor:
                 client.sendall(frame(RST_STREAM, 0, stream, struct.pack(">I", 8)))
 
 
-def make_noise(ports: Ports) -> None:
+def make_noise(ports: Ports, active: Event) -> None:
     kinds = itertools.cycle(itertools.product([slow, paused, not_reading, canceling], [False, True]))
     neighbors = [kind(ports, http2) for kind, http2 in itertools.islice(kinds, NEIGHBORS)]
     start = time.monotonic()
-    due = [(start + number / NEIGHBORS, number) for number in range(NEIGHBORS)]
+    due = [(number / NEIGHBORS, number) for number in range(NEIGHBORS)]
     while True:
         moment, number = due[0]
-        time.sleep(max(0.0, moment - time.monotonic()))
+        time.sleep(max(0.0, start + moment - time.monotonic()))
+        if not active.is_set():
+            active.wait()
+            # Not at once: that would hide each turn's first action in its warm-up.
+            start = time.monotonic() - moment + 2 * TURN_WARM_UP_REQUESTS * PROBE_INTERVAL_SECONDS
+            continue
         heapq.heapreplace(due, (moment + next(neighbors[number]), number))
 
 
 @contextmanager
-def noise(ports: Ports) -> Iterator[None]:
-    process = multiprocessing.get_context("fork").Process(target=make_noise, args=(ports,))
+def noise(ports: Ports) -> Iterator[Event]:
+    """The neighbors act while the event is set, which it is at first."""
+    context = multiprocessing.get_context("fork")
+    active = context.Event()
+    active.set()
+    process = context.Process(target=make_noise, args=(ports, active))
     process.start()
     try:
-        time.sleep(SETTLE_SECONDS)
-        yield
+        yield active
         if not process.is_alive():
             raise SystemExit("the neighbors have failed")
     finally:
@@ -182,15 +195,27 @@ def small_request(client: socket.socket, http2: bool) -> Callable[[], None]:
     return exchange
 
 
-def p99_us(ports: Ports, requests: int, *, http2: bool, pause: float = PROBE_INTERVAL_SECONDS) -> float:
-    with connect(ports, http2=http2) as client:
-        exchange, times = small_request(client, http2), []
-        for _ in range(requests):
-            time.sleep(pause)
-            start = time.perf_counter()
-            exchange()
-            times.append(time.perf_counter() - start)
-    return statistics.quantiles(times, n=100)[98] * 1e6
+def durations(exchange: Callable[[], None], requests: int, pause: float = PROBE_INTERVAL_SECONDS) -> list[float]:
+    times = []
+    for _ in range(requests):
+        time.sleep(pause)
+        start = time.perf_counter()
+        exchange()
+        times.append(time.perf_counter() - start)
+    return times
+
+
+def p99_us(all_ports: list[Ports], noises: list[Event], requests: int, *, http2: bool) -> list[float]:
+    """Returns the p99 of each proxy."""
+    with ExitStack() as stack:
+        exchanges = [small_request(stack.enter_context(connect(ports, http2=http2)), http2) for ports in all_ports]
+        times: list[list[float]] = [[] for _ in all_ports]
+        for _, turn in itertools.product(range(0, requests, TURN_REQUESTS), range(len(all_ports))):
+            for place, active in enumerate(noises):
+                (active.set if place == turn else active.clear)()
+            durations(exchanges[turn], TURN_WARM_UP_REQUESTS)
+            times[turn] += durations(exchanges[turn], TURN_REQUESTS)
+    return [statistics.quantiles(own, n=100)[98] * 1e6 for own in times]
 
 
 @contextmanager
@@ -202,22 +227,26 @@ def running(proxy: Any) -> Iterator[Ports]:
         proxy.stop()
 
 
-def latencies(proxy: Any, requests: int) -> list[float]:
-    """Returns the figures of one round, in the order of the table's rows."""
-    with running(proxy) as ports:
-        alone = [p99_us(ports, requests, http2=http2) for http2 in (False, True)]
-        with noise(ports):
-            beside = [p99_us(ports, requests, http2=http2) for http2 in (False, True)]
+def latencies(proxies: list[Any], requests: int) -> list[list[float]]:
+    """Returns the rows of one round."""
+    with ExitStack() as stack:
+        all_ports = [stack.enter_context(running(proxy)) for proxy in proxies]
+        alone = [p99_us(all_ports, [], requests, http2=http2) for http2 in (False, True)]
+        noises = [stack.enter_context(noise(ports)) for ports in all_ports]
+        time.sleep(SETTLE_SECONDS)
+        beside = [p99_us(all_ports, noises, requests, http2=http2) for http2 in (False, True)]
     return [alone[0], beside[0], alone[1], beside[1]]
 
 
 def memory_mb(proxy: Any, requests: int) -> list[float]:
     """Returns the memory after `requests` over each protocol, and after ten times as many."""
     with running(proxy) as ports, noise(ports):
+        time.sleep(SETTLE_SECONDS)
         figures = []
         for count, pause in ((requests, PROBE_INTERVAL_SECONDS), (9 * requests, 0)):
             for http2 in (False, True):
-                p99_us(ports, count, http2=http2, pause=pause)
+                with connect(ports, http2=http2) as client:
+                    durations(small_request(client, http2), count, pause)
             figures.append(proxybench.pss_kb(proxy.pids)[1] / 1000)
         return figures
 
@@ -254,14 +283,14 @@ def main() -> None:
             rounds = []
             for number in range(setup.rounds):
                 print(f"round {number + 1} of {setup.rounds}", file=sys.stderr)
-                rounds.append([latencies(proxy, setup.requests) for proxy in proxies])
+                rounds.append(latencies(proxies, setup.requests))
             memory = [memory_mb(proxy, setup.requests) for proxy in proxies]
         finally:
             backend.kill()
     rows = [f"p99 over {version} {who}, µs" for version in ("HTTP/1.1", "HTTP/2") for who in ("alone", "beside them")]
     print("| | " + " | ".join(proxy.name for proxy in proxies) + " |\n|---|" + "---:|" * len(proxies))
     for row, label in enumerate(rows):
-        cells = [spread([one[column][row] for one in rounds]) for column in range(len(proxies))]
+        cells = [spread([one[row][column] for one in rounds]) for column in range(len(proxies))]
         print(f"| {label} | " + " | ".join(cells) + " |")
     for row, times in enumerate((1, 10)):
         label = f"memory beside them after {2 * times * setup.requests:,} requests, MB"
