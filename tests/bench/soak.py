@@ -5,6 +5,7 @@ One peer has 10,000 routers behind a rate limit, the firewall and a plugin, an A
 requests one is forbidden and one is a completion, whole or streamed; each answer is checked. Every ten seconds a hundred routers
 and one of the four middlewares change, and a request has to see that. The bar: resident size in the last tenth of the run is within 5 % of
 that in the fourth. Before that counters of routers and the firewall's incidents fill up, so runs under 45 minutes may fail for them.
+Each second also has a cache miss and a hit, a login and its logout, and a ban; ten clients download slowly (soak_features.py).
 Needs the standard library, gcc and wat2wasm (Debian: wabt).
 
     cargo build --release
@@ -14,6 +15,7 @@ import argparse, contextlib, hashlib, http.client, http.server, itertools, json,
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import soak_features as features
 from peers import HERE, Backend, alone, percentile, table, workspace
 from routers import host, put, service
 
@@ -58,6 +60,7 @@ class Files:
         target = {"provider": "compatible", "baseUrl": f"http://127.0.0.1:{model}/v1"}
         self.write("services", services={"backend": service(backend), "model": {"ai": {"targets": [target]}}},
                    routers={"model": {"rule": "Host(`model.test`)", "middlewares": ["quota"], "service": "model"}})
+        self.write("features", **features.configuration())
         self.middlewares(0)
         for file in range(FILES):
             self.routers(file, 0)
@@ -153,6 +156,16 @@ class Run:
                 if len(self.lost) <= 10:
                     print(f"LOST after {sent - self.begun:.1f} s, {wrong}", flush=True)
 
+    def repeat(self, step):
+        """Takes a step of soak_features.py once a second, or as often as its duration allows."""
+        for number in itertools.takewhile(self.wait, itertools.count()):
+            try:
+                step(self.peer, number)
+            except Exception as error:
+                self.lost.append(repr(error))
+                if len(self.lost) <= 10:
+                    print(f"LOST in step {number}: {error!r}", flush=True)
+
     def changes(self):
         user = User(self.peer.web)
         for change in range(1, self.options.minutes * 60 // CHANGE_SECONDS + 1):
@@ -168,8 +181,10 @@ class Run:
                       f"{change} reloads, {self.sizes[-1]:.1f} MB, {self.peer.cpu():.0f} s of CPU", flush=True)
 
     def carry_out(self):
-        with ThreadPoolExecutor(USERS) as pool:
-            users = [pool.submit(self.traffic, first) for first in range(USERS)]
+        steps = [features.use_cache, features.use_login, features.get_banned]
+        steps += [lambda peer, number: features.download_slowly(peer, host(number % ROUTERS))] * features.SLOW_CLIENTS
+        with ThreadPoolExecutor(USERS + len(steps)) as pool:
+            users = [pool.submit(self.traffic, first) for first in range(USERS)] + [pool.submit(self.repeat, step) for step in steps]
             try:
                 self.changes()
             finally:
