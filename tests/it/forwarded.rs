@@ -83,14 +83,14 @@ async fn a_middleware_has_the_same_effect_whether_or_not_another_one_reads_them(
             "
 http:
   routers:
-    alone: {{rule: 'Path(`/alone`)', service: app, middlewares: [tested]}}
+    alone: {{rule: 'Path(`/`)', service: app, middlewares: [tested]}}
     beside: {{rule: 'Path(`/beside`)', service: app, middlewares: [prefix, tested]}}
   middlewares: {{prefix: {{addPrefix: {{prefix: /a}}}}, tested: {{{middleware}}}}}
   services: {{app: {{loadBalancer: {{servers: [{{url: '{url}'}}]}}}}}}
 "
         );
         let proxy = Running::start(STARTUP, &[("app.yml", &routes)]).await;
-        let alone = get(proxy.address("web"), "/alone").await.unwrap();
+        let alone = get(proxy.address("web"), "/").await.unwrap();
         let beside = get(proxy.address("web"), "/beside").await.unwrap();
         assert_eq!((alone.status, alone.text()), (200, beside.text()), "{middleware}");
     }
