@@ -189,6 +189,9 @@ fn compiled(settings: &Settings, files: &Files, is_alone: bool, findings: &mut F
     for one in result.advice(Some(settings).filter(|_| !is_alone)) {
         add(one.kind, &one.reason, one.severity == Severity::Error, &one.name);
     }
+    for (name, reason) in missing_sockets(&files.configuration) {
+        add("http/services", &reason, false, name);
+    }
     for (kind, name, reason) in unused(&sources, settings, &result) {
         add(kind, &reason, true, &name);
     }
@@ -201,6 +204,22 @@ fn compiled(settings: &Settings, files: &Files, is_alone: bool, findings: &mut F
             findings.warnings.push(line);
         }
     }
+}
+
+/// Not part of a plan's report, which would keep the warning after the server has started.
+fn missing_sockets(configuration: &Configuration) -> Vec<(&str, Reason)> {
+    let mut found = Vec::new();
+    for (name, service) in configuration.http.iter().flat_map(|http| &http.services) {
+        let servers = service.load_balancer.iter().flat_map(|balancer| &balancer.servers);
+        let sockets = servers.filter_map(|server| pontoon_upstream::Server::socket_of(&server.url));
+        for path in sockets.filter(|path| matches!(path.try_exists(), Ok(false))) {
+            let path = path.display();
+            let text =
+                format!("the socket `{path}` does not exist: start its server, or fix the path");
+            found.push((&**name, text.into()));
+        }
+    }
+    found
 }
 
 /// A problem of the report, with its place where it is one of a TLS object.

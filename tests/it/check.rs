@@ -530,3 +530,15 @@ fn folders_are_read_and_each_file_is_told_once() {
     let (code, text) = check_alone(&[], &["missing.yml"]);
     assert!(code == Some(1) && text.matches("missing.yml").count() == 1, "{text}");
 }
+
+#[test]
+fn a_unix_socket_is_a_warning_until_it_exists() {
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("app.sock");
+    let routes = everything_to(&format!("unix:{}", socket.display()));
+    let (code, text) = check(&[("app.yml", &routes)], &["./dynamic"]);
+    assert!(code == Some(0) && text.contains("app.sock` does not exist"), "{text}");
+    let _server = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+    let (_, text) = check(&[("app.yml", &routes)], &["./dynamic"]);
+    assert!(text.contains("0 errors, 0 warnings"), "{text}");
+}
