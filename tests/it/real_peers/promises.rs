@@ -1,4 +1,4 @@
-//! What the previous release offered, as `tests/promises.txt` lists it.
+//! What earlier releases offered, as `tests/promises.txt` lists it.
 
 use std::time::Duration;
 
