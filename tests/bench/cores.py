@@ -31,7 +31,7 @@ CLIENTS = 8
 WARM_UP_REQUESTS = 20_000
 COUNTED_REQUESTS = 4000
 # Lines that move less often than this for each request are only summed. Most are in the access log's buffers.
-LISTED_SHARE_MIN = 0.05
+LISTED_SHARE_MIN = 0.1
 MANY_WORKERS = 32
 
 
