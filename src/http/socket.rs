@@ -9,12 +9,12 @@ use crate::batch;
 
 /// A connection to a client or an upstream.
 pub trait Socket: AsyncRead + AsyncWrite + Unpin {
-    /// Its socket, where nothing stands in between: no TLS, no buffer, no time limit.
+    /// Its socket, where nothing stands in between: no TLS, no buffer, no timeout.
     fn plain_tcp(&self) -> Option<&TcpStream> {
         None
     }
 
-    /// Its socket, whatever stands in between: for options and queue lengths, not for data.
+    /// Its socket, whatever stands in between: for options, queue lengths and the output of [`Self::encode`].
     fn tcp(&self) -> Option<&TcpStream> {
         self.plain_tcp()
     }
