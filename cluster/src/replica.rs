@@ -7,7 +7,9 @@ use parking_lot::Mutex;
 use pontoon_state::command::{Command, Idempotency, Outcome, Proposal, Proposer, Reply, Revision};
 use pontoon_state::map::Map;
 use pontoon_state::records::Records;
-use pontoon_state::{Change, Compacted, Documents, Entry, Position, Sessions, State, level};
+use pontoon_state::{
+    Change, Compacted, Document, Documents, Entry, Position, Sessions, State, level,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -89,6 +91,11 @@ impl Replica {
     /// All documents, as this peer has applied them.
     pub fn documents(&self) -> Arc<Documents> {
         self.shared().documents()
+    }
+
+    /// One provider's document, as this peer has applied it.
+    pub fn document(&self, provider: &str) -> Option<Arc<Document>> {
+        self.documents().documents.get(provider).cloned()
     }
 
     /// All records, as this peer has applied them: no older than [`Self::documents`] was before. To follow them, compare two

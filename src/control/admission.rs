@@ -153,14 +153,7 @@ impl Admission {
                 .linearizable()
                 .await
                 .map_err(|error| format!("{error}; the token was not used"))?;
-            let document = self
-                .cluster
-                .replica()
-                .documents()
-                .documents
-                .get(DOCUMENT)
-                .cloned()
-                .unwrap_or_default();
+            let document = self.cluster.replica().document(DOCUMENT).unwrap_or_default();
             let mut uses = all_uses(&document)
                 .find(|(id, _)| *id == key)
                 .map(|(_, uses)| uses)

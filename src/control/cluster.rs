@@ -281,7 +281,7 @@ async fn follow_files(cluster: &Cluster, provider: &dyn Provider, versions: &Fil
 }
 
 async fn report_files(cluster: &Cluster, provider: &dyn Provider, versions: &FileVersions) {
-    let active = || cluster.replica().documents().documents.get(provider.name()).cloned();
+    let active = || cluster.replica().document(provider.name());
     if let Some(digest) = versions.look(provider, active()).await {
         cluster.report(|report| {
             report.files.insert(provider.name().to_owned(), digest);

@@ -67,7 +67,7 @@ impl Store {
 
     /// One provider's document, as applied here.
     pub fn document(&self, provider: &str) -> Option<Arc<Document>> {
-        self.documents().documents.get(provider).cloned()
+        self.0.document(provider)
     }
 
     /// Changes entries of a document, all of them or none.

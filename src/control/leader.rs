@@ -127,7 +127,7 @@ async fn published(cluster: &Cluster, document: &str) -> Option<Arc<Document>> {
         debug!(%error, provider = document, "the active configuration is not known yet");
         tokio::time::sleep(AGAIN).await;
     }
-    cluster.replica().documents().documents.get(document).cloned()
+    cluster.replica().document(document)
 }
 
 impl Work {

@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use pontoon_base::log_throttle;
 use pontoon_base::task::Group;
-use pontoon_cluster::{
-    Cluster, Command, Document, Expected, PatchDocument, Replica, Reply, Revision,
-};
+use pontoon_cluster::{Cluster, Command, Expected, PatchDocument, Replica, Reply, Revision};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::warn;
@@ -50,13 +48,10 @@ pub(super) fn start(budgets: &Arc<Budgets>, cluster: &Cluster, clock: &WallClock
     });
 }
 
-fn document(store: &Replica) -> Option<Arc<Document>> {
-    store.documents().documents.get(DOCUMENT).cloned()
-}
-
 /// Merges what was written after `known`, and gives the revision that is known now.
 fn restore(budgets: &Budgets, store: &Replica, clock: &WallClock, known: Revision) -> Revision {
-    let Some(document) = document(store).filter(|document| document.revision != known) else {
+    let Some(document) = store.document(DOCUMENT).filter(|document| document.revision != known)
+    else {
         return known;
     };
     for (name, entry) in document.entries.iter().filter(|(_, entry)| entry.revision > known) {
@@ -85,7 +80,7 @@ async fn write(budgets: Arc<Budgets>, cluster: Cluster, clock: WallClock) {
             .filter(|account| !account.is_all_logged())
             .map(|account| (account.name.clone(), account))
             .collect();
-        let entries = &document(&store).unwrap_or_default().entries.clone();
+        let entries = &store.document(DOCUMENT).unwrap_or_default().entries.clone();
         for (name, account) in &accounts {
             let has_room =
                 entries.len() + unwritten.len() < ENTRIES_MAX || entries.contains_key(name);

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_base::clock::milliseconds;
 use pontoon_base::{hex, log_throttle};
 use pontoon_cluster::{
     Cluster, Command, Document, Entry, Expected, PatchDocument, Reply, TimeBounds, Value,
@@ -61,7 +62,7 @@ impl Seen {
         let mut record: Record = serde_json::from_slice(&self.entry.bytes).ok()?;
         let written = Duration::from_millis(record.written_ms) + CLOCK_TOLERANCE;
         let age = time.earliest().saturating_sub(written).max(self.at.elapsed());
-        record.ledger.advance(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        record.ledger.advance(milliseconds(age));
         Some(record)
     }
 }
@@ -121,7 +122,7 @@ impl Index {
             }
         }
         let ledger = account.stage();
-        let written_ms = u64::try_from(time.latest().as_millis()).unwrap_or(u64::MAX);
+        let written_ms = milliseconds(time.latest());
         let record = Record { account: account.name.clone(), written_ms, ledger };
         let bytes = serde_json::to_vec(&record).ok().filter(|it| it.len() <= ENTRY_BYTES_MAX)?;
         let key = prefix + peer;
@@ -211,7 +212,7 @@ impl Leases {
             }
         };
         let mut index = self.index.lock();
-        let document = self.cluster.replica().documents().documents.get(DOCUMENT).cloned();
+        let document = self.cluster.replica().document(DOCUMENT);
         index.catch_up(document.unwrap_or_default(), &self.budgets, &time);
         time
     }

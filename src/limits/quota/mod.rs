@@ -9,6 +9,7 @@ mod rounds;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_base::clock::milliseconds;
 use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
 use pontoon_cluster::known_fault::{self, KnownFault};
@@ -43,7 +44,7 @@ impl Quotas {
 
     /// Reserves `tokens` as a request does, and spends them all.
     pub async fn spend(&self, quota: &Quota<'_>, tokens: u64) -> Result<(), Refusal> {
-        let period_ms = u64::try_from(quota.period.as_millis()).unwrap_or(u64::MAX);
+        let period_ms = milliseconds(quota.period);
         let budget = Budget { limit: quota.limit, period_ms, refills: false };
         let account = self.0.account(quota.account, budget).ok_or(Refusal::NoQuorum)?;
         let mut reservation = account
