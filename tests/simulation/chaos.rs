@@ -74,7 +74,7 @@ impl Chaos<'_> {
             15 => self.set_disk(peer, Some(self.dice.pick(&[DiskFault::Hung, DiskFault::Full]))),
             16..18 => self.world.all().into_iter().for_each(|peer| self.set_disk(peer, None)),
             18 => self.set_clocks(),
-            19..22 if self.allowed == Operators::All => self.operate(any)?,
+            19..22 => self.operate(any)?,
             22 if self.allowed == Operators::All => self.restore(any),
             _ => {
                 let bytes = self.dice.pick(&[20_000, 100_000]);
