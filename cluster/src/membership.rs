@@ -387,7 +387,7 @@ mod tests {
         assert_ne!(wiped.id, first.id, "it has forgotten what it voted");
     }
 
-    /// With another bit in its incarnation a peer started, and was heard by nobody: for the others it had lost its disk.
+    /// The others would reject a peer with a flipped bit in its incarnation, as if it had lost its disk.
     #[test]
     fn a_damaged_identity_is_refused() {
         let directory = tempfile::tempdir().unwrap();

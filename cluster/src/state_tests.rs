@@ -256,7 +256,7 @@ fn history_is_bounded_and_says_from_where() {
     assert_eq!(state.history.since("p", floor).unwrap().len(), 1000);
 }
 
-/// After a thousand changes of any provider nobody could go back to what a person had written.
+/// Frequent changes by a provider must not prevent a rollback to what a person has written.
 #[test]
 fn providers_push_nothing_out_that_people_wrote() {
     let written = |value: &str| {

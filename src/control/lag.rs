@@ -16,7 +16,7 @@ const TICK: Duration = Duration::from_millis(400);
 /// Well below the silence after which a write no longer waits for a peer.
 const VALID_FOR: Duration = Duration::from_millis(1500);
 const POLL: Duration = Duration::from_millis(10);
-/// In the place of a time: others have a quorum, and this peer does not get their writes.
+/// Stored instead of a time: others have a quorum, and this peer does not get their writes.
 const BEHIND: u64 = u64::MAX;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use crate::platform::Work;
 use crate::transport::client::{Failure, Link};
 
 const CHUNK_BYTES: usize = 128 << 10;
-/// Far above the largest state: documents and both histories have 64 MiB each, and records 1.6 GiB.
+/// Above the largest state: documents and both histories have 64 MiB each, and the limits of all records add up to 2.3 GiB.
 const SNAPSHOT_BYTES_MAX: usize = 3 << 30;
 /// How long the received part of a snapshot waits for the rest.
 const PARTIAL_KEPT: Duration = Duration::from_mins(10);

@@ -275,7 +275,7 @@ mod tests {
         fn close(&self) {}
     }
 
-    /// A full disk ended Raft: there was no news any more until somebody restarted the peer.
+    /// A write error would stop Raft until the peer is restarted.
     #[tokio::test]
     async fn what_finds_no_room_is_written_once_there_is_some() {
         let backend = Arc::new(Full(AtomicU64::new(1), Memory::default()));

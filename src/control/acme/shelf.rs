@@ -20,7 +20,7 @@ use crate::follow::View;
 const EVERYWHERE_MAX: Duration = Duration::from_secs(10);
 /// Between two tries of a new leader.
 const SOON: Duration = Duration::from_millis(200);
-/// Stands in the history of the documents.
+/// Appears in the history of the documents.
 const AUTHOR: &str = "acme";
 
 /// Proposes the operations of a [`Batch`] in order, up to the first that is not accepted, and returns the last reply.
@@ -90,7 +90,7 @@ impl Book for Shelf {
         let good = now.compiled.configured_certificates().filter(|pair| pair.not_after > time);
         let others = good.flat_map(|pair| pair.names.iter().cloned()).collect();
         let mut asked = Arc::new(Asked { wanted: wanted.collect(), others });
-        // The value from before is kept where it is equal, so that nobody decides anew.
+        // An equal value keeps its `Arc`, so that orders are not evaluated again.
         if let Some((_, before)) = known.as_ref().filter(|(_, before)| *before == asked) {
             asked = before.clone();
         }

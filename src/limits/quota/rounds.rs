@@ -127,7 +127,7 @@ impl Exchange {
 
     fn count_peers(&self) -> Arc<Status> {
         let status = self.cluster.status();
-        // Who knows no members yet has others to wait for.
+        // A peer that knows no members yet must not assume that it is alone.
         let others = status.peers.len().checked_sub(1).unwrap_or(2);
         self.budgets.link.others.store(others as u64, Relaxed);
         Arc::new(status)

@@ -84,8 +84,8 @@ fn steps_of_a_batch_see_those_before_them() {
     assert_eq!(store.meta("none").unwrap(), None);
 }
 
-/// sled drops what follows a damaged place, and goes on. A peer that starts so has forgotten what it acknowledged,
-/// and a write was lost when another peer was behind (`pontoon-jepsen`, seed 3).
+/// sled drops what follows the damage, and continues. A peer that started with such a log would lack entries that it has
+/// acknowledged.
 #[test]
 fn a_damaged_log_is_whole_or_refused() {
     let (whole, secret) = (tempfile::tempdir().unwrap(), secret::new_secret().unwrap());
