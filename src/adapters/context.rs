@@ -77,6 +77,16 @@ impl Context<'_> {
         Ok(text.trim().to_owned())
     }
 
+    /// As [`Self::text_or_file`], for a certificate or a key.
+    pub(crate) fn pem(
+        &self,
+        option: &'static str,
+        text: &str,
+        path: &str,
+    ) -> Result<FileOrContent, BuildError> {
+        self.text_or_file(option, text, path).map(FileOrContent)
+    }
+
     /// Builds one of Pontoon's own plugins.
     pub(crate) fn delegate(&self, name: &str, options: &Value) -> Result<Shared, BuildError> {
         let built =

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pontoon_config::value::{ClientTls, FileOrContent};
+use pontoon_config::value::ClientTls;
 use pontoon_middleware::BuildError;
 use pontoon_options::options;
 use serde::Deserialize;
@@ -123,21 +123,18 @@ impl Options {
     }
 
     pub(super) fn lapi_tls(&self, context: &Context<'_>) -> Result<ClientTls, BuildError> {
-        let pem = |option, text: &str, path: &str| {
-            context.text_or_file(option, text, path).map(FileOrContent)
-        };
         Ok(ClientTls {
-            ca: pem(
+            ca: context.pem(
                 "crowdsecLapiTLSCertificateAuthorityFile",
                 &self.crowdsec_lapi_tls_certificate_authority,
                 &self.crowdsec_lapi_tls_certificate_authority_file,
             )?,
-            cert: pem(
+            cert: context.pem(
                 "crowdsecLapiTLSCertificateBouncerFile",
                 &self.crowdsec_lapi_tls_certificate_bouncer,
                 &self.crowdsec_lapi_tls_certificate_bouncer_file,
             )?,
-            key: pem(
+            key: context.pem(
                 "crowdsecLapiTLSCertificateBouncerKeyFile",
                 &self.crowdsec_lapi_tls_certificate_bouncer_key,
                 &self.crowdsec_lapi_tls_certificate_bouncer_key_file,
@@ -148,21 +145,18 @@ impl Options {
     }
 
     pub(super) fn appsec_tls(&self, context: &Context<'_>) -> Result<ClientTls, BuildError> {
-        let pem = |option, text: &str, path: &str| {
-            context.text_or_file(option, text, path).map(FileOrContent)
-        };
         Ok(ClientTls {
-            ca: pem(
+            ca: context.pem(
                 "crowdsecAppsecTLSCertificateAuthorityFile",
                 &self.crowdsec_appsec_tls_certificate_authority,
                 &self.crowdsec_appsec_tls_certificate_authority_file,
             )?,
-            cert: pem(
+            cert: context.pem(
                 "crowdsecAppsecTLSCertificateBouncerFile",
                 &self.crowdsec_appsec_tls_certificate_bouncer,
                 &self.crowdsec_appsec_tls_certificate_bouncer_file,
             )?,
-            key: pem(
+            key: context.pem(
                 "crowdsecAppsecTLSCertificateBouncerKeyFile",
                 &self.crowdsec_appsec_tls_certificate_bouncer_key,
                 &self.crowdsec_appsec_tls_certificate_bouncer_key_file,
