@@ -80,7 +80,7 @@ impl Fetch {
         };
         let result = send(request).await;
         let status = result.as_ref().map_or_else(ProxyError::status, Response::status);
-        let is_error = matches!(status.as_u16(), 500 | 502..=504);
+        let is_error = is_error_status(status.as_u16());
         let passed = self.check_route(&before);
         if is_error
             && passed.is_ok()
@@ -279,6 +279,11 @@ impl Fetch {
         tokio::spawn(async move { fill.run(body, lease, bytes_max, keep).await });
         (Ok(own), Fetched::Stored)
     }
+}
+
+/// The statuses that `stale-if-error` applies to (RFC 5861, section 4).
+pub(crate) fn is_error_status(status: u16) -> bool {
+    matches!(status, 500 | 502..=504)
 }
 
 /// A stale response in the place of an error, if it allows that (RFC 5861, section 4).

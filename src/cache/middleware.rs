@@ -342,7 +342,7 @@ impl Lookup<'_> {
     /// The stored response, if it may replace an error with `status`.
     fn stale_for_error(&self, stored: Option<&Entry>, status: u16) -> Option<Response> {
         let entry = stored.filter(|entry| {
-            matches!(status, 500 | 502..=504) && !self.store.purges().cover(&entry.head.label)
+            fetch::is_error_status(status) && !self.store.purges().cover(&entry.head.label)
         })?;
         fetch::replace_error(entry, &self.request.head)
     }

@@ -12,6 +12,7 @@ use crate::key::{self, Privacy};
 use crate::middleware::bypasses;
 use crate::peers::Question;
 use crate::status::RESULTS;
+use crate::store::Store;
 use crate::{Caches, reason};
 
 const MISPLACED_SHOWN_FOR: Duration = Duration::from_mins(5);
@@ -61,6 +62,12 @@ impl OfMiddleware {
         };
         let (hits, misses) = (sum(&["hit", "stale", "collapsed"]), sum(&["revalidated", "miss"]));
         (hits + misses > 0.0).then(|| hits / (hits + misses))
+    }
+}
+
+impl Store {
+    fn is_misplaced(&self) -> bool {
+        self.misplaced.lock().is_some_and(|since| since.elapsed() < MISPLACED_SHOWN_FOR)
     }
 }
 
@@ -137,12 +144,11 @@ impl Caches {
             .collect()
     }
 
-    /// The middlewares that have lately been bypassed because a guard stands behind them.
+    /// The middlewares that have lately been bypassed because a guard comes after them.
     pub fn misplaced(&self) -> Vec<String> {
-        let is_misplaced = |since: Instant| since.elapsed() < MISPLACED_SHOWN_FOR;
         self.stores()
             .iter()
-            .filter(|store| store.misplaced.lock().is_some_and(is_misplaced))
+            .filter(|store| store.is_misplaced())
             .map(|store| store.name.to_string())
             .collect()
     }
@@ -186,10 +192,8 @@ impl Caches {
             .filter(|entry| !purges.cover(&entry.head.label))
             .map(|entry| entry.head.ttl(now))
             .max();
-        let is_misplaced =
-            store.misplaced.lock().is_some_and(|since| now - since < MISPLACED_SHOWN_FOR);
         let unshared = store.flights.lock().unshared(url, Privacy::Identified);
-        Some(match (ttl, unshared.or(is_misplaced.then_some(reason::GUARD))) {
+        Some(match (ttl, unshared.or(store.is_misplaced().then_some(reason::GUARD))) {
             (Some(ttl @ 1..), Some(reason)) if unshared.is_some() => {
                 format!("stored, fresh for {ttl}s, but not for all requests: {}", reason.text)
             }
