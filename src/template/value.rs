@@ -52,11 +52,16 @@ pub(super) struct Nested<T> {
     depth: usize,
 }
 
+/// The error for a string above [`TEXT_BYTES_MAX`].
+pub(super) fn string_too_long() -> String {
+    format!("a string of more than {TEXT_BYTES_MAX} bytes")
+}
+
 impl Value {
     pub(super) fn text(text: impl AsRef<str>) -> Result<Self, String> {
         let text = text.as_ref();
         if text.len() > TEXT_BYTES_MAX {
-            return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
+            return Err(string_too_long());
         }
         Ok(Self::Text(text.into()))
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::{Arguments, Value, int, members, shown};
-use crate::value::{Json, TEXT_BYTES_MAX, Walk};
+use crate::value::{Json, TEXT_BYTES_MAX, Walk, string_too_long};
 
 /// Lists.
 pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value>, String> {
@@ -84,7 +84,7 @@ pub(super) fn looks(name: &str, arguments: &Arguments<'_>) -> Result<Option<Valu
             let texts = texts(arguments.get(1)?)?;
             let length: usize = texts.iter().map(|text| text.len() + separator.len()).sum();
             if length > TEXT_BYTES_MAX + separator.len() {
-                return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
+                return Err(string_too_long());
             }
             Value::text(texts.join(&separator))?
         }

@@ -7,7 +7,7 @@ use pontoon_base::hex;
 use pontoon_config::quote::{escaped, is_seen, quoted};
 
 use super::{Arguments, Value, shown};
-use crate::value::{TEXT_BYTES_MAX, float};
+use crate::value::{TEXT_BYTES_MAX, float, string_too_long};
 
 /// Widest that a value is made.
 const WIDTH_MAX: usize = 1_000_000;
@@ -151,7 +151,7 @@ fn formatted(format: &str, values: &[Value]) -> Result<String, String> {
             write!(out, "%!{verb}({wrong})").expect("writing to a string does not fail");
         }
         if out.len() > TEXT_BYTES_MAX {
-            return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
+            return Err(string_too_long());
         }
     }
     out.push_str(rest);
@@ -289,7 +289,7 @@ fn put(verb: char, flags: Flags, value: &Value, out: &mut String) -> Result<(), 
     };
     flags.pad(&text, out);
     if out.len() > TEXT_BYTES_MAX {
-        return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
+        return Err(string_too_long());
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use pontoon_config::quote::literal;
 use regex::{NoExpand, Regex, RegexBuilder};
 
 use super::{Arguments, Value};
-use crate::value::{MEMBERS_MAX, TEXT_BYTES_MAX};
+use crate::value::{MEMBERS_MAX, TEXT_BYTES_MAX, string_too_long};
 
 /// Compiled size of an expression.
 const REGEX_BYTES_MAX: usize = 1 << 20;
@@ -38,7 +38,7 @@ pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value
             let (regex, whole, new) = (regex(&text(0)?)?, text(1)?, text(2)?);
             let growth = regex.find_iter(&whole).count().saturating_mul(new.len());
             if growth.saturating_add(whole.len()) > TEXT_BYTES_MAX {
-                return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
+                return Err(string_too_long());
             }
             regex.replace_all(&whole, NoExpand(&new)).into_owned()
         }
@@ -93,7 +93,7 @@ fn regex_replaced(regex: &Regex, text: &str, new: &str) -> Result<String, String
         // What a group has found can be put in many times.
         if new.len().saturating_mul(1 + whole.len()).saturating_add(out.len()) > 8 * TEXT_BYTES_MAX
         {
-            return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
+            return Err(string_too_long());
         }
         found.expand(new, &mut out);
         copied = whole.end();

@@ -8,7 +8,7 @@ use sha1::Digest as _;
 
 use super::patterns::regex;
 use super::{Arguments, Value};
-use crate::value::{Json, MEMBERS_MAX, TEXT_BYTES_MAX};
+use crate::value::{Json, MEMBERS_MAX, TEXT_BYTES_MAX, string_too_long};
 
 pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value>, String> {
     let text = |place| arguments.text(place);
@@ -42,7 +42,7 @@ pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value
         "repeat" => {
             let (count, text) = (arguments.size(0)?, text(1)?);
             if text.len().checked_mul(count).is_none_or(|length| length > TEXT_BYTES_MAX) {
-                return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
+                return Err(string_too_long());
             }
             text.repeat(count)
         }
@@ -106,7 +106,7 @@ pub(super) fn parts<'a>(text: &'a str, separator: &'a str) -> Vec<&'a str> {
 fn replaced(text: &str, old: &str, new: &str) -> Result<String, String> {
     let growth = text.matches(old).count().saturating_mul(new.len());
     if growth.saturating_add(text.len()) > TEXT_BYTES_MAX {
-        return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
+        return Err(string_too_long());
     }
     Ok(text.replace(old, new))
 }
@@ -114,7 +114,7 @@ fn replaced(text: &str, old: &str, new: &str) -> Result<String, String> {
 fn indented(text: &str, width: usize) -> Result<String, String> {
     let lines = text.matches('\n').count() + 1;
     if lines.saturating_mul(width).saturating_add(text.len()) > TEXT_BYTES_MAX {
-        return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
+        return Err(string_too_long());
     }
     let space = " ".repeat(width);
     Ok(format!("{space}{}", text.replace('\n', &format!("\n{space}"))))

@@ -1,7 +1,7 @@
 //! Functions that change the case, the length and the lines of texts.
 
 use super::{Arguments, Value};
-use crate::value::TEXT_BYTES_MAX;
+use crate::value::{TEXT_BYTES_MAX, string_too_long};
 
 pub(super) fn call(name: &str, arguments: &Arguments<'_>) -> Result<Option<Value>, String> {
     let text = |place| arguments.text(place);
@@ -263,7 +263,7 @@ fn wrapped(text: &str, width: usize, end: &str, cuts: bool) -> Result<String, St
         out.push_str(line.unwrap_or_default());
         out.push_str(end);
         if out.len() > TEXT_BYTES_MAX {
-            return Err(format!("a string of more than {TEXT_BYTES_MAX} bytes"));
+            return Err(string_too_long());
         }
         let Some(behind) = behind else {
             // A last word that is too long ends its line without a new one.
