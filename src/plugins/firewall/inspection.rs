@@ -159,7 +159,7 @@ impl Inspection {
         let matches = report.matches.into_iter().map(|found| Finding::new(found, &path));
         Incident {
             id: self.id.clone(),
-            time_ms: u64::try_from(clock::now().as_millis()).unwrap_or(0),
+            time_ms: clock::now_ms(),
             middleware: self.reporter.middleware.to_string(),
             router: self.router.to_string(),
             client: self.client.ip(),

@@ -29,7 +29,7 @@ pub(crate) struct State {
     pub(crate) hits: Vec<Hit>,
     pub(crate) switches: Vec<bool>,
     pub(crate) score: u32,
-    pub mode: Mode,
+    pub(crate) mode: Mode,
     pub(crate) processor: Option<Processor>,
     pub(crate) forces_body_variable: bool,
     pub(crate) request_access: bool,

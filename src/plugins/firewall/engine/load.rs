@@ -41,7 +41,7 @@ SecRule MULTIPART_STRICT_ERROR "@eq 1" "id:200003,phase:2,t:none,deny,status:400
 "#;
 
 pub(crate) struct Settings {
-    pub mode: Option<Mode>,
+    pub(crate) mode: Option<Mode>,
     pub(crate) request_access: bool,
     pub(crate) request: BodyLimit,
     pub(crate) response_access: bool,

@@ -31,7 +31,7 @@ pub(crate) struct Program {
     pub(crate) settings: Settings,
     /// What `TX` holds before the first rule.
     pub(crate) initial: Vec<(&'static str, String)>,
-    pub mode: Mode,
+    pub(crate) mode: Mode,
     /// The plain option `mode: detect` wins over `ctl:ruleEngine=On`.
     pub(crate) may_block: bool,
     pub(crate) enables: Enables,
