@@ -211,7 +211,7 @@ impl Sablier {
         Ok(pontoon_http::guarded(next.run(request).await?, renewing))
     }
 
-    /// While many calls are under way, one more would renew nothing.
+    /// While many calls are in flight, one more would renew nothing.
     fn poke(&self) {
         let (Ok(permit), session) = (self.pokes.clone().try_acquire_owned(), self.session.clone())
         else {

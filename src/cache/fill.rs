@@ -39,7 +39,7 @@ struct State {
     /// Each with its offset.
     chunks: VecDeque<(u64, Bytes)>,
     size: u64,
-    /// Those of the trailers.
+    /// Once the body has ended: its trailers, or the error.
     end: Option<Result<Option<HeaderMap>, String>>,
     is_relay: bool,
     /// The offset of each client, and who waits.
@@ -55,7 +55,7 @@ pub(crate) struct Fill {
     progress: Notify,
 }
 
-/// Why a body is not stored; `None` if it broke off.
+/// Why a body is not stored; `None` if it was truncated.
 pub(crate) type Unstored = Option<Reason>;
 
 impl Fill {

@@ -247,7 +247,7 @@ impl Lookup<'_> {
         match &*flight.progress.borrow() {
             Progress::Arriving(head, _) => purges.cover(&head.label),
             Progress::Stored(entry) => purges.cover(&entry.head.label),
-            // Its tags are not known yet: who waits looks again.
+            // Its tags are not known yet: a waiting request checks again.
             Progress::Pending | Progress::Failed(_) | Progress::Unshared => false,
         }
     }

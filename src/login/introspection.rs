@@ -147,7 +147,7 @@ struct Guard {
     client: Client,
     templates: Vec<(HeaderName, Template)>,
     forwarded: Vec<(HeaderName, String)>,
-    /// What a client must not say to the upstream.
+    /// Headers that are removed from the client's request.
     names: Names,
     known: Lookups<Digest, Verdict>,
 }

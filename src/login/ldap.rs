@@ -116,7 +116,7 @@ struct Guard {
     name: String,
     directory: Directory,
     header: Option<HeaderName>,
-    /// What a client must not say to the upstream.
+    /// Headers that are removed from the client's request.
     names: Names,
     challenge: Option<HeaderValue>,
     accepted_for: Duration,

@@ -49,7 +49,7 @@ pub(crate) fn redirect(url: &str) -> Response {
     response
 }
 
-/// Leads on by a page. After a redirect that began at another site, a browser would withhold `SameSite=Strict` cookies.
+/// Redirects with a meta refresh. After a redirect that began at another site, a browser would withhold `SameSite=Strict` cookies.
 pub(crate) fn refresh_to(url: &str) -> Response {
     let url = html::escape(url);
     let page = format!(

@@ -285,7 +285,7 @@ impl Loader {
         Ok(is_in_use())
     }
 
-    /// False where it has to be tried again.
+    /// False if it must be retried.
     pub(crate) async fn load_database(&self, part: Part, wanted: &Wanted) -> bool {
         let (result, databases) =
             (self.artifacts.load(wanted, Database::of_artifact).await, &self.loaded.databases);

@@ -145,7 +145,7 @@ impl Loader {
     }
 
     async fn remove_unused(&self) {
-        // An installation under way holds a file that the log does not name yet.
+        // An installation in progress holds a file that the log does not name yet.
         let Ok(_alone) = timeout(Duration::from_secs(1), self.installing.lock()).await else {
             return;
         };
@@ -154,7 +154,7 @@ impl Loader {
         self.artifacts.retain(&used).await;
     }
 
-    /// False where it has to be tried again. The previous file stays in use until then.
+    /// False if it must be retried. The previous file stays in use until then.
     async fn load_slot(&self, slot: Slot, installed: Option<Installed>) -> bool {
         let Some(Installed { sha256, url }) = installed else { return true };
         let wanted = Wanted { digest: sha256, path: None, url };

@@ -14,7 +14,7 @@ use super::options::Options;
 pub(super) struct Identity {
     forwarded: Vec<(HeaderName, String)>,
     templates: Vec<(HeaderName, Template)>,
-    /// What a client must not say to the upstream.
+    /// Headers that are removed from the client's request.
     pub(super) names: Names,
     /// The claims that options name.
     needed: Vec<String>,

@@ -29,13 +29,13 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// Allowed difference between our clock and the provider's.
 pub(super) const LEEWAY: Duration = Duration::from_mins(1);
 
-/// Why a call has brought nothing.
+/// Why a call has failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    /// The provider has said no, or what it has sent is invalid.
+    /// The provider has rejected the request, or its response is invalid.
     #[error("{0}")]
     Rejected(String),
-    /// It may pass.
+    /// A retry may succeed.
     #[error(transparent)]
     Outage(#[from] Outage),
 }

@@ -35,10 +35,10 @@ pub(super) enum Stop {
     Failed(ProxyError),
 }
 
-/// It is reported when it is dropped, so also where its client leaves.
+/// It is reported when it is dropped, so also if its client disconnects.
 pub(super) struct Inspection {
     reporter: Arc<Reporter>,
-    /// Away while another thread has it.
+    /// `None` while another thread has it.
     transaction: Option<Transaction>,
     /// The last phase that has begun.
     pub(super) phase: u8,

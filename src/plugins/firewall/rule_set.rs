@@ -1,4 +1,4 @@
-//! The firewall's rule set: a folder of this peer, or the archive that the document `.waf` names for all peers.
+//! The firewall's rule set: a directory of this peer, or the archive that the document `.waf` names for all peers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl Loader {
         matches!(&**self.loaded.firewalls.rule_set.load(), Ok(set) if set.origin == origin)
     }
 
-    /// False where it has to be tried again.
+    /// False if it must be retried.
     pub(crate) async fn load_rule_set(&self, wanted: &Wanted) -> bool {
         let result = self.artifacts.load(wanted, |archive| unpack(archive)).await;
         let is_settled = !result.as_ref().is_err_and(Error::may_pass);
