@@ -1,25 +1,15 @@
 // The bans of the cluster: finds, adds and lifts them.
-import {page, path, send} from '../api.js';
+import {path, send} from '../api.js';
 import {h} from '../element.js';
-import {field, submitted} from '../form.js';
+import {field, searchedList, submitted} from '../form.js';
 import {icon} from '../icons.js';
-import {days, duration, isolate, link, number} from '../text.js';
+import {days, duration, isolate, link} from '../text.js';
 import {dialog, everywhere, withToken} from '../token.js';
 import {refresh, toast} from '../ui.js';
 
 /** @typedef {{address: string, reason: string, until: string, middleware: string|null, stored: boolean}} Ban */
 
-const ROWS_MAX = 100;
-let search = '';
-
 export const title = () => 'Bans';
-export const load = () => page('bans', {search, per_page: ROWS_MAX});
-
-/** @param {SubmitEvent} event */
-const find = event => {
-  search = submitted(event).search;
-  refresh();
-};
 
 /** @param {SubmitEvent} event */
 const add = event => {
@@ -48,11 +38,11 @@ const row = ban => h('li', {}, icon('bad', 'banned'),
     `; ends in ${duration(Math.max(0, days(ban.until) * 86400))}`, !ban.stored && '; not stored yet')),
   h('button', {'aria-label': `Lift the ban of ${ban.address}`, onclick: () => lift(ban)}, 'Lift'));
 
+const list = searchedList({endpoint: 'bans', title: title(), label: 'Find an address, a reason or a middleware', shown: 'first', row});
+export const load = list.load;
+
 /** @param {{body: Ban[], total: number}} bans */
-export const view = ({body, total}) => [h('h1', {}, title()),
+export const view = bans => [h('h1', {}, title()),
   h('form', {class: 'question', onsubmit: add}, field('address', 'Address or network', {required: true}), field('length', 'Duration (24h)'),
     field('reason', 'Reason'), h('button', {class: 'main'}, 'Ban')),
-  h('form', {class: 'question', onsubmit: find}, field('search', 'Find an address, a reason or a middleware', {type: 'search'}), h('button', {}, 'Find')),
-  h('section', {class: 'part'}, h('h2', {}, search ? ['Bans for ', isolate(search)] : 'Current bans', h('span', {class: 'count'}, number(total))),
-    h('p', {class: 'hint'}, total > ROWS_MAX && `The first ${ROWS_MAX} are shown. `, 'Bans apply to routers with a middleware such as ', h('code', {}, 'ban: {}'), '.'),
-    h('ul', {class: 'problems'}, body.map(row)))];
+  ...list.view(bans, ['Bans apply to routers with a middleware such as ', h('code', {}, 'ban: {}'), '.'])];
