@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use pontoon_api::OBJECT_KINDS;
 use pontoon_config::decode::nearest;
+use pontoon_config::encoding::{read_text, text_of};
 use serde_json::Value;
 
 use super::client::{Api, escape, parsed, print};
@@ -300,13 +301,14 @@ fn media_type(file: &Path) -> &'static str {
     }
 }
 
+/// The text in UTF-8 without a byte order mark, as the API takes it.
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
     if file == Path::new("-") {
         let mut bytes = Vec::new();
         std::io::stdin().take(super::FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-        return Ok(bytes);
+        return Ok(text_of(&bytes).context("reading standard input")?.into_bytes());
     }
-    std::fs::read(file).with_context(|| format!("reading {}", file.display()))
+    read_text(file).map(String::into_bytes).with_context(|| format!("reading {}", file.display()))
 }
 
 #[cfg(test)]
@@ -318,5 +320,14 @@ mod tests {
         assert_eq!(place(None), "/api/config");
         assert_eq!(place(Some("http/routers/api")), "/api/config/http/routers/api");
         assert_eq!(place(Some("http.routers.a.b/c")), "/api/config/http/routers/a%2Eb%2Fc");
+    }
+
+    #[test]
+    fn a_file_is_sent_in_utf_8_without_a_byte_order_mark() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in [&b"\xef\xbb\xbf{}"[..], b"\xff\xfe{\0}\0"] {
+            std::fs::write(file.path(), bytes).unwrap();
+            assert_eq!(read(file.path()).unwrap(), b"{}");
+        }
     }
 }
