@@ -45,7 +45,7 @@ impl Inner {
     /// Those that fit the id in the path, and the parameters `user` and `middleware`.
     pub(super) async fn end_logins(&self, asked: &Asked) -> Result<Response, Problem> {
         let (id, query) = (asked.values.0.first(), &asked.head.query);
-        let (user, middleware) = (query.get("user"), query.get("middleware"));
+        let (user, middleware) = (filter(query, "user")?, filter(query, "middleware")?);
         if id.is_none() && user.is_none() && middleware.is_none() {
             return Err(Problem::bad_request("give `user` or `middleware`; nothing was changed"));
         }
@@ -71,5 +71,27 @@ impl Inner {
             return Err(Problem::not_found("no login has this id"));
         }
         Ok(answer(StatusCode::OK, &json!({"ended": ended, "revision": revision})))
+    }
+}
+
+/// An empty value, as from an unset shell variable, must not select everybody.
+fn filter<'a>(query: &'a list::Query, name: &str) -> Result<Option<&'a str>, Problem> {
+    if query.all(name).contains(&"") {
+        return Err(Problem::bad_request(format!("`{name}` is empty; nothing was changed")));
+    }
+    Ok(query.get(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_filter_is_rejected() {
+        let query = list::Query::parse("user=&middleware=sso");
+        let read = |name: &str| filter(&query, name).map_err(|problem| problem.status());
+        assert_eq!(read("user"), Err(StatusCode::BAD_REQUEST));
+        assert_eq!(read("middleware"), Ok(Some("sso")));
+        assert_eq!(read("absent"), Ok(None));
     }
 }
