@@ -3,7 +3,7 @@
 //! The order and the names are those of AWS's client for Go, which Traefik uses. Differs: tokens of a person who has signed
 //! in are not renewed.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pontoon_base::clock;
 use pontoon_base::hex;
+use pontoon_config::encoding::{lines_of, read_text};
 use pontoon_config::value::{ClientTls, Secret};
 use serde::Deserialize;
 use sha1::{Digest as _, Sha1};
@@ -199,10 +200,14 @@ fn folder() -> Option<PathBuf> {
 fn profiles() -> Profiles {
     let text = |named_by: &str, name: &str| {
         let file = variable(named_by).map(PathBuf::from).or_else(|| Some(folder()?.join(name)));
-        file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default()
+        file.as_deref().and_then(read_settings).unwrap_or_default()
     };
     let credentials = text("AWS_SHARED_CREDENTIALS_FILE", "credentials");
     Profiles::read(&text("AWS_CONFIG_FILE", "config"), &credentials)
+}
+
+fn read_settings(file: &Path) -> Option<String> {
+    lines_of(&std::fs::read(file).ok()?).ok()
 }
 
 fn of_environment() -> Option<Known> {
@@ -294,7 +299,7 @@ async fn of_container() -> Result<Option<Known>, Error> {
     };
     let of_file = || {
         let file = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
-        Some(std::fs::read_to_string(file).ok()?.trim().to_owned())
+        Some(read_text(file).ok()?.trim().to_owned())
     };
     let token = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN").or_else(of_file);
     let headers = token.as_deref().map(|token| ("authorization", token));
@@ -355,7 +360,7 @@ async fn of_machine() -> Result<Known, Error> {
 
 /// Keys for a role that a service account of Kubernetes may take.
 async fn of_web_identity(role: &Role, file: &str, region: &str) -> Result<Known, Error> {
-    let token = std::fs::read_to_string(file).map_err(|error| Error::at(file, error))?;
+    let token = read_text(file).map_err(|error| Error::at(file, error))?;
     let query =
         format!("{}&WebIdentityToken={}", asked("WithWebIdentity", role), part(token.trim()));
     let base = endpoint("sts", region);
@@ -487,5 +492,15 @@ mod tests {
         assert!(
             asked("", &role).ends_with("RoleSessionName=pontoon&RoleArn=a%20b&ExternalId=4%262")
         );
+    }
+
+    #[test]
+    fn a_profile_may_have_a_byte_order_mark_and_a_latin_1_comment() {
+        let file = std::env::temp_dir().join(format!("pontoon-aws-{}", std::process::id()));
+        std::fs::write(&file, b"\xef\xbb\xbf[default]\r\n; B\xfcro\r\nregion = r\r\n").unwrap();
+        let config = read_settings(&file);
+        std::fs::remove_file(file).unwrap();
+        let all = Profiles::read(&config.unwrap(), "");
+        assert_eq!(all.value("default", "region").as_deref(), Some("r"));
     }
 }
