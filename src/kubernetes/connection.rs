@@ -7,6 +7,7 @@ use std::time::Duration;
 use ::http::{HeaderMap, Request, Response, Uri};
 use async_trait::async_trait;
 use bytes::Bytes;
+use pontoon_config::encoding::lines_of;
 use pontoon_config::value::FileOrContent;
 use pontoon_http::Body;
 use pontoon_upstream::{self as upstream, BuildError, Server, Transport};
@@ -112,7 +113,7 @@ impl Config {
         if let Some(path) = &self.authorities_file {
             let pem = std::fs::read(path);
             let pem = pem.map_err(|source| Error::Authorities { path: path.clone(), source })?;
-            tls.root_cas = vec![FileOrContent(String::from_utf8_lossy(&pem).into_owned())];
+            tls.root_cas = vec![pem_of(&pem)];
         }
         if tls.root_cas.is_empty()
             && let Some(directories) = std::env::var_os("SSL_CERT_DIR")
@@ -124,6 +125,13 @@ impl Config {
     }
 }
 
+/// The text of a PEM file. Binary data is left for the TLS setup to report.
+pub(super) fn pem_of(bytes: &[u8]) -> FileOrContent {
+    FileOrContent(
+        lines_of(bytes).unwrap_or_else(|_binary| String::from_utf8_lossy(bytes).into_owned()),
+    )
+}
+
 /// The PEM certificates in `file` and in a list of directories, as OpenSSL's variables name them.
 fn certificates_in(directories: &OsStr, file: Option<PathBuf>) -> Vec<FileOrContent> {
     let entries = std::env::split_paths(directories).flat_map(std::fs::read_dir).flatten();
@@ -131,7 +139,7 @@ fn certificates_in(directories: &OsStr, file: Option<PathBuf>) -> Vec<FileOrCont
     // A stable order, so that a reload finds no change.
     paths.sort();
     let texts = paths.iter().filter(|path| path.is_file()).flat_map(std::fs::read);
-    let texts = texts.flat_map(|bytes| pontoon_config::encoding::lines_of(&bytes));
+    let texts = texts.flat_map(|bytes| lines_of(&bytes));
     texts.filter(|text| text.contains("-----BEGIN CERTIFICATE-----")).map(FileOrContent).collect()
 }
 

@@ -15,7 +15,7 @@ use pontoon_upstream::{self as upstream, Certificate};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::connection::Config;
+use super::connection::{Config, pem_of};
 use super::credentials::{self, Credentials, Exec, Plugin};
 
 /// The extension of a cluster that is passed to credential plugins.
@@ -190,7 +190,7 @@ fn read_pem(
         }
         (None, None) => return Ok(None),
     };
-    Ok(Some(FileOrContent(String::from_utf8_lossy(&bytes).into_owned())))
+    Ok(Some(pem_of(&bytes)))
 }
 
 impl Cluster {
@@ -310,5 +310,11 @@ users:
         assert!(matches!(config("proxy-url: 'http://proxy.test'", ""), Err(Error::Proxy)));
         assert!(matches!(config("", "client-key-data: a2V5"), Err(Error::Missing(_))));
         assert!(matches!(parse("", Path::new("")), Err(Error::NoCurrentContext)));
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_no_part_of_a_certificate() {
+        let Config { tls, .. } = config("certificate-authority-data: 77u/Y2E=", "").unwrap();
+        assert_eq!(tls.root_cas[0].as_str(), "ca");
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ::http::header::AUTHORIZATION;
 use ::http::{HeaderValue, Request};
 use parking_lot::Mutex;
+use pontoon_config::encoding::read_text;
 use tokio::time::Instant;
 
 /// The file is read again after so long, as Kubernetes' own clients do it.
@@ -40,7 +41,7 @@ impl TokenFile {
 /// People end a file with a line break, which no header may have.
 fn read(path: &PathBuf) -> Result<HeaderValue, String> {
     let about = |problem: &dyn std::fmt::Display| format!("token `{}`: {problem}", path.display());
-    let text = std::fs::read_to_string(path).map_err(|error| about(&error))?;
+    let text = read_text(path).map_err(|error| about(&error))?;
     let token = text.trim();
     if token.is_empty() {
         return Err(about(&"the file is empty"));
@@ -65,5 +66,13 @@ mod tests {
             let header = request.map(|request| request.headers()[AUTHORIZATION].clone());
             assert_eq!(header.ok().as_ref().map(|one| one.to_str().unwrap()), shown, "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_no_part_of_a_token() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("token");
+        std::fs::write(&path, "\u{feff}abc\r\n").unwrap();
+        assert_eq!(read(&path).unwrap(), "Bearer abc");
     }
 }
