@@ -61,6 +61,8 @@ impl Call {
             members.raw("stream_options").and_then(|raw| Members::parse(raw.as_bytes()).ok());
         let wants_usage =
             options.is_some_and(|options| options.raw("include_usage") == Some("true"));
+        let generation = (format == Format::Gemini).then(|| generation_config(&members));
+        let configured = |name: &str| field(generation.as_ref()?, name).as_u64();
         Ok(Self {
             format,
             model,
@@ -69,14 +71,10 @@ impl Call {
             output_max: OUTPUT_LIMITS
                 .iter()
                 .filter_map(|name| members.get(name))
-                .chain(
-                    (format == Format::Gemini)
-                        .then(|| field(&generation_config(&members), "maxOutputTokens").as_u64())
-                        .flatten(),
-                )
+                .chain(configured("maxOutputTokens"))
                 .max()
                 .filter(|tokens| *tokens > 0),
-            choices: members.get("n").unwrap_or(1).max(1),
+            choices: configured("candidateCount").or_else(|| members.get("n")).unwrap_or(1).max(1),
             input_estimate: estimate(text_bytes(&bytes)),
             translation: None,
             bytes,
@@ -212,4 +210,16 @@ pub(crate) fn text_bytes(body: &[u8]) -> usize {
         start = end + 1;
     }
     bytes + media
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_gemini_candidate_counts_as_a_choice() {
+        let body = r#"{"generationConfig": {"candidateCount": 8, "maxOutputTokens": 100}}"#;
+        let call = Call::parse(Format::Gemini, body.into()).unwrap();
+        assert_eq!((call.choices, call.output_max), (8, Some(100)));
+    }
 }
