@@ -188,7 +188,7 @@ fn decoded(root: Map<String, Value>, is_pruned: bool, problems: &mut Vec<String>
 }
 
 /// An object of those members that say something.
-pub(crate) fn object<const N: usize>(members: [(&str, Value); N]) -> Value {
+pub(crate) fn object<'a>(members: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
     let says = |value: &Value| match value {
         Value::Null => false,
         Value::String(text) => !text.is_empty(),

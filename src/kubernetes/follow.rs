@@ -19,6 +19,7 @@ use tracing::error;
 use super::access::Access;
 use super::client::Client;
 use super::draft::Draft;
+use super::names::Names;
 use super::objects::{Objects, Watched};
 use super::status::{self, Pace, Status};
 use super::watches::Watches;
@@ -75,6 +76,13 @@ impl Translation {
     pub fn of(draft: Draft) -> Self {
         let (configuration, problems) = draft.finish();
         Self { configuration, problems, statuses: Vec::new() }
+    }
+
+    /// Repeats `make` until no names collide, and reports the objects that were renamed.
+    pub(crate) fn settled(make: impl FnMut(&Names) -> (Draft, Vec<Status>)) -> Self {
+        let ((mut draft, statuses), renamed) = Names::default().settled(make);
+        draft.problems.extend(renamed);
+        Self { statuses, ..Self::of(draft) }
     }
 }
 

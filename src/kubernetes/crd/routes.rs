@@ -89,16 +89,23 @@ impl Spot<'_> {
         self.route.services.iter().any(|service| !service.middlewares.is_empty())
     }
 
+    /// A router for the requests of this route, with `more` members.
+    fn router<const N: usize>(self, more: [(&str, Value); N]) -> Value {
+        let matching: [(&str, Value); 4] = [
+            ("entryPoints", self.spec.entry_points.clone().into()),
+            ("rule", self.route.rule.as_str().into()),
+            ("ruleSyntax", self.route.syntax.as_str().into()),
+            ("priority", self.route.priority.into()),
+        ];
+        object(matching.into_iter().chain(more))
+    }
+
     /// Reports a route that cannot be served. If it may have a guard, returns a router that keeps its requests from other routers.
     fn refuse(self, problem: &str, parents: &[String], draft: &mut Draft) -> Option<Value> {
         self.tell(problem, draft);
         let Self { meta, spec, route, .. } = self;
         (self.may_have_guard() && !route.rule.is_empty()).then(|| {
-            object([
-                ("entryPoints", spec.entry_points.clone().into()),
-                ("rule", route.rule.as_str().into()),
-                ("ruleSyntax", route.syntax.as_str().into()),
-                ("priority", route.priority.into()),
+            self.router([
                 ("service", absent(&meta.namespace, &meta.name).into()),
                 ("parentRefs", parents.into()),
                 ("tls", spec.tls.as_ref().map(|_| json!({})).into()),
@@ -171,11 +178,7 @@ impl Context<'_> {
             }
             Err(problem) => return Err(problem),
         };
-        Ok(object([
-            ("entryPoints", spec.entry_points.clone().into()),
-            ("rule", route.rule.as_str().into()),
-            ("ruleSyntax", route.syntax.as_str().into()),
-            ("priority", route.priority.into()),
+        Ok(spot.router([
             ("middlewares", middlewares.into()),
             ("service", service.into()),
             ("parentRefs", parents.into()),
@@ -282,11 +285,7 @@ impl Context<'_> {
         let tls = spec.tls.as_ref().map(|tls| self.router_tls(meta, tls)).transpose()?;
         let balancer = |backend: &Backend| self.tcp_balancer(&meta.namespace, backend);
         let service = self.streams(spot, TCP_SERVICES, &balancer, draft);
-        Ok(object([
-            ("entryPoints", spec.entry_points.clone().into()),
-            ("rule", route.rule.as_str().into()),
-            ("ruleSyntax", route.syntax.as_str().into()),
-            ("priority", route.priority.into()),
+        Ok(spot.router([
             ("middlewares", middlewares.into()),
             ("service", service.into()),
             ("tls", tls.into()),

@@ -77,10 +77,7 @@ impl Translate for Ingresses {
     }
 
     fn translate(&self, objects: &Objects) -> Translation {
-        let names = Names::default();
-        let ((mut draft, statuses), told) = names.settled(|names| self.draft(objects, names));
-        draft.problems.extend(told);
-        Translation { statuses, ..Translation::of(draft) }
+        Translation::settled(|names| self.draft(objects, names))
     }
 }
 

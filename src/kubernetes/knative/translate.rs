@@ -103,10 +103,7 @@ impl Translate for Knative {
     }
 
     fn translate(&self, objects: &Objects) -> Translation {
-        let names = Names::default();
-        let ((mut draft, statuses), told) = names.settled(|names| draft(self, objects, names));
-        draft.problems.extend(told);
-        Translation { statuses, ..Translation::of(draft) }
+        Translation::settled(|names| draft(self, objects, names))
     }
 }
 
