@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
+use pontoon_base::percent::NOT_IN_QUERY_VALUE;
 use pontoon_state::records::Kind;
 use pontoon_upstream::{self as upstream, FetchError, Server, Transport};
 
@@ -15,7 +16,6 @@ use super::state::key_of;
 /// As in Caddy.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 const ASK_BYTES_MAX: usize = 1 << 20;
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-');
 
 /// Why `onDemand` cannot work.
 #[derive(Debug, thiserror::Error)]
@@ -79,7 +79,7 @@ impl Permission {
     /// False without an `ask` endpoint.
     pub(crate) async fn ask(&self, name: &str) -> Result<bool, AskError> {
         let Some((server, target)) = &self.ask else { return Ok(false) };
-        let target = format!("{target}{}", utf8_percent_encode(name, ESCAPED));
+        let target = format!("{target}{}", utf8_percent_encode(name, NOT_IN_QUERY_VALUE));
         let Ok(request) = Request::get(target).body(Bytes::new()) else { return Ok(false) };
         match server.fetch(request, false, ASK_TIMEOUT, ASK_BYTES_MAX).await?.status() {
             status if status.is_server_error() => Err(AskError::Status(status)),

@@ -5,15 +5,14 @@ use std::sync::Arc;
 use ::http::header::AUTHORIZATION;
 use ::http::{HeaderMap, HeaderName, Method, Uri};
 use bytes::Bytes;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
 use pontoon_ai_formats::{Failure, Format};
+use pontoon_base::percent::NOT_IN_QUERY_VALUE;
 use pontoon_identity::client::sensitive;
 use pontoon_service::ai::Provider;
 use pontoon_upstream::{Server, Transport};
 
 pub(crate) const ANTHROPIC_VERSION: &str = "2023-06-01";
-/// What is encoded in a segment of a path: all but the unreserved characters of RFC 3986.
-const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Its name in OpenTelemetry's conventions, its usual origin, and the path of its API.
 fn facts(provider: Provider) -> [&'static str; 3] {
@@ -129,7 +128,10 @@ impl Endpoint {
             if operation.model.bytes().all(|byte| byte == b'.') {
                 return Err(unfit());
             }
-            format!("{path}/model/{}/{action}", utf8_percent_encode(operation.model, SEGMENT))
+            format!(
+                "{path}/model/{}/{action}",
+                utf8_percent_encode(operation.model, NOT_IN_QUERY_VALUE)
+            )
         } else if self.provider == Provider::Vertex && operation.server == Format::Chat {
             format!("{path}/endpoints/openapi/chat/completions{query}")
         } else if self.provider == Provider::Vertex || operation.server == Format::Gemini {

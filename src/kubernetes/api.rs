@@ -3,7 +3,8 @@
 //! See <https://kubernetes.io/docs/reference/using-api/api-concepts/>.
 
 use ::http::Method;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
+use pontoon_base::percent::NOT_IN_QUERY_VALUE;
 use pontoon_http::Body;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -15,8 +16,6 @@ use super::objects::Kind;
 const PAGE_SIZE: &str = "500";
 /// The server ends a watch after this time, just before the client's read timeout.
 const WATCH_SECONDS: &str = "290";
-/// All but the unreserved characters of RFC 3986, section 2.3.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The objects of one kind, in one namespace or in all.
 pub(super) struct Api {
@@ -57,7 +56,7 @@ impl Api {
         let scope = if kind.cluster_wide || namespace.is_empty() {
             String::new()
         } else {
-            format!("/namespaces/{}", utf8_percent_encode(namespace, ESCAPED))
+            format!("/namespaces/{}", utf8_percent_encode(namespace, NOT_IN_QUERY_VALUE))
         };
         Self {
             client,
@@ -134,15 +133,15 @@ impl Api {
     }
 
     fn object_path(&self, name: &str) -> String {
-        format!("{}/{}", self.path, utf8_percent_encode(name, ESCAPED))
+        format!("{}/{}", self.path, utf8_percent_encode(name, NOT_IN_QUERY_VALUE))
     }
 }
 
 /// Leaves out parameters that are empty.
 fn with_query(path: &str, parameters: &[(&str, &str)]) -> String {
     let present = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let pairs =
-        present.map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, ESCAPED)));
+    let pairs = present
+        .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NOT_IN_QUERY_VALUE)));
     format!("{path}?{}", pairs.collect::<Vec<_>>().join("&"))
 }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use dns_update::Error;
 use dns_update::http::{HttpClient, HttpClientBuilder};
 use http::Method;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
+use pontoon_base::percent::NOT_IN_QUERY_VALUE;
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -17,8 +18,6 @@ const TRIES: u32 = 3;
 const EARLY: Duration = Duration::from_mins(5);
 /// Longest time that a token is believed to last.
 const LASTS_MAX: Duration = Duration::from_hours(12);
-/// All but what stands for itself (RFC 3986 §2.3).
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 
 /// One server, with what each request to it says.
@@ -167,7 +166,7 @@ pub(super) fn list_at<'a>(answer: &'a Value, place: &str) -> impl Iterator<Item 
 
 /// A part of a URL or of a form, encoded.
 pub(super) fn escaped(text: &str) -> String {
-    utf8_percent_encode(text, RESERVED).to_string()
+    utf8_percent_encode(text, NOT_IN_QUERY_VALUE).to_string()
 }
 
 /// Fields of a form or a query, encoded.

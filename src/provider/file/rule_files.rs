@@ -115,7 +115,7 @@ impl Reader<'_> {
                 "{path}: a firewall can name {FILES_MAX} files and {BYTES_MAX} bytes at most"
             ));
         }
-        Ok(file.0.trim_start_matches('\u{feff}').to_owned())
+        Ok(file.0)
     }
 
     fn fail(&mut self, from: &str, name: &str, error: &str) {

@@ -35,7 +35,7 @@ impl ReadPaths {
 
     /// `messages` are those of `body`.
     pub(super) fn check(&self, body: &[u8], messages: &[Value]) -> Result<(), Error> {
-        let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
+        let body = json::without_mark(body);
         let Duplicate(duplicate) = serde_json::from_slice(body)?;
         let twin = || messages.iter().find_map(|message| self.twin(message, "mcp."));
         if let Some(name) = duplicate.as_deref().or_else(twin) {
