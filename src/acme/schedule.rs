@@ -118,7 +118,6 @@ pub(crate) fn is_covered(is_listed: &dyn Fn(&str) -> bool, name: &str) -> bool {
     is_listed(name) || wildcard_for(name).is_some_and(|wildcard| is_listed(&wildcard))
 }
 
-/// Decides.
 pub(crate) fn decide(facts: &Facts<'_>) -> Decision {
     let mut decision = Decision::default();
     let mut wanted = missing(facts);

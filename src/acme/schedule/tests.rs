@@ -130,7 +130,7 @@ fn a_wildcard_that_is_asked_for_spares_orders_and_no_name_is_ordered_twice() {
     assert!(world.due().is_empty(), "no such resolver");
 }
 
-/// A wildcard without `dnsChallenge`, or one name without an address, kept all certificates back that share a name.
+/// A wildcard without `dnsChallenge`, or a name without an address, must not delay certificates that share a name.
 #[test]
 fn an_order_that_fails_keeps_no_other_waiting() {
     let failed = || Record { failures: 1, next_try: NOW + 60, ..Record::default() };
@@ -172,7 +172,7 @@ fn a_requested_renewal_that_failed_is_retried_after_its_backoff() {
     assert_eq!(decide(false, NOW), (0, false));
 }
 
-/// A leader whose clock was ahead for seconds had stored its pause: nobody tried again for as long as it was ahead.
+/// A backoff that was stored while the clock was ahead would delay the retry by the same offset.
 #[test]
 fn a_pause_that_a_wrong_clock_has_stored_does_not_count() {
     let due = |failed_at, next_try| {
@@ -190,7 +190,7 @@ fn a_pause_that_a_wrong_clock_has_stored_does_not_count() {
     assert_eq!(noted.unused_since, NOW, "else it would be kept for years");
 }
 
-/// After some hours without an authority a certificate of a day ended, though the authority was there again.
+/// A one-day certificate must not expire during the backoff that follows an outage of its CA.
 #[test]
 fn what_lives_shortly_is_tried_again_soon() {
     assert_eq!([1, 9, 99].map(|n| pause(n, None, Some(DAY))), [60, 3600, 3600]);
@@ -323,7 +323,7 @@ fn what_nobody_asks_for_is_renewed_for_thirty_days_and_goes_when_it_ends() {
     assert_eq!(over.records, BTreeMap::from([(place(&["a.test"]), None)]));
 }
 
-/// Whoever had gone over to another resolver got no certificate from it before the old one had ended.
+/// After a switch of resolvers, the new certificate is needed before the old one expires.
 #[test]
 fn another_resolver_takes_over_before_the_certificate_ends() {
     let unused = |days: u64| {
@@ -336,7 +336,7 @@ fn another_resolver_takes_over_before_the_certificate_ends() {
     assert_eq!(unused(30), [(("other".to_owned(), "a.test".to_owned()), names(&["a.test"]))]);
 }
 
-/// One that had been sold, say, was asked for with the others until their certificate had ended.
+/// A name that can no longer be validated, such as a sold domain, would fail each renewal.
 #[test]
 fn a_name_that_nobody_asks_for_does_not_end_the_others() {
     let due = |failures| {
