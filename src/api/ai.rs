@@ -167,10 +167,7 @@ impl Inner {
             Reply::Stored { revision, .. } => revision,
             Reply::Unchanged | Reply::Conflict { .. } => return Ok(None),
             Reply::Refused { reason, .. } => {
-                return Err(Problem::new(
-                    StatusCode::UNPROCESSABLE_ENTITY,
-                    format!("rejected: {reason}"),
-                ));
+                return Err(Problem::rejected(&reason));
             }
         };
         let is_applied = match store.cluster().filter(|_| head.query.get("wait") == Some("all")) {

@@ -32,7 +32,7 @@ fn shown(entry: &Entry) -> Value {
     json!({
         "address": index::text(entry.network),
         "reason": entry.reason,
-        "until": certificates::instant(entry.until.as_secs().try_into().unwrap_or(i64::MAX)),
+        "until": certificates::timestamp(entry.until),
         "middleware": Some(&entry.middleware).filter(|name| !name.is_empty()),
         "stored": entry.is_stored,
     })
@@ -90,9 +90,7 @@ impl Inner {
         let bans = &self.parts.plugins.loaded.bans;
         self.await_records().await;
         let revision = bans.add(self.replica(), &networks, duration, &reason).await?;
-        let until = certificates::instant(
-            (pontoon_base::clock::now() + duration).as_secs().try_into().unwrap_or(i64::MAX),
-        );
+        let until = certificates::timestamp(pontoon_base::clock::now() + duration);
         let warnings = Vec::from_iter((!bans.are_enforced()).then_some(NOT_ENFORCED));
         let addresses: Vec<_> = networks.into_iter().map(index::text).collect();
         let body = json!({"addresses": addresses, "until": until, "warnings": warnings});

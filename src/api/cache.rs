@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use http::StatusCode;
+use pontoon_ai_formats::json::set;
 use pontoon_cache::purge::{Error, Purge};
 use pontoon_cache::report::OfMiddleware;
 use pontoon_http::Response;
 use serde_json::{Value, json};
 
 use super::answer;
-use super::certificates::set;
 use super::parts::{Asked, Inner};
 use super::problem::Problem;
 
@@ -79,7 +79,7 @@ impl Inner {
                         states
                             .iter()
                             .map(|(peer, state)| json!({"peer": peer, "state": state}))
-                            .collect(),
+                            .collect::<Value>(),
                     );
                 }
             }

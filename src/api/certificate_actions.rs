@@ -7,6 +7,7 @@ use pontoon_acme::book::Batch;
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::operations::{Action, Operation, Reason};
 use pontoon_acme::state::{self, Place, key_of};
+use pontoon_ai_formats::json::set;
 use pontoon_base::clock;
 use pontoon_cluster::{Reply, Revision};
 use pontoon_control::acme::propose;
@@ -94,7 +95,7 @@ impl Inner {
         let result = tokio::time::timeout(OPERATION_WAIT, result).await.ok().flatten();
         let is_done =
             result.transpose().map_err(|why| Problem::new(StatusCode::BAD_GATEWAY, why))?.is_some();
-        certificates::set(&mut body, "done", json!(is_done));
+        set(&mut body, "done", json!(is_done));
         Ok(answer(if is_done { StatusCode::OK } else { StatusCode::ACCEPTED }, &body))
     }
 
@@ -155,9 +156,7 @@ impl Inner {
                 StatusCode::CONFLICT,
                 "a certificate was renewed meanwhile; those imported before it are kept: retry",
             )),
-            Reply::Refused { reason, .. } => {
-                Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("rejected: {reason}")))
-            }
+            Reply::Refused { reason, .. } => Err(Problem::rejected(&reason)),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::state::{Record, key_of, place_of};
+use pontoon_ai_formats::json::set;
 use pontoon_base::hex;
 use pontoon_tls::Pair;
 use serde_json::{Value, json};
@@ -152,10 +153,6 @@ pub(super) fn find(inventory: &Inventory, configured: &[Arc<Pair>], name: &str) 
     tests.iter().find_map(|test| all.iter().find(|row| test(row))).map(|row| row.to_json(inventory))
 }
 
-pub(super) fn set(object: &mut Value, field: &str, value: Value) {
-    object[field] = value;
-}
-
 pub(super) fn add_order(one: &mut Value, record: &Record, served: bool) {
     one["state"] = json!(match record {
         Record { order: Some(_), .. } => "ordering",
@@ -174,6 +171,11 @@ pub(super) fn add_order(one: &mut Value, record: &Record, served: bool) {
     if !record.last_error.is_empty() {
         one["lastError"] = json!(record.last_error);
     }
+}
+
+/// A time since 1970, in RFC 3339.
+pub(super) fn timestamp(time: std::time::Duration) -> String {
+    instant(i64::try_from(time.as_secs()).unwrap_or(i64::MAX))
 }
 
 pub(super) fn instant(seconds: i64) -> String {

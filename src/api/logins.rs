@@ -1,7 +1,5 @@
 //! `/api/logins`: lists and ends the sessions of `plugin.oidc`.
 
-use std::time::Duration;
-
 use http::StatusCode;
 use pontoon_cluster::records::{Kind, Table};
 use pontoon_http::Response;
@@ -13,15 +11,13 @@ use super::problem::Problem;
 use super::{answer, certificates, list};
 
 fn shown(login: &Listed) -> Value {
-    let instant =
-        |time: Duration| certificates::instant(time.as_secs().try_into().unwrap_or(i64::MAX));
     json!({
         "id": login.id(),
         "user": login.user,
         "subject": login.subject,
         "middleware": login.middleware,
-        "since": instant(login.since),
-        "until": instant(login.until),
+        "since": certificates::timestamp(login.since),
+        "until": certificates::timestamp(login.until),
     })
 }
 

@@ -92,10 +92,7 @@ impl Inner {
         }
         let revision = match self.parts.store.patch(patch, &asked.head.author).await? {
             Reply::Refused { reason, .. } => {
-                return Err(Problem::new(
-                    StatusCode::UNPROCESSABLE_ENTITY,
-                    format!("rejected: {reason}"),
-                ));
+                return Err(Problem::rejected(&reason));
             }
             _ => self.parts.store.documents().revision,
         };

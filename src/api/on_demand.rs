@@ -7,6 +7,7 @@ use pontoon_acme::book::Batch;
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::on_demand::is_host_name;
 use pontoon_acme::state::{key_of, place_of};
+use pontoon_ai_formats::json::set;
 use pontoon_cluster::Revision;
 use pontoon_cluster::records::{Kind, Write};
 use pontoon_http::Response;
@@ -121,11 +122,7 @@ fn state(inventory: &Inventory, resolver: &str, name: &str) -> Value {
         certificates::add_order(&mut shown, &record.unwrap_or_default(), certificate.is_some());
     }
     if let Some(certificate) = certificate {
-        certificates::set(
-            &mut shown,
-            "notAfter",
-            json!(certificates::instant(certificate.pair.not_after)),
-        );
+        set(&mut shown, "notAfter", json!(certificates::instant(certificate.pair.not_after)));
     }
     shown
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use pontoon_ai::gateway::Gateway;
+use pontoon_ai_formats::json::set;
 use pontoon_cluster::{Cluster, Replica, Revision};
 use pontoon_compile::Settings;
 use pontoon_compile::validation::Verdict;
@@ -280,21 +281,27 @@ impl Inner {
         revision: Revision,
         mut body: Value,
     ) -> Value {
-        let (timeout, mut set) = (self.parts.timeout, |name: &str, value| {
-            super::certificates::set(&mut body, name, value);
-        });
-        set("revision", json!(revision));
+        let timeout = self.parts.timeout;
+        set(&mut body, "revision", json!(revision));
         if let Some(cluster) =
             self.parts.store.cluster().filter(|_| head.query.get("wait") == Some("all"))
         {
             let peers = cluster.wait_all(revision, timeout).await;
-            set("applied", json!(peers.iter().all(|(_, done)| *done)));
+            set(&mut body, "applied", json!(peers.iter().all(|(_, done)| *done)));
             set(
+                &mut body,
                 "peers",
-                peers.iter().map(|(name, done)| json!({"name": name, "applied": done})).collect(),
+                peers
+                    .iter()
+                    .map(|(name, done)| json!({"name": name, "applied": done}))
+                    .collect::<Value>(),
             );
         } else {
-            set("applied", json!(self.parts.readiness.view.reached(revision, timeout).await));
+            set(
+                &mut body,
+                "applied",
+                json!(self.parts.readiness.view.reached(revision, timeout).await),
+            );
         }
         body
     }

@@ -1,14 +1,15 @@
 //! `/api/plugins`, `/api/waf` and `/api/geoip`: what plugins and firewalls do on all peers, and the installation of their files.
 
 use http::StatusCode;
+use pontoon_ai_formats::json::set;
 use pontoon_control::documents::PublishError;
 use pontoon_http::{Response, geo};
 use pontoon_plugins::{Error, Upload};
 use serde_json::json;
 
+use super::answer;
 use super::parts::{Asked, Head, Inner};
 use super::problem::Problem;
-use super::{answer, certificates};
 
 impl Inner {
     pub(super) async fn plugins(&self) -> Response {
@@ -52,7 +53,7 @@ impl Inner {
                 .parse()
                 .map_err(|_error| Problem::bad_request(format!("`{text}` is not an IP address")))?;
             let country = geo::COUNTRIES.get(address);
-            certificates::set(
+            set(
                 &mut all,
                 "found",
                 json!({"country": country.as_ref().map(geo::Country::as_str), "asn": geo::NETWORKS.get(address)}),

@@ -76,6 +76,11 @@ impl Problem {
         Self::new(StatusCode::NOT_FOUND, detail)
     }
 
+    /// 422 for a command that the state machine has refused.
+    pub(crate) fn rejected(reason: &str) -> Self {
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, format!("rejected: {reason}"))
+    }
+
     /// 422 with all that is wrong.
     pub(crate) fn invalid(mistakes: &[Mistake]) -> Self {
         let count = mistakes.len();

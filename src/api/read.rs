@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{StatusCode, header};
+use pontoon_ai_formats::json::set;
 use pontoon_cluster::{Cluster, Documents, Revision};
 use pontoon_control::peer_problems::PeerProblem;
 use pontoon_http::Response;
@@ -53,11 +54,7 @@ impl Inner {
             .valid_login(head.login.as_ref())
             .filter(|_| self.token_role(&head.headers).is_none())
         {
-            super::certificates::set(
-                &mut own,
-                "login",
-                json!({"user": login.0.name, "logoutUrl": login.0.logout}),
-            );
+            set(&mut own, "login", json!({"user": login.0.name, "logoutUrl": login.0.logout}));
         }
         Ok(answer(StatusCode::OK, &own))
     }
@@ -167,7 +164,7 @@ impl Inner {
             &self.parts.addresses,
         );
         let mut explained = explained.map_err(Problem::bad_request)?;
-        super::certificates::set(&mut explained, "revision", json!(now.revision));
+        set(&mut explained, "revision", json!(now.revision));
         Ok((head.visible(explained), asked.into_head()))
     }
 

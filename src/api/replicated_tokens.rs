@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::answer;
-use super::certificates::{instant, now};
+use super::certificates::timestamp;
 use super::parts::{Head, Inner, broken, number};
 use super::problem::Problem;
 use super::tokens::{self, Role, Token};
@@ -86,8 +86,12 @@ impl Inner {
             ));
         }
         let (token, sha256) = tokens::generate().ok_or_else(broken)?;
-        let entry =
-            Stored { role: role.clone(), sha256, created: instant(now()), by: head.author.clone() };
+        let entry = Stored {
+            role: role.clone(),
+            sha256,
+            created: timestamp(clock::now()),
+            by: head.author.clone(),
+        };
         let set = vec![(
             name.clone(),
             serde_json::to_vec(&entry).unwrap_or_default().into(),
@@ -162,7 +166,7 @@ impl Inner {
             .ok_or_else(|| Problem::bad_request(format!("`uses` must be from 1 to {USES_MAX}")))?;
         let token = self.parts.admission.as_ref().ok_or_else(broken)?.invite(ttl, uses);
         let token = token.map_err(|reason| Problem::new(StatusCode::CONFLICT, reason))?;
-        let expires = instant(i64::try_from((clock::now() + ttl).as_secs()).unwrap_or(i64::MAX));
+        let expires = timestamp(clock::now() + ttl);
         Ok(answer(
             StatusCode::CREATED,
             &json!({ "token": token, "uses": uses, "expires": expires }),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
+use pontoon_ai_formats::json::set;
 use pontoon_cluster::{Document, Expected, PatchDocument, Reply, Revision};
 use pontoon_compile::Report;
 use pontoon_control as control;
@@ -310,9 +311,7 @@ impl Inner {
             let decision = Decision {
                 state,
                 by: head.author.clone(),
-                since: certificates::instant(
-                    i64::try_from(pontoon_base::clock::now().as_secs()).unwrap_or(0),
-                ),
+                since: certificates::instant(certificates::now()),
             };
             if !dry {
                 revision = self.decide(head, key, expected, &decision).await?;
@@ -321,17 +320,17 @@ impl Inner {
         }
         let mut answered = found.to_json();
         if dry {
-            certificates::set(&mut answered, "revision", json!(revision));
-            certificates::set(&mut answered, "dryRun", json!(true));
+            set(&mut answered, "revision", json!(revision));
+            set(&mut answered, "dryRun", json!(true));
         } else {
             answered = self.with_progress(head, revision, answered).await;
         }
-        certificates::set(&mut answered, "term", json!(store.replica().term()));
+        set(&mut answered, "term", json!(store.replica().term()));
         if state != State::Ready && !self.takes_new(&found) {
             let service = &found.service;
             let warning =
                 format!("no server of `{service}` accepts new sessions now: they get 503");
-            certificates::set(&mut answered, "warnings", json!([warning]));
+            set(&mut answered, "warnings", json!([warning]));
         }
         Ok(answer(StatusCode::OK, &answered))
     }
@@ -355,9 +354,7 @@ impl Inner {
             Reply::Stored { revision, .. } => Ok(revision),
             Reply::Unchanged => Ok(self.parts.store.documents().revision),
             Reply::Conflict { current, .. } => Err(Problem::precondition(current)),
-            Reply::Refused { reason, .. } => {
-                Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("rejected: {reason}")))
-            }
+            Reply::Refused { reason, .. } => Err(Problem::rejected(&reason)),
         }
     }
 

@@ -540,9 +540,7 @@ fn accepted(applied: Applied) -> Result<Applied, Problem> {
         Reply::Refused { reason, kind: Refusal::TooLarge } => {
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, reason.clone())
         }
-        Reply::Refused { reason, kind: Refusal::Other } => {
-            Problem::new(StatusCode::UNPROCESSABLE_ENTITY, format!("rejected: {reason}"))
-        }
+        Reply::Refused { reason, kind: Refusal::Other } => Problem::rejected(reason),
     };
     Err(problem.with("term", json!(applied.term)))
 }

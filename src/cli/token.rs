@@ -76,10 +76,8 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
         None => for_file(arguments.name.as_deref().unwrap_or_default(), arguments.role)?,
         Some(Command::Create { name, role, api }) => {
-            let mut call = Call::new("POST", "/api/tokens");
-            call.body = json!({ "name": name, "role": role.as_str() }).to_string().into();
-            call.headers.push(("Content-Type", "application/json".to_owned()));
-            let created = &api.json(&call)?;
+            let body = json!({ "name": name, "role": role.as_str() });
+            let created = &api.json(&Call::json("POST", "/api/tokens", &body))?;
             output::line(created["token"].as_str().unwrap_or_default());
             report_late_peers(created, "accepts");
         }
