@@ -136,7 +136,6 @@ mod tests {
         assert_eq!(quoted("it's"), r"'it'\''s'");
     }
 
-    /// A port in use was told as "Address already in use (os error 98): Address already in use (os error 98)".
     #[test]
     fn no_cause_is_told_twice() {
         let error = |context: &'static str| anyhow::anyhow!("in use").context(context);

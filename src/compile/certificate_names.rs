@@ -3,7 +3,7 @@
 use pontoon_config::reason::{About, Reason};
 use pontoon_config::value::Domain;
 
-/// Why no certificate is got for a router, where its names are such that none can have.
+/// Why no certificate is requested for a router, if one of its names cannot be in a certificate.
 pub(super) fn no_certificate(
     resolver: &str,
     domains: &[Domain],

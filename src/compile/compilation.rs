@@ -25,7 +25,7 @@ pub struct Compiled {
     pub checkers: Vec<Arc<Checker>>,
     /// The configured certificates, with the default one.
     pub certificates: Arc<[Arc<pontoon_tls::Pair>]>,
-    /// Those of them that metrics and the API tell of.
+    /// Those of them that metrics and the API list.
     pub listed_certificates: Arc<[Arc<pontoon_tls::Pair>]>,
     pub(super) memory: Arc<Memory>,
 }

@@ -61,7 +61,7 @@ pub struct RouterReport<O = router::Options> {
 pub struct Applied {
     pub entry_points: Texts,
     pub observability: Observability,
-    /// Qualified name of the TLS options that its names are shaken with; `None` without TLS.
+    /// Qualified name of the TLS options for handshakes with its hosts; `None` without TLS.
     pub tls: Option<Text>,
 }
 

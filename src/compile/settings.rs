@@ -40,11 +40,11 @@ pub struct Settings {
     pub default_transport: Arc<Transport>,
     /// `default@internal` of TCP.
     pub default_tcp_transport: Arc<tcp::Transport>,
-    /// Who we are to servers that are verified by SPIFFE; `None` where nobody tells.
+    /// The SPIFFE identity for upstream connections; `None` without a Workload API.
     pub identity: Option<Identity>,
     /// Requests may be traced: routers and middlewares get spans.
     pub traced: bool,
-    /// What limits count by that hold over all peers.
+    /// The state of cluster-wide limits.
     pub limits: Arc<Limits>,
     /// What `plugin` middlewares can name.
     pub plugins: Arc<Registry>,
@@ -91,7 +91,7 @@ impl Settings {
 /// The provider whose routers may name ports.
 const GATEWAYS: &str = "kubernetesgateway";
 
-/// What ports add that are no more than that.
+/// The models of ports that have no configured entry point.
 static CONNECTIONS: LazyLock<Model> = LazyLock::new(Model::default);
 
 static DATAGRAMS: LazyLock<Model> = LazyLock::new(|| Model { udp: true, ..Model::default() });

@@ -1,4 +1,4 @@
-//! Configuration: leaf values, the tree that every source decodes to, and the tables of contents.
+//! Configuration: leaf values, the tree that every source decodes to, and the decoder.
 
 // The code that `#[options]` generates names this crate, here as elsewhere.
 extern crate self as pontoon_config;

@@ -502,7 +502,7 @@ fn a_redirection_to_nowhere_is_named() {
     }
 }
 
-/// `log.level`: a level that is none was taken for ERROR without a word.
+/// `log.level`: an unknown level means ERROR, with a warning.
 #[test]
 fn an_unknown_level_is_named() {
     let warnings = |level: &str| yaml(&format!("log: {{level: {level}}}")).unwrap().warning_lines();

@@ -46,7 +46,7 @@ impl Kept {
         self.origin.as_deref().unwrap_or(&self.name)
     }
 
-    /// Qualified name of the TLS options that its names are shaken with; `None` without TLS.
+    /// Qualified name of the TLS options for handshakes with its hosts; `None` without TLS.
     pub(crate) fn tls(&self) -> Option<&Text> {
         self.report.applied.as_ref()?.tls.as_ref()
     }

@@ -23,7 +23,7 @@ pub(crate) struct Context<'a> {
     pub maintenance: &'a pontoon_middleware::maintenance::Routers,
 }
 
-/// A router on its way: options with the entry point's model applied.
+/// A router being compiled: options with the entry point's model applied.
 #[derive(Clone)]
 pub(crate) struct Draft {
     pub name: Arc<str>,
