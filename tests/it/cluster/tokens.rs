@@ -57,7 +57,6 @@ async fn written_credentials_are_masked_without_a_token() {
         "servers",
         "explain?url=http://a/",
         "problems",
-        "support-dump",
     ] {
         let path = &format!("/api/{path}");
         let call = Call { method: "GET", path, token: Some(""), ..Call::default() };
@@ -65,6 +64,12 @@ async fn written_credentials_are_masked_without_a_token() {
         assert_eq!(answer.status, 200, "{path}");
         assert!(!answer.text().contains("hunter2"), "{path}: {}", answer.text());
     }
+    let call =
+        Call { method: "GET", path: "/api/support-dump", token: Some(""), ..Call::default() };
+    let packed = peers.send(1, &call).await;
+    assert_eq!(packed.status, 200);
+    let dump = std::io::read_to_string(flate2::read::GzDecoder::new(&*packed.body)).unwrap();
+    assert!(dump.contains("key@cluster") && !dump.contains("hunter2"), "{dump}");
     assert_eq!(peers.call(1, "GET", "/api/http/services?search=hunter").await.text().trim(), "[]");
     assert!(peers.call(1, "GET", "/api/http/middlewares").await.text().contains("hunter2"));
 }
