@@ -84,7 +84,7 @@ impl Noise {
             sleep(Duration::from_millis(500)).await;
             let is_settled = match self {
                 Self::SlowDownloads => before > 1 << 20,
-                // More than a connection was once allowed in all.
+                // Enough to reveal a limit on the total cancels of a connection.
                 Self::Canceling => before > 500,
                 // All buffers are full, which also shows that they are bounded.
                 _ => before > 0 && produced.load(Relaxed) == before,

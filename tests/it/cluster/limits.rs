@@ -123,7 +123,7 @@ async fn a_rate_limit_holds_over_all_peers_while_their_leader_dies() {
     }
 }
 
-/// The leader took "connection refused" for the end of a process, and lent the share of a peer that went on serving.
+/// A refused connection does not prove that a process has exited, so the leader must not lend its share at once.
 #[tokio::test]
 async fn a_rate_limit_holds_while_a_firewall_rejects_a_peer_that_serves() {
     for (mode, least) in [("share", 0.5), ("deny", 0.75)] {

@@ -61,7 +61,7 @@ async fn spend(peers: &Peers, peer: usize, most: u64) -> u64 {
     tokens
 }
 
-/// The only peer that knew of the spending was killed, and then made a majority with one that was away.
+/// The only peer that knows of the spending is killed, and then forms a majority with one that was away.
 #[tokio::test]
 async fn a_restarted_peer_does_not_let_a_quota_be_spent_twice() {
     let mut peers = Peers::start("").await;
