@@ -93,6 +93,9 @@ impl Ticket {
 }
 
 impl Invitation {
+    /// The document that counts the uses of join tokens. Each token has one entry, which grows with each use.
+    pub const USES_DOCUMENT: &str = ".joins";
+
     /// A token of the cluster whose secrets are `lines`.
     pub fn new(lines: &[String], terms: Terms, addresses: Vec<String>) -> Result<Self, tls::Error> {
         let secrets = secret::parse(lines)?;

@@ -1,6 +1,7 @@
 //! Restores a backup. Its records are too many for one command, so they are written first, in batches. One last command
 //! replaces the documents and deletes all other records: no certificate of the backup is ever missing.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use crate::backup::{self, Batches};
 use crate::platform::Work;
 use crate::proposals::{Applied, ProposeError};
 use crate::reads::ReadError;
-use crate::{BackupError, Cluster};
+use crate::{BackupError, Cluster, Document, Invitation, Value};
 
 /// Why a backup was not restored.
 #[derive(Debug, thiserror::Error)]
@@ -58,11 +59,17 @@ impl Cluster {
         let (keyring, source) = (Arc::clone(&self.0.keyring), open()?);
         let (documents, batches) = self.compute(move || backup::read(keyring, source)).await??;
         let stale_records = self.replica().has_records().then_some(before);
-        let operation = Operation::Restore(Restore { force, stale_records, ..documents });
-        let command = Command { operation, author: author.to_owned(), idempotency };
+        let mut restore = Restore { force, stale_records, ..documents };
         let mut written = Revision(0);
         let restored = async {
             self.restore_records(batches, &mut written).await?;
+            // A machine may have joined while the records were written.
+            self.linearizable().await?;
+            if let Some(uses) = self.replica().document(Invitation::USES_DOCUMENT) {
+                keep_token_uses(&mut restore, &uses);
+            }
+            let operation = Operation::Restore(restore);
+            let command = Command { operation, author: author.to_owned(), idempotency };
             accepted(self.propose(command).await?)
         };
         match restored.await {
@@ -109,6 +116,18 @@ impl Cluster {
         let done = self.run(async move { host.run(Work::Compute, job).await }).await;
         done.and_then(Result::ok).ok_or(ProposeError::Shutdown)
     }
+}
+
+/// Adds the `current` uses of join tokens to those of the backup, so that no used token becomes valid again.
+fn keep_token_uses(restore: &mut Restore, current: &Document) {
+    let saved = restore.documents.extract_if(.., |(name, _)| *name == Invitation::USES_DOCUMENT);
+    let mut uses: BTreeMap<String, Value> = saved.flat_map(|(_, entries)| entries).collect();
+    for (token, entry) in &current.entries {
+        if uses.get(&**token).is_none_or(|saved| saved.len() <= entry.bytes.len()) {
+            uses.insert(token.to_string(), entry.bytes.clone());
+        }
+    }
+    restore.documents.push((Invitation::USES_DOCUMENT.to_owned(), uses.into_iter().collect()));
 }
 
 fn accepted(applied: Applied) -> Result<Applied, Error> {

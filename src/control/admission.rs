@@ -12,7 +12,7 @@ use pontoon_config::value::read_text;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
-const DOCUMENT: &str = ".joins";
+const DOCUMENT: &str = Invitation::USES_DOCUMENT;
 /// Longest validity of a token.
 pub const TTL_MAX: Duration = Duration::from_hours(7 * 24);
 pub const TTL_DEFAULT: Duration = Duration::from_hours(1);

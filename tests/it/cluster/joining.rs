@@ -80,3 +80,18 @@ async fn a_wrong_token_changes_nothing() {
     assert_rejected(&peers, &short, "has expired").await;
     text(&join(&peers, "edge-4", &good).await.1);
 }
+
+#[tokio::test]
+async fn a_restore_makes_no_used_token_valid_again() {
+    let peers = Peers::start("").await;
+    let token = token(&peers, &["--uses=2"]).await;
+    let backup = |name: &str| format!("{}/before-{name}", peers.folder.path().display());
+    for name in ["a", "b"] {
+        text(&peers.cli(0, &["cluster", "backup", &backup(name)]).await);
+        text(&join(&peers, name, &token).await.1);
+    }
+    for name in ["a", "b"] {
+        text(&peers.cli(0, &["cluster", "restore", "--force", &backup(name)]).await);
+        assert_rejected(&peers, &token, "already been used, by a, b").await;
+    }
+}
