@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use pontoon_acme::book::{Asked, Batch, Book, BookError};
 use pontoon_acme::inventory::Inventory;
 use pontoon_acme::state::{Key, encoded};
+use pontoon_base::backoff::Backoff;
 use pontoon_base::clock;
 use pontoon_cluster::{Applied, Command, Operation, ProposeError, Reply, Revision};
 use tokio::sync::watch;
@@ -18,8 +19,8 @@ use crate::follow::View;
 
 /// Longest wait for all peers to have the answer to a challenge.
 const EVERYWHERE_MAX: Duration = Duration::from_secs(10);
-/// Between two tries of a new leader.
-const SOON: Duration = Duration::from_millis(200);
+/// Between two tries of a new leader. The maximum is low, because all orders wait.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(3));
 /// Appears in the history of the documents.
 const AUTHOR: &str = "acme";
 
@@ -62,14 +63,26 @@ impl Shelf {
 
     /// From now on no earlier leader can store anything about orders, and all that they have stored is known here.
     pub(super) async fn take_office(&self) {
-        loop {
-            match self.commit(Batch::of_entry(Key::Term, Some(encoded(&self.term)))).await {
-                Ok(revision) if self.view.reached(revision, EVERYWHERE_MAX).await => return,
-                Ok(_) => {}
-                Err(error) => warn!(%error, "certificate orders are delayed"),
+        retry(|| self.store_term()).await;
+    }
+
+    /// Returns whether the term is stored, and applied on this peer.
+    async fn store_term(&self) -> bool {
+        match self.commit(Batch::of_entry(Key::Term, Some(encoded(&self.term)))).await {
+            Ok(revision) => self.view.reached(revision, EVERYWHERE_MAX).await,
+            Err(error) => {
+                warn!(%error, "certificate orders are delayed");
+                false
             }
-            tokio::time::sleep(SOON).await;
         }
+    }
+}
+
+/// Repeats `attempt` until it returns true.
+async fn retry<F: Future<Output = bool>>(mut attempt: impl FnMut() -> F) {
+    let mut backoff = BACKOFF;
+    while !attempt().await {
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
@@ -129,5 +142,17 @@ impl Book for Shelf {
         } else {
             Err(BookError(format!("not applied in time by: {}", late.join(", "))))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_new_leader_waits_longer_after_each_failure() {
+        let (start, mut results) = (tokio::time::Instant::now(), [false, false, true].into_iter());
+        retry(|| std::future::ready(results.next().unwrap())).await;
+        assert!(start.elapsed() >= Duration::from_millis(200 + 400));
     }
 }
