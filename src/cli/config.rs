@@ -1,6 +1,5 @@
 //! `pontoon config`: reads and changes the document of the provider `cluster` through any peer.
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -8,7 +7,7 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use pontoon_api::OBJECT_KINDS;
 use pontoon_config::decode::nearest;
-use pontoon_config::encoding::{read_text, text_of};
+use pontoon_config::encoding::read_text;
 use serde_json::Value;
 
 use super::client::{Api, escape, parsed, print};
@@ -304,9 +303,8 @@ fn media_type(file: &Path) -> &'static str {
 /// The text in UTF-8 without a byte order mark, as the API takes it.
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
     if file == Path::new("-") {
-        let mut bytes = Vec::new();
-        std::io::stdin().take(super::FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-        return Ok(text_of(&bytes).context("reading standard input")?.into_bytes());
+        let text = super::read_piped(std::io::stdin()).context("reading standard input")?;
+        return Ok(text.into_bytes());
     }
     read_text(file).map(String::into_bytes).with_context(|| format!("reading {}", file.display()))
 }

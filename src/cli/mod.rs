@@ -33,10 +33,11 @@ mod token;
 mod upload;
 mod waf;
 
+use std::io::Read;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use pontoon_config::value::read_text;
+use pontoon_config::value::{read_text, text_of};
 use pontoon_presence::helper;
 use pontoon_startup::{self as startup, Inputs, LoadError, Loaded};
 
@@ -239,9 +240,24 @@ fn read_bounded(path: &std::path::Path) -> std::io::Result<String> {
     read_text(path)
 }
 
+/// The text of a configuration whose size is not known in advance.
+fn read_piped(input: impl Read) -> std::io::Result<String> {
+    let mut bytes = Vec::new();
+    if input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+        return Err(std::io::Error::other(format!("too large: {FILE_BYTES_MAX} bytes at most")));
+    }
+    text_of(&bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn piped_input_over_the_limit_is_rejected() {
+        let error = read_piped(std::io::repeat(b' ')).map(drop).unwrap_err();
+        assert_eq!(error.to_string(), "too large: 67108864 bytes at most");
+    }
 
     /// Otherwise clap finds a name that is used twice only when its command is run.
     #[test]

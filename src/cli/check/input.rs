@@ -1,13 +1,12 @@
 //! What is to be checked: a file, or standard input.
 
-use std::io::{self, Read as _};
+use std::io;
 use std::path::Path;
 
 use pontoon_config::decode::Error;
 use pontoon_config::node::{Document, Format};
-use pontoon_config::value::text_of;
 
-use crate::cli::{FILE_BYTES_MAX, read_bounded};
+use crate::cli::{read_bounded, read_piped};
 
 /// A text with startup or dynamic configuration, or both.
 pub(super) struct Input {
@@ -28,7 +27,7 @@ impl Input {
                 "the name of a configuration file must end in .toml, .yaml, .yml or .json";
             return Err(failed(message.to_owned()));
         }
-        let text = if is_piped { piped() } else { read_bounded(path) };
+        let text = if is_piped { read_piped(io::stdin()) } else { read_bounded(path) };
         let text = text.map_err(|error| failed(format!("cannot read the file: {error}")))?;
         Ok(Self { name, format: format.unwrap_or_else(|| format_of(&text)), text })
     }
@@ -37,14 +36,6 @@ impl Input {
     pub(super) fn parse(&self) -> Result<Document, Error> {
         Document::parse(&self.name, &self.text, self.format).map(Document::handmade)
     }
-}
-
-fn piped() -> io::Result<String> {
-    let mut bytes = Vec::new();
-    if io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("{FILE_BYTES_MAX} bytes at most")));
-    }
-    text_of(&bytes)
 }
 
 /// Goes by the first line that says something, so that a mistake further down is told in the terms of the right format.
