@@ -48,9 +48,11 @@ impl Inner {
         asked: &Asked,
         is_allowed: bool,
     ) -> Result<Response, Problem> {
-        let edits = [(host_name(&asked.values.text(1))?, is_allowed)].into();
-        self.store_names(asked, edits).await?;
-        self.name_state(&asked.values)
+        let name = host_name(&asked.values.text(1))?;
+        let edits = [(name.clone(), is_allowed)].into();
+        let revision = self.store_names(asked, edits).await?;
+        let body = state(&self.parts.store.inventory(), &asked.values.text(0), &name);
+        Ok(answer(StatusCode::OK, &self.with_progress(&asked.head, revision, body).await))
     }
 
     pub(super) async fn edit_names(&self, asked: &Asked) -> Result<Response, Problem> {
@@ -68,7 +70,7 @@ impl Inner {
             add.iter().map(|name| (name, true)).chain(remove.iter().map(|name| (name, false)));
         let edits = all.map(|(name, is_allowed)| Ok((host_name(name)?, is_allowed)));
         let revision = self.store_names(asked, edits.collect::<Result<_, Problem>>()?).await?;
-        Ok(answer(StatusCode::OK, &json!({ "revision": revision })))
+        Ok(answer(StatusCode::OK, &self.with_progress(&asked.head, revision, json!({})).await))
     }
 
     async fn store_names(
@@ -90,13 +92,7 @@ impl Inner {
             let write = Write::delete(Kind::AllowedNames, key_of(&resolver, &name));
             batch.record(Write { value: is_allowed.then(|| "".into()), ..write });
         }
-        let revision = self.commit(batch, &self.parts.store.inventory(), &asked.head).await?;
-        if let Some(cluster) =
-            self.parts.store.cluster().filter(|_| asked.head.query.get("wait") == Some("all"))
-        {
-            cluster.wait_all(revision, self.parts.timeout).await;
-        }
-        Ok(revision)
+        self.commit(batch, &self.parts.store.inventory(), &asked.head).await
     }
 }
 

@@ -31,17 +31,20 @@ impl Names {
     /// `field` is that of the request.
     pub(super) fn change(&self, field: &str, result: &str) -> anyhow::Result<()> {
         let names = list_file::items(&self.hosts, self.file.as_deref())?;
+        let mut last = Value::Null;
         for (number, part) in names.chunks(PART).enumerate() {
             let path = format!("/api/resolvers/{}/names?wait=all", escape(&self.resolver));
             let call = Call::json("PATCH", path, &json!({ field: part }));
             let stored = self.api.json(&call);
-            if number == 0 {
+            last = if number == 0 {
                 stored
             } else {
                 stored.context(format!("only the first {} names were stored", number * PART))
             }?;
         }
         output::line(&format!("{} {result}", output::plural(names.len(), "name")));
+        // A peer that has applied the last part has applied all.
+        output::caveats(&last);
         Ok(())
     }
 }

@@ -152,6 +152,8 @@ async fn an_allowed_name_has_a_state_and_its_certificate_can_be_revoked_and_dele
     assert_eq!(run(&["allow", "le", "--file", file.to_str().unwrap()]).await, "2 names allowed\n");
     assert!(run(&["status", "le", "a.test"]).await.contains("allowed, not requested yet"));
     assert_eq!(peers.call(0, "PUT", "/api/resolvers/le/names/%2A.test").await.status, 400);
+    let waited = json(&peers.call(0, "PUT", "/api/resolvers/le/names/a.test?wait=all").await);
+    assert!(waited["listed"] == true && waited["peers"][0]["applied"] == true, "{waited}");
     let first = leaf("a.test").await.unwrap();
     assert!(leaf("elsewhere.test").await.is_none() && leaf("elsewhere.test").await.is_none());
     assert_eq!(pebble.orders(), 2, "a name that fails backs off");
