@@ -172,10 +172,15 @@ impl Place {
     }
 }
 
-/// Moves a file out of the way, if it exists.
+/// Moves a file out of the way, if it exists: to `NAME.old`, or else the first free one of `NAME.old.2`, `NAME.old.3` …
 pub(super) fn keep_old(path: &Path) -> anyhow::Result<()> {
     if path.exists() {
-        let old = path.with_added_extension("old");
+        let numbered = (2..=u16::MAX).map(|number| format!("old.{number}"));
+        let old = std::iter::once("old".to_owned())
+            .chain(numbered)
+            .map(|extension| path.with_added_extension(extension))
+            .find(|old| old.symlink_metadata().is_err())
+            .with_context(|| format!("{} has too many old copies: delete some", path.display()))?;
         fs::rename(path, &old).with_context(|| format!("renaming {}", path.display()))?;
         output::line(&format!("kept the previous file as {}", old.display()));
     }
@@ -199,4 +204,23 @@ pub(super) fn address(text: &str, port: u16) -> anyhow::Result<String> {
         "--advertise must be an address at which the other peers reach this one, such as 10.0.0.1:{port}, not `{text}`"
     );
     Ok(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_old_file_is_not_overwritten() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("secret");
+        let names = ["secret.old", "secret.old.2", "secret.old.3"];
+        for name in names {
+            fs::write(&path, name).unwrap();
+            keep_old(&path).unwrap();
+        }
+        for name in names {
+            assert_eq!(fs::read_to_string(directory.path().join(name)).unwrap(), name);
+        }
+    }
 }
