@@ -140,13 +140,25 @@ impl Context<'_> {
         if let Some(problem) = self.certificate(meta, &object.spec, draft).err() {
             tell(draft, problem);
         }
-        let parents = match self.parents(meta, &object.spec) {
-            Ok(parents) => parents,
-            Err(problem) => return tell(draft, problem),
-        };
+        let (mut parents, mut unresolved) = (Vec::new(), None);
+        for parent in &object.spec.parent_refs {
+            match self.parent_routers(meta, parent) {
+                Ok(names) => parents.extend(names),
+                Err(problem) => unresolved = unresolved.or(Some(problem)),
+            }
+        }
+        // Without any parent, a refused route would take requests at the top level.
+        if parents.is_empty()
+            && let Some(problem) = &unresolved
+        {
+            return tell(draft, problem.clone());
+        }
         for spot in spots::<IngressRoute>(meta, &object.spec) {
             spot.tell_unknown(draft);
-            let made = self.http_router(spot, &parents, draft);
+            let made = match &unresolved {
+                Some(problem) => Err(problem.clone()),
+                None => self.http_router(spot, &parents, draft),
+            };
             if let Some(made) = made.map_or_else(|why| spot.refuse(&why, &parents, draft), Some) {
                 draft.put(ROUTERS, self.route_name(ROUTERS, spot), made);
             }
@@ -211,19 +223,14 @@ impl Context<'_> {
         })
     }
 
-    /// Routers that this object's routers stand below.
-    fn parents(&self, meta: &Meta, spec: &RouteSpec) -> Result<Vec<String>, String> {
-        let mut names = Vec::new();
-        for parent in &spec.parent_refs {
-            let namespace = self.references.namespace(&meta.namespace, &parent.namespace)?;
-            let found = self.objects.get::<IngressRoute>(namespace, &parent.name);
-            let found = found.ok_or_else(|| {
-                format!("its parent `{namespace}/{}` does not exist", parent.name)
-            })?;
-            let routes = spots::<IngressRoute>(&found.meta, &found.spec);
-            names.extend(routes.map(|spot| self.route_name(ROUTERS, spot)));
-        }
-        Ok(names)
+    /// The routers of an entry of `parentRefs`.
+    fn parent_routers(&self, meta: &Meta, parent: &Reference) -> Result<Vec<String>, String> {
+        let namespace = self.references.namespace(&meta.namespace, &parent.namespace)?;
+        let found = self.objects.get::<IngressRoute>(namespace, &parent.name);
+        let found = found
+            .ok_or_else(|| format!("its parent `{namespace}/{}` does not exist", parent.name))?;
+        let routes = spots::<IngressRoute>(&found.meta, &found.spec);
+        Ok(routes.map(|spot| self.route_name(ROUTERS, spot)).collect())
     }
 
     /// Adds the certificate of a secret that a route names.
@@ -492,5 +499,24 @@ mod tests {
             made.configuration.http.unwrap().services["default-s"].middlewares,
             ["default/s"]
         );
+    }
+
+    #[test]
+    fn a_guarded_route_with_a_missing_parent_is_refused_below_the_others() {
+        let child = |parents: &str| {
+            let yaml = format!(
+                "apiVersion: traefik.io/v1alpha1\nkind: IngressRoute\nmetadata: {{name: p}}\n\
+                 spec: {{routes: [{{match: 'Host(`a.test`)'}}]}}\n---\n\
+                 apiVersion: traefik.io/v1alpha1\nkind: IngressRoute\nmetadata: {{name: c}}\n\
+                 spec: {{parentRefs: [{parents}], routes: [{{match: 'Path(`/`)', middlewares: [{{name: m}}]}}]}}\n"
+            );
+            let options = KubernetesCrd::default();
+            let made = options.translate(&of_yaml(&options.watched(), &yaml));
+            let mut routers = made.configuration.http.unwrap().routers.into_values();
+            let found = routers.find(|it| &*it.rule == "Path(`/`)");
+            found.map(|it| (it.mistake.is_some(), it.parent_refs.len()))
+        };
+        assert_eq!(child("{name: missing}, {name: p}"), Some((true, 1)));
+        assert_eq!(child("{name: missing}"), None);
     }
 }
