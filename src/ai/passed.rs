@@ -5,6 +5,7 @@ use pontoon_ai_formats::Format;
 
 /// It summarizes a conversation of the Responses API, so it belongs to that conversation's account.
 pub(crate) const COMPACT: &str = "/responses/compact";
+pub(crate) const COUNT_TOKENS: &str = "/messages/count_tokens";
 /// Their requests name a model.
 const MODEL_ENDPOINTS: [&str; 11] = [
     "/images/generations",
@@ -32,6 +33,14 @@ pub(crate) fn model_endpoint(path: &str) -> Option<&'static str> {
     MODEL_ENDPOINTS
         .into_iter()
         .find(|end| path.ends_with(end) && !path.ends_with(Format::Chat.path()))
+}
+
+/// Whether the endpoint uses the model that a request names. Others may ignore that name.
+pub(crate) fn calls_model(method: &Method, path: &str) -> bool {
+    *method == Method::POST
+        && (Format::of_path(path) != Format::Custom
+            || model_endpoint(path).is_some()
+            || path.trim_end_matches('/').ends_with(COUNT_TOKENS))
 }
 
 pub(crate) fn is_collection(below: &str) -> bool {
@@ -75,6 +84,22 @@ mod tests {
             (Method::POST, "/v1/fine_tuning/jobs", None),
         ] {
             assert_eq!(account_endpoint(&method, path), below, "{method} {path}");
+        }
+    }
+
+    #[test]
+    fn only_posts_to_known_endpoints_call_a_model() {
+        for path in [
+            "/v1/chat/completions",
+            "/v1/audio/speech",
+            "/v1/messages/count_tokens/",
+            "/v1beta/models/m:generateContent",
+        ] {
+            assert!(calls_model(&Method::POST, path), "{path}");
+            assert!(!calls_model(&Method::DELETE, path), "{path}");
+        }
+        for path in ["/v1/batches/b/cancel", "/v1/files", "/v1/fine_tuning/jobs"] {
+            assert!(!calls_model(&Method::POST, path), "{path}");
         }
     }
 }

@@ -32,7 +32,7 @@ use crate::body;
 use crate::budget::{Limit, LimitsOptions};
 use crate::caller::Caller;
 use crate::keys::{GROUP, Key, KeyOptions, Keys};
-use crate::passed::Restricted;
+use crate::passed::{self, Restricted};
 use pontoon_identity::credentials;
 
 /// Requires an API key, and removes it from the request.
@@ -240,6 +240,10 @@ async fn check_model(key: &Key, request: &mut Request) -> Result<(), Halt> {
         || request.method() == Method::GET && !request.headers().contains_key("upgrade")
     {
         return Ok(());
+    }
+    if !passed::calls_model(request.method(), &body::path(request)) {
+        let message = format!("the key `{}` may only call its models and read", key.name);
+        return Err(Failure::new(403, "model_not_allowed", message).into());
     }
     request.extensions_mut().insert(Restricted);
     let model = body::model(request).await?;

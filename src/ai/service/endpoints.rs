@@ -33,7 +33,7 @@ impl Ai {
     pub(super) async fn other_endpoint(&self, request: &mut Request) -> Result<Response, Failure> {
         let path = body::path(request).trim_end_matches('/').to_owned();
         let method = request.method().clone();
-        if method == Method::POST && path.ends_with("/messages/count_tokens") {
+        if method == Method::POST && path.ends_with(passed::COUNT_TOKENS) {
             return self.count_tokens(request).await;
         }
         if let Some((id, below)) =

@@ -106,6 +106,7 @@ class Models(Case):
         self.assertEqual(self.ask(key=old).json["error"]["code"], "expired_api_key")
         statuses = [self.ask(said(model=model), key=small).status for model in ("mini-1", "large", "")]
         self.assertEqual(statuses, [200, 403, 403])
+        self.assertEqual(self.ask({"model": "mini-1"}, "/v1/batches/batch_1/cancel", key=small).status, 403)
         gemini = {"model": "mini-1", "contents": [{"parts": [{"text": "Hi"}]}]}
         self.assertEqual(self.ask(gemini, "/v1beta/models/large:generateContent", key=small).status, 403)
         self.assertEqual(self.ask(said(model="mini-1"), key=small, headers={"X-Api-Key": "stale"}).status, 200)
