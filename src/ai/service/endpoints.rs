@@ -109,7 +109,7 @@ impl Ai {
             match target.fetch(origin, outgoing, Format::Responses).await {
                 Ok(mut response) if response.status().is_success() => {
                     if let Some(account) = account {
-                        super::items::mark(&mut response, account);
+                        super::items::mark_raw(&mut response, account).await?;
                     }
                     return Ok(response);
                 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use pontoon_ai_formats::json::{self, Members, text};
-use pontoon_ai_formats::{Call, Failure, ids, sse};
+use pontoon_ai_formats::{Call, Failure, Format, ids, sse};
 use pontoon_base::hex;
 use pontoon_http::{Body, Exchange, Response};
 use serde_json::Value;
@@ -21,6 +21,7 @@ use crate::body;
 use crate::cache_shard::{About, Entry, Question};
 use crate::caller::Caller;
 use crate::gateway::Gateway;
+use crate::stream_filter::{self, Filter, Flow};
 
 const TTL: Duration = Duration::from_hours(1);
 /// Earlier responses that one request may refer to.
@@ -38,6 +39,32 @@ fn edit(response: &mut Response, mut edit: impl FnMut(Bytes) -> Bytes + Send + '
 pub(super) fn mark(response: &mut Response, account: &str) {
     let account = account.to_owned();
     edit(response, move |piece| ids::mark(&piece, &account).into_owned().into());
+}
+
+/// As [`mark`], for a body whose pieces may end anywhere.
+pub(super) async fn mark_raw(response: &mut Response, account: &str) -> Result<(), Failure> {
+    if body::is_stream(response) {
+        stream_filter::filter(response, WholeEvents);
+    } else {
+        body::of_response(response).await?;
+    }
+    mark(response, account);
+    Ok(())
+}
+
+struct WholeEvents;
+
+impl Filter for WholeEvents {
+    fn event(&mut self, event: &[u8], out: &mut Vec<u8>) -> Flow {
+        out.extend_from_slice(event);
+        Flow::Continue(())
+    }
+
+    fn end(&mut self, failure: Option<Failure>, out: &mut Vec<u8>) {
+        if let Some(failure) = failure {
+            sse::write(out, &failure.body(Format::Responses));
+        }
+    }
 }
 
 /// Only its caller finds a response.
@@ -156,4 +183,22 @@ pub(super) async fn resolve(
         })?;
     }
     Call::parse(call.format, call.edited(|_| vec![("input", input.into())]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_id_that_is_split_across_frames_is_marked() {
+        let account = ids::account("a");
+        for (media_type, start) in [(body::JSON, ""), (body::EVENTS, "data: ")] {
+            let first = Bytes::from(format!("{start}{{\"id\":\"re"));
+            let split = Body::from(Bytes::from_static(b"sp_1\"}\n\n")).behind(first, None);
+            let mut response = body::answer(media_type, split);
+            mark_raw(&mut response, &account).await.unwrap();
+            let whole = body::of_response(&mut response).await.unwrap();
+            assert_eq!(whole, format!("{start}{{\"id\":\"resp_{account}1\"}}\n\n"));
+        }
+    }
 }
