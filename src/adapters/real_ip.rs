@@ -308,6 +308,9 @@ struct Marker {
 /// `Paxxs/traefik-get-real-ip`
 pub(crate) fn by_marker(context: &Context<'_>) -> Result<Shared, BuildError> {
     let parse = |marker: Marker| {
+        if marker.proxy_headervalue.is_empty() {
+            context.warn("an entry without `proxyHeadervalue` matches no request");
+        }
         let name = optional_header("proxyHeadername", marker.proxy_headername.trim_matches('*'))?;
         let source =
             optional_header("realIP", &marker.real_ip)?.filter(|_| marker.real_ip != "RemoteAddr");
@@ -323,7 +326,8 @@ pub(crate) fn by_marker(context: &Context<'_>) -> Result<Shared, BuildError> {
         let (client, marker) = markers.iter().find_map(|(name, source, marker)| {
             let given = name.as_ref().and_then(|name| request.headers().get(name));
             let is_marked = given.is_some_and(|value| {
-                value.as_bytes().ct_eq(marker.proxy_headervalue.as_bytes()).into()
+                !value.is_empty()
+                    && bool::from(value.as_bytes().ct_eq(marker.proxy_headervalue.as_bytes()))
             });
             let client =
                 source.as_ref().map_or(Some(sender(request)), |name| address_in(request, name))?;

@@ -293,6 +293,12 @@ class Adapters(Case):
             [("yes", "https", "5"), ("danger", "http", "5"), ("no", "http", "6")],
         )
 
+    def test_an_empty_marker_verifies_no_sender(self):
+        options = {"proxy": [{"proxyHeadername": "X-Cdn", "realIP": "CF-Connecting-IP"}]}
+        name = self.use("paxxs", options, {"ipAllowList": {"sourceRange": [CLEAN]}})
+        self.assertEqual(self.get("/", None, {"X-Cdn": "", "CF-Connecting-IP": CLEAN}, source="127.0.0.6").status, 403)
+        self.assertIn("matches no request", self.errors("middlewares", name))
+
     def test_bodies_and_headers_are_rewritten_and_streams_go_on(self):
         html, rewrites = {"Accept": "text/html", "Accept-Encoding": "gzip"}, [{"regex": "world", "replacement": "moon"}]
         self.use("theme", {"app": "sonarr", "theme": "dark", "addons": ["4k-logo"]})
