@@ -20,7 +20,8 @@ pub(super) struct AppSec {
     body_bytes_max: usize,
     blocks_on_failure: bool,
     blocks_if_unreachable: bool,
-    blocks_unreadable: bool,
+    /// `None` blocks all but gRPC.
+    blocks_unreadable: Option<bool>,
 }
 
 pub(super) enum Verdict {
@@ -65,7 +66,8 @@ impl AppSec {
                 .is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
             let may_matter =
                 [Method::POST, Method::PUT, Method::PATCH, Method::DELETE].contains(&head.method);
-            return Ok((is_grpc || !may_matter || !self.blocks_unreadable).then(Bytes::new));
+            let blocks = may_matter && self.blocks_unreadable.unwrap_or(!is_grpc);
+            return Ok((!blocks).then(Bytes::new));
         }
         if self.body_bytes_max == 0 || body.is_end_stream() {
             return Ok(Some(Bytes::new()));

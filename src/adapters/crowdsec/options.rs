@@ -63,8 +63,7 @@ pub(super) struct Options {
     pub(super) crowdsec_appsec_failure_block: bool,
     #[default(true)]
     pub(super) crowdsec_appsec_unreachable_block: bool,
-    #[default(true)]
-    pub(super) crowdsec_appsec_unreadable_body_block: bool,
+    pub(super) crowdsec_appsec_unreadable_body_block: Option<bool>,
     #[default(10 << 20)]
     pub(super) crowdsec_appsec_body_limit: usize,
     pub(super) crowdsec_capi_machine_id: String,

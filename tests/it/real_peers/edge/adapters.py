@@ -174,6 +174,14 @@ class Adapters(Case):
             ]
             self.assertIn(b":status: " + status, subprocess.run(command, capture_output=True, timeout=30).stdout)
 
+    def test_appsec_rejects_grpc_if_unreadable_bodies_are_blocked_explicitly(self):
+        server = Server(lambda _: (200, b"", []))
+        options = {"crowdsecMode": "appsec", "crowdsecAppsecEnabled": True, "crowdsecAppsecHost": server.host}
+        self.use(*bouncer(server, **options, crowdsecAppsecUnreadableBodyBlock=True), service={"respond": {}})
+        command = ["nghttp", "-v", "--no-content-length", "-d", __file__, "-H", "content-type: application/grpc"]
+        ran = subprocess.run([*command, f"http://{self.peers[0].web}/"], capture_output=True, timeout=30)
+        self.assertIn(b":status: 403", ran.stdout)
+
     def test_badger_keeps_escapes_and_escapes_its_page(self):
         def strict(call):
             if json.loads(call.body).get("path") == "/basic":
