@@ -44,6 +44,14 @@ impl Context<'_> {
         self.core.warn(format!("plugin `{}`: {problem}", self.name));
     }
 
+    /// For a guard that is off by default.
+    pub(crate) fn warn_if_enabled_is_omitted(&self) {
+        let mut given = self.written.as_object().into_iter().flatten();
+        if !given.any(|(name, _)| name.eq_ignore_ascii_case("enabled")) {
+            self.warn("all requests pass: set `enabled: true`");
+        }
+    }
+
     /// The text of a file on this peer. Whoever can write a label or use the API must not get at any file.
     pub(crate) fn read(&self, option: &'static str, path: &str) -> Result<String, BuildError> {
         let is_mounted = || {

@@ -43,13 +43,7 @@ type Decided = Result<Option<Remedy>, Arc<str>>;
 pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&["log", "rediscache"])?;
     if !options.enabled {
-        if !context
-            .written
-            .as_object()
-            .is_some_and(|all| all.keys().any(|name| name.eq_ignore_ascii_case("enabled")))
-        {
-            context.warn("all requests pass: set `enabled: true`");
-        }
+        context.warn_if_enabled_is_omitted();
         return Ok(wrap::nothing());
     }
     let subscription = (options.crowdsec_mode != Mode::Appsec)

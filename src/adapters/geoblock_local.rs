@@ -63,6 +63,7 @@ impl Lists {
 pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&["log", "database", "baniferror"])?;
     if !options.enabled {
+        context.warn_if_enabled_is_omitted();
         return Ok(wrap::nothing());
     }
     if let Err(missing) = geo::COUNTRIES.check() {

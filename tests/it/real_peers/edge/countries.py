@@ -42,6 +42,10 @@ class Installed(Case):
         self.route(middleware)
         return [self.get("/", client, peer=2).status for client in (DE, FR, UNKNOWN, PRIVATE)]
 
+    def test_a_geoblock_without_enabled_warns(self):
+        (name,) = self.route({"plugin": {"local": {"allowedCountries": ["DE"]}}})
+        self.assertIn("all requests pass", self.errors("middlewares", name))
+
     def test_guards_fail_closed_until_a_database_reaches_all_peers(self):
         rules = ['SecRule REMOTE_ADDR "@geoLookup" "id:1,phase:1,deny,chain"', 'SecRule GEO:COUNTRY_CODE "@streq FR"']
         firewall = {"plugin": {"coraza": {"crsEnabled": False, "mode": "block", "directives": rules}}}
