@@ -22,6 +22,7 @@ use crate::key::Key;
 use crate::policy::{Arrival, Terms};
 use crate::reason::{self, Reason};
 use crate::status::Fetched;
+use crate::store::Store;
 
 pub(crate) type Answer = (Result<Response, ProxyError>, Fetched);
 
@@ -84,8 +85,10 @@ impl Fetch {
         let passed = self.check_route(&before);
         if is_error
             && passed.is_ok()
-            && let Some(response) =
-                self.stored.as_ref().and_then(|entry| replace_error(entry, &self.asked.head))
+            && let Some(response) = self
+                .stored
+                .as_ref()
+                .and_then(|entry| replace_error(&self.registration.store, entry, &self.asked.head))
         {
             self.publish(Progress::Failed(status.as_u16()));
             return (Ok(response), Fetched::Replaced(status.as_u16()));
@@ -286,10 +289,12 @@ pub(crate) fn is_error_status(status: u16) -> bool {
     matches!(status, 500 | 502..=504)
 }
 
-/// A stale response in the place of an error, if it allows that (RFC 5861, section 4).
-pub(crate) fn replace_error(entry: &Entry, request: &Parts) -> Option<Response> {
+/// A stale response in the place of an error, if it allows that (RFC 5861, section 4) and was not purged during the fetch.
+pub(crate) fn replace_error(store: &Store, entry: &Entry, request: &Parts) -> Option<Response> {
     let now = Instant::now();
-    entry.head.is_within(entry.head.freshness.if_error, now).then(|| entry.respond(request, now))
+    let is_usable = entry.head.is_within(entry.head.freshness.if_error, now)
+        && !store.purges().cover(&entry.head.label);
+    is_usable.then(|| entry.respond(request, now))
 }
 
 /// Runs `fetch` in a task, so that it goes on for those who wait when its own client leaves.

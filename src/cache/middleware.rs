@@ -341,10 +341,8 @@ impl Lookup<'_> {
 
     /// The stored response, if it may replace an error with `status`.
     fn stale_for_error(&self, stored: Option<&Entry>, status: u16) -> Option<Response> {
-        let entry = stored.filter(|entry| {
-            fetch::is_error_status(status) && !self.store.purges().cover(&entry.head.label)
-        })?;
-        fetch::replace_error(entry, &self.request.head)
+        let entry = stored.filter(|_| fetch::is_error_status(status))?;
+        fetch::replace_error(self.store, entry, &self.request.head)
     }
 
     /// Fetches the whole response in the background, unless that is in flight.

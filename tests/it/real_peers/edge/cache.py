@@ -290,6 +290,18 @@ class Single(Case):
             self.assertEqual(self.status(path), "Pontoon; fwd=stale; fwd-status=503; detail=stale-if-error")
         self.assertEqual([self.get(path).status for path in strict], [502, 502])
 
+    def test_a_response_that_is_purged_during_a_fetch_replaces_no_error(self):
+        def respond(call):
+            if len(calls(call.path)) == 1:
+                return 200, b"old", [("Cache-Control", "max-age=2, stale-if-error=60")]
+            self.command("cache", "purge", call.path)
+            return 503, b"", []
+
+        path = on(respond)
+        self.assertIn("stored", self.status(path))
+        time.sleep(2.2)
+        self.assertEqual(self.get(path).status, 503)
+
     def test_options(self):
         bare, missing, lasting = unique([]), unique(FRESH, status=404), unique(FRESH)
         options = {"defaultTtl": "1m", "maxTtl": 2, "excludedResponseCodes": ["400-499"], "excludedPaths": ["skip$"]}
