@@ -69,7 +69,7 @@ impl Connection {
 #[async_trait]
 impl client::Transport for Connection {
     async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Body>, client::Error> {
-        let server = {
+        let (server, issued) = {
             // Held while a plugin runs, so that it runs once for all waiting requests.
             let mut state = self.0.lock().await;
             state.refresh().await.map_err(client::Error::transport)?;
@@ -78,9 +78,16 @@ impl client::Transport for Connection {
             *request.uri_mut() = target.parse::<Uri>().map_err(client::Error::transport)?;
             request.headers_mut().extend(headers.clone());
             request = credentials.authorize(request);
-            state.server.clone()
+            (state.server.clone(), credentials.issued())
         };
-        server.open(request, READ_TIMEOUT).await.map_err(client::Error::transport)
+        let response =
+            server.open(request, READ_TIMEOUT).await.map_err(client::Error::transport)?;
+        if response.status() == 401
+            && let Some(rejected) = issued
+        {
+            self.0.lock().await.config.credentials.forget(&rejected);
+        }
+        Ok(response)
     }
 }
 

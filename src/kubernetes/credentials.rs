@@ -88,6 +88,7 @@ struct Variable {
     value: Option<String>,
 }
 
+#[derive(Clone, PartialEq)]
 pub(super) struct Issued {
     header: Option<HeaderValue>,
     certificate: Option<Certificate>,
@@ -131,6 +132,21 @@ impl Credentials {
             });
         }
         Ok(issued.as_ref().and_then(|issued| issued.certificate.clone()))
+    }
+
+    /// What a plugin has issued last.
+    pub(super) fn issued(&self) -> Option<Issued> {
+        let Self::Plugin(_, issued) = self else { return None };
+        issued.clone()
+    }
+
+    /// Makes the plugin due, unless `rejected` has been replaced already.
+    pub(super) fn forget(&mut self, rejected: &Issued) {
+        if let Self::Plugin(_, issued) = self
+            && issued.as_ref() == Some(rejected)
+        {
+            *issued = None;
+        }
     }
 
     pub(super) fn authorize<B>(&self, mut request: Request<B>) -> Request<B> {
@@ -282,5 +298,17 @@ mod tests {
         let output = json!({"credential": {"access_token": "t"}});
         assert_eq!(field(&output, "{.credential.access_token}").unwrap(), "t");
         assert!(field(&output, "{.credential.token_expiry}").is_err());
+    }
+
+    #[tokio::test]
+    async fn a_rejected_credential_is_renewed_once() {
+        let exec = json!({"command": "echo", "args": ["status: {token: new}"]});
+        let plugin = Plugin::Exec(serde_json::from_value(exec).unwrap(), Value::Null);
+        let old = Issued::token("old", None).unwrap();
+        let mut credentials = Credentials::Plugin(Box::new(plugin), Some(old.clone()));
+        credentials.forget(&old);
+        credentials.refresh().await.unwrap();
+        credentials.forget(&old);
+        assert_eq!(credentials.authorize(Request::new(())).headers()[AUTHORIZATION], "Bearer new");
     }
 }
