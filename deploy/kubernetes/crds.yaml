@@ -1,4 +1,5 @@
-# The custom resources of the provider `kubernetesCRD`. A cluster that already has Traefik's definitions needs them only for `AIService`.
+# The custom resources of the provider `kubernetesCRD`. A cluster that already has Traefik's definitions needs them only for
+# Pontoon's extensions, such as `AIService`, `ban`, `geoIP`, `ipDenyList` and `crlFiles`.
 #
 # The API rejects values of the wrong type, and `kubectl apply` also unknown fields. Apply this file with each release: options
 # that a definition does not have are silently dropped.
