@@ -9,6 +9,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use dns_update::jwt::{JwtSignAlgorithm, sign_jwt};
 use http::Method;
 use pontoon_base::clock;
+use pontoon_config::encoding::text_of;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
@@ -183,7 +184,7 @@ impl Azure {
                     Proof::Secret(secret) => secret.clone(),
                     Proof::Certificate(pem) => assertion(pem, &url, client)?,
                     Proof::File(path) => {
-                        let text = tokio::fs::read_to_string(path).await;
+                        let text = tokio::fs::read(path).await.and_then(|bytes| text_of(&bytes));
                         let text = text.map_err(|error| format!("reading `{path}`: {error}"))?;
                         text.trim().to_owned()
                     }
@@ -371,7 +372,7 @@ mod tests {
         let provider = provider().await;
         let (file, pem) =
             (tempfile::NamedTempFile::new().unwrap(), tempfile::NamedTempFile::new().unwrap());
-        std::fs::write(file.path(), "federated\n").unwrap();
+        std::fs::write(file.path(), "\u{feff}federated\n").unwrap();
         let key =
             rcgen::KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, rcgen::RsaKeySize::_2048)
                 .unwrap();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dns_update::jwt::{ServiceAccount, create_jwt};
 use http::Method;
+use pontoon_config::encoding::{read_text, text_of};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -80,7 +81,7 @@ impl Identity {
 
     pub(super) fn new(v: &Variables, limit: Duration) -> Result<Self, String> {
         let file = || v.content("GOOGLE_APPLICATION_CREDENTIALS");
-        let usual = || std::fs::read_to_string(format!("{}/{FILE}", v.public("HOME")?)).ok();
+        let usual = || read_text(format!("{}/{FILE}", v.public("HOME")?)).ok();
         let text = v.optional("GCE_SERVICE_ACCOUNT").or_else(file).or_else(usual);
         let wrong = |error: serde_json::Error| {
             format!(
@@ -203,7 +204,7 @@ impl Source {
     /// The token of somebody else, as it is now.
     async fn token(&self, limit: Duration) -> Result<String, String> {
         let text = if !self.file.is_empty() {
-            let read = tokio::fs::read_to_string(&self.file).await;
+            let read = tokio::fs::read(&self.file).await.and_then(|bytes| text_of(&bytes));
             read.map_err(|error| format!("credential_source: reading `{}`: {error}", self.file))?
         } else if !self.url.is_empty() {
             // Names of headers are the crate's to keep: it wants them to live on.
@@ -234,5 +235,33 @@ impl Source {
             .and_then(Value::as_str)
             .ok_or_else(|| format!("credential_source: no `{field}`"))?;
         Ok(token.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::variables::testing::environment;
+    use super::*;
+
+    #[tokio::test]
+    async fn credential_files_may_have_a_byte_order_mark() {
+        let home = tempfile::tempdir().unwrap();
+        let (path, token) = (home.path().join(FILE), home.path().join("token"));
+        let account = json!({
+            "type": "external_account",
+            "audience": "a",
+            "subject_token_type": "t",
+            "token_url": "unused",
+            "credential_source": {"file": token.to_str()},
+        });
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, format!("\u{feff}{account}")).unwrap();
+        std::fs::write(token, "\u{feff}abc\r\n").unwrap();
+        let variables = environment(&[("HOME", home.path().to_str().unwrap())]);
+        let identity = Identity::new(&variables, Duration::ZERO).unwrap();
+        let Origin::ExternalAccount { credential_source, .. } = identity.origin else {
+            panic!("the file was not read")
+        };
+        assert_eq!(credential_source.token(Duration::ZERO).await.unwrap(), "abc");
     }
 }
