@@ -1,6 +1,7 @@
 //! `dtomlinson91/traefik-api-key-middleware`: admits requests with one of the listed keys.
 
 use http::StatusCode;
+use pontoon_middleware::plugin::config::SECRET_URN;
 use pontoon_middleware::{BuildError, Shared, because, optional_header};
 use pontoon_options::options;
 use serde::Deserialize;
@@ -29,10 +30,7 @@ struct Options {
 pub(crate) fn build(context: &Context<'_>) -> Result<Shared, BuildError> {
     let options: Options = context.options(&[])?;
     if options.keys.is_empty()
-        || options
-            .keys
-            .iter()
-            .any(|key| key.trim().is_empty() || key.starts_with("urn:k8s:secret:"))
+        || options.keys.iter().any(|key| key.trim().is_empty() || key.starts_with(SECRET_URN))
     {
         return Err(BuildError::option(
             "keys",

@@ -2,6 +2,7 @@
 
 use pontoon_ai_formats::json;
 use pontoon_base::hex;
+use pontoon_middleware::plugin::config::SECRET_URN;
 use pontoon_middleware::plugin::hub_names;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -63,7 +64,7 @@ pub(crate) fn token<'a>(token: &'a str, file: &str, variable: &str) -> Result<&'
     match token.trim() {
         _ if !file.is_empty() => Err(unread("tokenFile", file)),
         _ if !variable.is_empty() => Err(unread("tokenEnv", variable)),
-        token if token.starts_with("urn:k8s:secret:") => {
+        token if token.starts_with(SECRET_URN) => {
             Err("`token` refers to a secret that Kubernetes has not provided".to_owned())
         }
         token if !token.bytes().all(|byte| byte.is_ascii_graphic()) => {
@@ -89,7 +90,7 @@ pub fn each(kind: &str, options: &mut Value, visit: &mut dyn FnMut(&mut Value)) 
                     members.insert(json::text(&name).to_owned(), inner);
                 }
             }
-            Value::String(text) if text.is_empty() || text.starts_with("urn:k8s:secret:") => {}
+            Value::String(text) if text.is_empty() || text.starts_with(SECRET_URN) => {}
             Value::String(_) | Value::Number(_) if is_secret => visit(value),
             _ => {}
         }

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 
 use pontoon_config::value::Secret;
 use pontoon_control::lag::Monitored;
-use pontoon_middleware::plugin::config::typed;
+use pontoon_middleware::plugin::config::{SECRET_URN, typed};
 use pontoon_middleware::plugin::{Builder, hub_names};
 use pontoon_middleware::{BuildContext, BuildError, Shared};
 use serde_json::Value;
@@ -74,7 +74,7 @@ impl Builder for Middlewares {
 
 /// The text of a secret option, unless it is still a reference.
 fn resolved<'a>(option: &str, secret: &'a Secret) -> Result<&'a str, String> {
-    let is_reference = secret.expose().starts_with("urn:k8s:secret:");
+    let is_reference = secret.expose().starts_with(SECRET_URN);
     if is_reference {
         Err(format!("`{option}` refers to a secret that Kubernetes has not provided"))
     } else {

@@ -12,6 +12,7 @@ use pontoon_ai_formats::json::text;
 use pontoon_config::value::{Duration, Secret};
 use pontoon_http::{FoundToken, Request, Response};
 use pontoon_middleware::claimed::{Names, claim};
+use pontoon_middleware::plugin::config::SECRET_URN;
 use pontoon_middleware::{Next, Shared};
 use serde::Deserialize;
 use serde_json::Value;
@@ -93,7 +94,7 @@ fn keys(options: &Options) -> Result<Vec<Key>, &'static str> {
     keys.extend(set);
     match options.signing_secret.expose() {
         "" => {}
-        secret if secret.starts_with("urn:k8s:secret:") => {
+        secret if secret.starts_with(SECRET_URN) => {
             return Err("`signingSecret` refers to a secret that Kubernetes has not provided");
         }
         secret if options.signing_secret_base64_encoded => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pontoon_middleware::plugin;
+use pontoon_middleware::plugin::config::SECRET_URN;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -16,9 +17,7 @@ use crate::names::Bearer;
 use crate::objects::Object;
 use crate::secrets;
 
-/// How a text in the options of a plugin or an `AIService` names an entry of a secret: `urn:k8s:secret:NAME:ENTRY`.
-const SECRET_URN: &str = "urn:k8s:secret:";
-/// And one of a config map.
+/// As [`SECRET_URN`], for an entry of a config map.
 const MAP_URN: &str = "urn:k8s:configmap:";
 
 /// A middleware of the cluster, with its name in the document.

@@ -8,6 +8,8 @@ use serde_json::Value;
 
 /// Beside a plugin's name: what the secrets hold that its options name, as a list of `{name, value}`. The API never shows it.
 pub const SECRETS: &str = "@secrets";
+/// How a text in the options of a plugin or an `AIService` names an entry of a secret: `urn:k8s:secret:NAME:ENTRY`.
+pub const SECRET_URN: &str = "urn:k8s:secret:";
 /// Among the firewall's options: the files that its directives name, as a list of `{from, name, path}` with `text` or `error`.
 pub const FILES: &str = "@files";
 
