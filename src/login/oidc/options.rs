@@ -85,7 +85,7 @@ pub(crate) struct Options {
     pub(super) state_cookie: StateCookie,
     /// Requires unsafe requests to repeat the cookie `hub-csrf-token` in a header. Default: off.
     pub(super) csrf: Option<Csrf>,
-    /// HTTP client settings. A code or a refresh token is never sent twice, whatever `maxRetries` says.
+    /// HTTP client settings. `maxRetries` does not apply to requests with a code or a refresh token.
     pub(super) client_config: client::Options,
     /// Accepted and ignored: cookies need no key.
     #[serde(rename = "sessionKey")]
