@@ -1,6 +1,7 @@
 //! The service `files`: maps a request to a file below a root.
 
 mod conditions;
+mod locality;
 mod store;
 
 use std::any::Any;

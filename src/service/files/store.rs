@@ -2,6 +2,7 @@
 //!
 //! A file is checked and read on a blocking thread. Later requests only compare its inode and times with those of the copy, by a
 //! lookup that the kernel answers from its caches or not at all: a change shows at once, and a slow disk never stops a core.
+//! On a network file system even that may wait for a server, so there each request goes to a blocking thread.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -21,13 +22,16 @@ use pontoon_base::task::run_blocking;
 use pontoon_base::{clock, hex};
 use pontoon_http::ProxyError;
 use pontoon_http::content::{Content, PageSize};
-use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, Stat, fstat, openat, openat2, stat};
+use rustix::fs::{
+    CWD, FileType, Mode, OFlags, ResolveFlags, Stat, fstat, fstatfs, openat, openat2, stat, statfs,
+};
 use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::is_hidden;
+use super::locality::Locality;
 
 /// Larger files are read from disk for each request.
 const MEMORY_BYTES_MAX: u64 = 16 << 20;
@@ -99,11 +103,14 @@ pub(super) enum Found {
     Nothing,
 }
 
-pub(super) struct Root(PathBuf);
+pub(super) struct Root {
+    path: PathBuf,
+    locality: Locality,
+}
 
 impl Root {
     pub(super) fn new(path: &Path) -> Self {
-        Self(path.to_owned())
+        Self { path: path.to_owned(), locality: Locality::default() }
     }
 
     /// `name` is relative, and has no hidden segment.
@@ -123,20 +130,26 @@ impl Root {
             // A loop of links.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => Ok(Found::Nothing),
             found => found.map_err(|error| {
-                ProxyError::Internal(format!("reading a file below {}: {error}", self.0.display()))
+                ProxyError::Internal(format!(
+                    "reading a file below {}: {error}",
+                    self.path.display()
+                ))
             }),
         }
     }
 
     fn key(&self, name: &Path) -> Vec<u8> {
-        [self.0.as_os_str().as_bytes(), b"\0", name.as_os_str().as_bytes()].concat()
+        [self.path.as_os_str().as_bytes(), b"\0", name.as_os_str().as_bytes()].concat()
     }
 
     /// `None` where a blocking thread has to look.
     fn find_cached(&self, name: &Path) -> Option<Found> {
+        if !self.locality.is_local() {
+            return None;
+        }
         let (mut path, now) = (self.key(name), clock::coarse_seconds());
         let known = CACHE.lock().get(path.as_slice()).cloned();
-        *path.get_mut(self.0.as_os_str().len())? = b'/';
+        *path.get_mut(self.path.as_os_str().len())? = b'/';
         // One system call instead of three, for a path that cannot have left the caches yet.
         let is_hot = known.as_ref().is_some_and(|file| file.resolved.load(Relaxed) == now);
         let status = if is_hot {
@@ -186,7 +199,8 @@ impl Root {
 
     /// Follows links only if they end below the root, at a name that is not hidden.
     fn open(&self, name: &Path) -> io::Result<(fs::File, FileType, Version)> {
-        let root = fs::canonicalize(&self.0)?;
+        let root = fs::canonicalize(&self.path)?;
+        self.locality.note(statfs(&root));
         let real = fs::canonicalize(root.join(name))?;
         // Kubernetes keeps the files of a mounted ConfigMap in a directory whose name begins with two dots.
         let is_visible = |inside: &Path| {
@@ -201,6 +215,7 @@ impl Root {
             Err(Errno::NXIO) => return Err(ErrorKind::NotFound.into()),
             opened => fs::File::from(opened?),
         };
+        self.locality.note(fstatfs(&file));
         let (kind, version) = Version::of(&fstat(&file)?);
         Ok((file, kind, version))
     }
@@ -303,5 +318,24 @@ mod tests {
         assert_eq!((open("/"), open(&format!("{own}/status"))), (Ok(()), Ok(())));
         assert_eq!(open("/proc/self/status"), Err(Errno::NOTDIR));
         assert_eq!(open(&format!("{own}/exe")), Err(Errno::LOOP));
+    }
+
+    #[test]
+    fn a_core_looks_only_at_file_systems_that_are_known_to_be_local() {
+        for (path, is_local) in [("/dev/shm", true), ("/proc", false)] {
+            let (root, name) = (Root::new(Path::new(path)), Path::new(""));
+            assert!(root.find_cached(name).is_none());
+            root.open(name).unwrap();
+            assert_eq!(root.locality.is_local(), is_local, "{path}");
+        }
+    }
+
+    #[test]
+    fn one_remote_mount_below_a_root_counts_for_all_of_it() {
+        let root = Root::new(Path::new("/"));
+        for name in ["dev/shm", "proc", "dev/shm"] {
+            root.open(Path::new(name)).unwrap();
+        }
+        assert!(root.find_cached(Path::new("proc")).is_none());
     }
 }
