@@ -37,7 +37,7 @@ impl Jail {
         if self.bans.is_exempt(client) {
             return false;
         }
-        // Requests that were under way when the ban began do not prolong it.
+        // Requests that were in flight when the ban began do not prolong it.
         if self.bans.index.load().contains(&self.rule.scope, client) {
             return true;
         }

@@ -132,6 +132,10 @@ impl Banner {
 }
 
 impl Middleware for Banner {
+    fn reads_forwarded(&self) -> bool {
+        false
+    }
+
     /// It often runs for every request of an entry point, so its future is built in place.
     fn handle<'s, 'n, 'f>(&'s self, request: Request, next: Next<'n>) -> Answering<'f>
     where

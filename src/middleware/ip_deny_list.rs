@@ -75,6 +75,11 @@ struct Checker {
 
 #[async_trait]
 impl Middleware for Checker {
+    fn reads_forwarded(&self) -> bool {
+        // Nothing is deferred for a request that arrives with a trusted `X-Forwarded-For`.
+        false
+    }
+
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
         let reason = match self.address.of(&request) {
             Some(Found::Ip(ip)) => {
