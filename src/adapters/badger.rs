@@ -9,12 +9,11 @@ use async_trait::async_trait;
 use http::header::{CONTENT_TYPE, HOST, SET_COOKIE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use percent_encoding::percent_decode_str;
+use pontoon_http::fields::canonical;
 use pontoon_http::networks::Networks;
 use pontoon_http::{ProxyError, Request, Response, cookies, plain_text};
 use pontoon_middleware::claimed::{Names, claim};
-use pontoon_middleware::{
-    BuildError, Middleware, Next, Shared, because, canonical, optional_header,
-};
+use pontoon_middleware::{BuildError, Middleware, Next, Shared, because, optional_header};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

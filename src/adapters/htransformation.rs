@@ -2,9 +2,10 @@
 
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use pontoon_http::fields::canonical;
 use pontoon_middleware::claimed::{Names, claim};
 use pontoon_middleware::rewrite::{self, Rewrite};
-use pontoon_middleware::{BuildError, Shared, canonical, optional_header};
+use pontoon_middleware::{BuildError, Shared, optional_header};
 use regex::Regex;
 use serde::Deserialize;
 

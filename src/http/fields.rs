@@ -31,6 +31,17 @@ pub(super) const HTTP1_RESPONSE_FIELDS: [HeaderName; 6] = [
     UPGRADE,
 ];
 
+/// `x-auth-user` as Go writes it: `X-Auth-User`.
+pub fn canonical(name: &str) -> String {
+    let mut upper = true;
+    let letters = name.chars().map(|letter| {
+        let cased = if upper { letter.to_ascii_uppercase() } else { letter };
+        upper = letter == '-';
+        cased
+    });
+    letters.collect()
+}
+
 /// The `Host` of a request. Nearly all clients send it first, which spares hashing the name for each of its many readers.
 #[inline]
 pub fn host(headers: &HeaderMap) -> Option<&HeaderValue> {

@@ -391,17 +391,6 @@ pub fn optional_header(option: &'static str, name: &str) -> Result<Option<Header
     (!name.is_empty()).then(|| headers::custom::header_name(option, name.trim())).transpose()
 }
 
-/// `x-auth-user` as Go writes it: `X-Auth-User`.
-pub fn canonical(name: &str) -> String {
-    let mut upper = true;
-    let letters = name.chars().map(|letter| {
-        let cased = if upper { letter.to_ascii_uppercase() } else { letter };
-        upper = letter == '-';
-        cased
-    });
-    letters.collect()
-}
-
 /// `text` as it can stand in a header. Go puts a blank for a line break; here, for every control character.
 pub fn in_a_header(text: &str) -> String {
     text.replace(char::is_control, " ")

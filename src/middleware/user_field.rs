@@ -1,9 +1,9 @@
 //! The header that tells a server who has logged in: option `headerField` of `basicAuth` and `digestAuth`.
 
 use ::http::{HeaderName, HeaderValue};
+use pontoon_http::fields::canonical;
 use pontoon_http::{Request, Spelled};
 
-use super::canonical;
 use super::claimed::{Names, claim};
 
 /// A header for the user's name.

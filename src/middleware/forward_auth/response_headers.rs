@@ -3,11 +3,12 @@
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use ::regex::Regex;
 use bytes::Bytes;
+use pontoon_http::fields::canonical;
 use pontoon_http::{Body, ProxyError, Request, Response, Template, alias};
 
 use super::location::Base;
 use crate::claimed::{Fields, Names, claim};
-use crate::{canonical, in_a_header};
+use crate::in_a_header;
 
 /// Whose message it is, where it ends and what it turns into is not for the authenticator to say.
 const KEPT: [HeaderName; 7] = [

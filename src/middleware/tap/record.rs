@@ -9,13 +9,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use pontoon_base::{clock, hex};
+use pontoon_http::fields::canonical;
 use pontoon_http::{Body, BodyError, Request, Response};
 use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
-
-use crate::canonical;
 
 /// A record as it is sent.
 pub(super) struct Record {

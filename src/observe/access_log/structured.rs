@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ::http::HeaderMap;
+use pontoon_http::fields::canonical;
 use pontoon_http::geo;
 use pontoon_http::url::replace_login;
 use time::UtcOffset;
@@ -226,15 +227,4 @@ fn split_host(host: &str) -> (&str, &str) {
         }
         _ => (host, "-"),
     }
-}
-
-/// `user-agent` as `User-Agent`.
-fn canonical(name: &str) -> String {
-    let mut upper = true;
-    let letters = name.chars().map(|letter| {
-        let cased = if upper { letter.to_ascii_uppercase() } else { letter };
-        upper = letter == '-';
-        cased
-    });
-    letters.collect()
 }

@@ -60,7 +60,7 @@ impl Filter {
         };
         let items = || value.split(',').map(str::trim);
         match name {
-            "host" => self.host = Some(without_port(value).to_owned()),
+            "host" => self.host = Some(host_name(value).to_owned()),
             "router" => self.router = Some(value.to_owned()),
             "status" => {
                 let ranges: Option<Vec<_>> = items().map(statuses).collect();
@@ -113,7 +113,7 @@ impl Filter {
         let is_router = |name: &String| {
             facts.router == name || facts.router.rsplit_once('@').is_some_and(|(it, _)| it == name)
         };
-        let is_host = |host: &String| without_port(facts.host).eq_ignore_ascii_case(host);
+        let is_host = |host: &String| host_name(facts.host).eq_ignore_ascii_case(host);
         (self.statuses.is_empty() || self.statuses.iter().any(|it| it.contains(&facts.status)))
             && facts.duration_ms >= self.duration_ms_min
             && self.reason.is_none_or(|kind| Some(kind.as_str()) == facts.reason)
@@ -123,9 +123,8 @@ impl Filter {
     }
 }
 
-fn without_port(host: &str) -> &str {
-    let is_port = |(_, port): &(&str, &str)| port.bytes().all(|byte| byte.is_ascii_digit());
-    host.rsplit_once(':').filter(is_port).map_or(host, |(name, _)| name).trim_end_matches('.')
+fn host_name(host: &str) -> &str {
+    pontoon_http::url::without_port(host).trim_end_matches('.')
 }
 
 /// `404`, `5xx` or `400-403`.
