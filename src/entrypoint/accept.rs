@@ -12,15 +12,17 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use pontoon_base::backoff::Backoff;
 use pontoon_base::task::Group;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::coop::unconstrained;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::Entry;
 use super::connection_limit::{Intake, Places};
 use super::exchange::Ends;
+use super::listener::Listener;
 use super::stream::Open;
 use super::tcp::{canonical, connection};
 
@@ -61,7 +63,7 @@ impl Core {
         let _on_the_core = self.runtime.enter();
         let acceptor = Acceptor {
             address: canonical(listener.local_addr()?),
-            listener: TcpListener::from_std(listener)?,
+            listener: Listener::new(listener)?,
             own: self.clone(),
             all: all.clone(),
         };
@@ -76,16 +78,15 @@ impl Core {
         self.connections.spawn(connection(socket, ends, open));
     }
 
-    /// Moves a socket from the reactor of the calling core to that of this one.
-    fn adopt(&self, socket: TcpStream) -> io::Result<TcpStream> {
-        let socket = socket.into_std()?;
+    /// Registers a socket with this core, from another one.
+    fn adopt(&self, socket: std::net::TcpStream) -> io::Result<TcpStream> {
         let _on_the_core = self.runtime.enter();
         TcpStream::from_std(socket)
     }
 }
 
 struct Acceptor {
-    listener: TcpListener,
+    listener: Listener,
     address: SocketAddr,
     own: Arc<Core>,
     all: Arc<[Arc<Core>]>,
@@ -101,13 +102,14 @@ impl Acceptor {
         }
         // The runtime has to see them first.
         tokio::task::yield_now().await;
-        while let Some(accepted) = self.accept().now_or_never() {
+        while let Some(accepted) = unconstrained(self.accept()).now_or_never() {
             let (socket, ends) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) if is_exhaustion(&error) => break,
                 Err(_broken) => continue,
             };
             let Some(place) = self.own.places.try_take() else { break };
+            let Ok(socket) = TcpStream::from_std(socket) else { break };
             self.own.start(socket, ends, place);
         }
     }
@@ -126,7 +128,7 @@ impl Acceptor {
         }
     }
 
-    async fn accept(&self) -> io::Result<(TcpStream, Ends)> {
+    async fn accept(&self) -> io::Result<(std::net::TcpStream, Ends)> {
         let (socket, peer) = self.listener.accept().await?;
         let is_any = self.address.ip().is_unspecified();
         let local = if is_any { canonical(socket.local_addr()?) } else { self.address };
@@ -144,7 +146,7 @@ impl Acceptor {
         } else {
             // Room is made for a client that waits, not for one that may come.
             let place = self.own.places.take().await.map_err(io::Error::other)?;
-            self.own.start(socket, ends, place);
+            self.own.start(TcpStream::from_std(socket)?, ends, place);
         }
         Ok(())
     }
@@ -180,7 +182,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_is_small_while_it_idles() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let local = listener.local_addr().unwrap();
         let socket = TcpStream::connect(local).await.unwrap();
         let shared = super::super::Shared::new(pontoon_plan::Handle::default(), None, None);

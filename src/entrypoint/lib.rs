@@ -12,6 +12,7 @@ mod exchange;
 pub mod host_resolver;
 mod inherited;
 mod listen;
+mod listener;
 mod observation;
 mod open_file_limit;
 pub mod options;

@@ -14,6 +14,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio_rustls::rustls::ConnectionCommon;
 
@@ -80,8 +81,10 @@ fn flush(queue: &Mutex<Queue>) {
 }
 
 /// Sends the batches of the calling thread, which runs a current-thread runtime. Without it nothing is queued there.
-pub async fn run() {
-    run_with(Sender::new(), UNBATCHED).await;
+///
+/// Boxed, so that it is compiled with this crate's optimization level and not with its caller's.
+pub fn run() -> BoxFuture<'static, ()> {
+    Box::pin(async { run_with(Sender::new(), UNBATCHED).await })
 }
 
 async fn run_with(sender: Sender, unbatched: usize) {

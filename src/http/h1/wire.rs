@@ -310,7 +310,13 @@ impl<IO: Socket> Wire<IO> {
 /// Has the kernel hold bytes back for the FIN or the pipe that follows: one packet and one wake-up of the peer, not two. `None`
 /// where an ordinary write has to wait, or to say what is wrong.
 fn send_corked(socket: &TcpStream, bytes: &[IoSlice<'_>]) -> Option<usize> {
-    SockRef::from(socket).send_vectored_with_flags(bytes, libc::MSG_MORE | libc::MSG_NOSIGNAL).ok()
+    let (socket, flags) = (SockRef::from(socket), libc::MSG_MORE | libc::MSG_NOSIGNAL);
+    match bytes {
+        [one, rest @ ..] if rest.iter().all(|part| part.is_empty()) => {
+            socket.send_with_flags(one, flags).ok()
+        }
+        _ => socket.send_vectored_with_flags(bytes, flags).ok(),
+    }
 }
 
 /// Reads once into `read`, which is empty and gets memory only if something arrives.
