@@ -205,7 +205,8 @@ impl Cluster {
     }
 
     /// Runs on the peer's own threads, so that a busy caller stalls no election. It is not an `async fn`, which would nest
-    /// `call` in the future of every caller, beyond the compiler's recursion limit.
+    /// `call` in the future of every caller, beyond the compiler's recursion limit. Public methods box their futures, because
+    /// each crate that awaits an `async fn` compiles it again.
     fn run<T: Send + 'static>(
         &self,
         call: impl Future<Output = T> + Send + 'static,
@@ -215,17 +216,21 @@ impl Cluster {
     }
 
     /// Writes. Answered when a majority has it on disk and this peer has applied it.
-    pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        let core = Arc::clone(&self.0.core);
-        let result = self.run(async move { core.proposals.propose(command).await }).await;
-        result.unwrap_or(Err(ProposeError::Shutdown))
+    pub fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+        Box::pin(async move {
+            let core = Arc::clone(&self.0.core);
+            let result = self.run(async move { core.proposals.propose(command).await }).await;
+            result.unwrap_or(Err(ProposeError::Shutdown))
+        })
     }
 
     /// Waits until [`Replica::documents`] holds all that was written before this call, anywhere.
-    pub async fn linearizable(&self) -> Result<Revision, ReadError> {
-        let core = Arc::clone(&self.0.core);
-        let result = self.run(async move { core.reads.linearizable().await }).await;
-        result.unwrap_or(Err(ReadError::Shutdown))
+    pub fn linearizable(&self) -> BoxFuture<'_, Result<Revision, ReadError>> {
+        Box::pin(async move {
+            let core = Arc::clone(&self.0.core);
+            let result = self.run(async move { core.reads.linearizable().await }).await;
+            result.unwrap_or(Err(ReadError::Shutdown))
+        })
     }
 
     /// What the commands so far have made, as this peer has applied them.
@@ -235,16 +240,18 @@ impl Cluster {
 
     /// Asks the leader, which may be this peer. The log hears nothing of it: an answer is one peer's word, and is lost
     /// when its leader is. Waits for at most `timeout`, and asks once.
-    pub async fn ask_leader(
+    pub fn ask_leader(
         &self,
         topic: &'static str,
         question: Vec<u8>,
         timeout: Duration,
-    ) -> Result<Answer, AskError> {
-        let core = Arc::clone(&self.0.core);
-        let result =
-            self.run(async move { core.questions.ask(topic, question, timeout).await }).await;
-        result.unwrap_or(Err(AskError::Shutdown))
+    ) -> BoxFuture<'_, Result<Answer, AskError>> {
+        Box::pin(async move {
+            let core = Arc::clone(&self.0.core);
+            let result =
+                self.run(async move { core.questions.ask(topic, question, timeout).await }).await;
+            result.unwrap_or(Err(AskError::Shutdown))
+        })
     }
 
     /// Answers questions on `topic` while this peer leads. The last one for a topic counts.
@@ -253,16 +260,18 @@ impl Cluster {
     }
 
     /// Asks all other peers that can be reached, at once: name and answer of each that has one within `timeout`.
-    pub async fn ask_others(
+    pub fn ask_others(
         &self,
         topic: &'static str,
         question: Vec<u8>,
         timeout: Duration,
-    ) -> Vec<(String, Vec<u8>)> {
-        let core = Arc::clone(&self.0.core);
-        let asked =
-            async move { core.questions.ask_others(topic, &question.into(), timeout).await };
-        self.run(asked).await.unwrap_or_default()
+    ) -> BoxFuture<'_, Vec<(String, Vec<u8>)>> {
+        Box::pin(async move {
+            let core = Arc::clone(&self.0.core);
+            let asked =
+                async move { core.questions.ask_others(topic, &question.into(), timeout).await };
+            self.run(asked).await.unwrap_or_default()
+        })
     }
 
     /// Asks one other peer. The question is on its way at once, and goes on if the answer is not waited for.
@@ -307,17 +316,29 @@ impl Cluster {
 
     /// Waits until every reachable peer has applied a revision, to its plan if it reports one;
     /// says which have.
-    pub async fn wait_all(&self, revision: Revision, timeout: Duration) -> Vec<(String, bool)> {
-        let core = Arc::clone(&self.0.core);
-        let waited = async move { core.reports.wait_all(revision, timeout, false).await };
-        self.run(waited).await.unwrap_or_default()
+    pub fn wait_all(
+        &self,
+        revision: Revision,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Vec<(String, bool)>> {
+        Box::pin(async move {
+            let core = Arc::clone(&self.0.core);
+            let waited = async move { core.reports.wait_all(revision, timeout, false).await };
+            self.run(waited).await.unwrap_or_default()
+        })
     }
 
     /// As [`Self::wait_all`], without the peers that report that they receive no updates: they take no traffic.
-    pub async fn wait_serving(&self, revision: Revision, timeout: Duration) -> Vec<(String, bool)> {
-        let core = Arc::clone(&self.0.core);
-        let waited = async move { core.reports.wait_all(revision, timeout, true).await };
-        self.run(waited).await.unwrap_or_default()
+    pub fn wait_serving(
+        &self,
+        revision: Revision,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Vec<(String, bool)>> {
+        Box::pin(async move {
+            let core = Arc::clone(&self.0.core);
+            let waited = async move { core.reports.wait_all(revision, timeout, true).await };
+            self.run(waited).await.unwrap_or_default()
+        })
     }
 
     /// The cluster as this peer sees it.
@@ -332,18 +353,26 @@ impl Cluster {
     }
 
     /// Changes who is in the cluster, through any peer. Idempotent. `dry` only asks whether it would be done.
-    pub async fn change(&self, change: MemberChange, dry: bool) -> Result<(), ChangeError> {
-        let core = Arc::clone(&self.0.core);
-        let result = self.run(async move { core.changes.change(change, dry).await }).await;
-        result.unwrap_or(Err(ChangeError::Unknown))
+    pub fn change(
+        &self,
+        change: MemberChange,
+        dry: bool,
+    ) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let core = Arc::clone(&self.0.core);
+            let result = self.run(async move { core.changes.change(change, dry).await }).await;
+            result.unwrap_or(Err(ChangeError::Unknown))
+        })
     }
 
     /// Asks to be added to a cluster, by the peers at these addresses and those that are configured, and waits for at most
     /// the time of a write. It is asked on after that.
-    pub async fn join(&self, addresses: Vec<String>) -> Result<(), ChangeError> {
-        let core = Arc::clone(&self.0.core);
-        let result = self.run(async move { core.arrival.join(addresses).await }).await;
-        result.unwrap_or(Err(ChangeError::Unknown))
+    pub fn join(&self, addresses: Vec<String>) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let core = Arc::clone(&self.0.core);
+            let result = self.run(async move { core.arrival.join(addresses).await }).await;
+            result.unwrap_or(Err(ChangeError::Unknown))
+        })
     }
 
     /// Asks the others how they are without waiting for the next second, so that who watches the status sees a loss sooner.
@@ -418,41 +447,43 @@ impl Cluster {
     }
 
     /// Hands leadership over, stops the peer, and lets go of its port and files. Every later call says so.
-    pub async fn shutdown(&self) {
-        self.resign();
-        let transfer = Arc::clone(&self.0.core.transfer);
-        drop(
-            tokio::time::timeout(
-                HANDOVER_TIMEOUT,
-                self.run(async move { transfer.resign().await }),
-            )
-            .await,
-        );
-        let inner = Arc::clone(&self.0);
-        self.0.stop.cancel();
-        let core = Arc::clone(&self.0.core);
-        let close = move || inner.backend.close();
-        let stop = async move {
-            if core.base.log.has_trouble() {
-                // What waits for room would wait for ever.
-                drop(core.base.host.run(Work::Compute, close.clone()).await);
-            } else if let Err(error) = core.base.log.flush().await {
-                tracing::warn!(%error, "cannot store the commit index");
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.resign();
+            let transfer = Arc::clone(&self.0.core.transfer);
+            drop(
+                tokio::time::timeout(
+                    HANDOVER_TIMEOUT,
+                    self.run(async move { transfer.resign().await }),
+                )
+                .await,
+            );
+            let inner = Arc::clone(&self.0);
+            self.0.stop.cancel();
+            let core = Arc::clone(&self.0.core);
+            let close = move || inner.backend.close();
+            let stop = async move {
+                if core.base.log.has_trouble() {
+                    // What waits for room would wait for ever.
+                    drop(core.base.host.run(Work::Compute, close.clone()).await);
+                } else if let Err(error) = core.base.log.flush().await {
+                    tracing::warn!(%error, "cannot store the commit index");
+                }
+                if let Err(error) = core.base.raft.shutdown().await {
+                    tracing::warn!(%error, "raft did not stop cleanly");
+                }
+                if let Err(error) = core.base.host.run(Work::Compute, close).await {
+                    tracing::warn!(%error, "the store did not close");
+                }
+            };
+            let stopped = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.0.handle.spawn(stop)).await;
+            if stopped.is_err() {
+                tracing::warn!("shutdown timed out");
             }
-            if let Err(error) = core.base.raft.shutdown().await {
-                tracing::warn!(%error, "raft did not stop cleanly");
+            if let Some(runtime) = self.0.runtime.lock().take() {
+                runtime.shutdown_background();
             }
-            if let Err(error) = core.base.host.run(Work::Compute, close).await {
-                tracing::warn!(%error, "the store did not close");
-            }
-        };
-        let stopped = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.0.handle.spawn(stop)).await;
-        if stopped.is_err() {
-            tracing::warn!("shutdown timed out");
-        }
-        if let Some(runtime) = self.0.runtime.lock().take() {
-            runtime.shutdown_background();
-        }
+        })
     }
 }
 

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
-use pontoon_config::decode;
 use pontoon_config::entry_key::entry_key;
 use pontoon_config::reason::{Kind, Reason};
-use pontoon_dynamic::{Refusable, for_all_kinds, mistake};
+use pontoon_dynamic::{Object, Refusable, for_all_kinds, mistake};
 use pontoon_state::Map;
 use pontoon_tls as tls;
 use serde::Serialize;
@@ -90,7 +89,7 @@ fn refuse<T: Refusable>(routers: &mut Objects<T>, name: &str, entry: &[u8], erro
 }
 
 /// Decodes one object. An unknown key is an error: a peer that does not know an option must not run without it.
-fn set<T: Serialize + DeserializeOwned>(
+fn set<T: Object + Serialize + DeserializeOwned>(
     objects: &mut Objects<T>,
     name: &str,
     bytes: Option<&[u8]>,
@@ -111,10 +110,10 @@ fn set<T: Serialize + DeserializeOwned>(
 
 /// Entries are canonical, so an object that would be written the same has no key that is not known here. The strict
 /// decoder costs several times as much; it decides the rest, and words the error.
-fn decoded<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+fn decoded<T: Object + Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     match serde_json::from_slice::<T>(bytes) {
         Ok(object) if serde_json::to_vec(&object).is_ok_and(|again| again == bytes) => Ok(object),
-        _ => decode::json(bytes),
+        _ => T::decode(bytes),
     }
 }
 

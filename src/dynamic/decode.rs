@@ -11,6 +11,11 @@ use serde::de::DeserializeOwned;
 use super::{Configuration, Http, Refusable, Tcp, Tls, Udp};
 
 impl Configuration {
+    /// Decodes a document with its warnings, or fails at its first mistake.
+    pub fn decode_whole(document: &Document) -> Result<(Self, Vec<Error>), Error> {
+        pontoon_config::decode::document_and_warnings(document, Root::Shared)
+    }
+
     /// Decodes a document strictly: one bad object and nothing of it is used, as in Traefik. All errors are listed.
     pub fn decode(document: &Document) -> Result<Self, Vec<Error>> {
         let (configuration, errors) = Self::decode_each(document);

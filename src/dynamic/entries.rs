@@ -24,6 +24,28 @@ pub fn mistake(entry: &[u8]) -> Option<String> {
     serde_json::from_slice::<Mistaken<'_>>(entry).ok().map(|said| said.mistake.into_owned())
 }
 
+/// An object that is replicated as one entry.
+pub trait Object: Sized {
+    /// Decodes it, and rejects unknown keys. Unlike a generic function, this is compiled only in this crate.
+    fn decode(json: &[u8]) -> Result<Self, String>;
+}
+
+macro_rules! decodable {
+    ($($place:literal $section:ident.$field:ident $source:ident: $options:ty;)*) => {
+        $(decodable!($options);)*
+    };
+    ($options:ty) => {
+        impl Object for $options {
+            fn decode(json: &[u8]) -> Result<Self, String> {
+                pontoon_config::decode::json(json)
+            }
+        }
+    };
+}
+
+for_all_kinds!(decodable);
+decodable!(pontoon_tls::options::CertificateOptions);
+
 type Entries = BTreeMap<String, Vec<u8>>;
 
 impl Configuration {

@@ -7,7 +7,7 @@ mod entries;
 mod files;
 mod refused;
 
-pub use entries::mistake;
+pub use entries::{Object, mistake};
 pub use refused::Refusable;
 
 use std::collections::BTreeMap;

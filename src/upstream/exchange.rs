@@ -225,6 +225,10 @@ impl Server {
         let leaves_http = outgoing.upgrade.is_some();
         let client = Some(&outgoing.request.exchange().connection);
         let (want, _) = self.needs(outgoing.request.headers(), leaves_http, client);
+        self.dial(want)
+    }
+
+    fn dial(&self, want: Want) -> Dial<'_, Made, ProxyError> {
         Box::pin(async move {
             let leased = self.pool.lease(want).await;
             leased.map(Made).map_err(|error| error.into_proxy_error(&self.address))
@@ -418,9 +422,7 @@ impl Server {
             let lease = match leased.take().or_else(|| self.at_hand(want, owner, started)) {
                 Some(lease) => lease,
                 None if !dials => return Err(self.unconnected(reason)),
-                None => Box::pin(self.pool.lease(want))
-                    .await
-                    .map_err(|error| error.into_proxy_error(&self.address))?,
+                None => self.dial(want).await?.0,
             };
             match lease {
                 Lease::Http2(lease) => {

@@ -12,10 +12,11 @@ use ::http::request::Parts;
 use ::http::uri::PathAndQuery;
 use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
-use pontoon_http::{Body, ConnectReason, Connection as Client, Exchange, ProxyError};
+use pontoon_http::{Body, ConnectReason, Connection as Client, Exchange, ProxyError, pinned};
 
-use super::exchange::Way;
+use super::exchange::{Answer, Way};
 use super::{Server, gzip, headers};
 
 /// As many as Go's client follows.
@@ -91,9 +92,7 @@ impl Server {
     ) -> Result<::http::Response<Body>, FetchError> {
         let (mut parts, body) = request.into_parts();
         let way = Way::of(None);
-        let mut body = Body::from(body);
-        let answer =
-            tokio::time::timeout(timeout, self.round_trip(&mut parts, &mut body, way, None));
+        let answer = tokio::time::timeout(timeout, self.own_round_trip(&mut parts, body, way));
         let answer = answer.await.map_err(|_elapsed| FetchError::Timeout(timeout))?;
         Ok(answer.map_err(from_proxy_error)?.response)
     }
@@ -106,7 +105,7 @@ impl Server {
     ) -> Result<::http::Response<Body>, ProxyError> {
         let ((mut parts, body), way) = (request.into_parts(), Way::of(None));
         self.note_asked(&mut exchange.record(), way.started);
-        let answer = self.round_trip(&mut parts, &mut Body::from(body), way, None).await;
+        let answer = self.own_round_trip(&mut parts, body, way).await;
         let mut record = exchange.record();
         record.origin_status = answer
             .as_ref()
@@ -114,6 +113,16 @@ impl Server {
             .as_u16();
         record.origin_duration = way.started.elapsed();
         Ok(gzip::unpacked(answer?.response))
+    }
+
+    /// Boxed, because each crate that awaits an `async fn` compiles it again, here with the whole HTTP client.
+    fn own_round_trip<'a>(
+        &'a self,
+        parts: &'a mut Parts,
+        body: Bytes,
+        way: Way<'a>,
+    ) -> BoxFuture<'a, Result<Answer, ProxyError>> {
+        pinned(|| async move { self.round_trip(parts, &mut Body::from(body), way, None).await })
     }
 
     /// The response, its body not read, and the server that gave it.
@@ -173,7 +182,7 @@ impl Server {
             parts.headers.entry(USER_AGENT).or_insert(OUR_NAME);
         }
         let is_ours = gzip::ask(&parts.method, &mut parts.headers);
-        let answer = self.round_trip(&mut parts, &mut Body::from(body), way, None).await;
+        let answer = self.own_round_trip(&mut parts, body, way).await;
         let mut response = answer.map_err(from_proxy_error)?.response;
         let challenges = response.headers().get_all(PROXY_AUTHENTICATE).iter().cloned();
         let challenges: Vec<_> = challenges.filter(|_| client.is_some()).collect();

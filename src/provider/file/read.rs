@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pontoon_base::clock;
-use pontoon_config::decode::{self, Root};
+use pontoon_config::decode;
 use pontoon_config::node::{Document, Format, SIZE_MAX};
 use pontoon_config::value::read_text;
 use pontoon_dynamic::Configuration;
@@ -136,8 +136,7 @@ impl From<Read> for Looked {
 pub fn entries_of(text: &str) -> Result<Entries, String> {
     let failed = |error: decode::Error| error.to_string();
     let document = Document::parse("routes", text, Format::Yaml).map_err(failed)?.handmade();
-    let mut configuration: Configuration =
-        decode::document(&document, Root::Shared).map_err(failed)?;
+    let (mut configuration, _) = Configuration::decode_whole(&document).map_err(failed)?;
     if let Some(problem) = inline::contents(&mut configuration).problems.into_iter().next() {
         return Err(problem);
     }
@@ -187,7 +186,7 @@ fn understand(
         text
     };
     let document = Document::parse(shown, &text, format).map_err(|error| vec![error])?.handmade();
-    let decoded = decode::document_and_warnings(&document, Root::Shared);
+    let decoded = Configuration::decode_whole(&document);
     let ((mut configuration, passed_over), mistakes) = match decoded {
         Ok(decoded) => (decoded, Vec::new()),
         Err(first) => {

@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -128,18 +129,19 @@ impl From<Lent> for Known {
     }
 }
 
-async fn find(region: &str) -> Result<Known, Error> {
-    if let Some(known) = of_environment() {
-        return Ok(known);
-    }
-    if let Some(arn) = variable("AWS_ROLE_ARN")
-        && let Some(file) = variable("AWS_WEB_IDENTITY_TOKEN_FILE")
-    {
-        let session = variable("AWS_ROLE_SESSION_NAME").unwrap_or_default();
-        return of_web_identity(&Role { arn, session, ..Role::default() }, &file, region).await;
-    }
-    let way = profiles().way(&profile())?;
-    let mut known = match way.origin {
+fn find(region: &str) -> BoxFuture<'_, Result<Known, Error>> {
+    Box::pin(async move {
+        if let Some(known) = of_environment() {
+            return Ok(known);
+        }
+        if let Some(arn) = variable("AWS_ROLE_ARN")
+            && let Some(file) = variable("AWS_WEB_IDENTITY_TOKEN_FILE")
+        {
+            let session = variable("AWS_ROLE_SESSION_NAME").unwrap_or_default();
+            return of_web_identity(&Role { arn, session, ..Role::default() }, &file, region).await;
+        }
+        let way = profiles().way(&profile())?;
+        let mut known = match way.origin {
         Origin::Keys(keys) => Known { keys, end: None },
         Origin::Environment => of_environment().ok_or_else(|| {
             Error::at(
@@ -165,10 +167,11 @@ async fn find(region: &str) -> Result<Known, Error> {
             })?,
         },
     };
-    for role in &way.roles {
-        known = assume(role, &known.keys, region).await?;
-    }
-    Ok(known)
+        for role in &way.roles {
+            known = assume(role, &known.keys, region).await?;
+        }
+        Ok(known)
+    })
 }
 
 /// The region that requests go to: `own`, if it is set, or that of the environment, of the files, or of the machine.
