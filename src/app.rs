@@ -13,6 +13,7 @@ mod shutdown;
 pub(crate) mod socket;
 mod sources;
 mod startup_changes;
+mod startup_pages;
 pub(crate) mod systemd;
 
 use std::collections::{BTreeSet, HashMap};
@@ -51,7 +52,7 @@ use pontoon_replica::sessions::Sessions;
 use pontoon_startup::{self as startup, Loaded, Startup};
 use pontoon_upstream::{self as upstream, Transport};
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info, warn};
+use tracing::{debug, error, info, warn};
 
 use crate::app::systemd::Manager;
 use extensions::Extensions;
@@ -237,6 +238,9 @@ async fn store(startup: &Startup, routes: Option<&Entries>) -> Result<Store> {
 fn announce(cores: &Cores, tasks: &Group, draining: &Draining) -> Arc<Manager> {
     let manager = Arc::new(Manager::from_environment());
     manager.ready();
+    if let Err(error) = startup_pages::release() {
+        debug!(%error, "cannot release the pages that startup has used");
+    }
     let told = manager.clone();
     let (handles, stop) = (cores.handles().cloned().collect(), tasks.stop_token());
     tasks.spawn(async move { told.keep_alive(handles, stop).await });

@@ -81,9 +81,9 @@ class Peer:
             except subprocess.TimeoutExpired:
                 self.kill()
 
-    def resident(self):
+    def resident(self, field="VmRSS"):
         with open(f"/proc/{self.process.pid}/status") as file:
-            return int(re.search(r"VmRSS:\s+(\d+)", file.read()).group(1)) * 1024
+            return int(re.search(field + r":\s+(\d+)", file.read()).group(1)) * 1024
 
     def cpu(self):
         with open(f"/proc/{self.process.pid}/stat") as file:

@@ -244,14 +244,14 @@ def steal():
         return int(f.readline().split()[8]) / HZ
 
 
-def pss_kb(pids):
+def pss_kb(pids, field="Pss:"):
     rss = pss = 0
     for p in pids:
         try:
             with open(f"/proc/{p}/smaps_rollup") as f:
                 for l in f:
                     if l.startswith("Rss:"): rss += int(l.split()[1])
-                    elif l.startswith("Pss:"): pss += int(l.split()[1])
+                    elif l.startswith(field): pss += int(l.split()[1])
         except OSError:
             pass
     return rss, pss
@@ -545,7 +545,7 @@ def measure_rss(wl, px, a):
     _, pk, path, n, _, _ = W[wl]
     n = a.idle or n
     px.pids = tree(px.p.pid)
-    rss0, pss0 = pss_kb(px.pids)
+    rss0, pss0 = pss_kb(px.pids, "Pss_Anon:")
     k0 = slab_kb()
     script = r"""
 import select, socket, ssl, sys, time
@@ -594,7 +594,7 @@ print(alive, len(cs[:: max(1, n // 100)]), flush=True)
         p.kill(); p.wait()
         raise RuntimeError(f"{px.name} {wl}: {line}")
     time.sleep(a.idle_wait)
-    rss1, pss1 = pss_kb(px.pids)
+    rss1, pss1 = pss_kb(px.pids, "Pss_Anon:")
     k1 = slab_kb()
     p.stdin.write(b"\n"); p.stdin.flush()
     alive = p.stdout.readline().decode().strip()

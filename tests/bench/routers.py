@@ -141,7 +141,7 @@ def dip(peer, count, folder, change, rounds=6, seconds=3):
 def settled(peers):
     """Resident bytes of each when freed pages have gone back."""
     time.sleep(SETTLE)
-    return [peer.resident() for peer in peers]
+    return [peer.resident("RssAnon") for peer in peers]
 
 
 def run_alone(program, count, rows):

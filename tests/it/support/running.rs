@@ -288,10 +288,10 @@ impl Running {
         self.child.id().unwrap()
     }
 
-    /// Resident memory in bytes.
+    /// Resident memory in bytes, without the pages of the binary: releasing those after startup would hide growth.
     pub(crate) fn memory(&self) -> usize {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
         line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() * 1024
     }
 
