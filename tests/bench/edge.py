@@ -40,6 +40,8 @@ worker_processes 1; user root; error_log {dir}/error.log crit; pid {dir}/nginx.p
 events { multi_accept on; }
 http {
     access_log off; keepalive_requests 1000000000; sendfile on; tcp_nopush on; %s
+    client_body_temp_path {dir}/body; proxy_temp_path {dir}/proxy; fastcgi_temp_path {dir}/fastcgi;
+    uwsgi_temp_path {dir}/uwsgi; scgi_temp_path {dir}/scgi;
     server { listen 127.0.0.1:{http}; root %s; }
 }
 """
