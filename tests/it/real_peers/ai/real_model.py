@@ -55,7 +55,9 @@ class RealModel(Case):
     def test_all_formats_get_the_same_words_and_tokens(self):
         port, seen = self.start_server(), set()
         for provider in ("llama.cpp", "anthropic"):
-            self.serve(ai({"provider": provider, "baseUrl": f"http://127.0.0.1:{port}"}), {"ai-quota": {"totalTokenLimit": {"limit": 9000}}})
+            # An unknown model at `anthropic` gets no temperature, and would answer at random.
+            service = ai({"provider": provider, "baseUrl": f"http://127.0.0.1:{port}"}, models={"m": {"sampling": "all"}})
+            self.serve(service, {"ai-quota": {"totalTokenLimit": {"limit": 9000}}})
             for answer in self.answers("What is the capital of France?", limit=6).values():
                 _, text, _, stop, (prompt, _, output) = answer()
                 seen.add((text, stop, prompt, output))
