@@ -3,6 +3,7 @@
 mod address;
 mod authorize;
 mod cookies;
+mod decoded;
 mod grant;
 mod identity;
 mod logout;
@@ -18,7 +19,6 @@ use async_trait::async_trait;
 use http::header::{ACCEPT, CACHE_CONTROL};
 use http::{HeaderValue, Method, StatusCode};
 use pontoon_base::cores::PerCore;
-use pontoon_base::recent::Recent;
 use pontoon_control::lag::Monitored;
 use pontoon_http::{ProxyError, Request, Response, UntilEnd};
 use pontoon_middleware::claimed::claim;
@@ -27,6 +27,7 @@ use subtle::ConstantTimeEq as _;
 
 use self::address::Addresses;
 use self::cookies::{Cookies, Ticket};
+use self::decoded::Decoded;
 use self::identity::Identity;
 use self::options::Options;
 use self::provider::Provider;
@@ -34,8 +35,6 @@ use self::session::Session;
 use crate::secret::{Digest, digest};
 use crate::{Login, Logins, page, sessions};
 
-/// Of the decoded sessions that each core keeps.
-const DECODED_BYTES_MAX: usize = 16 << 20;
 /// How often a tunnel's session is looked at.
 const TUNNEL_CHECK: Duration = Duration::from_secs(2);
 
@@ -51,7 +50,7 @@ struct Oidc {
     identity: Identity,
     logins: Arc<Logins>,
     /// By the text of their ticket, so that a known one needs no digest.
-    decoded: PerCore<Recent<String, Arc<Session>>>,
+    decoded: PerCore<Decoded<Arc<Session>>>,
     updates: refresh::Updates,
 }
 
@@ -89,7 +88,7 @@ pub(crate) fn build(
         cookies: Cookies::new(&options, context)?,
         identity: Identity::new(&options)?,
         logins: logins.clone(),
-        decoded: PerCore::new(|| Recent::new(DECODED_BYTES_MAX)),
+        decoded: PerCore::new(Decoded::new),
         updates: refresh::Updates::default(),
         options,
     }))))

@@ -18,9 +18,6 @@ use super::{Oidc, Outage};
 use crate::User;
 use crate::sessions::Stored;
 
-/// A decoded session takes about so many times the size of its record.
-const DECODED_FACTOR: usize = 6;
-
 /// One revision of a record, decoded.
 pub(super) struct Session {
     /// With the revision of the record.
@@ -122,11 +119,8 @@ impl Oidc {
         let records = node.replica.records();
         let record =
             records.of(Kind::Logins).get(&ticket.key).filter(|record| record.is_live(now_ms))?;
-        if let Some(known) = self
-            .decoded
-            .local()
-            .get(&*ticket.text)
-            .filter(|known| known.revision == record.revision)
+        if let Some(known) =
+            self.decoded.local().get(&ticket.text).filter(|known| known.revision == record.revision)
         {
             return Some(known.clone());
         }
@@ -134,7 +128,10 @@ impl Oidc {
         self.decoded.local().insert(
             ticket.text.clone(),
             session.clone(),
-            record.value.len() * DECODED_FACTOR,
+            record.value.len(),
+            |known| {
+                records.of(Kind::Logins).get(&known.ticket.key).is_some_and(|it| it.is_live(now_ms))
+            },
         );
         Some(session)
     }
