@@ -9,6 +9,8 @@ use super::map::Map;
 
 /// Most changes kept of what people write, and as many of what providers do.
 const CHANGES_MAX: usize = 1000;
+/// Of providers at a standalone peer, where they are only shown. In a cluster the limit is part of the replicated state.
+const STANDALONE_CHANGES_MAX: usize = 100;
 /// Most bytes of old content kept of each.
 const BYTES_MAX: usize = 64 << 20;
 const CHANGE_OVERHEAD: usize = 128;
@@ -34,6 +36,7 @@ struct Ring {
 pub struct History {
     people: Ring,
     providers: Ring,
+    is_standalone: bool,
 }
 
 fn cost(change: &Change) -> usize {
@@ -59,9 +62,9 @@ impl Ring {
     }
 
     /// Drops the oldest while there are too many, whole revisions at a time.
-    fn trim(&mut self) {
+    fn trim(&mut self, changes_max: usize) {
         while let Some(oldest) = self.oldest() {
-            let full = self.changes.len() > CHANGES_MAX || self.bytes > BYTES_MAX;
+            let full = self.changes.len() > changes_max || self.bytes > BYTES_MAX;
             if !full && oldest > self.floor {
                 return;
             }
@@ -77,6 +80,10 @@ impl History {
         [history.people.floor, history.providers.floor] = floors;
         changes.into_iter().for_each(|change| history.push(change, true));
         history
+    }
+
+    pub(super) fn standalone() -> Self {
+        Self { is_standalone: true, ..Self::default() }
     }
 
     pub fn floors(&self) -> [Revision; 2] {
@@ -103,11 +110,12 @@ impl History {
     /// Adds the newest change. `apart`: what providers do pushes nothing out that people wrote; not so before level 3, where all
     /// peers keep the newest of all together.
     pub fn push(&mut self, change: Change, apart: bool) {
+        let is_short = self.is_standalone && change.provider != PEOPLE;
         let ring = if change.provider == PEOPLE { &mut self.people } else { &mut self.providers };
         ring.bytes += cost(&change);
         ring.changes.push_back(Arc::new(change));
         if apart {
-            ring.trim();
+            ring.trim(if is_short { STANDALONE_CHANGES_MAX } else { CHANGES_MAX });
             return;
         }
         loop {
@@ -154,5 +162,32 @@ impl History {
             }
         }
         Ok(entries)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_standalone_peer_keeps_fewer_changes_of_providers() {
+        for (mut history, kept) in
+            [(History::standalone(), [150, 100]), (History::default(), [150, 150])]
+        {
+            for (number, provider) in (1..=300).zip([PEOPLE, "file"].into_iter().cycle()) {
+                let (revision, provider) = (Revision(number), provider.to_owned());
+                history.push(
+                    Change {
+                        revision,
+                        stamp_ms: 0,
+                        author: String::new(),
+                        provider,
+                        keys: Vec::new(),
+                    },
+                    true,
+                );
+            }
+            assert_eq!([PEOPLE, "file"].map(|provider| history.newest(provider).count()), kept);
+        }
     }
 }

@@ -82,7 +82,7 @@ impl State {
     /// That of a peer without others.
     pub fn alone() -> Self {
         let store = Store::alone();
-        Self { level: level::OWN, store, ..Self::default() }
+        Self { level: level::OWN, store, history: History::standalone(), ..Self::default() }
     }
 
     pub fn level(&self) -> u32 {
