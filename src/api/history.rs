@@ -32,13 +32,25 @@ impl Inner {
         let source = head.query.get("source").map(str::to_owned);
         self.replica().all_changes().into_iter().rev().filter(move |change| {
             source.as_ref().is_none_or(|source| source == source_of(&change.provider))
-                && !(change.provider == MEMBERS && change.author == FIRST_COPY)
+                && !is_first_copy(change)
         })
+    }
+
+    /// Before level 4 only the API's changes were listed. Up to the last of those, the list stays as it was.
+    fn start_of_all_sources(&self) -> Option<Revision> {
+        let replica = self.replica();
+        let is_upgraded = replica.cluster().is_none() || replica.document(MEMBERS).is_some();
+        let changes = replica.all_changes().into_iter().rev();
+        let mut earlier = changes.skip_while(|change| is_upgraded && !is_first_copy(change));
+        earlier.find(|change| change.provider == PEOPLE).map(|change| change.revision)
     }
 
     pub(super) fn history(&self, head: &Head) -> Result<Response, Problem> {
         let limit = number(head, "limit")?.and_then(|limit| usize::try_from(limit).ok());
-        let changes = self.changes(head).take(limit.unwrap_or(LIMIT_DEFAULT));
+        let start = self.start_of_all_sources().filter(|_| head.query.get("source").is_none());
+        let is_listed =
+            |change: &Arc<Change>| change.provider == PEOPLE || Some(change.revision) > start;
+        let changes = self.changes(head).filter(is_listed).take(limit.unwrap_or(LIMIT_DEFAULT));
         Ok(answer(StatusCode::OK, &changes.map(|change| listed(&change)).collect::<Vec<_>>()))
     }
 
@@ -68,6 +80,11 @@ impl Inner {
         }
         Ok(answer(StatusCode::OK, &shown))
     }
+}
+
+/// The members as they were when the cluster reached level 4, which is no change of behavior.
+fn is_first_copy(change: &Change) -> bool {
+    change.provider == MEMBERS && change.author == FIRST_COPY
 }
 
 fn shortened(change: &Change) -> Change {

@@ -104,7 +104,7 @@ async fn check_peer(peers: &Peers, peer: usize, expected: &Value) {
     let name = &peers.all[peer].name;
     let read = |path| ask(peers, peer, &peers.read, path);
     compare(&format!("{name}: document"), &expected["document"], &read("/api/config").await);
-    let history = read("/api/config/history?limit=1000&source=cluster").await;
+    let history = read("/api/config/history?limit=1000").await;
     let known = expected["history"].as_array().unwrap().len();
     let history = history.as_array().unwrap();
     let oldest = json!(history[history.len() - known..]);
