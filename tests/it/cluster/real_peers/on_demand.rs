@@ -89,10 +89,10 @@ async fn names_requested_at_all_peers_are_issued_once_by_a_fallback_while_the_le
     }
     let deadline = Instant::now() + Duration::from_mins(3);
     let visit = async |address: SocketAddr, name: &str| loop {
-        if let Some(chain) = shown(address, name, &root).await {
+        let chain = shown(address, name, &root).await;
+        if chain.is_some() || Instant::now() >= deadline {
             break chain;
         }
-        assert!(Instant::now() < deadline, "{name} at {address}");
         sleep(Duration::from_millis(500)).await;
     };
     let visits =
@@ -106,6 +106,14 @@ async fn names_requested_at_all_peers_are_issued_once_by_a_fallback_while_the_le
         peers.spawn(&[leader]).await;
     };
     let (chains, ()) = tokio::join!(visits, crash);
+    for (name, chains) in names.iter().zip(&chains) {
+        let logs = || ALL.map(|peer| peers.log(peer)).join("\n");
+        assert!(
+            chains.iter().all(Option::is_some),
+            "{name} is not served by all peers:\n{}",
+            logs()
+        );
+    }
     assert!(chains.iter().all(|chains| chains[0] == chains[1] && chains[1] == chains[2]));
     assert_eq!((second.issued(), second.accounts()), (NAMES, 1));
 }
