@@ -32,17 +32,25 @@ impl Inner {
         let source = head.query.get("source").map(str::to_owned);
         self.replica().all_changes().into_iter().rev().filter(move |change| {
             source.as_ref().is_none_or(|source| source == source_of(&change.provider))
-                && !is_first_copy(change)
+                && !(change.provider == MEMBERS && change.author == FIRST_COPY)
         })
     }
 
-    /// Before level 4 only the API's changes were listed. Up to the last of those, the list stays as it was.
+    /// Releases before 0.2.0 listed only the API's changes. Up to the last of those, the list stays as it was.
     fn start_of_all_sources(&self) -> Option<Revision> {
         let replica = self.replica();
-        let is_upgraded = replica.cluster().is_none() || replica.document(MEMBERS).is_some();
-        let changes = replica.all_changes().into_iter().rev();
-        let mut earlier = changes.skip_while(|change| is_upgraded && !is_first_copy(change));
-        earlier.find(|change| change.provider == PEOPLE).map(|change| change.revision)
+        replica.cluster()?;
+        let (changes, members) = (replica.all_changes(), replica.document(MEMBERS));
+        // The first leader after the upgrade has copied the members. The copy itself may not be in the history.
+        let of_members = changes.iter().filter(|change| change.provider == MEMBERS);
+        let replaced =
+            of_members.flat_map(|change| &change.keys).filter_map(|key| key.previous.as_ref());
+        let current =
+            members.iter().flat_map(|members| members.entries.iter().map(|(_, entry)| entry));
+        let upgrade = replaced.chain(current).map(|entry| entry.revision).min();
+        let written =
+            changes.iter().filter(|change| change.provider == PEOPLE).map(|change| change.revision);
+        written.filter(|revision| upgrade.is_none_or(|upgrade| *revision < upgrade)).max()
     }
 
     pub(super) fn history(&self, head: &Head) -> Result<Response, Problem> {
@@ -80,11 +88,6 @@ impl Inner {
         }
         Ok(answer(StatusCode::OK, &shown))
     }
-}
-
-/// The members as they were when the cluster reached level 4, which is no change of behavior.
-fn is_first_copy(change: &Change) -> bool {
-    change.provider == MEMBERS && change.author == FIRST_COPY
 }
 
 fn shortened(change: &Change) -> Change {
