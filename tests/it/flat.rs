@@ -2,17 +2,18 @@
 
 use std::fmt::Write as _;
 use std::fs;
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio::net::TcpStream;
 
 use crate::support::h1::Reader;
-use crate::support::running::{CERTIFICATE, Running, STARTUP, ask, echo};
+use crate::support::running::{CERTIFICATE, Running, STARTUP, ask, echo, eventually};
 
-/// Changes until caches and pools are as large as they get, and in all.
-const WARM: usize = 40;
-const CHANGES: usize = 160;
+/// Changes until caches, pools and the history of 100 changes are as large as they get, and in all.
+const WARM: usize = 110;
+const CHANGES: usize = 270;
 
 /// What is in force after change `number`: some objects have a name of their own each time, some keep it.
 fn configuration(number: usize, address: &str) -> String {
@@ -80,13 +81,14 @@ async fn changes_under_load_leave_memory_flat() {
             warm = running.memory();
         }
     }
+    // 20 KB that stay of each change would be more. Free pages are as much as this margin, until the allocator releases them.
+    let most = warm + warm / 10;
     let after = running.memory();
+    let what = format!("{most} bytes, from {warm} after {WARM} changes, {after} after {CHANGES}");
+    eventually(what, || ready((running.memory() <= most).then_some(()))).await;
     stop.store(true, Ordering::Relaxed);
     for client in clients {
         client.await.unwrap();
     }
     assert!(served.load(Ordering::Relaxed) > CHANGES, "there was load");
-    // 20 KB that stay of each change would be more.
-    let most = warm + warm / 10;
-    assert!(after <= most, "{warm} bytes after {WARM} changes, {after} after {CHANGES}");
 }
