@@ -4,7 +4,8 @@
 deployed_configs.py describes that work. Pontoon runs without io_uring, as in a container. The proxies
 take turns on one core; clients and upstreams run on another. The requests of a row go to one of the hosts.
 Needs nginx 1.25.1 or newer, Traefik for the row of HTTP/3, and from Debian: haproxy wrk nghttp2-client
-nghttp2-server ngtcp2-client openssl gcc.
+nghttp2-server ngtcp2-client openssl gcc libssl-dev.
+The row of HTTP/1.1 also has relay.c, which parses nothing, as a lower bound.
 
     python3 tests/bench/deployed.py target/release/pontoon
 """
@@ -33,6 +34,7 @@ proxybench: Any = importlib.import_module("proxybench")
 PATH = "/b/1024"
 NGINX = "nginx -e stderr -p {dir} -c {config} -g 'daemon off;'"
 BARE = "without-log-and-headers"
+RELAY = "relay"
 BROWSER_HTTP2 = [line for line in proxybench.BROWSER if not line.startswith("Connection:")]
 GRPC_HEADERS = [":authority: grpc.example", "content-type: application/grpc", "te: trailers"]
 GRPC_MESSAGE = b"\0" + (1024).to_bytes(4, "big") + b"x" * 1024
@@ -55,6 +57,13 @@ def make_proxies(setup: argparse.Namespace, specs: dict[str, tuple[str, str]]) -
 
 def command_of(binary: Path) -> str:
     return f"env PONTOON_IO_URING=false {binary.resolve()} --configFile={{config}}"
+
+
+def build_relay(setup: argparse.Namespace) -> str:
+    """Returns its command."""
+    source, binary = Path(__file__).with_name("relay.c"), Path(setup.workdir, "relay.bin")
+    subprocess.run(["cc", "-O2", "-o", binary, source, "-lssl", "-lcrypto"], check=True)
+    return f"{binary} {{http}} {{https}} {{backend}} {{cert}} {{key}} {log_of(setup, RELAY)}"
 
 
 def log_of(setup: argparse.Namespace, name: str) -> str:
@@ -114,7 +123,7 @@ def measure(setup: argparse.Namespace, workload: str, proxies: list[Any]) -> dic
     for proxy, result in zip(proxies, results):
         if result["errors"]:
             raise SystemExit(f"{workload}, {proxy.name}: {result}")
-        if proxy.name != BARE:
+        if proxy.name not in (BARE, RELAY):
             check_log(setup, proxy.name, result["requests"])
     return {proxy.name: result["cpu_us"] for proxy, result in zip(proxies, results)}
 
@@ -155,6 +164,9 @@ def compare(setup: argparse.Namespace, workload: str) -> None:
         specs["HAProxy"] = (configs.haproxy(str(hosts)), "haproxy -db -f {config}")
         specs["nginx"] = (configs.nginx(log_of(setup, "nginx")), NGINX)
         references |= {"the better peer": ["HAProxy", "nginx"], BARE: [BARE]}
+        if workload == "http1":
+            specs[RELAY] = ("", build_relay(setup))
+            references[RELAY] = [RELAY]
     proxies = make_proxies(setup, specs)
     report(WORKLOADS[workload][-1], [measure(setup, workload, proxies) for _ in range(setup.rounds)], references)
 
