@@ -1,18 +1,17 @@
 //! The middleware `ban`.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
 use http::StatusCode;
 use pontoon_config::value::Duration;
 use pontoon_http::networks::Networks;
-use pontoon_http::{Answering, Failure, ProxyError, Request, Response, pinned};
+use pontoon_http::{Failure, ProxyError, Request, Response};
 use pontoon_middleware::ban::Ban;
 use pontoon_middleware::plugin::Builder;
 use pontoon_middleware::statuses::Statuses;
 use pontoon_middleware::{
-    BuildContext, BuildError, Middleware, Next, Shared, because, reject_status, source,
-    status_response,
+    BuildContext, BuildError, Gate, Shared, because, gated, reject_status, source, status_response,
 };
 use serde_json::Value;
 
@@ -92,7 +91,7 @@ fn build(
         }
         Ok(if name.contains('@') { name.clone() } else { format!("{name}@{provider}") })
     };
-    Ok(Arc::new(Banner {
+    Ok(gated(Banner {
         jail: Jail::new(
             bans,
             Rule::new(context.name, options.max_failures, options.window, options.duration)?,
@@ -131,31 +130,16 @@ impl Banner {
     }
 }
 
-impl Middleware for Banner {
-    fn reads_forwarded(&self) -> bool {
-        false
+impl Gate for Banner {
+    fn reject(&self, request: &Request) -> Option<Response> {
+        let client = request.exchange().client();
+        let is_banned = self.jail.is_banned(client) && !self.exempt.contains(client);
+        is_banned.then(|| because("the client is banned", status_response(self.status)))
     }
 
-    /// It often runs for every request of an entry point, so its future is built in place.
-    fn handle<'s, 'n, 'f>(&'s self, request: Request, next: Next<'n>) -> Answering<'f>
-    where
-        's: 'f,
-        'n: 'f,
-        Self: 'f,
-    {
-        let client = request.exchange().client();
-        if self.jail.is_banned(client) && !self.exempt.contains(client) {
-            return Box::pin(std::future::ready(Ok(because(
-                "the client is banned",
-                status_response(self.status),
-            ))));
+    fn observe(&self, client: IpAddr, result: &Result<Response, ProxyError>) {
+        if self.is_failure(result) && !self.exempt.contains(client) {
+            self.jail.fail(client);
         }
-        pinned(move || {
-            next.run(request).inspect(move |result| {
-                if self.is_failure(result) && !self.exempt.contains(client) {
-                    self.jail.fail(client);
-                }
-            })
-        })
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! Traefik v3: HTTP middlewares, `Chain`.
 //!
-//! Differs: a request passes at most 64 middlewares that do more than edit heads, those of services and of routers
-//! above included; one more is answered 500.
+//! Differs: a request passes at most 64 middlewares that do more than edit heads or check its address, those of
+//! services and of routers above included; one more is answered 500.
 
 use std::cell::Cell;
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -123,11 +124,24 @@ impl Next<'_> {
     }
 
     pub async fn run(self, mut request: Request) -> Result<Response, ProxyError> {
-        let edits = self.rest.iter().map_while(|middleware| middleware.edits());
-        let edited = edits.map(|edits| edits.request(&mut request)).count();
-        let (editors, rest) = self.rest.split_at(edited);
         let over_tls = request.exchange().connection.tls.is_some();
-        let mut result = match rest.split_first() {
+        let mut passed = Passed { count: 0, over_tls, client: None };
+        for middleware in self.rest {
+            if let Some(edits) = middleware.edits() {
+                edits.request(&mut request);
+            } else if let Some(gate) = middleware.gate() {
+                if let Some(rejection) = gate.reject(&request) {
+                    let mut result = Ok(rejection);
+                    passed.leave(self.rest, &mut result);
+                    return result;
+                }
+                passed.client = Some(request.exchange().client());
+            } else {
+                break;
+            }
+            passed.count += 1;
+        }
+        let mut result = match self.rest.split_at(passed.count).1.split_first() {
             Some((first, rest)) => {
                 bounded(first.handle(request, Next { rest, last: self.last })).await
             }
@@ -136,7 +150,25 @@ impl Next<'_> {
                 Last::Outer(next) => Box::pin(next.run(request)).await,
             },
         };
-        if let Ok(response) = &mut result
+        passed.leave(self.rest, &mut result);
+        result
+    }
+}
+
+/// The edits and gates at the start of a chain that a request has passed without a future.
+struct Passed {
+    count: usize,
+    over_tls: bool,
+    /// Present if there is a gate among them. Later middlewares may name another client.
+    client: Option<IpAddr>,
+}
+
+impl Passed {
+    /// Takes the result of what stands behind them in `chain` back through them.
+    #[inline]
+    fn leave(&self, chain: &[Shared], result: &mut Result<Response, ProxyError>) {
+        let (passed, rest) = chain.split_at(self.count);
+        if let Ok(response) = result
             && has_failed(response)
         {
             match rest.first().map(|first| first.name()) {
@@ -145,14 +177,18 @@ impl Next<'_> {
                 None => drop(response.extensions_mut().insert(FromService)),
             }
         }
-        if editors.is_empty() {
-            return result;
+        for middleware in passed.iter().rev() {
+            if let Some(edits) = middleware.edits() {
+                if let Err(error) = result {
+                    *result = Ok(std::mem::replace(error, ProxyError::NotFound).into_response());
+                }
+                if let Ok(response) = result {
+                    edits.response(response, self.over_tls);
+                }
+            } else if let (Some(gate), Some(client)) = (middleware.gate(), self.client) {
+                gate.observe(client, result);
+            }
         }
-        let mut response = result.unwrap_or_else(ProxyError::into_response);
-        for edits in editors.iter().rev().filter_map(|middleware| middleware.edits()) {
-            edits.response(&mut response, over_tls);
-        }
-        Ok(response)
     }
 }
 

@@ -2,20 +2,16 @@
 //!
 //! Traefik v3: HTTP middlewares, `IPAllowList`; its old name `ipWhiteList` lives here too.
 
-use std::sync::Arc;
-
 use ::http::StatusCode;
-use async_trait::async_trait;
 use pontoon_http::client_address::Found;
 use pontoon_http::networks::Networks;
-use pontoon_http::{ProxyError, Request, Response};
+use pontoon_http::{Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::source::{self, Address, IpStrategy};
 use super::{
-    Build, BuildContext, BuildError, Middleware, Next, Shared, because, reject_status,
-    status_response,
+    Build, BuildContext, BuildError, Gate, Shared, because, gated, reject_status, status_response,
 };
 
 /// Allows only clients from the listed IP addresses.
@@ -80,7 +76,7 @@ fn checker(
     if let Some(strategy) = strategy {
         strategy.check(context);
     }
-    Ok(Arc::new(Checker { allowed, address: Address::new(strategy)?, status }))
+    Ok(gated(Checker { allowed, address: Address::new(strategy)?, status }))
 }
 
 struct Checker {
@@ -89,15 +85,9 @@ struct Checker {
     status: StatusCode,
 }
 
-#[async_trait]
-impl Middleware for Checker {
-    fn reads_forwarded(&self) -> bool {
-        // Nothing is deferred for a request that arrives with a trusted `X-Forwarded-For`.
-        false
-    }
-
-    async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        let reason = match self.address.of(&request) {
+impl Gate for Checker {
+    fn reject(&self, request: &Request) -> Option<Response> {
+        let reason = match self.address.of(request) {
             Some(Found::Ip(ip)) if self.allowed.contains(ip) => None,
             Some(Found::Ip(ip)) => {
                 Some(format!("Rejecting IP {ip}: \"{ip}\" matched none of the trusted IPs"))
@@ -107,10 +97,7 @@ impl Middleware for Checker {
             }
             None => Some("Rejecting IP : empty IP address".to_owned()),
         };
-        match reason {
-            Some(reason) => Ok(because(reason, status_response(self.status))),
-            None => next.run(request).await,
-        }
+        reason.map(|reason| because(reason, status_response(self.status)))
     }
 }
 

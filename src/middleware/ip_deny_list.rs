@@ -1,19 +1,15 @@
 //! `ipDenyList`: rejects listed addresses.
 
-use std::sync::Arc;
-
 use ::http::StatusCode;
-use async_trait::async_trait;
 use pontoon_http::client_address::Found;
 use pontoon_http::networks::Ranges;
-use pontoon_http::{ProxyError, Request, Response};
+use pontoon_http::{Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::source::{self, Address, AddressKind, IpStrategy};
 use super::{
-    Build, BuildContext, BuildError, Middleware, Next, Shared, because, reject_status,
-    status_response,
+    Build, BuildContext, BuildError, Gate, Shared, because, gated, reject_status, status_response,
 };
 
 /// Rejects clients from the listed IP addresses. Pontoon extension.
@@ -59,7 +55,7 @@ impl Build for IpDenyList {
             }
             _ => *network,
         });
-        Ok(Arc::new(Checker {
+        Ok(gated(Checker {
             denied: denied.collect(),
             address: Address::new(Some(&strategy))?,
             status: reject_status(self.reject_status_code)?,
@@ -73,24 +69,15 @@ struct Checker {
     status: StatusCode,
 }
 
-#[async_trait]
-impl Middleware for Checker {
-    fn reads_forwarded(&self) -> bool {
-        // Nothing is deferred for a request that arrives with a trusted `X-Forwarded-For`.
-        false
-    }
-
-    async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        let reason = match self.address.of(&request) {
+impl Gate for Checker {
+    fn reject(&self, request: &Request) -> Option<Response> {
+        let reason = match self.address.of(request) {
             Some(Found::Ip(ip)) => {
                 self.denied.contains(ip).then_some("the address is on the deny list")
             }
             Some(Found::Text(_)) | None => Some("`ipStrategy` finds no address in X-Forwarded-For"),
         };
-        match reason {
-            Some(reason) => Ok(because(reason, status_response(self.status))),
-            None => next.run(request).await,
-        }
+        reason.map(|reason| because(reason, status_response(self.status)))
     }
 }
 

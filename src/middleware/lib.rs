@@ -15,6 +15,7 @@ mod encoded_characters;
 mod errors;
 mod fixed_status;
 mod forward_auth;
+mod gate;
 mod geo_ip;
 mod grpc_web;
 pub mod guard;
@@ -71,6 +72,8 @@ use serde::{Deserialize, Serialize};
 
 pub use chain::{Chain, Next};
 
+pub use gate::{Gate, gated};
+
 pub use named::named;
 
 use rate_limit::Scope;
@@ -84,6 +87,11 @@ pub trait Middleware: Send + Sync {
 
     /// What [`Self::handle`] does, where that is no more than editing heads: a chain then needs no future for it.
     fn edits(&self) -> Option<&dyn Edits> {
+        None
+    }
+
+    /// What [`Self::handle`] does, where that is a check without waiting: a chain needs no future for that either.
+    fn gate(&self) -> Option<&dyn Gate> {
         None
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pontoon_http::{Answering, Request};
 
 use super::guard::Access;
-use super::{Middleware, Next, Shared};
+use super::{Gate, Middleware, Next, Shared};
 
 struct Named {
     name: Arc<str>,
@@ -39,6 +39,11 @@ impl Middleware for Named {
             request.exchange().note_identification();
         }
         self.inner.handle(request, next)
+    }
+
+    fn gate(&self) -> Option<&dyn Gate> {
+        // Only `handle` notes an identification.
+        self.inner.gate().filter(|_| self.access != Access::Identified)
     }
 
     fn is_guard(&self) -> bool {
