@@ -35,6 +35,7 @@ PATH = "/b/1024"
 NGINX = "nginx -e stderr -p {dir} -c {config} -g 'daemon off;'"
 BARE = "without-log-and-headers"
 RELAY = "relay"
+PEERS = ["HAProxy", "nginx"]
 BROWSER_HTTP2 = [line for line in proxybench.BROWSER if not line.startswith("Connection:")]
 GRPC_HEADERS = [":authority: grpc.example", "content-type: application/grpc", "te: trailers"]
 GRPC_MESSAGE = b"\0" + (1024).to_bytes(4, "big") + b"x" * 1024
@@ -163,12 +164,15 @@ def compare(setup: argparse.Namespace, workload: str) -> None:
         specs[BARE] = (configs.pontoon(log=None, headers=False), command_of(setup.pontoon))
         specs["HAProxy"] = (configs.haproxy(str(hosts)), "haproxy -db -f {config}")
         specs["nginx"] = (configs.nginx(log_of(setup, "nginx")), NGINX)
-        references |= {"the better peer": ["HAProxy", "nginx"], BARE: [BARE]}
+        references |= {"the better peer": PEERS, BARE: [BARE]}
         if workload == "http1":
             specs[RELAY] = ("", build_relay(setup))
-            references[RELAY] = [RELAY]
     proxies = make_proxies(setup, specs)
-    report(WORKLOADS[workload][-1], [measure(setup, workload, proxies) for _ in range(setup.rounds)], references)
+    rounds = [measure(setup, workload, proxies) for _ in range(setup.rounds)]
+    report(WORKLOADS[workload][-1], rounds, references)
+    if RELAY in specs:
+        from_relay = [{name: one[name] for name in [RELAY, *PEERS]} for one in rounds]
+        report("lower bound", from_relay, {"the better peer": PEERS})
 
 
 def compare_http3(setup: argparse.Namespace) -> None:

@@ -85,7 +85,7 @@ def servers(setup: argparse.Namespace, templates: dict[str, str]) -> list[Any]:
 
 
 def compare(title: str, all_servers: list[Any], setup: argparse.Namespace) -> None:
-    """Prints the CPU per request of each server for the workload `title`, and how it differs from the first."""
+    """Prints the CPU per request of each server for the workload `title`, and how it differs from those before it."""
     rounds = []
     for _ in range(setup.rounds):
         results = proxybench.measure_interleaved(title, all_servers, setup)
@@ -94,9 +94,12 @@ def compare(title: str, all_servers: list[Any], setup: argparse.Namespace) -> No
         rounds.append([result["cpu_us"] for result in results])
     for place, server in enumerate(all_servers):
         own = statistics.median(figures[place] for figures in rounds)
-        more = [figures[place] - figures[0] for figures in rounds]
-        spread = f"{statistics.median(more):+.2f} µs ({min(more):+.2f} to {max(more):+.2f})"
-        print(f"{title}: {server.name}: {own:.2f} µs" + (f"; {spread}" if place else ""), flush=True)
+        cells = [f"{title}: {server.name}: {own:.2f} µs"]
+        for other, reference in enumerate(all_servers[:place]):
+            more = [figures[place] - figures[other] for figures in rounds]
+            spread = f"{min(more):+.2f} to {max(more):+.2f}"
+            cells.append(f"{statistics.median(more):+.2f} µs to {reference.name} ({spread})")
+        print("; ".join(cells), flush=True)
 
 
 def files(setup: argparse.Namespace) -> None:
@@ -165,6 +168,8 @@ def bans(setup: argparse.Namespace) -> None:
     use_script(setup, "bans", CLIENTS, 64)
     # The third finds the list in its data directory.
     templates = {name: configuration(service, guard, cluster=CLUSTER) for name, guard in guards.items()}
+    # The election, loading the list and releasing memory afterwards are not the cost of a request.
+    setup.settle_seconds = 7
     compare("bans", servers(setup, templates), setup)
 
 

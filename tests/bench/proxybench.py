@@ -521,6 +521,7 @@ def measure_interleaved(wl, proxies, a):
         for px in proxies:
             px.start()
             px.load = None
+        time.sleep(getattr(a, "settle_seconds", 0))
         before = [px.cpu() for px in proxies]
         with ThreadPoolExecutor(len(proxies)) as pool:
             loads = []

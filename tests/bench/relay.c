@@ -19,7 +19,7 @@
 #include <unistd.h>
 
 /* The size of Pontoon's JSON line for the benchmark's requests. */
-#define LINE_BYTES 850
+#define LINE_BYTES 780
 #define EVENTS_MAX 256
 
 enum role { PLAIN_LISTENER, TLS_LISTENER, CLIENT, UPSTREAM };
