@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::news::{wait_ready, wait_trouble};
-use super::peers::{ALL, Peers, json, peer_addresses, router, text};
+use super::peers::{ALL, Peers, json, peer_addresses, text};
 use crate::support::running::eventually;
 
 /// What happens to the connections that other peers open to one peer.
@@ -108,13 +108,7 @@ async fn far_peers_adapt_their_timeout_write_and_fail_over() {
     }
     let leader = peers.wait_leader(&ALL).await;
     peers.kill(&[leader]).await;
-    // A far peer forwards a write without a read before it, and the failover outlasts the `requestTimeout` of these tests.
-    eventually("an accepted write", || async {
-        let answer = peers.put((leader + 1) % 3, "http/routers/after", &router("/after", 1)).await;
-        assert!([200, 201, 503, 504].contains(&answer.status), "{}", answer.text());
-        (answer.status / 100 == 2).then_some(())
-    })
-    .await;
+    peers.write_until_accepted((leader + 1) % 3, "after").await;
     peers.wait_proxied((leader + 2) % 3, "/after").await;
 }
 
@@ -202,7 +196,8 @@ async fn a_leader_that_the_others_cannot_call_hands_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leaders_duties_outlast_a_silence_within_its_term() {
-    let (mut peers, _switches) = relayed("  electionTimeout: 1s").await;
+    // On a busy machine, a peer that is starting may miss the heartbeats of a second, and call an election.
+    let (mut peers, _switches) = relayed("  electionTimeout: 3s").await;
     let leader = peers.wait_leader(&ALL).await;
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
     let starts = |peers: &Peers| peers.log(leader).matches("starting the leader's work").count();

@@ -365,14 +365,24 @@ impl Peers {
     pub(super) async fn write_until_accepted(&self, peer: usize, name: &str) -> u64 {
         let path = format!("http/routers/{name}");
         eventually("an accepted write", || async {
+            let was_far = self.is_far(peer).await;
             let answer = self.put(peer, &path, &router(&format!("/{name}"), 100)).await;
             match answer.status {
                 200 | 201 => json(&answer)["revision"].as_u64(),
                 503 => None,
+                // A far peer forwards a write without a read before it, so a lost leader leaves its outcome unknown.
+                504 if was_far || self.is_far(peer).await => None,
                 _ => panic!("{} {}", answer.status, answer.text()),
             }
         })
         .await
+    }
+
+    /// Whether a peer has measured a round trip of 50 ms. On a busy machine, that also happens over loopback.
+    async fn is_far(&self, peer: usize) -> bool {
+        let status = self.status(peer).await;
+        let mut others = status["peers"].as_array().into_iter().flatten();
+        others.any(|other| other["roundTripMs"].as_f64().is_some_and(|time| time >= 50.0))
     }
 
     /// The status of a proxied request.
