@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use futures_util::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use tokio::process::{Child, Command};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::running::eventually;
+use super::running::{PATIENCE, eventually};
 
 /// A browser with one page; it ends when this is dropped.
 pub(crate) struct Page {
@@ -20,6 +21,8 @@ pub(crate) struct Page {
     socket: WebSocketStream<TcpStream>,
     session: Option<String>,
     asked: u64,
+    /// How long [`Self::until`] waits.
+    pub(crate) patience: Duration,
 }
 
 /// A text as JavaScript has it.
@@ -61,8 +64,14 @@ impl Page {
         let stream = TcpStream::connect(address).await.unwrap();
         let (socket, _) =
             tokio_tungstenite::client_async(format!("ws://{address}{path}"), stream).await.unwrap();
-        let mut page =
-            Self { _process: process, _profile: profile, socket, session: None, asked: 0 };
+        let mut page = Self {
+            _process: process,
+            _profile: profile,
+            socket,
+            session: None,
+            asked: 0,
+            patience: PATIENCE,
+        };
         let target = page.call("Target.createTarget", json!({ "url": "about:blank" })).await;
         let attached = json!({ "targetId": target["targetId"], "flatten": true });
         let attached = page.call("Target.attachToTarget", attached).await;
@@ -142,8 +151,8 @@ impl Page {
 
     /// Waits until an expression is worth something, and says what.
     pub(crate) async fn until(&mut self, expression: &str) -> Value {
-        let deadline = tokio::time::Instant::now() + super::running::PATIENCE;
-        let mut tick = tokio::time::interval(std::time::Duration::from_millis(20));
+        let deadline = tokio::time::Instant::now() + self.patience;
+        let mut tick = tokio::time::interval(Duration::from_millis(20));
         loop {
             tick.tick().await;
             let found = self.evaluate(expression).await.unwrap_or_default();

@@ -332,7 +332,8 @@ providers: {providersThrottleDuration: 10ms, file: {directory: dynamic}}
     let running = Running::start_in(Running::prepare(startup, &[])).await;
     let url = format!("http://{}/dashboard/#/routers", running.address("traefik"));
     let mut page = Page::open(&url).await;
-    // In parts, each of which a busy machine compiles in time. The open list follows.
+    // An unoptimized binary takes seconds for each part. The open list follows.
+    page.patience *= 4;
     for part in 0..6 {
         let router =
             |n| format!("    r{n:05}: {{rule: Host(`h{n:05}.example`), service: noop@internal}}\n");
