@@ -328,7 +328,14 @@ impl Acquaintances {
         if !self.belongs(caller.peer) {
             return Ok(caller.peer);
         }
-        self.meet(caller).await
+        // A disk that takes nothing must not stop this peer from reporting just that, or from forwarding writes. It cannot vote or
+        // acknowledge an entry meanwhile, and the caller is recorded with its first message afterwards.
+        let mut trouble = self.writer.trouble();
+        tokio::select! {
+            biased;
+            true = async { trouble.wait_for(Option::is_some).await.is_ok() } => Ok(caller.peer),
+            met = self.meet(caller) => met,
+        }
     }
 
     fn known(&self, caller: &proto::Caller) -> Result<Option<u64>, Stranger> {
@@ -367,6 +374,10 @@ impl Acquaintances {
 mod tests {
     use super::*;
     use crate::platform::System;
+    use crate::raft::replicated::Replicated;
+    use crate::raft::{Membership, StoredMembership};
+    use crate::store::full::Full;
+    use crate::store::writer::Storage;
 
     fn peers(names: &[&str]) -> BTreeMap<String, String> {
         names.iter().map(|name| ((*name).to_owned(), format!("{name}:7300"))).collect()
@@ -427,6 +438,34 @@ mod tests {
             Identity::open(directory.path(), "c", &peers(&["a", "b"]), false, &System).unwrap_err();
         assert!(matches!(error, Error::NotInitial(_)));
         Identity::open(directory.path(), "c", &BTreeMap::new(), true, &System).unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_member_is_heard_while_the_disk_is_full_and_recorded_afterwards() {
+        let peer = Peer { name: "b".to_owned(), address: "b:7300".to_owned() };
+        let members = Membership::new(vec![[2].into()], BTreeMap::from([(2, peer)])).unwrap();
+        let membership = StoredMembership::new(None, members);
+        let shared = Arc::new(Shared::new(Replicated { membership, ..Default::default() }));
+        let (identity, backend) = (Identity::new("a", 1), Arc::new(Full::for_writes(30)));
+        let writer = Writer::start(Storage::of(backend.clone()), Arc::default());
+        let open = || Acquaintances::open(&identity, shared.clone(), &*backend, writer.clone());
+        let caller =
+            proto::Caller { peer: 2, incarnation: 7, target: identity.id, ..Default::default() };
+
+        let acquaintances = open().unwrap();
+        for _ in 0..2 {
+            assert_eq!(acquaintances.check(Some(&caller), None).await.unwrap(), 2);
+            assert_eq!(backend.meta(MET).unwrap(), None, "it did not wait for the disk");
+        }
+        backend.make_room();
+        writer.trouble().wait_for(Option::is_none).await.unwrap();
+        acquaintances.check(Some(&caller), None).await.unwrap();
+
+        let replaced = proto::Caller { incarnation: 8, ..caller };
+        for acquaintances in [acquaintances, open().unwrap()] {
+            let checked = acquaintances.check(Some(&replaced), None).await;
+            assert!(matches!(checked, Err(Stranger::Replaced(2))), "{checked:?}");
+        }
     }
 
     /// As release 0.1 wrote it.

@@ -3,6 +3,8 @@
 //! One trait with two forms: on disk ([`disk`]) and, for tests and the simulation, in memory.
 
 pub(crate) mod disk;
+#[cfg(test)]
+pub(crate) mod full;
 pub(crate) mod memory;
 mod stand_in;
 mod witness;

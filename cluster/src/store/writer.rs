@@ -230,55 +230,13 @@ impl Task {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
     use super::*;
-    use crate::store::memory::Memory;
-    use crate::store::{Batches, Record};
-
-    /// A store whose disk is full for the first tries.
-    struct Full(AtomicU64, Memory);
-
-    impl Backend for Full {
-        fn write(&self, steps: &[Step]) -> Result<(), Error> {
-            if self
-                .0
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
-                .is_ok()
-            {
-                let source = io::ErrorKind::StorageFull.into();
-                return Err(Error::File { action: "write", path: "db".into(), source });
-            }
-            self.1.write(steps)
-        }
-
-        fn read(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<Record>, Error> {
-            self.1.read(from, to, bytes_max)
-        }
-
-        fn last(&self) -> Result<Option<u64>, Error> {
-            self.1.last()
-        }
-
-        fn meta(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
-            self.1.meta(name)
-        }
-
-        fn save_state(&self, state: &[u8], records: Batches<'_>) -> Result<(), Error> {
-            self.1.save_state(state, records)
-        }
-
-        fn load_state(&self) -> Result<Batches<'static>, Error> {
-            self.1.load_state()
-        }
-
-        fn close(&self) {}
-    }
+    use crate::store::full::Full;
 
     /// A write error would stop Raft until the peer is restarted.
     #[tokio::test]
     async fn what_finds_no_room_is_written_once_there_is_some() {
-        let backend = Arc::new(Full(AtomicU64::new(1), Memory::default()));
+        let backend = Arc::new(Full::for_writes(1));
         let writer = Writer::start(Storage::of(backend.clone()), Arc::default());
         let mut trouble = writer.trouble();
         let step = Step::Append { index: 1, record: vec![7] };
