@@ -220,7 +220,7 @@ impl Lead {
         self.leadership.send_if_modified(|last| {
             if last.leader != now.leader || last.me != now.me {
                 let leader = now.leader.as_deref().unwrap_or("none");
-                tracing::info!(leader, term = now.term, "leadership changed");
+                tracing::info!(leader, term = now.term, leading = now.me, "leadership changed");
             }
             let changed = *last != now;
             *last = now;
