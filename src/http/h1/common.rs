@@ -4,11 +4,17 @@ use http::HeaderName;
 
 macro_rules! names {
     ($($lower:literal $spelled:literal)*) => {
-        /// The name, where it is a common one and spelled as most do.
+        /// The name, where it is a common one, capitalized as Go does or in lower case.
         pub(super) fn parse(spelled: &[u8]) -> Option<HeaderName> {
-            $(if spelled == $spelled.as_bytes() {
-                return Some(const { HeaderName::from_static($lower) });
-            })*
+            if spelled.first().is_some_and(u8::is_ascii_lowercase) {
+                $(if spelled == $lower.as_bytes() {
+                    return Some(const { HeaderName::from_static($lower) });
+                })*
+            } else {
+                $(if spelled == $spelled.as_bytes() {
+                    return Some(const { HeaderName::from_static($lower) });
+                })*
+            }
             None
         }
 

@@ -223,6 +223,7 @@ mod tests {
         for spelled in common::ALL {
             let name = HeaderName::from_bytes(spelled.as_bytes()).unwrap();
             assert_eq!(common::parse(spelled.as_bytes()).unwrap(), name);
+            assert_eq!(common::parse(name.as_str().as_bytes()).unwrap(), name);
             let mut out = Vec::new();
             put_name(&mut out, name.as_str());
             out.extend_from_slice(b": ");

@@ -79,20 +79,24 @@ fn put_text(out: &mut Vec<u8>, text: &[u8]) {
 }
 
 /// An integer in the last `bits` of a byte, whose others are 0, and in those behind it.
+#[inline]
 fn put_integer(out: &mut Vec<u8>, bits: u32, value: usize) {
     let mask = u8::MAX >> (8 - bits);
     match u8::try_from(value) {
         Ok(small) if small < mask => out.push(small),
         _ => {
             out.push(mask);
-            let mut rest = value - usize::from(mask);
-            while rest >= 0x80 {
-                out.push(0x80 | u8::try_from(rest & 0x7f).unwrap_or_default());
-                rest >>= 7;
-            }
-            out.push(u8::try_from(rest).unwrap_or_default());
+            put_continuation(out, value - usize::from(mask));
         }
     }
+}
+
+fn put_continuation(out: &mut Vec<u8>, mut rest: usize) {
+    while rest >= 0x80 {
+        out.push(0x80 | u8::try_from(rest & 0x7f).unwrap_or_default());
+        rest >>= 7;
+    }
+    out.push(u8::try_from(rest).unwrap_or_default());
 }
 
 #[cfg(test)]
