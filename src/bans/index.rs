@@ -13,11 +13,11 @@ use pontoon_base::clock;
 use pontoon_base::task::Group;
 use pontoon_cluster::records::{Kind, Table};
 use pontoon_cluster::{Replica, Revision};
-use pontoon_http::networks;
+use pontoon_http::networks::{self, Ranges};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::address_set::AddressSet;
+use crate::filter::Filter;
 
 /// The pause after a rebuild, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 10;
@@ -48,7 +48,9 @@ pub fn parse(key: &str) -> Option<(IpNet, &str)> {
 pub struct Snapshot {
     /// What it was built from.
     pub table: Table,
-    scopes: BTreeMap<String, AddressSet>,
+    /// Over all scopes.
+    filter: Filter,
+    scopes: BTreeMap<String, Ranges>,
     next_expiry_ms: Option<u64>,
 }
 
@@ -63,15 +65,24 @@ impl Snapshot {
                 .chain(Some(record.expires_ms).filter(|at| *at > 0))
                 .min();
         }
+        let filter = Filter::new(scopes.values().flatten().copied());
         let scopes = scopes
             .into_iter()
-            .map(|(scope, all)| (scope.to_owned(), AddressSet::new(all)))
+            .map(|(scope, all)| (scope.to_owned(), all.into_iter().collect()))
             .collect();
-        Self { table, scopes, next_expiry_ms }
+        Self { table, filter, scopes, next_expiry_ms }
     }
 
     pub fn contains(&self, scope: &str, address: IpAddr) -> bool {
-        self.scopes.get(scope).is_some_and(|ranges| ranges.contains(address))
+        self.any_contains(&[scope], address)
+    }
+
+    #[inline]
+    pub fn any_contains(&self, scopes: &[&str], address: IpAddr) -> bool {
+        self.filter.may_contain(address)
+            && scopes
+                .iter()
+                .any(|scope| self.scopes.get(*scope).is_some_and(|ranges| ranges.contains(address)))
     }
 
     fn time_left(&self) -> Option<Duration> {

@@ -27,8 +27,7 @@ impl Jail {
         // Before the index: a provisional ban is dropped only once the index has it.
         let is_provisional = bans.has_provisional.load(Relaxed)
             && bans.tally.lock().is_banned(scope, of_host(client), Instant::now());
-        let index = bans.index.load();
-        (is_provisional || index.contains(scope, client) || index.contains(EVERYWHERE, client))
+        (is_provisional || bans.index.load().any_contains(&[scope, EVERYWHERE], client))
             && !bans.is_exempt(client)
     }
 

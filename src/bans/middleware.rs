@@ -1,6 +1,5 @@
 //! The middleware `ban`.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::StatusCode;
@@ -11,7 +10,8 @@ use pontoon_middleware::ban::Ban;
 use pontoon_middleware::plugin::Builder;
 use pontoon_middleware::statuses::Statuses;
 use pontoon_middleware::{
-    BuildContext, BuildError, Gate, Shared, because, gated, reject_status, source, status_response,
+    BuildContext, BuildError, Inline, Origin, Shared, because, inline, reject_status, source,
+    status_response,
 };
 use serde_json::Value;
 
@@ -91,7 +91,7 @@ fn build(
         }
         Ok(if name.contains('@') { name.clone() } else { format!("{name}@{provider}") })
     };
-    Ok(gated(Banner {
+    Ok(inline(Banner {
         jail: Jail::new(
             bans,
             Rule::new(context.name, options.max_failures, options.window, options.duration)?,
@@ -130,14 +130,17 @@ impl Banner {
     }
 }
 
-impl Gate for Banner {
-    fn reject(&self, request: &Request) -> Option<Response> {
-        let client = request.exchange().client();
+impl Inline for Banner {
+    fn reads_forwarded(&self) -> bool {
+        false
+    }
+
+    fn request(&self, _: &mut Request, &Origin { client, .. }: &Origin) -> Option<Response> {
         let is_banned = self.jail.is_banned(client) && !self.exempt.contains(client);
         is_banned.then(|| because("the client is banned", status_response(self.status)))
     }
 
-    fn observe(&self, client: IpAddr, result: &Result<Response, ProxyError>) {
+    fn result(&self, result: &mut Result<Response, ProxyError>, &Origin { client, .. }: &Origin) {
         if self.is_failure(result) && !self.exempt.contains(client) {
             self.jail.fail(client);
         }

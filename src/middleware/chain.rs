@@ -6,20 +6,19 @@
 //! services and of routers above included; one more is answered 500.
 
 use std::cell::Cell;
-use std::future::poll_fn;
-use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 use pontoon_http::{
     Answering, Failure, FromService, Handler, ProxyError, Request, Response, SharedHandler,
-    has_failed, pinned,
+    has_failed,
 };
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
-use super::{Build, BuildContext, BuildError, Middleware, Shared};
+use super::{Build, BuildContext, BuildError, Middleware, Origin, Shared};
 
 /// Middlewares that wait for each other, at most: each takes some of the stack, and where that ends, the process does.
 const DEPTH_MAX: usize = 64;
@@ -38,17 +37,18 @@ impl Drop for Outside {
     }
 }
 
-/// A middleware at work; an error where it is too deep within others.
-fn bounded(mut work: Answering<'_>) -> impl Future<Output = Result<Response, ProxyError>> + Send {
-    poll_fn(move |cx| {
-        let outside = Outside(DEPTH.get());
-        if outside.0 >= DEPTH_MAX {
-            let problem = format!("the request passes more than {DEPTH_MAX} middlewares");
-            return Poll::Ready(Err(ProxyError::Internal(problem)));
-        }
-        DEPTH.set(outside.0 + 1);
-        work.as_mut().poll(cx)
-    })
+/// Polls a middleware; an error where it is too deep within others.
+fn poll_bounded(
+    work: &mut Answering<'_>,
+    cx: &mut Context<'_>,
+) -> Poll<Result<Response, ProxyError>> {
+    let outside = Outside(DEPTH.get());
+    if outside.0 >= DEPTH_MAX {
+        let problem = format!("the request passes more than {DEPTH_MAX} middlewares");
+        return Poll::Ready(Err(ProxyError::Internal(problem)));
+    }
+    DEPTH.set(outside.0 + 1);
+    work.as_mut().poll(cx)
 }
 
 /// Middlewares in front of a handler. With none, it costs nothing beyond the handler's own call.
@@ -81,7 +81,7 @@ impl Handler for Chain {
         Self: 'f,
     {
         let next = Next { rest: &self.middlewares, last: Last::Handler(&self.last) };
-        pinned(move || next.run(request))
+        next.run_boxed(request)
     }
 }
 
@@ -99,7 +99,7 @@ enum Last<'a> {
     Outer(&'a Next<'a>),
 }
 
-impl Next<'_> {
+impl<'a> Next<'a> {
     /// The first annotation of type `T` among the middlewares that follow.
     pub fn annotation<T: 'static>(&self) -> Option<&T> {
         self.rest.iter().find_map(|middleware| middleware.annotation()?.downcast_ref())
@@ -123,72 +123,77 @@ impl Next<'_> {
         Chain::new(self.rest.to_vec(), last)
     }
 
-    pub async fn run(self, mut request: Request) -> Result<Response, ProxyError> {
-        let over_tls = request.exchange().connection.tls.is_some();
-        let mut passed = Passed { count: 0, over_tls, client: None };
-        for middleware in self.rest {
-            if let Some(edits) = middleware.edits() {
-                edits.request(&mut request);
-            } else if let Some(gate) = middleware.gate() {
-                if let Some(rejection) = gate.reject(&request) {
-                    let mut result = Ok(rejection);
-                    passed.leave(self.rest, &mut result);
-                    return result;
-                }
-                passed.client = Some(request.exchange().client());
-            } else {
+    /// The [inline](crate::Inline) middlewares at the start see the request at once, so that the future need not hold it.
+    #[inline]
+    pub fn run(self, mut request: Request) -> Running<'a> {
+        let (origin, mut behind, mut rejection) = (Origin::of(&request), self.rest, None);
+        while let Some((first, rest)) = behind.split_first()
+            && let Some(inline) = first.as_inline()
+        {
+            if let Some(response) = inline.request(&mut request, &origin) {
+                rejection = Some(Box::pin(std::future::ready(Ok(response))));
                 break;
             }
-            passed.count += 1;
+            behind = rest;
         }
-        let mut result = match self.rest.split_at(passed.count).1.split_first() {
-            Some((first, rest)) => {
-                bounded(first.handle(request, Next { rest, last: self.last })).await
-            }
-            None => match self.last {
-                Last::Handler(handler) => handler.handle(request).await,
-                Last::Outer(next) => Box::pin(next.run(request)).await,
-            },
+        let work: Answering<'a> = match (rejection, behind.split_first(), self.last) {
+            (Some(rejection), _, _) => rejection,
+            (None, Some((first, rest)), last) => first.handle(request, Next { rest, last }),
+            (None, None, Last::Handler(handler)) => handler.handle(request),
+            (None, None, Last::Outer(next)) => next.run_boxed(request),
         };
-        passed.leave(self.rest, &mut result);
-        result
+        let (passed, _) = self.rest.split_at(self.rest.len() - behind.len());
+        Running { passed, origin, responder: behind.first(), work }
+    }
+
+    fn run_boxed(self, request: Request) -> Answering<'a> {
+        Box::pin(self.run(request))
     }
 }
 
-/// The edits and gates at the start of a chain that a request has passed without a future.
-struct Passed {
-    count: usize,
-    over_tls: bool,
-    /// Present if there is a gate among them. Later middlewares may name another client.
-    client: Option<IpAddr>,
+/// The future of [`Next::run`].
+#[must_use = "futures do nothing unless they are awaited"]
+pub struct Running<'a> {
+    /// The inline middlewares that the request has passed.
+    passed: &'a [Shared],
+    origin: Origin,
+    /// The middleware that `work` belongs to; `None` for what the middlewares end in.
+    responder: Option<&'a Shared>,
+    work: Answering<'a>,
 }
 
-impl Passed {
-    /// Takes the result of what stands behind them in `chain` back through them.
+impl Running<'_> {
+    /// Takes the result back through the inline middlewares.
     #[inline]
-    fn leave(&self, chain: &[Shared], result: &mut Result<Response, ProxyError>) {
-        let (passed, rest) = chain.split_at(self.count);
+    fn leave(&self, result: &mut Result<Response, ProxyError>) {
         if let Ok(response) = result
             && has_failed(response)
         {
-            match rest.first().map(|first| first.name()) {
+            match self.responder.map(|responder| responder.name()) {
                 Some(Some(name)) => Failure::attribute(response, name),
                 Some(None) => {}
                 None => drop(response.extensions_mut().insert(FromService)),
             }
         }
-        for middleware in passed.iter().rev() {
-            if let Some(edits) = middleware.edits() {
-                if let Err(error) = result {
-                    *result = Ok(std::mem::replace(error, ProxyError::NotFound).into_response());
-                }
-                if let Ok(response) = result {
-                    edits.response(response, self.over_tls);
-                }
-            } else if let (Some(gate), Some(client)) = (middleware.gate(), self.client) {
-                gate.observe(client, result);
-            }
+        for inline in self.passed.iter().rev().filter_map(|middleware| middleware.as_inline()) {
+            inline.result(result, &self.origin);
         }
+    }
+}
+
+impl Future for Running<'_> {
+    type Output = Result<Response, ProxyError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        // Edited in place, because a response is large.
+        let mut polled = match self.responder {
+            Some(_) => poll_bounded(&mut self.work, cx),
+            None => self.work.as_mut().poll(cx),
+        };
+        if let Poll::Ready(result) = &mut polled {
+            self.leave(result);
+        }
+        polled
     }
 }
 

@@ -50,6 +50,7 @@ impl From<HeaderName> for Names {
 }
 
 impl Fields for Names {
+    #[inline]
     fn cover(&self, name: &HeaderName) -> bool {
         self.lengths & bit(name) != 0
             && self.names.iter().any(|ours| alias::is_same(ours.as_str(), name.as_str()))

@@ -3,16 +3,15 @@
 //! Gateway API v1: `HTTPHeaderFilter`. Differs: Traefik has them for its Gateway provider only.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderName, HeaderValue};
-use async_trait::async_trait;
 use pontoon_http::{ProxyError, Request, Response};
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
 
 use super::claimed::{Names, claim, withhold};
-use super::{Build, BuildContext, BuildError, Edits, Middleware, Next, Shared};
+use super::inline::edit_response;
+use super::{Build, BuildContext, BuildError, Inline, Origin, Shared, inline};
 
 /// Sets, adds and removes request headers.
 #[options]
@@ -45,7 +44,7 @@ impl Build for RequestHeaderModifier {
 
     fn build(&self, _: &BuildContext<'_>) -> Result<Shared, BuildError> {
         let request = Changes::new(&self.set, &self.add, &self.remove)?;
-        Ok(Arc::new(Modifier { request, response: Changes::default() }))
+        Ok(inline(Modifier { request, response: Changes::default() }))
     }
 }
 
@@ -54,7 +53,7 @@ impl Build for ResponseHeaderModifier {
 
     fn build(&self, _: &BuildContext<'_>) -> Result<Shared, BuildError> {
         let response = Changes::new(&self.set, &self.add, &self.remove)?;
-        Ok(Arc::new(Modifier { request: Changes::default(), response }))
+        Ok(inline(Modifier { request: Changes::default(), response }))
     }
 }
 
@@ -117,28 +116,17 @@ struct Modifier {
     response: Changes,
 }
 
-#[async_trait]
-impl Middleware for Modifier {
-    async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        Edits::request(self, &mut request);
-        let mut response = next.run(request).await.unwrap_or_else(ProxyError::into_response);
-        Edits::response(self, &mut response, false);
-        Ok(response)
-    }
-
-    fn edits(&self) -> Option<&dyn Edits> {
-        Some(self)
-    }
-}
-
-impl Edits for Modifier {
-    fn request(&self, request: &mut Request) {
+impl Inline for Modifier {
+    fn request(&self, request: &mut Request, _: &Origin) -> Option<Response> {
         claim(request, &self.request.claimed, |headers| self.request.apply(headers));
+        None
     }
 
-    fn response(&self, response: &mut Response, _over_tls: bool) {
-        self.response.apply(response.headers_mut());
-        withhold(response, &self.response.withheld);
+    fn result(&self, result: &mut Result<Response, ProxyError>, _: &Origin) {
+        edit_response(result, |response| {
+            self.response.apply(response.headers_mut());
+            withhold(response, &self.response.withheld);
+        });
     }
 }
 

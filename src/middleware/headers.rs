@@ -23,7 +23,10 @@ use self::cors::Cors;
 use self::custom::Custom;
 use self::security::Security;
 use self::variables::Variables;
-use super::{Build, BuildContext, BuildError, Edits, Middleware, Next, Shared, is_default};
+use super::inline::edit_response;
+use super::{
+    Build, BuildContext, BuildError, Inline, Middleware, Next, Origin, Shared, is_default,
+};
 
 /// Sets custom headers, CORS headers and security headers such as HSTS.
 #[options]
@@ -188,7 +191,7 @@ struct Editor {
 #[async_trait]
 impl Middleware for Editor {
     fn reads_forwarded(&self) -> bool {
-        self.edits().is_none() || self.request.affects_forwarded()
+        self.as_inline().is_none() || self.request.affects_forwarded()
     }
 
     async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
@@ -197,7 +200,7 @@ impl Middleware for Editor {
         }
         let origin = self.cors.as_ref().and_then(|cors| cors.allowed_origin(request.headers()));
         let values = self.variables.as_ref().map(|variables| variables.of(&request));
-        Edits::request(self, &mut request);
+        self.request.request(&mut request);
         let for_response = values.map(|values| values.set(&mut request));
         let security = self.security.as_ref();
         let mut response;
@@ -205,7 +208,7 @@ impl Middleware for Editor {
             let over_tls = security.is_some_and(|security| security.is_over_tls(&request));
             // Errors become responses here already, since they get the headers, too.
             response = next.run(request).await.unwrap_or_else(ProxyError::into_response);
-            Edits::response(self, &mut response, over_tls);
+            self.edit(&mut response, over_tls);
         } else {
             response = plain_text(StatusCode::INTERNAL_SERVER_ERROR, "Bad Host\n");
             self.response.response(&mut response);
@@ -217,7 +220,7 @@ impl Middleware for Editor {
         Ok(response)
     }
 
-    fn edits(&self) -> Option<&dyn Edits> {
+    fn as_inline(&self) -> Option<&dyn Inline> {
         let only_edits = self.cors.is_none()
             && self.variables.is_none()
             && self.security.as_ref().is_none_or(Security::only_edits);
@@ -225,12 +228,19 @@ impl Middleware for Editor {
     }
 }
 
-impl Edits for Editor {
-    fn request(&self, request: &mut Request) {
+impl Inline for Editor {
+    fn request(&self, request: &mut Request, _: &Origin) -> Option<Response> {
         self.request.request(request);
+        None
     }
 
-    fn response(&self, response: &mut Response, over_tls: bool) {
+    fn result(&self, result: &mut Result<Response, ProxyError>, origin: &Origin) {
+        edit_response(result, |response| self.edit(response, origin.over_tls));
+    }
+}
+
+impl Editor {
+    fn edit(&self, response: &mut Response, over_tls: bool) {
         if let Some(security) = &self.security {
             security.apply(response.headers_mut(), over_tls);
         }

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::source::{self, Address, IpStrategy};
 use super::{
-    Build, BuildContext, BuildError, Gate, Shared, because, gated, reject_status, status_response,
+    Build, BuildContext, BuildError, Inline, Origin, Shared, because, inline, reject_status,
+    status_response,
 };
 
 /// Allows only clients from the listed IP addresses.
@@ -76,7 +77,7 @@ fn checker(
     if let Some(strategy) = strategy {
         strategy.check(context);
     }
-    Ok(gated(Checker { allowed, address: Address::new(strategy)?, status }))
+    Ok(inline(Checker { allowed, address: Address::new(strategy)?, status }))
 }
 
 struct Checker {
@@ -85,8 +86,13 @@ struct Checker {
     status: StatusCode,
 }
 
-impl Gate for Checker {
-    fn reject(&self, request: &Request) -> Option<Response> {
+impl Inline for Checker {
+    /// Nothing is deferred for a request that arrives with a trusted `X-Forwarded-For`.
+    fn reads_forwarded(&self) -> bool {
+        false
+    }
+
+    fn request(&self, request: &mut Request, _: &Origin) -> Option<Response> {
         let reason = match self.address.of(request) {
             Some(Found::Ip(ip)) if self.allowed.contains(ip) => None,
             Some(Found::Ip(ip)) => {

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::source::{self, Address, AddressKind, IpStrategy};
 use super::{
-    Build, BuildContext, BuildError, Gate, Shared, because, gated, reject_status, status_response,
+    Build, BuildContext, BuildError, Inline, Origin, Shared, because, inline, reject_status,
+    status_response,
 };
 
 /// Rejects clients from the listed IP addresses. Pontoon extension.
@@ -55,7 +56,7 @@ impl Build for IpDenyList {
             }
             _ => *network,
         });
-        Ok(gated(Checker {
+        Ok(inline(Checker {
             denied: denied.collect(),
             address: Address::new(Some(&strategy))?,
             status: reject_status(self.reject_status_code)?,
@@ -69,8 +70,13 @@ struct Checker {
     status: StatusCode,
 }
 
-impl Gate for Checker {
-    fn reject(&self, request: &Request) -> Option<Response> {
+impl Inline for Checker {
+    /// Nothing is deferred for a request that arrives with a trusted `X-Forwarded-For`.
+    fn reads_forwarded(&self) -> bool {
+        false
+    }
+
+    fn request(&self, request: &mut Request, _: &Origin) -> Option<Response> {
         let reason = match self.address.of(request) {
             Some(Found::Ip(ip)) => {
                 self.denied.contains(ip).then_some("the address is on the deny list")

@@ -15,13 +15,13 @@ mod encoded_characters;
 mod errors;
 mod fixed_status;
 mod forward_auth;
-mod gate;
 mod geo_ip;
 mod grpc_web;
 pub mod guard;
 mod header_modifier;
 mod headers;
 mod in_flight_req;
+mod inline;
 mod ip_allow_list;
 mod ip_deny_list;
 pub mod maintenance;
@@ -70,9 +70,9 @@ use pontoon_http::{
 use pontoon_replica::limits::{Flights, Identity, Limits, Rate, Rates};
 use serde::{Deserialize, Serialize};
 
-pub use chain::{Chain, Next};
+pub use chain::{Chain, Next, Running};
 
-pub use gate::{Gate, gated};
+pub use inline::{Inline, Origin, inline};
 
 pub use named::named;
 
@@ -85,13 +85,8 @@ pub use traced::Link;
 pub trait Middleware: Send + Sync {
     async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError>;
 
-    /// What [`Self::handle`] does, where that is no more than editing heads: a chain then needs no future for it.
-    fn edits(&self) -> Option<&dyn Edits> {
-        None
-    }
-
-    /// What [`Self::handle`] does, where that is a check without waiting: a chain needs no future for that either.
-    fn gate(&self) -> Option<&dyn Gate> {
+    /// What [`Self::handle`] does, if that never waits. A chain then needs no future for it.
+    fn as_inline(&self) -> Option<&dyn Inline> {
         None
     }
 
@@ -114,14 +109,6 @@ pub trait Middleware: Send + Sync {
     fn name(&self) -> Option<&Arc<str>> {
         None
     }
-}
-
-/// Edits the heads of requests and of their responses, and their trailers, without an answer of its own.
-pub trait Edits: Send + Sync {
-    fn request(&self, request: &mut Request);
-
-    /// Errors have become responses already: they are edited, too.
-    fn response(&self, response: &mut Response, over_tls: bool);
 }
 
 /// A middleware that routers share.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pontoon_http::{Answering, Request};
 
 use super::guard::Access;
-use super::{Gate, Middleware, Next, Shared};
+use super::{Inline, Middleware, Next, Shared};
 
 struct Named {
     name: Arc<str>,
@@ -16,10 +16,6 @@ struct Named {
 
 /// `inner` under the qualified `name`.
 pub fn named(name: &str, access: Access, inner: Shared) -> Shared {
-    // One that only edits never responds itself.
-    if inner.edits().is_some() {
-        return inner;
-    }
     Arc::new(Named { name: name.into(), access, inner })
 }
 
@@ -41,9 +37,9 @@ impl Middleware for Named {
         self.inner.handle(request, next)
     }
 
-    fn gate(&self) -> Option<&dyn Gate> {
+    fn as_inline(&self) -> Option<&dyn Inline> {
         // Only `handle` notes an identification.
-        self.inner.gate().filter(|_| self.access != Access::Identified)
+        self.inner.as_inline().filter(|_| self.access != Access::Identified)
     }
 
     fn is_guard(&self) -> bool {

@@ -83,7 +83,7 @@ async fn in_a_chain_the_first_one_sees_the_request_first_and_the_response_last()
         built(&headers(&json)).unwrap()
     };
     let guard = built(&headers(r#"{"allowedHosts": ["inner.test"]}"#)).unwrap();
-    assert!(edits("a").edits().is_some() && guard.edits().is_none());
+    assert!(edits("a").as_inline().is_some() && guard.as_inline().is_none());
     let last = service(|request| match header(request.headers(), "x-way") {
         "second" => Err(ProxyError::NoServer),
         other => panic!("{other}"),

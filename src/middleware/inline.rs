@@ -1,7 +1,7 @@
-//! Middlewares that admit or reject a client without waiting.
+//! Middlewares that never wait: checks of the client's address, and edits of headers.
 //!
 //! They often run for every request of an entry point. A chain calls them directly, because a future for each would cost
-//! several times as much as its check.
+//! several times as much as its work.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,40 +11,72 @@ use pontoon_http::{ProxyError, Request, Response};
 
 use super::{Middleware, Next, Shared};
 
-/// A check of a request. It sees no [deferred](pontoon_http::forwarded) headers; nothing is deferred for a request that arrives
-/// with a trusted `X-Forwarded-For`.
-pub trait Gate: Send + Sync {
-    /// The response to a request that must not pass.
-    fn reject(&self, request: &Request) -> Option<Response>;
+/// A middleware that never waits. It must not [name another client](pontoon_http::Exchange::name_client).
+pub trait Inline: Send + Sync {
+    /// Checks or edits a request. Returns the response to one that must not pass.
+    fn request(&self, request: &mut Request, origin: &Origin) -> Option<Response>;
 
-    /// Sees the result of a request that has passed. `client` is the address that the request had at the gate.
-    fn observe(&self, _client: IpAddr, _result: &Result<Response, ProxyError>) {}
+    /// Sees or edits the result of a request that has passed.
+    fn result(&self, _result: &mut Result<Response, ProxyError>, _origin: &Origin) {}
+
+    /// See [`Middleware::reads_forwarded`].
+    fn reads_forwarded(&self) -> bool {
+        true
+    }
 }
 
-/// `gate` as a middleware.
-pub fn gated(gate: impl Gate + 'static) -> Shared {
-    Arc::new(Gated(gate))
+/// Where a request came from when it reached the middleware. Later middlewares may name another client.
+pub struct Origin {
+    pub client: IpAddr,
+    pub over_tls: bool,
 }
 
-struct Gated<G>(G);
+impl Origin {
+    #[inline]
+    pub(crate) fn of(request: &Request) -> Self {
+        let exchange = request.exchange();
+        Self { client: exchange.client(), over_tls: exchange.connection.tls.is_some() }
+    }
+}
+
+/// Applies `edit` to the response. An error becomes a response first, so that it is edited too.
+#[inline]
+pub(crate) fn edit_response(
+    result: &mut Result<Response, ProxyError>,
+    edit: impl FnOnce(&mut Response),
+) {
+    if let Err(error) = result {
+        *result = Ok(std::mem::replace(error, ProxyError::NotFound).into_response());
+    }
+    if let Ok(response) = result {
+        edit(response);
+    }
+}
+
+/// `inner` as a middleware.
+pub fn inline(inner: impl Inline + 'static) -> Shared {
+    Arc::new(Adapter(inner))
+}
+
+struct Adapter<I>(I);
 
 #[async_trait]
-impl<G: Gate> Middleware for Gated<G> {
+impl<I: Inline> Middleware for Adapter<I> {
     fn reads_forwarded(&self) -> bool {
-        false
+        self.0.reads_forwarded()
     }
 
-    fn gate(&self) -> Option<&dyn Gate> {
+    fn as_inline(&self) -> Option<&dyn Inline> {
         Some(&self.0)
     }
 
-    async fn handle(&self, request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
-        if let Some(rejection) = self.0.reject(&request) {
-            return Ok(rejection);
+    async fn handle(&self, mut request: Request, next: Next<'_>) -> Result<Response, ProxyError> {
+        let origin = Origin::of(&request);
+        if let Some(response) = self.0.request(&mut request, &origin) {
+            return Ok(response);
         }
-        let client = request.exchange().client();
-        let result = next.run(request).await;
-        self.0.observe(client, &result);
+        let mut result = next.run(request).await;
+        self.0.result(&mut result, &origin);
         result
     }
 }
@@ -64,15 +96,15 @@ mod tests {
     /// Rejects the path `/NAME`, and notes what it observes.
     struct Recorder(&'static str, Arc<Mutex<Vec<String>>>);
 
-    impl Gate for Recorder {
-        fn reject(&self, request: &Request) -> Option<Response> {
+    impl Inline for Recorder {
+        fn request(&self, request: &mut Request, _: &Origin) -> Option<Response> {
             let is_meant = request.uri().path().strip_prefix('/') == Some(self.0);
             is_meant.then(|| status_response(StatusCode::FORBIDDEN))
         }
 
-        fn observe(&self, client: IpAddr, result: &Result<Response, ProxyError>) {
+        fn result(&self, result: &mut Result<Response, ProxyError>, origin: &Origin) {
             let seen = result.as_ref().map_or_else(|_| "error".to_owned(), describe);
-            self.1.lock().push(format!("{} {client}: {seen}", self.0));
+            self.1.lock().push(format!("{} {}: {seen}", self.0, origin.client));
         }
     }
 
@@ -83,12 +115,13 @@ mod tests {
         format!("{} by {by} [{edited}]", response.status().as_u16())
     }
 
-    /// What the gates observe, then what the client gets. A span makes the chain call `handle`.
+    /// What the recorders see, then what the client gets. A span makes the chain call `handle`.
     async fn run(path: &str, has_spans: bool) -> Vec<String> {
         let seen = Arc::new(Mutex::new(Vec::new()));
-        let gate = |name: &'static str| {
-            let middleware = named(name, Access::Restricted, gated(Recorder(name, seen.clone())));
-            Link { middleware, span: has_spans.then(|| Box::new((name.into(), "Gate"))) }.shared()
+        let recorder = |name: &'static str| {
+            let middleware = named(name, Access::Restricted, inline(Recorder(name, seen.clone())));
+            Link { middleware, span: has_spans.then(|| Box::new((name.into(), "Recorder"))) }
+                .shared()
         };
         let custom_response_headers = [("X-Edited".to_owned(), "yes".to_owned())].into();
         let editor = built(&Headers { custom_response_headers, ..Default::default() }).unwrap();
@@ -99,7 +132,7 @@ mod tests {
                 _ => Ok(status_response(StatusCode::UNAUTHORIZED)),
             }
         });
-        let chain = Chain::new(vec![gate("outer"), editor, gate("inner")], last);
+        let chain = Chain::new(vec![recorder("outer"), editor, recorder("inner")], last);
         let response = chain.handle(request("GET", path, &[])).await.unwrap();
         let mut seen = seen.lock().clone();
         seen.push(describe(&response));
@@ -107,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn gates_and_edits_keep_their_order_with_and_without_futures() {
+    async fn checks_and_edits_keep_their_order_with_and_without_futures() {
         let expected: [(&str, &[&str]); 4] = [
             ("/outer", &["403 by outer []"]),
             ("/inner", &["outer 192.0.2.1: 403 by inner [yes]", "403 by inner [yes]"]),
