@@ -5,7 +5,7 @@ deployed_configs.py describes that work. Pontoon runs without io_uring, as in a 
 take turns on one core; clients and upstreams run on another. The requests of a row go to one of the hosts.
 Needs nginx 1.25.1 or newer, Traefik for the row of HTTP/3, and from Debian: haproxy wrk nghttp2-client
 nghttp2-server ngtcp2-client openssl gcc libssl-dev.
-The row of HTTP/1.1 also has relay.c, which parses nothing, as a lower bound.
+HTTP/1.1 and HTTP/2 are also measured through relay.c, which parses no headers, to show what no tuning can save.
 
     python3 tests/bench/deployed.py target/release/pontoon
 """
@@ -165,14 +165,14 @@ def compare(setup: argparse.Namespace, workload: str) -> None:
         specs["HAProxy"] = (configs.haproxy(str(hosts)), "haproxy -db -f {config}")
         specs["nginx"] = (configs.nginx(log_of(setup, "nginx")), NGINX)
         references |= {"the better peer": PEERS, BARE: [BARE]}
-        if workload == "http1":
+        if workload in ("http1", "http2"):
             specs[RELAY] = ("", build_relay(setup))
     proxies = make_proxies(setup, specs)
     rounds = [measure(setup, workload, proxies) for _ in range(setup.rounds)]
     report(WORKLOADS[workload][-1], rounds, references)
     if RELAY in specs:
         from_relay = [{name: one[name] for name in [RELAY, *PEERS]} for one in rounds]
-        report("lower bound", from_relay, {"the better peer": PEERS})
+        report("the relay alone", from_relay, {"the better peer": PEERS})
 
 
 def compare_http3(setup: argparse.Namespace) -> None:
