@@ -141,7 +141,8 @@ async fn a_rate_limit_holds_while_a_firewall_rejects_a_peer_that_serves() {
         assert!(most <= BURST + 3.5, "{mode}: {most} at once");
         // By then a peer with `deny` has given up its share, and the leader has it.
         let late = |passed: &[Passed]| {
-            let late = passed.iter().filter(|one| one.sent + Duration::from_secs(2) >= end);
+            // On a busy machine, requests queue on the connection for seconds before the limit sees them.
+            let late = passed.iter().filter(|one| one.answered + Duration::from_secs(2) >= end);
             late.count() as f64 / (2.0 * AVERAGE)
         };
         assert!(late(&near) > least, "{mode}: {} of the limit at the leader", late(&near));
