@@ -50,6 +50,7 @@ backend b
 
 NGINX = """
 worker_processes {threads};
+user root;
 error_log {dir}/error.log crit;
 pid {dir}/nginx.pid;
 events {{ worker_connections 16384; multi_accept on; }}
@@ -124,9 +125,9 @@ PEERS = {
     "haproxy-forwardfor": (re.sub(r" +http-request set-header.*\n", "", HAPROXY), "haproxy -db -q -f {config}", {}),
     "traefik": (open(os.path.join(HERE, "pontoon.yml")).read(), "traefik --configFile={config}", {"file": "pontoon.yml"}),
     "haproxy-splice": (HAPROXY, "haproxy -db -q -f {config}", {"extra": "option splice-auto"}),
-    "nginx": (NGINX, "nginx -p {dir} -c {config} -g 'daemon off;'", {}),
+    "nginx": (NGINX, "nginx -e stderr -p {dir} -c {config} -g 'daemon off;'", {}),
     # nginx defaults proxy_buffers to 8 x 4k; this variant is what tuning guides recommend for big bodies
-    "nginx-bigbuf": (NGINX, "nginx -p {dir} -c {config} -g 'daemon off;'",
+    "nginx-bigbuf": (NGINX, "nginx -e stderr -p {dir} -c {config} -g 'daemon off;'",
                      {"extra": "proxy_buffer_size 32k; proxy_buffers 8 64k; proxy_busy_buffers_size 128k;"}),
     "caddy": (CADDY, "caddy run --adapter caddyfile --config {config}", {}),
 }
