@@ -15,7 +15,7 @@ http:
       entryPoints: [web, clear]
       rule: "Host(`localhost`) || Host(`127.0.0.1`)"
       service: backend
-      middlewares: [limit, strip]
+      middlewares: [ban, limit, strip]
     secure:
       entryPoints: [secure]
       rule: "(Host(`localhost`) || Host(`127.0.0.1`)) && PathPrefix(`/`)"
@@ -23,6 +23,7 @@ http:
       middlewares: [known, compress]
       tls: {}
   middlewares:
+    ban: {ban: {status: ["401"]}}
     limit: {rateLimit: {average: 10000000, burst: 10000000}}
     strip: {stripPrefix: {prefixes: [/api]}}
     known: {ipAllowList: {sourceRange: [127.0.0.0/8]}}
