@@ -149,3 +149,36 @@ impl Index {
         is_stale
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listed_addresses_are_found_and_only_in_their_scope() {
+        let host = |number: u32| IpAddr::from((number * 977).to_be_bytes());
+        let others = ["10.0.0.0/8", "2001:db8::/64", "2001:db8:1::7/128", "2001:db9::/32"]
+            .map(|text| text.parse().unwrap());
+        let listed: Vec<IpNet> =
+            (0..10_000).map(|number| host(2 * number).into()).chain(others).collect();
+        let ranges: Ranges = listed.iter().copied().collect();
+        let snapshot = Snapshot {
+            filter: Filter::new(listed.iter().copied()),
+            scopes: [("a".to_owned(), listed.into_iter().collect())].into(),
+            ..Snapshot::default()
+        };
+        let texts = [
+            "10.9.9.9",
+            "::ffff:0.0.7.162",
+            "2001:db8::5",
+            "2001:db8:1::7",
+            "2001:db8:1::8",
+            "2001:db9:5::1",
+        ];
+        for address in (0..20_000).map(host).chain(texts.map(|text| text.parse().unwrap())) {
+            let found = snapshot.any_contains(&["b", "a"], address);
+            assert_eq!(found, ranges.contains(address), "{address}");
+            assert!(!snapshot.contains("b", address), "{address}");
+        }
+    }
+}
