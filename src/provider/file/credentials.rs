@@ -8,7 +8,7 @@ use pontoon_dynamic::Configuration;
 use pontoon_middleware::plugin::hub_names;
 use serde_json::Value;
 
-use super::inline::{Inlined, content};
+use super::inline::Inlined;
 
 /// What cannot be read stays a name, and its object says so.
 pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) {
@@ -60,8 +60,10 @@ fn read(option: &str, name: &str, inlined: &mut Inlined) -> Option<String> {
         _ if !file.is_path() || name.starts_with('{') => return None,
         "tokenenv" => std::env::var(name).ok()?,
         "tokenfile" | "jwksfile" | "publickey" | "ca" | "certificateauthority" | "cert" | "key" => {
-            inlined.any = true;
-            content(&mut file).inspect_err(|_| inlined.unread.push(name.to_owned())).ok()?;
+            inlined
+                .content(&mut file)
+                .inspect_err(|_| inlined.unread.push(name.to_owned()))
+                .ok()?;
             file.0
         }
         _ => return None,

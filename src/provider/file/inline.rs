@@ -5,6 +5,8 @@ use std::fs;
 use pontoon_config::value::FileOrContent;
 use pontoon_dynamic::Configuration;
 
+use super::named_files::NamedFiles;
+
 /// Largest file that is taken in.
 const SIZE_MAX: u64 = 4 << 20;
 
@@ -16,14 +18,28 @@ pub(crate) struct Inlined {
     pub any: bool,
     /// Names that are left, since what they stand for cannot be read.
     pub unread: Vec<String>,
+    pub(super) files: NamedFiles,
+}
+
+impl Inlined {
+    /// Puts the content in the place of a file's name.
+    pub(super) fn content(&mut self, value: &mut FileOrContent) -> Result<(), String> {
+        if !value.is_path() {
+            return Ok(());
+        }
+        self.any = true;
+        let read = read(value.as_str());
+        self.files.note(value.as_str(), read.as_deref().ok());
+        *value = FileOrContent(read?);
+        Ok(())
+    }
 }
 
 /// Puts contents in the place of names. What cannot be read stays a name and is reported.
 pub(crate) fn contents(configuration: &mut Configuration) -> Inlined {
     let mut inlined = Inlined::default();
     configuration.each_file(|place, option, value| {
-        inlined.any |= value.is_path();
-        if let Err(problem) = content(value) {
+        if let Err(problem) = inlined.content(value) {
             inlined.problems.push(format!("{place}.{option}: {problem}"));
             inlined.unread.push(value.as_str().to_owned());
         }
@@ -31,20 +47,16 @@ pub(crate) fn contents(configuration: &mut Configuration) -> Inlined {
     inlined
 }
 
-pub(super) fn content(value: &mut FileOrContent) -> Result<(), String> {
-    if !value.is_path() {
-        return Ok(());
-    }
-    let name = value.as_str();
+pub(super) fn read(name: &str) -> Result<String, String> {
     let size = fs::metadata(name).map_err(|error| format!("{name}: {error}"))?.len();
     if size > SIZE_MAX {
         return Err(format!("{name}: {size} bytes, {SIZE_MAX} at most"));
     }
-    let FileOrContent(mut text) = value.read().map_err(|error| format!("{name}: {error}"))?;
+    let read = FileOrContent(name.to_owned()).read();
+    let FileOrContent(mut text) = read.map_err(|error| format!("{name}: {error}"))?;
     // A content of one line must not look like a name to the next reader.
     if !text.contains('\n') {
         text.push('\n');
     }
-    *value = FileOrContent(text);
-    Ok(())
+    Ok(text)
 }

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::last_known_good::StandIn;
+use super::named_files::NamedFiles;
 use super::{Place, Source, read, source_positions};
 use crate::Entries;
 use crate::invalid_objects::{self, shown};
@@ -69,6 +70,8 @@ struct File {
     mark: Option<Mark>,
     /// Digest of what it says itself, without the files that it names.
     text: [u8; 32],
+    /// While these and `text` stay the same, it is not parsed again. `None` where it has to be.
+    named: Option<NamedFiles>,
     /// Digest of its template, and when that was first read, since the epoch.
     template: ([u8; 32], Duration),
     /// Sorted by their keys.
@@ -259,13 +262,16 @@ impl Known {
     }
 
     fn read(&mut self, path: &Path, mark: Option<Mark>) {
-        let mut text = [0_u8; 32];
-        let rendered = |template: &str, rendered: &str| {
-            text = Sha256::digest(rendered).into();
-            if let Some(renderings) = &mut self.renderings {
-                renderings.log(path, template, rendered);
-            }
-        };
+        if let Err(found) = self.try_read(path, mark) {
+            let file = self.files.entry(path.to_owned()).or_default();
+            (file.mark, file.named, file.empty) = (None, None, None);
+            let kept = if file.good { "; its last valid content is kept" } else { "" };
+            let told = found.iter().map(|problem| format!("{}{kept}", problem.line()));
+            file.problems = told.collect();
+        }
+    }
+
+    fn try_read(&mut self, path: &Path, mark: Option<Mark>) -> Result<(), Vec<decode::Error>> {
         let known = self.files.get(path).map(|file| file.template);
         let mut seen = ([0; 32], Duration::ZERO);
         let now = |template: &str| {
@@ -274,53 +280,60 @@ impl Known {
             seen = known.filter(|known| known.0 == seen.0).unwrap_or(seen);
             seen.1
         };
-        match read::read(path, now, rendered) {
-            Ok(read) => {
-                let read = read.checked(self.unknown_keys.unwrap_or(|_| Vec::new()));
-                let mut file = File { good: true, text, template: seen, ..File::default() };
-                let found = read.warnings.iter().chain(&read.mistakes);
-                file.problems = found.map(decode::Error::line).collect();
-                file.mark = mark.filter(|_| read.stands_alone);
-                let (mut entries, mut certificates) = (Vec::new(), Vec::new());
-                let known = self.files.get(path);
-                let before = |key: &str| known.and_then(|it| it.get(key)).map(|it| it.to_vec());
-                let settled = invalid_objects::settle(&read.configuration, "file", before);
-                let told = settled.told.iter().map(|what| format!("{}: {what}", path.display()));
-                file.problems.extend(told);
-                let known = known.filter(|known| known.text == text);
-                for (key, bytes) in settled.entries {
-                    let mut bytes: Value = bytes.into();
-                    if let Some(before) = known.and_then(|it| it.before(&key, certificates.len()))
-                        && *before != bytes
-                        && !is_usable(&bytes, &read.unread)
-                    {
-                        let (file_name, shown) = (path.display(), shown(&key));
-                        file.problems.push(format!(
+        let source = read::Text::of_file(path, now)?;
+        if let Some(renderings) = &mut self.renderings {
+            let rendered = &source.rendered;
+            renderings.log(path, source.template.as_ref().unwrap_or(rendered), rendered);
+        }
+        let text = Sha256::digest(&source.rendered).into();
+        // Only then does the file's mark show every change.
+        let mark_with =
+            |named: &NamedFiles| mark.filter(|_| source.template.is_none() && named.is_empty());
+        if let Some(file) = self.files.get_mut(path).filter(|file| file.text == text)
+            && let Some(named) = file.named.as_ref().filter(|named| named.are_unchanged())
+        {
+            (file.mark, file.template) = (mark_with(named), seen);
+            return Ok(());
+        }
+        let read = read::understand(&source)?.checked(self.unknown_keys.unwrap_or(|_| Vec::new()));
+        let mut file = File { good: true, text, template: seen, ..File::default() };
+        let found = read.warnings.iter().chain(&read.mistakes);
+        file.problems = found.map(decode::Error::line).collect();
+        file.mark = mark_with(&read.named);
+        let (mut entries, mut certificates) = (Vec::new(), Vec::new());
+        let known = self.files.get(path);
+        let before = |key: &str| known.and_then(|it| it.get(key)).map(|it| it.to_vec());
+        let settled = invalid_objects::settle(&read.configuration, "file", before);
+        let told = settled.told.iter().map(|what| format!("{}: {what}", path.display()));
+        file.problems.extend(told);
+        let known = known.filter(|known| known.text == text);
+        for (key, bytes) in settled.entries {
+            let mut bytes: Value = bytes.into();
+            if let Some(before) = known.and_then(|it| it.before(&key, certificates.len()))
+                && *before != bytes
+                && !is_usable(&bytes, &read.unread)
+            {
+                let (file_name, shown) = (path.display(), shown(&key));
+                file.problems.push(format!(
                             "{file_name}: {shown} refers to files that cannot be used now; it keeps its last valid version"
                         ));
-                        bytes = before.clone();
-                    }
-                    if key.starts_with(CERTIFICATES) {
-                        certificates.push(bytes);
-                    } else {
-                        entries.push((key.into(), bytes));
-                    }
-                }
-                let lines = source_positions::lines(&read.document);
-                let line = |(key, _): &(Arc<str>, Value)| lines.get(&**key).copied().unwrap_or(0);
-                file.lines = entries.iter().map(line).collect();
-                (file.entries, file.certificates) = (entries.into(), certificates.into());
-                file.unread = read.unread.into();
-                self.put(path, file, Instant::now());
+                bytes = before.clone();
             }
-            Err(found) => {
-                let file = self.files.entry(path.to_owned()).or_default();
-                (file.mark, file.empty) = (None, None);
-                let kept = if file.good { "; its last valid content is kept" } else { "" };
-                let told = found.iter().map(|problem| format!("{}{kept}", problem.line()));
-                file.problems = told.collect();
+            if key.starts_with(CERTIFICATES) {
+                certificates.push(bytes);
+            } else {
+                entries.push((key.into(), bytes));
             }
         }
+        let lines = source_positions::lines(&read.document);
+        let line = |(key, _): &(Arc<str>, Value)| lines.get(&**key).copied().unwrap_or(0);
+        file.lines = entries.iter().map(line).collect();
+        (file.entries, file.certificates) = (entries.into(), certificates.into());
+        // After an error, the result also depends on what the file said before.
+        let is_sound = file.problems.len() == read.warnings.len() && read.unread.is_empty();
+        (file.named, file.unread) = (is_sound.then_some(read.named), read.unread.into());
+        self.put(path, file, Instant::now());
+        Ok(())
     }
 
     /// Notes what a file holds now; its last content stays for a while where it has just become empty.
@@ -329,7 +342,7 @@ impl Known {
             && let Some(known) = self.files.get_mut(path).filter(|known| !known.is_empty())
             && now.saturating_duration_since(*known.empty.get_or_insert(now)) < EMPTY_SETTLE
         {
-            known.mark = None;
+            (known.mark, known.named) = (None, None);
             return;
         }
         self.replace(path, Some(new));
@@ -567,6 +580,41 @@ mod tests {
             fs::remove_file(folder.path().join(name)).unwrap();
         }
         assert_eq!(look(), (second, 4), "each file and each object is told");
+    }
+
+    #[test]
+    fn a_file_is_parsed_again_only_if_it_or_a_file_that_it_names_has_changed() {
+        let folder = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+        let text = r#"
+            http:
+              middlewares:
+                staff: {basicAuth: {usersFile: HERE/users, realm: {{ "one" }} } }
+                waf: {plugin: {coraza: {directives: ["Include HERE/*.conf", "IncludeOptional HERE/more"] } } }
+        "#;
+        let text = text.replace("HERE", folder.path().to_str().unwrap());
+        write("app.yml", &text);
+        write("users", "ann:{SHA}x\n");
+        write("a.conf", "# a\n");
+        let (path, mut known) = (folder.path().join("app.yml"), Known::default());
+        // Only parsing sets the lines again.
+        let mut is_parsed = || {
+            let found = known.look(&Source::File(path.clone())).unwrap();
+            assert_eq!(found.problems, [""; 0]);
+            !std::mem::take(&mut known.files.get_mut(&path).unwrap().lines).is_empty()
+        };
+        assert_eq!([is_parsed(), is_parsed()], [true, false]);
+        let edited = text.replace("one", "two");
+        for (name, text) in [
+            ("users", "bob:{SHA}x\n"),
+            ("a.conf", "# b\n"),
+            ("b.conf", "# b\n"),
+            ("more", "# c\n"),
+            ("app.yml", &edited),
+        ] {
+            write(name, text);
+            assert_eq!([is_parsed(), is_parsed()], [true, false], "{name}");
+        }
     }
 
     /// A peer whose file had a mistake took the routes of all peers away once it led.

@@ -16,6 +16,7 @@ pub(super) mod inline;
 mod known;
 mod last_known_good;
 mod model_files;
+mod named_files;
 pub mod options;
 mod read;
 mod rule_files;

@@ -7,7 +7,7 @@ use pontoon_config::value::FileOrContent;
 use pontoon_dynamic::Configuration;
 use serde::de::DeserializeOwned;
 
-use super::inline::{Inlined, content};
+use super::inline::Inlined;
 
 /// A file that cannot be used stays a name, which disables the service unless it has worked before.
 pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) {
@@ -16,8 +16,7 @@ pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) 
         let Some(ai) = service.ai.as_mut().filter(|ai| !ai.models_file.is_empty()) else {
             continue;
         };
-        inlined.any = true;
-        match read(&ai.models_file) {
+        match read(&ai.models_file, inlined) {
             Ok(listed) => {
                 let own = std::mem::replace(&mut ai.models, listed);
                 ai.models.extend(own);
@@ -31,9 +30,9 @@ pub(super) fn resolve(configuration: &mut Configuration, inlined: &mut Inlined) 
     }
 }
 
-fn read<T: DeserializeOwned>(path: &str) -> Result<T, String> {
+fn read<T: DeserializeOwned>(path: &str, inlined: &mut Inlined) -> Result<T, String> {
     let mut file = FileOrContent(path.to_owned());
-    content(&mut file)?;
+    inlined.content(&mut file)?;
     // A truncated file must not silently bring the built-in prices back.
     if list_items(&file.0).next().is_none() {
         return Err(format!("{path}: the file is empty; write `{{}}` for no entries"));
@@ -57,7 +56,10 @@ mod tests {
         let path = directory.path().join("models.yml");
         let entries = |text: &str| {
             std::fs::write(&path, text).unwrap();
-            read::<std::collections::BTreeMap<String, String>>(path.to_str().unwrap())
+            read::<std::collections::BTreeMap<String, String>>(
+                path.to_str().unwrap(),
+                &mut Inlined::default(),
+            )
         };
         for text in ["", "\u{feff} \r\n", "# Prices\n"] {
             assert!(entries(text).unwrap_err().contains("the file is empty"), "{text:?}");

@@ -12,6 +12,7 @@ use pontoon_config::value::read_text;
 use pontoon_dynamic::Configuration;
 use pontoon_template as template;
 
+use super::named_files::NamedFiles;
 use super::{Source, credentials, inline, model_files, rule_files};
 use crate::Entries;
 
@@ -84,8 +85,8 @@ pub(super) struct Read {
     pub(super) warnings: Vec<decode::Error>,
     /// Of objects that cannot be used; the others can.
     pub(super) mistakes: Vec<decode::Error>,
-    /// It says the same as long as it does not change: no template, no content of another file.
-    pub(super) stands_alone: bool,
+    /// The other files whose contents it has taken in.
+    pub(super) named: NamedFiles,
     /// Files that it names and that cannot be read.
     pub(super) unread: Vec<String>,
     /// The file itself, to say where something stands in it.
@@ -104,7 +105,8 @@ pub struct Looked {
 
 /// Reads a file.
 pub fn read_file(path: &Path, unknown_keys: UnknownKeys) -> Result<Looked, Vec<decode::Error>> {
-    read(path, |_| clock::now(), |_, _| {}).map(|read| read.checked(unknown_keys).into())
+    understand(&Text::of_file(path, |_| clock::now())?)
+        .map(|read| read.checked(unknown_keys).into())
 }
 
 /// Reads `text` as if it stood in the file `name`.
@@ -114,7 +116,7 @@ pub fn read_as_file(
     format: Format,
     unknown_keys: UnknownKeys,
 ) -> Result<Looked, Vec<decode::Error>> {
-    understand(name, text, format, |_| clock::now(), |_, _| {})
+    understand(&Text::new(name.to_owned(), text, format, |_| clock::now())?)
         .map(|read| read.checked(unknown_keys).into())
 }
 
@@ -144,48 +146,59 @@ pub fn entries_of(text: &str) -> Result<Entries, String> {
     Ok(entries.map(|(key, value)| (key.into(), value.into())).collect())
 }
 
-/// `now` says what time it is for a template, since the epoch. `rendered` is shown the text before and after templating,
-/// before anything of it is understood.
-pub(super) fn read(
-    path: &Path,
-    now: impl FnOnce(&str) -> Duration,
-    rendered: impl FnOnce(&str, &str),
-) -> Result<Read, Vec<decode::Error>> {
-    let shown = path.display().to_string();
-    let other = |message: String| vec![decode::Error::of_file(&shown, message)];
-    let format = Format::of(path).ok_or_else(|| other("unsupported file extension".to_owned()))?;
-    let facts = fs::metadata(path).map_err(|error| other(error.to_string()))?;
-    if facts.file_type().is_fifo() {
-        // It would be waited for.
-        return Err(other("is a pipe".to_owned()));
-    }
-    let size = facts.len();
-    if size > SIZE_MAX as u64 {
-        return Err(other(format!("{size} bytes, {SIZE_MAX} at most")));
-    }
-    let text = read_text(path).map_err(|error| other(error.to_string()))?;
-    understand(&shown, text, format, now, rendered)
+/// The text of a file, before anything of it is understood.
+pub(super) struct Text {
+    shown: String,
+    format: Format,
+    /// As it is written, if that is a template.
+    pub(super) template: Option<String>,
+    pub(super) rendered: String,
 }
 
-/// What the text of the file `shown` says.
-fn understand(
-    shown: &str,
-    text: String,
-    format: Format,
-    now: impl FnOnce(&str) -> Duration,
-    rendered: impl FnOnce(&str, &str),
-) -> Result<Read, Vec<decode::Error>> {
-    let templated = text.contains("{{");
-    let text = if templated {
-        let result =
-            template::render(shown, text.clone(), now(&text)).map_err(|error| vec![error])?;
-        rendered(&text, &result);
-        result
-    } else {
-        rendered(&text, &text);
-        text
-    };
-    let document = Document::parse(shown, &text, format).map_err(|error| vec![error])?.handmade();
+impl Text {
+    /// `now` says what time it is for a template, since the epoch.
+    pub(super) fn of_file(
+        path: &Path,
+        now: impl FnOnce(&str) -> Duration,
+    ) -> Result<Self, Vec<decode::Error>> {
+        let shown = path.display().to_string();
+        let other = |message: String| vec![decode::Error::of_file(&shown, message)];
+        let format =
+            Format::of(path).ok_or_else(|| other("unsupported file extension".to_owned()))?;
+        let facts = fs::metadata(path).map_err(|error| other(error.to_string()))?;
+        if facts.file_type().is_fifo() {
+            // It would be waited for.
+            return Err(other("is a pipe".to_owned()));
+        }
+        let size = facts.len();
+        if size > SIZE_MAX as u64 {
+            return Err(other(format!("{size} bytes, {SIZE_MAX} at most")));
+        }
+        let text = read_text(path).map_err(|error| other(error.to_string()))?;
+        Self::new(shown, text, format, now)
+    }
+
+    fn new(
+        shown: String,
+        text: String,
+        format: Format,
+        now: impl FnOnce(&str) -> Duration,
+    ) -> Result<Self, Vec<decode::Error>> {
+        if !text.contains("{{") {
+            return Ok(Self { shown, format, template: None, rendered: text });
+        }
+        let rendered =
+            template::render(&shown, text.clone(), now(&text)).map_err(|error| vec![error])?;
+        Ok(Self { shown, format, template: Some(text), rendered })
+    }
+}
+
+/// What a text says.
+pub(super) fn understand(text: &Text) -> Result<Read, Vec<decode::Error>> {
+    let shown = text.shown.as_str();
+    let document = Document::parse(shown, &text.rendered, text.format)
+        .map_err(|error| vec![error])?
+        .handmade();
     let decoded = Configuration::decode_whole(&document);
     let ((mut configuration, passed_over), mistakes) = match decoded {
         Ok(decoded) => (decoded, Vec::new()),
@@ -204,7 +217,7 @@ fn understand(
         configuration,
         warnings: warnings.collect(),
         mistakes,
-        stands_alone: !templated && !inlined.any,
+        named: inlined.files,
         unread: inlined.unread,
         document,
     })

@@ -14,7 +14,7 @@ use pontoon_middleware::plugin::config::{FILES, SECRETS};
 use regex::Regex;
 use serde_json::{Value, json};
 
-use super::inline::{Inlined, content};
+use super::inline::Inlined;
 
 /// For one middleware.
 const FILES_MAX: usize = 256;
@@ -77,12 +77,13 @@ impl Reader<'_> {
         {
             return;
         }
-        self.inlined.any = true;
         // A bare name that is not on the disk may be that of a file of the rule set.
         let may_be_missing =
             is_optional || !["/", "./", "../"].iter().any(|it| name.starts_with(it));
         let pattern = Path::new(from).parent().unwrap_or(Path::new("")).join(name);
-        let paths = match expand(&pattern) {
+        let paths = expand(&pattern);
+        self.inlined.files.note_pattern(&pattern, paths.as_deref().ok());
+        let paths = match paths {
             Ok(paths) => paths,
             Err(error) if may_be_missing && error.kind() == io::ErrorKind::NotFound => return,
             Err(error) => return self.fail(from, name, &format!("{}: {error}", pattern.display())),
@@ -102,13 +103,13 @@ impl Reader<'_> {
         }
     }
 
-    fn read(&self, path: &str) -> Result<String, String> {
+    fn read(&mut self, path: &str) -> Result<String, String> {
         // A pipe or a device would be waited for.
         if !Path::new(path).is_file() {
             return Err(format!("{path}: it is not a regular file"));
         }
         let mut file = FileOrContent(path.to_owned());
-        content(&mut file)?;
+        self.inlined.content(&mut file)?;
         let bytes = self.texts.values().map(String::len).sum::<usize>() + file.0.len();
         if self.files.len() >= FILES_MAX || bytes > BYTES_MAX {
             return Err(format!(
@@ -125,7 +126,7 @@ impl Reader<'_> {
 }
 
 /// The files that a path stands for, sorted. Its last segment may have `*`, which matches no hidden file.
-fn expand(pattern: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn expand(pattern: &Path) -> io::Result<Vec<PathBuf>> {
     let pattern: PathBuf = pattern.components().collect();
     let Some(name) = pattern.file_name().and_then(OsStr::to_str).filter(|it| it.contains('*'))
     else {

@@ -1,0 +1,45 @@
+//! The files that a configuration file names, with a digest of each.
+//!
+//! They are checked every few seconds. Reading them takes much less time than parsing the configuration file again.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use sha2::{Digest as _, Sha256};
+
+use super::{inline, rule_files};
+
+/// `None` stands for what could not be read. Of a name that occurs twice, the first reading is kept, so that a change between the
+/// two shows.
+#[derive(Default)]
+pub(super) struct NamedFiles {
+    contents: BTreeMap<String, Option<[u8; 32]>>,
+    /// The files that each pattern has matched.
+    patterns: BTreeMap<PathBuf, Option<Vec<PathBuf>>>,
+}
+
+impl NamedFiles {
+    pub(super) fn note(&mut self, name: &str, content: Option<&str>) {
+        self.contents.entry(name.to_owned()).or_insert_with(|| content.map(digest));
+    }
+
+    pub(super) fn note_pattern(&mut self, pattern: &Path, matches: Option<&[PathBuf]>) {
+        self.patterns.entry(pattern.to_owned()).or_insert_with(|| matches.map(<[_]>::to_vec));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.contents.is_empty() && self.patterns.is_empty()
+    }
+
+    /// Reads them all again.
+    pub(super) fn are_unchanged(&self) -> bool {
+        // A pipe would be waited for.
+        let read = |name: &str| Path::new(name).is_file().then(|| inline::read(name).ok())?;
+        self.patterns.iter().all(|(pattern, known)| rule_files::expand(pattern).ok() == *known)
+            && self.contents.iter().all(|(name, known)| read(name).as_deref().map(digest) == *known)
+    }
+}
+
+fn digest(content: &str) -> [u8; 32] {
+    Sha256::digest(content).into()
+}
