@@ -127,11 +127,13 @@ impl<'a> Next<'a> {
     #[inline]
     pub fn run(self, mut request: Request) -> Running<'a> {
         let (origin, mut behind, mut rejection) = (Origin::of(&request), self.rest, None);
-        while let Some((first, rest)) = behind.split_first()
-            && let Some(inline) = first.as_inline()
-        {
-            if let Some(response) = inline.request(&mut request, &origin) {
-                rejection = Some(Box::pin(std::future::ready(Ok(response))));
+        while let Some((first, rest)) = behind.split_first() {
+            if let Some(inline) = first.as_inline() {
+                if let Some(response) = inline.request(&mut request, &origin) {
+                    rejection = Some(Box::pin(std::future::ready(Ok(response))));
+                    break;
+                }
+            } else if !first.admits_at_once(&request) {
                 break;
             }
             behind = rest;
@@ -154,7 +156,7 @@ impl<'a> Next<'a> {
 /// The future of [`Next::run`].
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Running<'a> {
-    /// The inline middlewares that the request has passed.
+    /// The middlewares that the request has passed without a future.
     passed: &'a [Shared],
     origin: Origin,
     /// The middleware that `work` belongs to; `None` for what the middlewares end in.

@@ -90,6 +90,12 @@ pub trait Middleware: Send + Sync {
         None
     }
 
+    /// For one that rarely waits, and never looks at responses. True if the request has passed; false, without any effect, if
+    /// [`Self::handle`] has to decide.
+    fn admits_at_once(&self, _request: &Request) -> bool {
+        false
+    }
+
     /// False if it neither uses nor affects the forwarded headers, which may then be [deferred](pontoon_http::forwarded).
     fn reads_forwarded(&self) -> bool {
         true

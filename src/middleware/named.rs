@@ -42,6 +42,10 @@ impl Middleware for Named {
         self.inner.as_inline().filter(|_| self.access != Access::Identified)
     }
 
+    fn admits_at_once(&self, request: &Request) -> bool {
+        self.access != Access::Identified && self.inner.admits_at_once(request)
+    }
+
     fn is_guard(&self) -> bool {
         self.access != Access::Open
     }

@@ -67,11 +67,30 @@ impl Rates {
     /// Takes a token of the bucket of `source` at `now`. Tells how long to wait for it; as an error where that is too
     /// long, and the token stays.
     pub fn take(&self, source: &[u8], now: Instant) -> Result<Duration, Duration> {
+        self.take_if(source, now, |_| true).unwrap_or(Ok(Duration::ZERO))
+    }
+
+    /// Takes a token only if that needs no wait. Otherwise the request is not counted, and is left to [`Self::take`].
+    pub fn take_at_once(&self, source: &[u8], now: Instant) -> bool {
+        self.take_if(source, now, |tokens| tokens >= 1.0).is_some()
+    }
+
+    /// `None` unless the tokens in the bucket are `enough`.
+    fn take_if(
+        &self,
+        source: &[u8],
+        now: Instant,
+        enough: fn(f64) -> bool,
+    ) -> Option<Result<Duration, Duration>> {
         let source = self.limits.source(source);
         let now = self.limits.seconds(now);
         let rules = self.rules(now);
-        let Some(mut shard) = self.table.shard(source) else { return Ok(Duration::ZERO) };
+        let mut shard = self.table.shard(source)?;
         let bucket = shard.entry(source, &self.rate, now, &rules);
+        bucket.fill(&self.rate, now, &rules);
+        if !enough(bucket.tokens) {
+            return None;
+        }
         let taken = bucket.take(&self.rate, now, &rules);
         // The first request of a source says nothing, whatever is left after it.
         let busy = taken.is_err()
@@ -82,7 +101,7 @@ impl Rates {
             self.table.list(&mut shard, source);
             self.limits.want();
         }
-        taken
+        Some(taken)
     }
 
     /// The tokens that `source` has left, and the seconds until its bucket is full. In a cluster this is an estimate from this
@@ -161,8 +180,8 @@ impl Bucket {
         self.tokens = self.tokens.min(rate.full(self.share.part(now, rules)));
     }
 
+    /// From a bucket that is filled up to `now`.
     fn take(&mut self, rate: &Rate, now: f64, rules: &Rules) -> Result<Duration, Duration> {
-        self.fill(rate, now, rules);
         let part = self.share.part(now, rules);
         if !self.listed && self.tokens >= rate.full(part) {
             self.asked = 0;
