@@ -30,7 +30,10 @@ impl Name {
             b":path" => Self::Path,
             b":scheme" => Self::Scheme,
             [b':', ..] => Self::UnknownPseudo,
-            name => HeaderName::from_lowercase(name).map_or(Self::Invalid, Self::Header),
+            // A common name is static, so that its clones need no reference count.
+            name => h1::common::parse_lowercase(name)
+                .or_else(|| HeaderName::from_lowercase(name).ok())
+                .map_or(Self::Invalid, Self::Header),
         }
     }
 }

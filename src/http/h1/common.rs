@@ -7,14 +7,19 @@ macro_rules! names {
         /// The name, where it is a common one, capitalized as Go does or in lower case.
         pub(super) fn parse(spelled: &[u8]) -> Option<HeaderName> {
             if spelled.first().is_some_and(u8::is_ascii_lowercase) {
-                $(if spelled == $lower.as_bytes() {
-                    return Some(const { HeaderName::from_static($lower) });
-                })*
-            } else {
-                $(if spelled == $spelled.as_bytes() {
-                    return Some(const { HeaderName::from_static($lower) });
-                })*
+                return parse_lowercase(spelled);
             }
+            $(if spelled == $spelled.as_bytes() {
+                return Some(const { HeaderName::from_static($lower) });
+            })*
+            None
+        }
+
+        /// The name, where it is a common one in lower case.
+        pub(crate) fn parse_lowercase(spelled: &[u8]) -> Option<HeaderName> {
+            $(if spelled == $lower.as_bytes() {
+                return Some(const { HeaderName::from_static($lower) });
+            })*
             None
         }
 

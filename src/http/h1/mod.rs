@@ -7,7 +7,7 @@
 //! connection must hold no buffer.
 
 mod chunked;
-mod common;
+pub(crate) mod common;
 mod encode;
 mod framing;
 mod head;
