@@ -11,6 +11,7 @@ pub mod log_throttle;
 pub mod lookups;
 pub mod parent_domains;
 pub mod percent;
+pub mod prefetch;
 pub mod recent;
 pub mod sequence;
 pub mod task;

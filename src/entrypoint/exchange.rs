@@ -1,7 +1,7 @@
 //! The path of one request: clean-up, router, middlewares and service, and the response back (docs/ARCHITECTURE.md,
 //! "A request", steps 5 to 9).
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::net::{IpAddr, SocketAddr};
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -13,6 +13,7 @@ use ::http::{HeaderValue, Method, StatusCode};
 use futures_util::FutureExt;
 use http_body::Body as _;
 use pontoon_base::core_local::Local;
+use pontoon_base::prefetch::Region;
 use pontoon_http::outcomes::Subject;
 use pontoon_http::{
     Body, Connection, Exchange, Informational, Noted, ProxyError, Request, Response, TlsSession,
@@ -159,10 +160,12 @@ impl Requests {
             }
             let result = match (&route, request) {
                 // A panic in the chain is an error of this request alone.
-                (Some(route), Ok(request)) => AssertUnwindSafe(route.value.handler.handle(request))
-                    .catch_unwind()
-                    .await
-                    .unwrap_or_else(|_panic| Err(panicked(route))),
+                (Some(route), Ok(request)) => {
+                    AssertUnwindSafe(handle(&route.value, request, observation.region()))
+                        .catch_unwind()
+                        .await
+                        .unwrap_or_else(|_panic| Err(panicked(route)))
+                }
                 (_, Err(error)) => Err(error),
                 (None, Ok(_)) => Err(ProxyError::NotFound),
             };
@@ -303,6 +306,24 @@ impl Requests {
         }
         Ok(Local::of(route))
     }
+}
+
+/// Runs the handler of `route`, and prefetches the state of the request whenever it wakes up.
+#[inline]
+fn handle(
+    route: &Route,
+    request: Request,
+    observation: Region,
+) -> impl Future<Output = Result<Response, ProxyError>> + Send {
+    let regions = request.regions();
+    let (mut work, mut has_waited) = (route.handler.handle(request), false);
+    poll_fn(move |cx| {
+        if std::mem::replace(&mut has_waited, true) {
+            Region::of(&*work).prefetch();
+            regions.iter().chain([&observation]).for_each(|region| region.prefetch());
+        }
+        work.as_mut().poll(cx)
+    })
 }
 
 /// Records why a request has failed. For its router, a status below 500 is no failure, unless a guard's server is down.

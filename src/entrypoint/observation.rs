@@ -11,6 +11,7 @@ use ::http::uri::PathAndQuery;
 use ::http::{Method, Uri, Version};
 use http_body::Body as _;
 use pontoon_base::core_local::Local;
+use pontoon_base::prefetch::Region;
 use pontoon_config::value::IngressMetadata;
 use pontoon_http::{
     Body, BodyError, Exchange, Failure, FailureKind, Piece, Reason, Response, UntilEnd, boxed,
@@ -93,6 +94,10 @@ impl Observation {
     /// For a request that is not observed at all.
     pub(super) fn none() -> Self {
         Self { inner: None, head: None, recorded: None }
+    }
+
+    pub(super) fn region(&self) -> Region {
+        self.inner.as_deref().map(Region::of).unwrap_or_default()
     }
 
     /// The spans of the request, where it is recorded.

@@ -2,6 +2,7 @@
 
 use ::http::header::{CONNECTION, HOST, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE};
 use ::http::{HeaderMap, HeaderName};
+use pontoon_base::prefetch::Region;
 
 /// A request gets so many fields on its way to a server: the map would grow again and again for them.
 pub const ADDED_FIELDS: usize = 8;
@@ -51,11 +52,23 @@ pub fn host(headers: &HeaderMap) -> Option<&HeaderValue> {
     }
 }
 
+/// Where the first `count` fields of a map are, or will be. Empty for an empty map.
+#[inline]
+pub fn region(headers: &HeaderMap, count: usize) -> Region {
+    // An entry also has a hash, and links to further values.
+    const ENTRY_BYTES: usize = size_of::<(HeaderName, HeaderValue, [usize; 4])>();
+    let first = headers.values().next();
+    first.map(|value| Region::starting_at(value, count * ENTRY_BYTES)).unwrap_or_default()
+}
+
 /// Removes the fields with the names that are meant. False: there was none.
 pub fn remove(fields: &mut HeaderMap, is_meant: impl Fn(&HeaderName) -> bool) -> bool {
+    if !fields.keys().any(&is_meant) {
+        return false;
+    }
     let found: Vec<HeaderName> = fields.keys().filter(|name| is_meant(name)).cloned().collect();
     for name in &found {
         fields.remove(name);
     }
-    !found.is_empty()
+    true
 }

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use ::http::request::Parts;
 use ::http::uri::PathAndQuery;
 use ::http::{Extensions, HeaderMap, HeaderValue, Method, Uri, Version};
+use pontoon_base::prefetch::Region;
 
-use super::{Body, Edited, Exchange, OnUpgrade, Semicolons, forwarded};
+use super::{Body, Edited, Exchange, OnUpgrade, Semicolons, fields, forwarded};
 
 /// A request on its way to a server. Middlewares change it in place. Its head is boxed where it is made: a request
 /// passes through a dozen futures.
@@ -34,6 +35,13 @@ impl Request {
 
     pub fn into_parts(self) -> (Box<Parts>, Body, Arc<Exchange>) {
         (self.parts, self.body, self.exchange)
+    }
+
+    /// The memory that is used again when the response arrives.
+    #[inline]
+    pub fn regions(&self) -> [Region; 3] {
+        let headers = fields::region(self.headers(), self.headers().keys_len());
+        [Region::of(&*self.parts), Region::of(&*self.exchange), headers]
     }
 
     pub fn version(&self) -> Version {

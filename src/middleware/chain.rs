@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use async_trait::async_trait;
+use pontoon_base::prefetch::Region;
 use pontoon_http::{
     Answering, Failure, FromService, Handler, ProxyError, Request, Response, SharedHandler,
     has_failed,
@@ -187,6 +188,7 @@ impl Future for Running<'_> {
     type Output = Result<Response, ProxyError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Region::of(&*self.work).prefetch();
         // Edited in place, because a response is large.
         let mut polled = match self.responder {
             Some(_) => poll_bounded(&mut self.work, cx),

@@ -206,9 +206,12 @@ where
                 let mut places = std::mem::take(&mut self.places);
                 self.streams.take_ready(&mut places);
                 let are_none = places.is_empty();
-                for place in places.drain(..) {
+                let mut upcoming = places.iter();
+                while let Some(&place) = upcoming.next() {
+                    self.streams.prefetch(upcoming.as_slice());
                     self.poll_stream(place, false);
                 }
+                places.clear();
                 self.places = places;
                 if are_none {
                     break;

@@ -7,7 +7,7 @@ use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version};
 use bytes::Bytes;
 
-use crate::fields::ADDED_FIELDS;
+use crate::fields::{self, ADDED_FIELDS};
 use crate::validation::{self, HeaderKind, Malformed, Name};
 use crate::{h1, path};
 
@@ -121,6 +121,9 @@ impl Fields {
             HeaderKind::Expect | HeaderKind::Host | HeaderKind::Other => {}
         }
         self.headers.try_append(name, value).map_err(|_full| Malformed::TooManyHeaders)?;
+        if self.headers.len() == 1 {
+            fields::region(&self.headers, USUAL_FIELDS).prefetch();
+        }
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use http_body::Body as _;
+use pontoon_base::prefetch::Region;
 use pontoon_base::timer::{Timer, coarse_now};
 use tokio::time::Instant;
 use tracing::debug;
@@ -129,6 +130,13 @@ impl<F: Future<Output = Response>> Stream<F> {
     /// True where nothing but the client's body keeps it.
     pub(super) fn is_sent(&self) -> bool {
         matches!(self.answer, Answer::Sent(_))
+    }
+
+    /// Prefetches what the next poll begins with.
+    pub(super) fn prefetch(&self) {
+        if let Answer::Awaited(response, _) = &self.answer {
+            Region::of(&**response).prefetch();
+        }
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, line: &mut Line) -> Progress {

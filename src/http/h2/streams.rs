@@ -6,9 +6,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
+use pontoon_base::prefetch::Region;
+
 use super::line::Line;
 use super::ready::{Bell, Ready};
 use super::stream::{Need, Stream};
+use crate::Response;
 
 struct Place<F> {
     bell: Arc<Bell>,
@@ -94,6 +97,21 @@ impl<F> Streams<F> {
         let place = self.places.get_mut(place)?;
         place.bell.rearm();
         Some((place.stream.as_mut()?, &place.waker))
+    }
+
+    /// Prefetches for the `upcoming` places, while another one is polled. A place holds the address of its future, so it comes first.
+    pub(super) fn prefetch(&self, upcoming: &[usize])
+    where
+        F: Future<Output = Response>,
+    {
+        let mut upcoming = upcoming.iter().filter_map(|place| self.places.get(*place));
+        if let Some(Place { stream: Some(stream), bell, .. }) = upcoming.next() {
+            Region::of(&**bell).prefetch();
+            stream.prefetch();
+        }
+        if let Some(place) = upcoming.next() {
+            Region::of(place).prefetch();
+        }
     }
 
     pub(super) fn remove(&mut self, id: u32) -> Option<Stream<F>> {
