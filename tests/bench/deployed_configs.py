@@ -14,6 +14,8 @@ SERVICES = {"tls.example": "tls", "grpc.example": "grpc"}
 TLS_PORT, GRPC_PORT = 20997, 20996
 # High enough that no request is limited.
 RATE = 1_000_000
+# Given a choice, the proxies pick different curves for the key exchange.
+CURVE = "X25519"
 
 # Each field of Pontoon's log, with its nearest equivalent in HAProxy and in nginx.
 LOG_FIELDS = [
@@ -98,7 +100,10 @@ def pontoon(*, log: str | None, headers: bool = True, http3: bool = False, buffe
         "serversTransport": {"rootCAs": ["{cert}"]},
         "providers": {"file": {"filename": "{dir}/config.yml"}},
         "http": {"routers": routers, "middlewares": middlewares, "services": services},
-        "tls": {"stores": {"default": {"defaultCertificate": {"certFile": "{cert}", "keyFile": "{key}"}}}},
+        "tls": {
+            "options": {"default": {"curvePreferences": [CURVE]}},
+            "stores": {"default": {"defaultCertificate": {"certFile": "{cert}", "keyFile": "{key}"}}},
+        },
     }
     if log:
         whole["accessLog"] = {"filePath": log, "format": "json", "bufferingSize": 100 if buffered else 0}
@@ -116,6 +121,7 @@ def haproxy(map_path: str) -> str:
 global
     nbthread {{threads}}
     maxconn {{maxconn}}
+    ssl-default-bind-curves {CURVE}
 defaults
     mode http
     timeout connect 5s
@@ -163,7 +169,7 @@ events {{ worker_connections 16384; multi_accept on; }}
 http {{
     {paths}
     keepalive_requests 1000000000; server_tokens off;
-    ssl_certificate {{cert}}; ssl_certificate_key {{key}};
+    ssl_certificate {{cert}}; ssl_certificate_key {{key}}; ssl_ecdh_curve {CURVE};
     {http}
 }}
 """

@@ -31,6 +31,9 @@ http:
         servers:
           - url: "http://127.0.0.1:{backend}"
 tls:
+  options:
+    default:
+      curvePreferences: [X25519]
   stores:
     default:
       defaultCertificate:

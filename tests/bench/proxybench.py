@@ -18,12 +18,14 @@ SLICE = 0.05
 # ----------------------------------------------------------------------------- peers
 # Every peer does the same header work as a Traefik-compatible proxy does by default:
 # X-Forwarded-{For,Host,Port,Proto,Server}, X-Real-Ip; no access log; keep-alive both sides.
+# All have one curve for the key exchange: given a choice, they pick different ones, whose costs differ tenfold.
 
 HAPROXY = """
 global
     nbthread {threads}
     maxconn {maxconn}
     ssl-default-bind-options ssl-min-ver TLSv1.2
+    ssl-default-bind-curves X25519
 defaults
     mode http
     timeout connect 5s
@@ -71,6 +73,7 @@ http {{
         http2_max_concurrent_streams 256;
         ssl_certificate {cert}; ssl_certificate_key {key};
         ssl_protocols TLSv1.2 TLSv1.3;
+        ssl_ecdh_curve X25519;
         ssl_session_tickets on;
         location / {{
             proxy_pass http://u; proxy_http_version 1.1; proxy_set_header Connection "";
