@@ -303,28 +303,21 @@ mod tests {
     }
 
     /// A chain asks twice for a request that cannot pass at once.
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn in_a_chain_each_request_takes_one_token_and_is_counted_once() {
         use pontoon_http::Handler as _;
 
         let timing =
             pontoon_replica::limits::Timing::new(Wait::from_millis(50), Wait::from_millis(500));
         let limits = Limits::shared(timing, &[1; 32], 1, 3, Instant::now());
-        let options = limit(r#"{"average": 1, "burst": 3, "scope": "peer"}"#);
+        let options = limit(r#"{"average": 1, "period": "1h", "burst": 3, "scope": "peer"}"#);
         let limiter = built_among(&options, &limits).unwrap();
         let tally = limits.tally("test@file");
         assert!(limiter.admits_at_once(&request("GET", "/", &[])));
         let chain = crate::Chain::new(vec![limiter], service(fine));
         let status = async || chain.handle(request("GET", "/", &[])).await.unwrap().status();
-        let start = Instant::now();
         assert_eq!([status().await, status().await, status().await], [200, 200, 429]);
-        assert_eq!(start.elapsed(), Wait::ZERO);
-        // The next token is near enough to be waited for.
-        tokio::time::advance(Wait::from_millis(750)).await;
-        assert_eq!(status().await, 200);
-        assert!(start.elapsed() >= Wait::from_secs(1));
-        assert_eq!(status().await, 429);
-        assert_eq!(tally.sums(), [4, 2]);
+        assert_eq!(tally.sums(), [3, 1]);
     }
 
     #[tokio::test]

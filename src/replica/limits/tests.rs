@@ -59,6 +59,16 @@ fn short_waits_are_waited() {
 }
 
 #[test]
+fn a_token_that_needs_a_wait_is_not_taken_at_once() {
+    let limits = limits(1);
+    let (rates, start) = (rates(&limits, 4.0, 2.0), limits.started);
+    assert_eq!([(); 3].map(|()| rates.take_at_once(b"ann", start)), [true, true, false]);
+    assert!(!rates.take_at_once(b"ann", start + 3 * SECOND));
+    assert_eq!(rates.take(b"ann", start + 3 * SECOND), Ok(SECOND));
+    assert!(rates.take_at_once(b"ann", start + 8 * SECOND));
+}
+
+#[test]
 fn a_new_process_has_little_until_the_leader_has_answered() {
     let limits = limits(3);
     let (rates, start) = (rates(&limits, 1.0, 30.0), limits.started);
