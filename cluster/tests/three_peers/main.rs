@@ -29,6 +29,8 @@ struct Peers {
     secret: String,
     addresses: BTreeMap<String, String>,
     request_timeout: Duration,
+    /// `None` lets it adapt.
+    election_timeout: Option<Duration>,
 }
 
 /// An address that no other test has: from 127.0.0.1 any connection, and from one of this process any other test, could take
@@ -61,7 +63,13 @@ impl Peers {
         let addresses =
             addresses.map(|(name, listener)| ((*name).to_owned(), address(listener))).collect();
         let request_timeout = Duration::from_secs(5);
-        Self { directory, secret: new_secret().unwrap(), addresses, request_timeout }
+        Self {
+            directory,
+            secret: new_secret().unwrap(),
+            addresses,
+            request_timeout,
+            election_timeout: None,
+        }
     }
 
     fn data_dir(&self, name: &str) -> PathBuf {
@@ -78,7 +86,7 @@ impl Peers {
             initial_peers: self.addresses.clone(),
             join: Vec::new(),
             heartbeat_interval: Duration::from_millis(100),
-            election_timeout: None,
+            election_timeout: self.election_timeout,
             request_timeout: self.request_timeout,
             snapshot_threshold: 20,
             release: "test".to_owned(),
@@ -505,7 +513,9 @@ async fn copies_that_elect_their_leader_of_that_term_again_are_told_from_the_ori
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_quorum_refuses_writes_and_keeps_the_rest() {
-    let peers = Peers::new();
+    let mut peers = Peers::new();
+    // On a busy machine the adaptive timeout exceeds the second that this test allows.
+    peers.election_timeout = Some(Duration::from_millis(500));
     let mut clusters = peers.start_all().await;
     stored(&clusters[0], "a", "b").await;
     let name = leader(&clusters[0]).await;
