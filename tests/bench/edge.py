@@ -115,7 +115,8 @@ def files(setup: argparse.Namespace) -> None:
     for title, (size, connections) in FILES.items():
         (root / f"{size}.bin").write_bytes(os.urandom(size))
         proxybench.W[title] = ("wrk", "http", f"/{size}.bin", connections, {}, title)
-        compare(title, all_servers, setup)
+        # nginx finds the file in the page cache. Pontoon reads and hashes it for the first request.
+        compare(title, all_servers, argparse.Namespace(**vars(setup), warms_up=True))
 
 
 def resident_mb(server: Any, after_seconds: int = 0) -> float:

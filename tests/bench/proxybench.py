@@ -305,12 +305,12 @@ def wait_port(port, proc, t=15):
     raise RuntimeError(f"port {port} did not open")
 
 
-def wait_route(port):
+def wait_route(port, path="/"):
     """Traefik listens before it has routers."""
     for _ in range(200):
         time.sleep(0.05)
         c = http.client.HTTPConnection("127.0.0.1", port, timeout=5)
-        c.request("GET", "/")
+        c.request("GET", path)
         status = c.getresponse().status
         c.close()
         if status != 404:
@@ -525,6 +525,8 @@ def measure_interleaved(wl, proxies, a):
         for px in proxies:
             px.start()
             px.load = None
+            if getattr(a, "warms_up", False):
+                wait_route(px.v["http"], W[wl][2])
         time.sleep(getattr(a, "settle_seconds", 0))
         before = [px.cpu() for px in proxies]
         with ThreadPoolExecutor(len(proxies)) as pool:
