@@ -82,7 +82,7 @@ impl Reader<'_> {
             is_optional || !["/", "./", "../"].iter().any(|it| name.starts_with(it));
         let pattern = Path::new(from).parent().unwrap_or(Path::new("")).join(name);
         let paths = expand(&pattern);
-        self.inlined.files.note_pattern(&pattern, paths.as_deref().ok());
+        self.inlined.files.note_pattern(&pattern, &paths);
         let paths = match paths {
             Ok(paths) => paths,
             Err(error) if may_be_missing && error.kind() == io::ErrorKind::NotFound => return,
