@@ -2,12 +2,12 @@
 //!
 //! Traefik v3: observability, access logs. Lines are formatted on the request's core and written by a thread.
 //!
-//! Differs: from some 2,500 requests a second on, lines are gathered for 20 ms at most, as they always are with
-//! `bufferingSize`, whatever its number; where the disk is too slow, no request waits for its line, and lines are dropped and
-//! counted instead of holding requests up.
+//! Differs: above about 2,500 requests per second and for one more second, lines are batched for up to 20 ms, as they always
+//! are with any `bufferingSize`. If the disk is too slow, lines are dropped and counted, so that no request waits.
 
 mod fields;
 mod line;
+mod load;
 mod members;
 mod structured;
 mod subject;

@@ -17,6 +17,7 @@ use pontoon_base::cores::{self, PerCore};
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::load::Load;
 use crate::file::LineFile;
 
 /// Messages that may wait.
@@ -31,8 +32,6 @@ const ROOM_BYTES: usize = HAND_OVER_BYTES + (4 << 10);
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Lines that are gathered wait so long at most.
 const DELAY: Duration = Duration::from_millis(20);
-/// Lines in such a time from which on they are gathered. Traffic is light again at half as many.
-const GATHER_FROM: usize = 50;
 /// A request waits so long for its line at most.
 const PATIENCE: Duration = Duration::from_millis(10);
 /// After one has waited in vain, none does for so long: a slow disk must not slow requests down.
@@ -159,8 +158,7 @@ impl Writer {
             spares: spares.clone(),
             shared: shared.clone(),
             always_gathers: gathers,
-            since: Instant::now(),
-            lines: 0,
+            load: Load::new(Instant::now()),
             told: 0,
             room: Vec::new(),
         };
@@ -245,9 +243,7 @@ struct Writing {
     spares: Arc<Spares>,
     shared: Arc<Shared>,
     always_gathers: bool,
-    /// When the lines began to be counted that tell light traffic from load.
-    since: Instant,
-    lines: usize,
+    load: Load,
     /// Dropped lines that were reported.
     told: u64,
     /// Memory for lines of several cores in one order.
@@ -268,7 +264,8 @@ impl Writing {
                     if is_urgent || !self.shared.gathers.load(Ordering::SeqCst) {
                         due = self.look();
                     } else {
-                        due = due.or_else(|| Some(Instant::now() + DELAY));
+                        let latest = Instant::now() + DELAY;
+                        due = Some(due.map_or(latest, |due| due.min(latest)));
                     }
                 }
                 Ok(Message::Reopen) => self.reopen(),
@@ -284,19 +281,14 @@ impl Writing {
     /// Writes all that there is, and finds out whether there is much; when to look again without being woken.
     fn look(&mut self) -> Option<Instant> {
         self.shared.looks.store(false, Ordering::SeqCst);
-        self.drain();
-        let (now, gathers) = (Instant::now(), self.shared.gathers.load(Ordering::SeqCst));
-        let much = self.lines >= if gathers { GATHER_FROM / 2 } else { GATHER_FROM };
-        if !much && now.duration_since(self.since) < DELAY {
-            return gathers.then(|| self.since + DELAY);
-        }
-        (self.since, self.lines) = (now, 0);
-        self.shared.gathers.store(much || self.always_gathers, Ordering::SeqCst);
-        much.then(|| now + DELAY)
+        let lines = self.drain();
+        let until = self.load.count(lines, Instant::now());
+        self.shared.gathers.store(until.is_some() || self.always_gathers, Ordering::SeqCst);
+        until
     }
 
-    /// Writes what cores have handed over, and what is in their buffers.
-    fn drain(&mut self) {
+    /// Writes what cores have handed over, and what is in their buffers. Returns the number of lines.
+    fn drain(&mut self) -> usize {
         let look = self.shared.begun.fetch_add(1, Ordering::SeqCst) + 1;
         let mut taken = std::mem::take(&mut *self.shared.full.lock());
         self.shared.waiting.fetch_sub(taken.len(), Ordering::SeqCst);
@@ -305,7 +297,7 @@ impl Writing {
                 taken.push(std::mem::replace(buffer, self.spares.take()));
             }
         });
-        self.lines += taken.iter().map(|buffer| buffer.lines.len()).sum::<usize>();
+        let lines = taken.iter().map(|buffer| buffer.lines.len()).sum();
         if let [buffer] = taken.as_slice() {
             self.write(&buffer.bytes);
         } else {
@@ -323,6 +315,7 @@ impl Writing {
             warn!(lines = dropped - self.told, "the access log is too slow; lines were dropped");
             self.told = dropped;
         }
+        lines
     }
 
     fn write(&mut self, lines: &[u8]) {
@@ -440,6 +433,26 @@ mod tests {
             writer.end();
             assert_eq!(std::fs::read(&path).unwrap().len(), 60);
             assert!(if gathers { late > 0 } else { late < 10 }, "{late} of 30, {gathers}");
+        }
+    }
+
+    #[test]
+    fn after_a_burst_no_line_is_left_behind_and_gathering_ends() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("log");
+        let writer =
+            Writer::start(Output::File(LineFile::open(&path, None).unwrap()), false).unwrap();
+        let gathers = || writer.shared.gathers.load(Ordering::SeqCst);
+        let (deadline, mut lines) = (Instant::now() + Duration::from_secs(30), 0);
+        while !gathers() {
+            assert!(Instant::now() < deadline, "{lines} lines have not started gathering");
+            writer.add(Duration::ZERO, |out| out.push(b'\n'));
+            lines += 1;
+        }
+        writer.add(Duration::ZERO, |out| out.push(b'\n'));
+        while gathers() || std::fs::metadata(&path).unwrap().len() != lines + 1 {
+            assert!(Instant::now() < deadline, "still gathering: {}", gathers());
+            thread::park_timeout(DELAY);
         }
     }
 
