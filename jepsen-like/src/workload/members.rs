@@ -1,6 +1,7 @@
 //! `members`: one more peer joins the cluster, votes, is read through, and goes again: by its own, or it dies and is removed,
 //! or it loses its disk and comes back first.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -151,19 +152,29 @@ impl Host {
         child.kill().await.context("killing the guest")
     }
 
-    /// Any peer removes it, if it is still a member; then none of them names it.
+    /// Removes the guest, if it is still a member, and waits until every peer has said that it is gone. One peer is not
+    /// enough: if it lags, it may not have heard of the guest yet.
     async fn removed(&self) -> anyhow::Result<()> {
         let (deadline, name) = (Instant::now() + CHANGE_MAX, &self.guest.address.name);
         let target = format!("/api/cluster/remove?name={name}");
+        let (client, mut confirmed) = (&self.setting.client, BTreeSet::new());
         for peer in (0..self.setting.peers()).cycle() {
-            let client = &self.setting.client;
-            let gone = |members: &Vec<(String, String)>| members.iter().all(|(one, _)| one != name);
-            if client.members(peer).await.as_ref().is_ok_and(gone) {
-                return Ok(());
-            }
-            let answer = client.call(peer, Call::new("POST", &target, "")).await;
-            let said = answer.map(|answer| format!("{} {}", answer.status, answer.text()));
-            ensure!(Instant::now() < deadline, "the guest cannot be removed: {said:?}");
+            let response = match client.members(peer).await {
+                Ok(members) if members.iter().all(|(one, _)| one != name) => {
+                    confirmed.insert(peer);
+                    if confirmed.len() == self.setting.peers() {
+                        break;
+                    }
+                    continue;
+                }
+                Ok(_) => {
+                    confirmed.clear();
+                    let response = client.call(peer, Call::new("POST", &target, "")).await;
+                    format!("{:?}", response.map(|response| (response.status, response.text())))
+                }
+                Err(error) => format!("{error:?}"),
+            };
+            ensure!(Instant::now() < deadline, "the guest cannot be removed: {response}");
             sleep(LOOK).await;
         }
         Ok(())
