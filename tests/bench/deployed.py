@@ -119,12 +119,14 @@ def check_log(setup: argparse.Namespace, name: str, requests: int) -> None:
         raise SystemExit(f"{name} has logged {len(lines)} of {requests} requests, the last as {lines[-1:]}")
 
 
-def measure(setup: argparse.Namespace, workload: str, proxies: list[Any]) -> dict[str, float]:
+def measure(
+    setup: argparse.Namespace, workload: str, proxies: list[Any], without_log: tuple[str, ...] = (BARE, RELAY)
+) -> dict[str, float]:
     results = proxybench.measure_interleaved(workload, proxies, setup)
     for proxy, result in zip(proxies, results):
         if result["errors"]:
             raise SystemExit(f"{workload}, {proxy.name}: {result}")
-        if proxy.name not in (BARE, RELAY):
+        if proxy.name not in without_log:
             check_log(setup, proxy.name, result["requests"])
     return {proxy.name: result["cpu_us"] for proxy, result in zip(proxies, results)}
 
