@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
@@ -17,6 +18,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ::http::HeaderValue;
 use parking_lot::Mutex;
+use pontoon_base::lookups::Lookups;
 use pontoon_base::recent::Recent;
 use pontoon_base::task::run_blocking;
 use pontoon_base::{clock, hex};
@@ -49,9 +51,10 @@ static CACHE: LazyLock<Mutex<Recent<Vec<u8>, Arc<File>>>> =
 static OPENS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(16)));
 /// Large files wait here, so that small ones do not wait for them.
 static LARGE_READS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(2)));
+static FIRST_READS: LazyLock<Lookups<Version, ()>> = LazyLock::new(|| Lookups::new(1024));
 
 /// What changes when a file is written or replaced.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Version {
     inode: [u64; 2],
     size: u64,
@@ -175,26 +178,28 @@ impl Root {
     }
 
     async fn load(self: Arc<Self>, name: PathBuf) -> io::Result<Found> {
-        let (runtime, key, media_type) = (Handle::current(), self.key(&name), media_type(&name));
+        let (key, media_type) = (self.key(&name), media_type(&name));
         let (file, kind, version) =
-            run_blocking(&runtime, &OPENS, move || self.open(&name)).await??;
+            run_blocking(&Handle::current(), &OPENS, move || self.open(&name)).await??;
         if kind != FileType::RegularFile {
             return Ok(if kind == FileType::Directory { Found::Directory } else { Found::Nothing });
         }
-        let is_quick = version.size <= MEMORY_BYTES_MAX || cached(&key, version).is_some();
-        let work = move || match cached(&key, version) {
-            Some(known) if matches!(known.content, Content::Disk(_)) => {
-                Ok(known.on_disk(Some(file)))
-            }
-            Some(known) => {
-                known.resolved.store(clock::coarse_seconds(), Relaxed);
-                Ok(known)
-            }
-            None => read_and_keep(key, file, version, media_type),
-        };
-        run_blocking(&runtime, if is_quick { &OPENS } else { &LARGE_READS }, work)
-            .await?
-            .map(Found::File)
+        let is_new = cached(&key, version).is_none();
+        let mut fetch = pin!(fetch(key, file, version, media_type));
+        let mut own = None;
+        if is_new {
+            // One of simultaneous first requests reads the file. The others wait, and then find it in the cache.
+            let first = async {
+                own = Some(fetch.as_mut().await);
+                ((), Duration::ZERO)
+            };
+            FIRST_READS.get(version, first).await;
+        }
+        match own {
+            Some(file) => file,
+            None => fetch.await,
+        }
+        .map(Found::File)
     }
 
     /// Follows links only if they end below the root, at a name that is not hidden.
@@ -234,6 +239,25 @@ fn open_without_links(path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
         flags | OFlags::NOFOLLOW,
         Mode::empty(),
     )
+}
+
+/// Takes an open file's content and tag from the cache, or reads it.
+async fn fetch(
+    key: Vec<u8>,
+    file: fs::File,
+    version: Version,
+    media_type: HeaderValue,
+) -> io::Result<Arc<File>> {
+    let is_quick = version.size <= MEMORY_BYTES_MAX || cached(&key, version).is_some();
+    let work = move || match cached(&key, version) {
+        Some(known) if matches!(known.content, Content::Disk(_)) => Ok(known.on_disk(Some(file))),
+        Some(known) => {
+            known.resolved.store(clock::coarse_seconds(), Relaxed);
+            Ok(known)
+        }
+        None => read_and_keep(key, file, version, media_type),
+    };
+    run_blocking(&Handle::current(), if is_quick { &OPENS } else { &LARGE_READS }, work).await?
 }
 
 fn cached(key: &[u8], version: Version) -> Option<Arc<File>> {
@@ -318,6 +342,25 @@ mod tests {
         assert_eq!((open("/"), open(&format!("{own}/status"))), (Ok(()), Ok(())));
         assert_eq!(open("/proc/self/status"), Err(Errno::NOTDIR));
         assert_eq!(open(&format!("{own}/exe")), Err(Errno::LOOP));
+    }
+
+    #[tokio::test]
+    async fn simultaneous_first_requests_share_one_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = Arc::new(Root::new(folder.path()));
+        for (name, size) in [("memory", 2 << 20), ("disk", MEMORY_BYTES_MAX + 1)] {
+            fs::File::create(folder.path().join(name)).unwrap().set_len(size).unwrap();
+            tokio::time::sleep(2 * SETTLED_AFTER).await;
+            let requests = (0..20).map(|_| root.find(Path::new(name)));
+            let mut reads = Vec::new();
+            for found in futures_util::future::join_all(requests).await {
+                let Ok(Found::File(file)) = found else { panic!("{name} is not found") };
+                assert_eq!(file.size(), size);
+                // Each read allocates this anew.
+                reads.push(file.resolved.clone());
+            }
+            assert!(reads.iter().all(|read| Arc::ptr_eq(read, &reads[0])), "{name}");
+        }
     }
 
     #[test]
