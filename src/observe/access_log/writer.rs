@@ -1,7 +1,7 @@
 //! Writes lines to their file on a thread of its own.
 //!
 //! While traffic is light, each line is written at once, and its request waits for that, but not long: whoever has the answer
-//! finds the line in the file. Under load the lines of each core are gathered, and written in the order of their times.
+//! finds the line in the file. Under load the lines of each core are batched, and written in the order of their times.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -30,7 +30,7 @@ const HAND_OVER_BYTES: usize = 256 << 10;
 const ROOM_BYTES: usize = HAND_OVER_BYTES + (4 << 10);
 /// Beyond this a core drops lines.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
-/// Lines that are gathered wait so long at most.
+/// Lines that are batched wait so long at most.
 const DELAY: Duration = Duration::from_millis(20);
 /// A request waits so long for its line at most.
 const PATIENCE: Duration = Duration::from_millis(10);
@@ -65,8 +65,8 @@ pub(super) struct Writer {
 struct Shared {
     /// The thread looks at all buffers soon: it need not be woken for another line.
     looks: AtomicBool,
-    /// Lines are gathered: no request waits.
-    gathers: AtomicBool,
+    /// Lines are batched: no request waits.
+    batches: AtomicBool,
     /// Buffers that cores have filled.
     full: Mutex<Vec<Buffer>>,
     /// Requests that wait for their lines, and full buffers.
@@ -137,14 +137,14 @@ impl Spares {
 }
 
 impl Writer {
-    /// With `gathers`, no request ever waits for its line.
-    pub(super) fn start(output: Output, gathers: bool) -> io::Result<Self> {
+    /// With `batches`, no request ever waits for its line.
+    pub(super) fn start(output: Output, batches: bool) -> io::Result<Self> {
         let buffers = Arc::new(PerCore::new(Buffer::default));
         let (queue, messages) = sync_channel(QUEUE_MAX);
         let spares = Arc::new(Spares::default());
         let shared = Arc::new(Shared {
             looks: AtomicBool::new(false),
-            gathers: AtomicBool::new(gathers),
+            batches: AtomicBool::new(batches),
             full: Mutex::default(),
             waiting: AtomicUsize::new(0),
             begun: AtomicU64::new(0),
@@ -157,7 +157,7 @@ impl Writer {
             buffers: buffers.clone(),
             spares: spares.clone(),
             shared: shared.clone(),
-            always_gathers: gathers,
+            always_batches: batches,
             load: Load::new(Instant::now()),
             told: 0,
             room: Vec::new(),
@@ -187,7 +187,7 @@ impl Writer {
                 self.shared.waiting.fetch_add(1, Ordering::SeqCst);
                 drop(self.queue.try_send(Message::Wake));
             }
-        } else if !self.shared.gathers.load(Ordering::SeqCst) {
+        } else if !self.shared.batches.load(Ordering::SeqCst) {
             drop(buffer);
             // The thread has to begin anew to find this line for sure.
             let wanted = self.shared.begun.load(Ordering::SeqCst) + 1;
@@ -242,7 +242,7 @@ struct Writing {
     buffers: Arc<PerCore<Buffer>>,
     spares: Arc<Spares>,
     shared: Arc<Shared>,
-    always_gathers: bool,
+    always_batches: bool,
     load: Load,
     /// Dropped lines that were reported.
     told: u64,
@@ -261,7 +261,7 @@ impl Writing {
             match message {
                 Ok(Message::Wake) => {
                     let is_urgent = self.shared.waiting.load(Ordering::SeqCst) > 0;
-                    if is_urgent || !self.shared.gathers.load(Ordering::SeqCst) {
+                    if is_urgent || !self.shared.batches.load(Ordering::SeqCst) {
                         due = self.look();
                     } else {
                         let latest = Instant::now() + DELAY;
@@ -283,7 +283,7 @@ impl Writing {
         self.shared.looks.store(false, Ordering::SeqCst);
         let lines = self.drain();
         let until = self.load.count(lines, Instant::now());
-        self.shared.gathers.store(until.is_some() || self.always_gathers, Ordering::SeqCst);
+        self.shared.batches.store(until.is_some() || self.always_batches, Ordering::SeqCst);
         until
     }
 
@@ -417,11 +417,11 @@ mod tests {
 
     /// It was there up to 20 ms after the answer.
     #[test]
-    fn a_line_is_written_when_its_request_goes_on_unless_they_are_gathered() {
+    fn a_line_is_written_when_its_request_goes_on_unless_they_are_batched() {
         let folder = tempfile::tempdir().unwrap();
-        for (gathers, path) in [(false, "at-once"), (true, "gathered")] {
+        for (batches, path) in [(false, "at-once"), (true, "batched")] {
             let path = folder.path().join(path);
-            let writer = Writer::start(Output::File(LineFile::open(&path, None).unwrap()), gathers);
+            let writer = Writer::start(Output::File(LineFile::open(&path, None).unwrap()), batches);
             let writer = writer.unwrap();
             let mut late = 0;
             for number in 0..30_u8 {
@@ -432,26 +432,26 @@ mod tests {
             }
             writer.end();
             assert_eq!(std::fs::read(&path).unwrap().len(), 60);
-            assert!(if gathers { late > 0 } else { late < 10 }, "{late} of 30, {gathers}");
+            assert!(if batches { late > 0 } else { late < 10 }, "{late} of 30, {batches}");
         }
     }
 
     #[test]
-    fn after_a_burst_no_line_is_left_behind_and_gathering_ends() {
+    fn after_a_burst_no_line_is_left_behind_and_batching_ends() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log");
         let writer =
             Writer::start(Output::File(LineFile::open(&path, None).unwrap()), false).unwrap();
-        let gathers = || writer.shared.gathers.load(Ordering::SeqCst);
+        let batches = || writer.shared.batches.load(Ordering::SeqCst);
         let (deadline, mut lines) = (Instant::now() + Duration::from_secs(30), 0);
-        while !gathers() {
-            assert!(Instant::now() < deadline, "{lines} lines have not started gathering");
+        while !batches() {
+            assert!(Instant::now() < deadline, "{lines} lines have not started batching");
             writer.add(Duration::ZERO, |out| out.push(b'\n'));
             lines += 1;
         }
         writer.add(Duration::ZERO, |out| out.push(b'\n'));
-        while gathers() || std::fs::metadata(&path).unwrap().len() != lines + 1 {
-            assert!(Instant::now() < deadline, "still gathering: {}", gathers());
+        while batches() || std::fs::metadata(&path).unwrap().len() != lines + 1 {
+            assert!(Instant::now() < deadline, "still batching: {}", batches());
             thread::park_timeout(DELAY);
         }
     }
