@@ -4,6 +4,7 @@ mod authority;
 mod calm;
 mod checker;
 mod client;
+mod figures;
 mod history;
 mod http;
 mod identity_provider;

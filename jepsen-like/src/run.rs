@@ -11,9 +11,10 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::authority::Authority;
+use crate::checker;
 use crate::checker::agreement::{self, End};
-use crate::checker::{self, limits};
 use crate::client::{self, Client};
+use crate::figures::figures;
 use crate::history::{Clock, Condition, Operation, Outcome};
 use crate::interrupt::Interrupt;
 use crate::journal::{History, Journal, Trouble};
@@ -514,67 +515,4 @@ async fn last_reads(plan: &Plan, setting: &Setting) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Measurements, which are no verdict.
-fn figures(history: &History) -> Vec<String> {
-    let mut figures = Vec::new();
-    if history.plan.has(Workload::Changes) {
-        let (_, found) = history.changes.check(&history.operations);
-        figures.push(format!("{found} acknowledged writes were looked up in the history"));
-    }
-    if let Some(fullest) =
-        limits::fullest(&history.passed, &history.outages, checker::limit(history))
-    {
-        let above = fullest.above;
-        figures.push(format!("rate limit: at most {above:.1} more than the average in any window"));
-    }
-    if let Some(offer) =
-        history.offers.iter().min_by_key(|offer| 1000 * offer.passed / offer.sent.max(1))
-    {
-        figures.push(format!(
-            "rate limit: {} of {} requests below it passed in the worst calm phase",
-            offer.passed, offer.sent
-        ));
-    }
-    figures.extend(checker::budgets::figures(history));
-    for round in &history.rounds {
-        figures.push(format!("{}: {}", round.fault, checker::liveness::summary(round)));
-    }
-    for (name, tally) in checker::tallies(history) {
-        figures.push(format!("{name}: {} of {} checks were excused", tally.excused, tally.judged));
-    }
-    if !history.stalls.is_empty() {
-        let stalled: Duration = history.stalls.iter().map(|stall| stall.length()).sum();
-        figures.push(format!(
-            "the test harness stalled {} times, for {stalled:.1?} in total",
-            history.stalls.len()
-        ));
-    }
-    for (guard, seen) in &history.guarded {
-        let [served, refused] = [&seen.served, &seen.refused].map(|all| all.iter().sum::<u64>());
-        figures.push(format!("{}: {served} requests served, {refused} rejected", guard.name()));
-    }
-    figures.extend(failover(history));
-    figures
-}
-
-/// How long it took until a write was accepted again, where the leader alone was killed.
-fn failover(history: &History) -> Option<String> {
-    let next = |trouble: &Trouble| {
-        let after = history.operations.iter().filter(|operation| {
-            operation.acknowledged().is_some() && operation.start > trouble.from
-        });
-        Some(after.map(|operation| operation.end).min()?.since(trouble.from))
-    };
-    let alone = history.troubles.iter().filter(|trouble| trouble.leader_alone);
-    let mut times: Vec<Duration> = alone.filter_map(next).collect();
-    times.sort();
-    let (median, longest) = (times.get(times.len() / 2)?, times.last()?);
-    Some(format!(
-        "only the leader was killed {} times: next write accepted after {} ms (median), {} ms (longest)",
-        times.len(),
-        median.as_millis(),
-        longest.as_millis()
-    ))
 }
