@@ -4,7 +4,7 @@
 One peer has 10,000 routers behind a rate limit, the firewall and a plugin, an AI route with a quota, access log and metrics. Of twenty
 requests one is forbidden and one is a completion, whole or streamed; each answer is checked. Every ten seconds a hundred routers
 and one of the four middlewares change, and a request has to see that. The bar: resident size in the last tenth of the run is within 5 % of
-that in the fourth. Before that counters of routers and the firewall's incidents fill up, so runs under 45 minutes may fail for them.
+that in the fourth. Before that the firewall's incidents and the history of changes fill up, so runs under 45 minutes may fail for them.
 Each second also has a cache miss and a hit, a login and its logout, and a ban; ten clients download slowly (soak_features.py).
 Needs the standard library, gcc and wat2wasm (Debian: wabt).
 
@@ -25,6 +25,7 @@ GROWTH_MAX = 0.05
 # It sets the header X-Mark of each request to that request's target.
 PLUGIN = os.path.join(HERE, "../../jepsen-like/src/workload/mark.wat")
 WORDS = ["one ", "two ", "six ", "ten "]
+FORBIDDEN = "/echo?q=%3Cscript%3Ealert(1)%3C/script%3E"
 
 
 class Model(http.server.BaseHTTPRequestHandler):
@@ -114,7 +115,7 @@ class User:
             words = "".join(re.findall(r'"content": ?"([^"]*)"', text))
             right = status == 200 and words == "".join(WORDS) and text.rstrip().endswith("[done]") == body["stream"]
         elif kind == 1:
-            status, text = self.ask(name, "/echo?q=%3Cscript%3Ealert(1)%3C/script%3E")
+            status, text = self.ask(name, FORBIDDEN)
             right = status == 403
         elif kind < 6:
             status, text = self.ask(name, f"/b/{number % 9999}?q=word{number}")
@@ -123,6 +124,11 @@ class User:
             status, text = self.ask(name, "/echo", more={"X-Number": number})
             right = status == 200 and all(f"\n{line}\r" in text for line in ("x-mark: /echo", f"x-number: {number}", f"host: {name}"))
         return None if right else f"request {number}: {status} {text[:200]!r}"
+
+    def fail_on_each_router(self):
+        """Creates the routers' series of pontoon_request_failures_total. The run alone would add them over its first 33 minutes."""
+        for number in range(ROUTERS):
+            features.expect("status of a forbidden request", self.ask(host(number), FORBIDDEN)[0], 403)
 
     def await_change(self, change):
         """Seconds until a request shows both parts of a change."""
@@ -205,7 +211,7 @@ class Run:
                ("in force after, median / longest", f"{statistics.median(self.reloads):.1f} / {max(self.reloads):.1f} s", ""),
                ("resident size in each tenth of the run", " ".join(f"{size:.1f}" for size in tenths) + " MB", ""),
                ("growth from the fourth to the last", f"{growth * 100:+.1f} %", f"at most +{GROWTH_MAX * 100:.0f} %")])
-        found = {"requests were lost": self.lost, "memory grows": growth > GROWTH_MAX, "the access log lacks lines": logged < sent}
+        found = {"requests were lost": self.lost, "memory grows": growth > GROWTH_MAX, "the access log lacks lines": logged < sent + ROUTERS}
         return [what for what, wrong in found.items() if wrong]
 
 
@@ -241,6 +247,7 @@ def main():
         stack.callback(peer.end)
         peer.start()
         User(peer.web).await_change(0)
+        User(peer.web).fail_on_each_router()
         run = Run(peer, files, options)
         run.carry_out()
         peer.end()
