@@ -25,7 +25,7 @@ GROWTH_MAX = 0.05
 # It sets the header X-Mark of each request to that request's target.
 PLUGIN = os.path.join(HERE, "../../jepsen-like/src/workload/mark.wat")
 WORDS = ["one ", "two ", "six ", "ten "]
-FORBIDDEN = "/echo?q=%3Cscript%3Ealert(1)%3C/script%3E"
+FORBIDDEN = f"/echo?{features.FORBIDDEN_QUERY}"
 
 
 class Model(http.server.BaseHTTPRequestHandler):

@@ -18,6 +18,7 @@ SLOW_CLIENTS = 10
 SLOW_BYTES, SLOW_READ_BYTES, SLOW_PAUSE_SECONDS = 8_000_000, 20_000, 0.1
 # The cache overflows within three minutes.
 CACHE_BYTES, PAGE_BYTES, PURGE_EVERY = 8 << 20, 60_000, 10
+FORBIDDEN_QUERY = "q=%3Cscript%3Ealert(1)%3C/script%3E"
 
 
 def configuration() -> dict[str, Any]:
@@ -82,7 +83,7 @@ def use_login(peer: Any, _number: int) -> None:
 
 
 def get_banned(peer: Any, number: int) -> None:
-    source, forbidden = f"127.1.{number // 250 % 250}.{number % 250 + 1}", "/?q=%3Cscript%3Ealert(1)%3C/script%3E"
+    source, forbidden = f"127.1.{number // 250 % 250}.{number % 250 + 1}", f"/?{FORBIDDEN_QUERY}"
     statuses = [get(peer, "ban.test", target, source=source)[0].status for target in ("/", forbidden, forbidden, "/")]
     expect("before, at and after two failures", statuses, [200, 403, 403, 403])
 

@@ -356,7 +356,7 @@ mod tests {
             for found in futures_util::future::join_all(requests).await {
                 let Ok(Found::File(file)) = found else { panic!("{name} is not found") };
                 assert_eq!(file.size(), size);
-                // Each read allocates this anew.
+                // Each read allocates its own `resolved`.
                 reads.push(file.resolved.clone());
             }
             assert!(reads.iter().all(|read| Arc::ptr_eq(read, &reads[0])), "{name}");
