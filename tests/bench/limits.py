@@ -10,7 +10,7 @@ import argparse, bisect, collections, datetime, json, os, socket, time
 import peers as bench
 
 TICK = 0.01
-LOG = "accessLog: { filePath: '{home}/access', format: json, filters: { statusCodes: ['200'] } }\n"
+LOG = "accessLog: { filePath: '{home}/access', format: json, addInternals: true, filters: { statusCodes: ['200'] } }\n"
 REQUEST = b"GET /limited HTTP/1.1\r\nHost: limited.test\r\n\r\n"
 
 
@@ -145,6 +145,8 @@ def measure(peers, rates, given):
     seconds = given.seconds
     offered = sum(load.offered for load in loads)
     passed = [one for peer in peers for one in passed_at(peer)]
+    if not passed:
+        raise SystemExit(f"the access logs have none of the {offered} requests")
     slack = len(peers)
     rows = [("offered", f"{offered / seconds:.0f}/s", ""),
             ("used of the limit", f"{100 * len(passed) / (given.average * seconds):.1f} %", "at least 95 %")]
