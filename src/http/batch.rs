@@ -2,7 +2,8 @@
 //!
 //! Our code and the kernel's TCP stack evict each other from the instruction cache, and each system call has its price. Nothing
 //! waits for more work to arrive. Whoever has queued a message goes on as if it were sent, and is woken only if its socket does
-//! not take all: an ordinary write then waits, or tells what is wrong.
+//! not take all: an ordinary write then waits, or tells what is wrong. After the last message of a connection its task is always
+//! woken, to close it.
 
 mod send;
 
@@ -58,10 +59,13 @@ impl Queue {
     fn flush(&mut self) -> Vec<Waker> {
         self.sender.send(&self.bytes, &mut self.messages);
         let mut wakers = Vec::new();
-        for Message { range, written, waker, .. } in self.messages.drain(..) {
-            if written < range.len() {
+        for Message { range, written, is_last, waker, .. } in self.messages.drain(..) {
+            let is_left = written < range.len();
+            if is_left {
                 let bytes = self.bytes.get(range).unwrap_or_default().to_vec();
                 self.unsent.insert(self.first, Unsent { bytes, written });
+            }
+            if is_left || is_last {
                 wakers.push(waker);
             }
             self.first += 1;
@@ -180,7 +184,7 @@ impl<IO> Batched<IO> {
 
 impl<IO: Socket> Batched<IO> {
     /// Copies a message into this thread's batch. False where it has to be written.
-    pub fn queue(&mut self, cx: &Context<'_>, parts: &[IoSlice<'_>]) -> bool {
+    pub fn queue(&mut self, cx: &Context<'_>, parts: &[IoSlice<'_>], is_last: bool) -> bool {
         if let Some(left) = UNBATCHED_LEFT.get().checked_sub(1) {
             UNBATCHED_LEFT.set(left);
             return false;
@@ -200,7 +204,7 @@ impl<IO: Socket> Batched<IO> {
         }
         let (range, waker) = (start..queue.bytes.len(), cx.waker().clone());
         let is_full = before + 1 >= MESSAGES_MAX || range.end >= BYTES_MAX;
-        queue.messages.push(Message { socket, range, written: 0, waker });
+        queue.messages.push(Message { socket, range, written: 0, is_last, waker });
         let number = queue.first + before as u64;
         drop(queue);
         if is_full {

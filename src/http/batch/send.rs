@@ -29,12 +29,18 @@ pub(super) struct Message {
     pub(super) range: Range<usize>,
     /// What the socket has taken; an error counts as nothing.
     pub(super) written: usize,
+    /// The socket is shut down next: the kernel holds the message back, so that it shares a packet with the FIN.
+    pub(super) is_last: bool,
     pub(super) waker: Waker,
 }
 
 impl Message {
     fn within<'a>(&self, batch: &'a [u8]) -> &'a [u8] {
         batch.get(self.range.clone()).unwrap_or_default()
+    }
+
+    fn flags(&self) -> libc::c_int {
+        if self.is_last { FLAGS | libc::MSG_MORE } else { FLAGS }
     }
 }
 
@@ -67,7 +73,8 @@ impl Sender {
         for message in messages.iter_mut().skip(taken) {
             // SAFETY: the socket of a message is open.
             let socket = unsafe { BorrowedFd::borrow_raw(message.socket) };
-            let sent = SockRef::from(&socket).send_with_flags(message.within(batch), FLAGS);
+            let (bytes, flags) = (message.within(batch), message.flags());
+            let sent = SockRef::from(&socket).send_with_flags(bytes, flags);
             message.written = sent.unwrap_or(0);
         }
     }
@@ -98,7 +105,7 @@ fn submit(ring: &mut IoUring, batch: &[u8], messages: &mut [Message]) -> usize {
         let length = u32::try_from(bytes.len()).unwrap_or(0);
         let send = opcode::Send::new(types::Fd(message.socket), bytes.as_ptr(), length);
         // SAFETY: socket and bytes outlive this function, which waits for the end of all that the kernel takes.
-        if unsafe { entries.push(&send.flags(FLAGS).build().user_data(place)) }.is_err() {
+        if unsafe { entries.push(&send.flags(message.flags()).build().user_data(place)) }.is_err() {
             break;
         }
     }

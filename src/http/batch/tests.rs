@@ -1,5 +1,8 @@
 //! Batches over real sockets, with this machine's sender and with the one that needs no `io_uring`.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Wake;
+
 use socket2::SockRef;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
@@ -12,7 +15,8 @@ const TOO_MUCH: usize = BYTES_MAX - 1024;
 
 fn queued(socket: TcpStream, bytes: impl AsRef<[u8]>) -> Batched<TcpStream> {
     let mut batched = Batched::new(socket);
-    assert!(batched.queue(&Context::from_waker(Waker::noop()), &[IoSlice::new(bytes.as_ref())]));
+    let cx = Context::from_waker(Waker::noop());
+    assert!(batched.queue(&cx, &[IoSlice::new(bytes.as_ref())], false));
     batched
 }
 
@@ -76,7 +80,8 @@ async fn lone_messages_bypass_the_batch_for_a_while() {
     let sending = async {
         let mut outcomes = Vec::new();
         for _ in 0..=LONE_BATCHES_MAX + UNBATCHED {
-            let is_queued = near.queue(&Context::from_waker(Waker::noop()), &[IoSlice::new(b"x")]);
+            let is_queued =
+                near.queue(&Context::from_waker(Waker::noop()), &[IoSlice::new(b"x")], false);
             if is_queued {
                 far.read_u8().await.unwrap();
                 assert!(near.settle().is_none());
@@ -90,4 +95,27 @@ async fn lone_messages_bypass_the_batch_for_a_while() {
     tasks.spawn(run());
     tokio::task::yield_now().await;
     assert_eq!(sending.await, expected);
+}
+
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[tokio::test]
+async fn of_messages_that_are_sent_whole_only_a_last_one_wakes_its_task() {
+    start().await;
+    for is_last in [false, true] {
+        let ((near, far), woken) = (narrow_pair().await, Arc::new(Woken::default()));
+        let (mut near, waker) = (Batched::new(near), Waker::from(woken.clone()));
+        assert!(near.queue(&Context::from_waker(&waker), &[IoSlice::new(b"all")], is_last));
+        assert!(near.settle().is_none());
+        assert_eq!(woken.0.load(Ordering::Relaxed), is_last);
+        drop(near);
+        assert_eq!(rest_of(far).await, b"all");
+    }
 }

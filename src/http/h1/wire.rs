@@ -225,10 +225,11 @@ impl<IO: Socket> Wire<IO> {
     pub fn defer(&mut self, cx: &Context<'_>) -> bool {
         let length = self.flat.len() + self.body.len() + self.tail.len();
         let is_whole = self.written == 0 && self.flat_written == 0 && self.piped.is_none();
+        let parts = [&*self.flat, &self.body, &self.tail].map(IoSlice::new);
         let is_deferred = is_whole
             && self.encoded == 0
             && length <= DEFERRED_MAX
-            && self.io.queue(cx, &[&*self.flat, &self.body, &self.tail].map(IoSlice::new));
+            && self.io.queue(cx, &parts, self.closes);
         if is_deferred {
             self.advance(length);
         }

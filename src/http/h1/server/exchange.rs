@@ -65,13 +65,13 @@ impl<IO: Socket> Connection<'_, IO> {
         let (mut encoder, keep_alive) = self.put_head(&parts, &body, &meta, drain);
         drop(parts);
         let is_unframed = encoder == BodyEncoder::UntilClose;
-        // Nothing else is to be done before the next head is waited for.
-        let mut defers = keep_alive
+        let is_read = self.cell.lock().is_read;
+        self.wire.closes = !keep_alive && matches!(body, Body::Empty | Body::Full(_)) && !is_read;
+        // Nothing else is to be done before the next head is waited for, or the connection is closed.
+        let mut defers = (keep_alive || self.wire.closes)
             && !self.is_unread()
             && self.wire.read.is_empty()
-            && !self.cell.lock().is_read;
-        self.wire.closes =
-            !keep_alive && matches!(body, Body::Empty | Body::Full(_)) && !self.cell.lock().is_read;
+            && !is_read;
         let written =
             poll_fn(|cx| self.poll_write(cx, &mut encoder, &mut body, std::mem::take(&mut defers)))
                 .await;
@@ -369,7 +369,8 @@ impl<IO: Socket> Connection<'_, IO> {
                     }
                 }
                 if defers && *encoder == BodyEncoder::Done && self.wire.defer(cx) {
-                    return Poll::Ready(Ok(()));
+                    // The batch wakes a connection that closes, which then writes what its socket has not taken.
+                    return if self.wire.closes { Poll::Pending } else { Poll::Ready(Ok(())) };
                 }
                 match self.wire.poll_flush(cx) {
                     Poll::Ready(Ok(())) if *encoder == BodyEncoder::Done => {

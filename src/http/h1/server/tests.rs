@@ -1,6 +1,8 @@
 //! The server's connection over a pipe in memory: what goes in, what comes out.
 #![expect(clippy::disallowed_methods, reason = "a test waits for the tasks that it starts")]
 
+mod batched;
+
 use std::io::{Read as _, Write as _};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -10,7 +12,7 @@ use http_body_util::{BodyExt, StreamBody};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::*;
-use crate::{Informational, OnUpgrade, batch};
+use crate::{Informational, OnUpgrade};
 
 /// What the path says is done.
 struct Paths;
@@ -599,82 +601,4 @@ proptest::proptest! {
              HTTP/1.1 200 OK\r\nContent-Length: 5\r\nConnection: close\r\n\r\nhello"
         );
     }
-}
-
-/// A client that asks one request after the other and reads nothing, until a response has no room. Gives how many it has asked.
-async fn clogged(
-    settings: Settings,
-) -> (tokio::net::TcpStream, usize, tokio::task::JoinHandle<Ended>) {
-    let (near, far) = batch::testing::narrow_pair().await;
-    far.set_nodelay(true).unwrap();
-    clog(near, far, settings).await
-}
-
-async fn clog<C: AsyncWriteExt + Unpin>(
-    near: impl Socket + Send + 'static,
-    mut far: C,
-    settings: Settings,
-) -> (C, usize, tokio::task::JoinHandle<Ended>) {
-    const REQUESTS: usize = 60;
-    batch::testing::start().await;
-    let serving =
-        tokio::spawn(serve(near, Bytes::new(), Arc::new(settings), Paths, Drain::default()));
-    for number in 0..REQUESTS {
-        let request =
-            format!("POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 700\r\n\r\n{number:0700}");
-        if far.write_all(request.as_bytes()).await.is_err() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    (far, REQUESTS, serving)
-}
-
-#[tokio::test]
-async fn responses_that_a_batch_leaves_arrive_whole_and_in_order() {
-    let (far, asked, serving) = clogged(settings()).await;
-    assert_whole_and_in_order(far, asked, serving).await;
-}
-
-#[tokio::test]
-async fn tls_records_that_a_batch_leaves_are_not_encrypted_again() {
-    let made = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
-    let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(made.cert.der().clone()).unwrap();
-    drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
-    let server = rustls::ServerConfig::builder().with_no_client_auth();
-    let server = server.with_single_cert(vec![made.cert.der().clone()], key.into()).unwrap();
-    let client =
-        rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-    let (near, far) = batch::testing::narrow_pair().await;
-    far.set_nodelay(true).unwrap();
-    let accepting = tokio_rustls::TlsAcceptor::from(Arc::new(server)).accept(near);
-    let connecting =
-        tokio_rustls::TlsConnector::from(Arc::new(client)).connect("a".try_into().unwrap(), far);
-    let (near, far) = tokio::try_join!(accepting, connecting).unwrap();
-    let (far, asked, serving) = clog(Box::new(near), far, settings()).await;
-    assert_whole_and_in_order(far, asked, serving).await;
-}
-
-async fn assert_whole_and_in_order(
-    mut far: impl AsyncReadExt + AsyncWriteExt + Unpin,
-    asked: usize,
-    serving: tokio::task::JoinHandle<Ended>,
-) {
-    far.write_all(b"GET /204 HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.unwrap();
-    let mut all = String::new();
-    far.read_to_string(&mut all).await.unwrap();
-    let bodies = all.split("HTTP/1.1 ").skip(1).map(|one| one.split_once("\r\n\r\n").unwrap().1);
-    let expected = (0..asked).map(|number| format!("{number:0700}")).chain([String::new()]);
-    assert_eq!(bodies.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
-    assert_eq!(serving.await.unwrap(), Ended::Closed);
-}
-
-#[tokio::test]
-async fn the_write_timeout_holds_for_what_a_batch_leaves() {
-    let write_timeout = Some(Duration::from_millis(200));
-    let (_far, _, serving) = clogged(Settings { write_timeout, ..settings() }).await;
-    let ended = tokio::time::timeout(Duration::from_secs(30), serving).await;
-    assert_eq!(ended.unwrap().unwrap(), Ended::TimedOut);
 }
