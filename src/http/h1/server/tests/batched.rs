@@ -107,7 +107,7 @@ async fn a_last_response_that_a_batch_leaves_waits_for_a_slow_client() {
     tokio::time::sleep(SILENCE_MAX + Duration::from_millis(500)).await;
     let mut all = String::new();
     far.read_to_string(&mut all).await.unwrap();
-    let response = &all[ahead..];
+    let (_, response) = all.split_at(ahead);
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
     assert!(response.ends_with("Connection: close\r\n\r\nhello"), "{response}");
     assert_eq!(serving.await.unwrap(), Ended::Closed);
