@@ -74,7 +74,9 @@ def log_format(column: int) -> str:
     return json.dumps({field[0]: field[column] for field in LOG_FIELDS}, separators=(",", ":"))
 
 
-def pontoon(*, log: str | None, headers: bool = True, http3: bool = False, buffered: bool = False) -> str:
+def pontoon(
+    *, log: str | None, headers: bool = True, http3: bool = False, buffered: bool = False, fields: bool = True
+) -> str:
     """`log` is the path of the access log, which must be outside the directory that the file provider watches."""
     middlewares: dict[str, Any] = {"limit": {"rateLimit": {"average": RATE, "burst": RATE}}}
     if headers:
@@ -106,7 +108,8 @@ def pontoon(*, log: str | None, headers: bool = True, http3: bool = False, buffe
         },
     }
     if log:
-        whole["accessLog"] = {"filePath": log, "format": "json", "bufferingSize": 100 if buffered else 0}
+        dropped = {} if fields else {"fields": {"defaultMode": "drop"}}
+        whole["accessLog"] = {"filePath": log, "format": "json", "bufferingSize": 100 if buffered else 0, **dropped}
     return json.dumps(whole, indent=1)
 
 

@@ -4,6 +4,9 @@
 headers      the three middlewares, and the bytes that they add
 formatting   a log that goes to /dev/null
 file         what a file costs more than /dev/null; this time is spent in the kernel
+fields       the part of the formatting that a log without fields saves
+all          headers, formatting and file
+the rest     all but the fields, which is what would remain if formatting them cost nothing
 
 Needs from Debian: wrk nghttp2-client openssl gcc.
 
@@ -22,12 +25,15 @@ import deployed_configs as configs
 from deployed import BARE
 
 HEADERS, DISCARDED, WRITTEN = "headers", "headers-and-discarded-log", "headers-and-log"
-# Each part is the difference between two variants.
+EMPTY = "headers-and-discarded-log-without-fields"
+# Each part is a sum of differences between two variants.
 PARTS = {
-    "headers": (BARE, HEADERS),
-    "formatting": (HEADERS, DISCARDED),
-    "file": (DISCARDED, WRITTEN),
-    "all": (BARE, WRITTEN),
+    "headers": [(BARE, HEADERS)],
+    "formatting": [(HEADERS, DISCARDED)],
+    "file": [(DISCARDED, WRITTEN)],
+    "fields": [(EMPTY, DISCARDED)],
+    "all": [(BARE, WRITTEN)],
+    "the rest": [(BARE, EMPTY), (DISCARDED, WRITTEN)],
 }
 
 
@@ -35,15 +41,18 @@ def split(setup: argparse.Namespace, workload: str) -> None:
     templates = {
         BARE: configs.pontoon(log=None, headers=False),
         HEADERS: configs.pontoon(log=None),
+        EMPTY: configs.pontoon(log=os.devnull, fields=False),
         DISCARDED: configs.pontoon(log=os.devnull),
         WRITTEN: configs.pontoon(log=deployed.log_of(setup, WRITTEN)),
     }
     command = deployed.command_of(setup.pontoon)
     proxies = deployed.make_proxies(setup, {name: (template, command) for name, template in templates.items()})
-    rounds = [deployed.measure(setup, workload, proxies, (BARE, HEADERS, DISCARDED)) for _ in range(setup.rounds)]
+    without_log = (BARE, HEADERS, EMPTY, DISCARDED)
+    rounds = [deployed.measure(setup, workload, proxies, without_log) for _ in range(setup.rounds)]
     cells = [f"{BARE} {statistics.median(one[BARE] for one in rounds):.1f} µs"]
-    for part, (before, after) in PARTS.items():
-        low, median, high = statistics.quantiles((one[after] - one[before]) / one[BARE] for one in rounds)
+    for part, pairs in PARTS.items():
+        shares = (sum(one[after] - one[before] for before, after in pairs) / one[BARE] for one in rounds)
+        low, median, high = statistics.quantiles(shares)
         cells.append(f"{part} {median:+.1%} (quartiles {low:+.1%} and {high:+.1%})")
     print(f"| {deployed.WORKLOADS[workload][-1]} | " + " | ".join(cells) + " |", flush=True)
 
