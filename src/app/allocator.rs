@@ -19,10 +19,11 @@ use tracing::{debug, warn};
 #[cfg_attr(fuzzing, allow(dead_code, reason = "see above"))]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// jemalloc's options. By default a thread tidies its cache after each 64 kB that it allocates: every few requests.
+/// jemalloc's options. By default a thread trims its cache after each 64 kB that it allocates, which is every few requests. It
+/// also caches only 20 blocks of the sizes that requests use most, which is fewer than one turn of a busy core frees.
 // SAFETY: jemalloc has a weak symbol of this name for this purpose, a pointer to text that ends with a zero byte.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &[u8; 29] = b"tcache_gc_incr_bytes:1048576\0";
+static OPTIONS: &[u8; 59] = b"tcache_gc_incr_bytes:1048576,tcache_ncached_max:1-4096:200\0";
 
 /// Free memory up to this size stays for whoever allocates next: traffic by itself does not free more.
 const KEPT_BYTES: usize = 1024 * 1024;
@@ -119,6 +120,12 @@ mod tests {
     #[test]
     fn the_allocator_reads_our_options() {
         assert_eq!(get::<usize>(c"opt.tcache_gc_incr_bytes"), Ok(1024 * 1024));
+        let name = c"thread.tcache.ncached_max.read_sizeclass".as_ptr();
+        let (mut class, mut blocks, mut size) = (2560_usize, 0_usize, size_of::<usize>());
+        let (old, new) = ((&raw mut blocks).cast(), (&raw mut class).cast());
+        // SAFETY: both point to a `usize`, as jemalloc's manual requires for this name.
+        let code = unsafe { mallctl(name, old, &raw mut size, new, size_of::<usize>()) };
+        assert_eq!((code, blocks), (0, 200));
     }
 
     #[test]
