@@ -27,8 +27,8 @@ use super::exchange::{Ends, Requests};
 use super::proxy_protocol::{self, Parsed};
 use super::stream::{Open, Stream};
 
-/// Read at once from a new connection: a `ClientHello` with a post-quantum key share fits.
-const FIRST_BYTES: usize = 2048;
+/// Room for the rest of an incomplete PROXY header or `ClientHello`.
+const READ_BYTES: usize = 2048;
 
 /// HTTP on a connection, from its first request to its last.
 type Conversation = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -106,27 +106,33 @@ async fn begin(
             let stream = Stream::new(first, socket, open);
             http2(stream, Requests::new(entry, ends, None), drain)
         }
+        // A handshake takes several kilobytes, which only the connections that have one allocate.
         Speaks::Http(Protocol::Tls) => {
-            let stream = Stream::new(first, socket, open);
-            let tls::Accepted { stream, session, http2: is_http2 } = tls::accept(
-                stream,
-                &entry.tls(ends.local.ip()),
-                entry.proofs.as_deref(),
-                ends.local.ip(),
-            )
-            .await?;
-            let requests = Requests::new(entry, ends, Some(session));
-            if is_http2 {
-                http2(stream, requests, drain)
-            } else {
-                // It is moved with each request, and has a kilobyte.
-                http1(Box::new(stream), Bytes::new(), requests, drain)
-            }
+            pinned(|| https(entry, Stream::new(first, socket, open), ends, drain)).await?
         }
         Speaks::Other { route, starttls } => {
-            routed(&route, Stream::new(first, socket, open), ends, starttls).await?
+            pinned(|| routed(&route, Stream::new(first, socket, open), ends, starttls)).await?
         }
     }))
+}
+
+/// Completes the TLS handshake, which selects the HTTP version.
+async fn https(
+    entry: Arc<Entry>,
+    stream: Stream,
+    ends: Ends,
+    drain: Drain,
+) -> Result<Conversation, BeginError> {
+    let local = ends.local.ip();
+    let tls::Accepted { stream, session, http2: is_http2 } =
+        tls::accept(stream, &entry.tls(local), entry.proofs.as_deref(), local).await?;
+    let requests = Requests::new(entry, ends, Some(session));
+    Ok(if is_http2 {
+        http2(stream, requests, drain)
+    } else {
+        // It is moved with each request, and has a kilobyte.
+        http1(Box::new(stream), Bytes::new(), requests, drain)
+    })
 }
 
 /// What a client speaks over HTTP.
@@ -164,7 +170,7 @@ async fn opening(
     entry: &Entry,
     streams: Option<&Streams>,
 ) -> Result<Option<Opening>, BeginError> {
-    let mut first = BytesMut::with_capacity(FIRST_BYTES);
+    let mut first = BytesMut::new();
     let mut header_awaited = entry.proxy_protocol.is_some();
     let (mut streams, mut starttls) = (streams, false);
     loop {
@@ -193,10 +199,13 @@ async fn opening(
             let speaks = Speaks::Http(protocol);
             return Ok(Some(Opening { socket, first: first.freeze(), speaks, ends }));
         }
-        if first.len() == first.capacity() {
-            first.reserve(FIRST_BYTES);
-        }
-        if socket.read_buf(&mut first).await? == 0 {
+        let count = if first.is_empty() {
+            poll_fn(|cx| h1::poll_first_bytes(&mut socket, cx, &mut first)).await?
+        } else {
+            first.reserve(READ_BYTES);
+            socket.read_buf(&mut first).await?
+        };
+        if count == 0 {
             return Ok(None);
         }
         if let Some(policy) = entry.proxy_protocol.as_ref().filter(|_| header_awaited) {

@@ -32,4 +32,4 @@ pub use incoming::{Incoming, Interim};
 
 pub use server::{Service, Settings, serve};
 
-pub use wire::Wire;
+pub use wire::{Wire, poll_first_bytes};

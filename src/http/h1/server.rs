@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
+use pontoon_base::timer::coarse_now;
 use tokio::time::Instant;
 
 use self::idle::{Event, Session};
@@ -353,7 +354,7 @@ impl<IO: Socket> Connection<'_, IO> {
     async fn close(&mut self, unread: bool, drain: &Drain) {
         let may_be_queued = self.wire.written >= QUEUED_MIN || !self.wire.read.is_empty();
         let is_queued = may_be_queued && linger::unacknowledged(self.wire.socket()) > 0;
-        let begun = Instant::now();
+        let begun = coarse_now();
         let mut shut = false;
         self.session.timer.set_after(Some(SILENCE_MAX));
         poll_fn(|cx| {

@@ -321,7 +321,7 @@ fn send_corked(socket: &TcpStream, bytes: &[IoSlice<'_>]) -> Option<usize> {
 }
 
 /// Reads once into `read`, which is empty and gets memory only if something arrives.
-pub(super) fn poll_first_bytes(
+pub fn poll_first_bytes(
     io: &mut impl Socket,
     cx: &mut Context<'_>,
     read: &mut BytesMut,

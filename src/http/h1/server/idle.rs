@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use pontoon_base::timer::Timer;
+use pontoon_base::timer::{Timer, coarse_now};
 use tokio::time::Instant;
 
 use super::{Ended, Settings};
@@ -41,7 +41,7 @@ pub(super) enum Event {
 
 impl Session {
     pub(super) fn new(settings: Arc<Settings>) -> Self {
-        let (timer, started) = (Timer::default(), Instant::now());
+        let (timer, started) = (Timer::default(), coarse_now());
         Self {
             settings,
             timer,
