@@ -41,10 +41,12 @@ pub(super) enum Event {
 
 impl Session {
     pub(super) fn new(settings: Arc<Settings>) -> Self {
-        let (timer, started) = (Timer::default(), coarse_now());
+        // The coarse clock runs ahead, so a limit on the age would allow requests after it has passed.
+        let started =
+            if settings.connection_time_max.is_some() { Instant::now() } else { coarse_now() };
         Self {
             settings,
-            timer,
+            timer: Timer::default(),
             started,
             requests: 0,
             write_deadline: None,
