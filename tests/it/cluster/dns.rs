@@ -1,5 +1,6 @@
 //! The DNS responder of three peers: whom it names, and when.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -51,6 +52,21 @@ async fn wait_answer(server: SocketAddr, expected: &[&str]) {
     .await;
 }
 
+/// Waits until the status of every peer has shown `expected` for a whole TTL. One match is not enough: answers also name all
+/// peers before a heartbeat has reported any as ready, and then only those that have been reported.
+async fn wait_stable_answers(peers: &Peers, expected: &[&str]) {
+    let since = Cell::new(Instant::now());
+    eventually("stable answers in the status", || async {
+        for peer in ALL {
+            if peers.status(peer).await["dns"]["answers"] != json!(expected) {
+                since.set(Instant::now());
+            }
+        }
+        (since.get().elapsed() >= TTL).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn answers_follow_the_ready_peers_with_and_without_a_quorum() {
     let mut peers = Peers::prepare(
@@ -72,13 +88,10 @@ async fn answers_follow_the_ready_peers_with_and_without_a_quorum() {
         servers.push(peers.status(peer).await["dns"]["address"].as_str().unwrap().parse().unwrap());
     }
     let all = ["192.0.2.0", "192.0.2.1", "192.0.2.2"];
+    wait_stable_answers(&peers, &all).await;
     for server in &servers {
         wait_answer(*server, &all).await;
     }
-    eventually("the answers in the status", || async {
-        (peers.status(0).await["dns"]["answers"] == json!(all)).then_some(())
-    })
-    .await;
     assert!(peers.metric(0, r#"pontoon_dns_queries_total{result="answered"}"#).await >= 1.0);
     let shown = String::from_utf8(peers.cli(0, &["cluster", "status"]).await.stdout).unwrap();
     assert!(shown.contains(&format!("DNS zone edge.test: {}", all.join(", "))), "{shown}");
