@@ -345,11 +345,16 @@ impl Lookup<'_> {
         fetch::replace_error(self.store, entry, &self.request.head)
     }
 
-    /// Fetches the whole response in the background, unless that is in flight.
+    /// Fetches the whole response in the background, unless that is in flight or `stored` was replaced since the lookup.
     fn refresh(&self, stored: Option<Arc<Entry>>) {
         let id = self.key.id(&self.known_vary(), self.request.headers());
         let mut flights = self.store.flights.lock();
-        if flights.joinable(&self.key, &id, |flight| self.is_purged(flight)).is_some() {
+        let current = self.store.find(&self.key, self.request.headers(), Instant::now());
+        let is_replaced = current
+            .is_ok_and(|current| stored.as_ref().is_none_or(|old| !Arc::ptr_eq(old, &current)));
+        if is_replaced
+            || flights.joinable(&self.key, &id, |flight| self.is_purged(flight)).is_some()
+        {
             return;
         }
         let registration = flights.begin(self.store, &self.key, Some(id));

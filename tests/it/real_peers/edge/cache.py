@@ -73,6 +73,26 @@ class Single(Case):
         self.assertEqual(self.get(path).body, body)
         self.assertEqual(self.get(path, headers={"Range": "bytes=70001-900000"}).body, body[70001:900001])
 
+    def test_a_slow_range_request_does_not_fetch_what_was_stored_meanwhile(self):
+        proceed = threading.Event()
+
+        def respond(call):
+            if not call.headers["Range"]:
+                return 200, b"page", FRESH
+            proceed.wait(20)
+            return 206, b"pa", [*FRESH, ("Content-Range", "bytes 0-1/4")]
+
+        path = on(respond)
+        with ThreadPoolExecutor() as pool:
+            part = pool.submit(self.get, path, headers={"Range": "bytes=0-1"})
+            eventually(lambda: calls(path))
+            self.assertIn("stored", self.status(path))
+            proceed.set()
+            self.assertEqual(part.result().body, b"pa")
+        # A fetch in the background would have begun before this one.
+        self.assertIn("fwd=request", self.status(path, headers={"Cache-Control": "no-cache"}))
+        self.assertEqual([call.headers["Cache-Control"] for call in calls(path)], [None, None, "no-cache"])
+
     def test_each_refusal_is_explained(self):
         for headers, asked, detail, words in [
             ([], {}, "no-lifetime", "defaultTtl"),
