@@ -10,6 +10,7 @@ mod directives;
 mod disk;
 mod entry;
 mod fetch;
+mod fetchers;
 mod fill;
 mod flights;
 mod key;

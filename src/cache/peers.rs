@@ -11,7 +11,6 @@ use std::time::Duration;
 use http::HeaderName;
 use parking_lot::Mutex;
 use pontoon_base::log_throttle;
-use pontoon_base::recent::Recent;
 use pontoon_cluster::Cluster;
 use pontoon_control::ring::Ring;
 use serde::{Deserialize, Serialize};
@@ -22,6 +21,7 @@ use crate::Caches;
 use crate::codec::{self, Record};
 use crate::entry::Entry;
 use crate::fetch::Fetch;
+use crate::fetchers::{Claim, Fetchers};
 use crate::flights::{Progress, WAIT_MAX};
 use crate::key::{Digest, Privacy};
 
@@ -33,31 +33,20 @@ const SEND_INTERVAL: Duration = Duration::from_millis(20);
 /// Of one message, and so of each interval.
 const UNSENT_BYTES_MAX: usize = 400 << 10;
 const POLL: Duration = Duration::from_millis(20);
-const FETCHERS_MAX: usize = 20_000;
 /// An answer has at most 1 MiB, and is made on a thread of the cluster.
 const SHARED_BYTES_MAX: u64 = 900 << 10;
 
 /// Names of middlewares, each with a URL.
 type Invalidations = BTreeSet<(Arc<str>, Arc<str>)>;
 
+#[derive(Default)]
 pub(crate) struct State {
     /// With their size in bytes.
     unsent: Mutex<(Invalidations, usize)>,
     has_unsent: Notify,
     ring: Ring,
-    /// For the variants that this peer owns: who was last told to fetch each.
-    fetchers: Mutex<Recent<Digest, String>>,
-}
-
-impl Default for State {
-    fn default() -> Self {
-        Self {
-            unsent: Mutex::default(),
-            has_unsent: Notify::new(),
-            ring: Ring::default(),
-            fetchers: Mutex::new(Recent::new(FETCHERS_MAX)),
-        }
-    }
+    /// For the variants that this peer owns.
+    fetchers: Mutex<Fetchers>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -71,8 +60,10 @@ pub(crate) enum Question {
     /// Who fetches this variant? The asking peer does, if nobody does or `instead_of` was to.
     Claim {
         id: Digest,
-        instead_of: Option<String>,
+        instead_of: Option<Claim>,
     },
+    /// The asking peer is receiving this variant, whoever fetched it before.
+    Announce(Digest),
     Get {
         middleware: Arc<str>,
         url: Arc<str>,
@@ -120,13 +111,9 @@ impl Caches {
             Question::Statistics => encode(&self.statistics()),
             Question::Explain { middleware, url } => encode(&self.describe(&middleware, &url)),
             Question::Claim { id, instead_of } => {
-                let mut fetchers = self.peers.fetchers.lock();
-                let known = fetchers
-                    .get(&id)
-                    .filter(|known| Some(&**known) != instead_of.as_ref())
-                    .cloned();
-                encode(&known.unwrap_or_else(|| fetchers.insert(id, peer.to_owned(), 1).clone()))
+                encode(&self.peers.fetchers.lock().claim(id, peer, instead_of.as_ref()))
             }
+            Question::Announce(id) => encode(&self.peers.fetchers.lock().assign(id, peer)),
             Question::Get { middleware, url, id, privacy } => {
                 self.offer(&middleware, &url, &id, privacy).unwrap_or_else(|offer| encode(&offer))
             }
@@ -180,8 +167,8 @@ impl Caches {
         })
     }
 
-    /// Asks the owner of `url`. The question is on its way whether or not the answer is waited for.
-    fn claim(
+    /// The question is on its way whether or not the answer is waited for.
+    fn ask_owner(
         &self,
         cluster: &Cluster,
         url: &str,
@@ -257,13 +244,16 @@ impl Fetch {
             self.stored.as_ref().is_some_and(|entry| entry.head.ttl(Instant::now()) > 0);
         let mut id = flight.id.filter(|_| store.settings.shares_fetches && !is_refused)?;
         let cluster = store.node()?.replica.cluster()?;
-        let (own, mut instead_of) = (cluster.status().name, None);
+        let (own, mut instead_of, mut ask_again) = (cluster.status().name, None, None::<Claim>);
         while flight.began.elapsed() < WAIT_MAX {
             flight.aim_at(id);
-            let claim = Question::Claim { id, instead_of: instead_of.take() };
-            let answer = store.caches.claim(cluster, &self.key.url, claim).await?;
-            let fetcher =
-                serde_json::from_slice::<String>(&answer).ok().filter(|fetcher| *fetcher != own)?;
+            let claim = if let Some(claim) = ask_again.take() {
+                claim
+            } else {
+                let question = Question::Claim { id, instead_of: instead_of.take() };
+                let answer = store.caches.ask_owner(cluster, &self.key.url, question).await?;
+                serde_json::from_slice::<Claim>(&answer).ok().filter(|claim| claim.peer != own)?
+            };
             let get = Question::Get {
                 middleware: store.name.clone(),
                 url: self.key.url.clone(),
@@ -271,7 +261,7 @@ impl Fetch {
                 privacy: self.key.privacy,
             };
             let answer = cluster
-                .ask_peer(fetcher.clone(), TOPIC, encode(&get), ANSWER_TIMEOUT)
+                .ask_peer(claim.peer.clone(), TOPIC, encode(&get), ANSWER_TIMEOUT)
                 .await
                 .unwrap_or_default();
             let mut parts = answer.splitn(2, |byte| *byte == b'\n');
@@ -279,13 +269,18 @@ impl Fetch {
                 Offer::Entry => return self.accept(parts.next()?),
                 Offer::Unshared => return None,
                 Offer::Pending => sleep(POLL.max(flight.began.elapsed() / 8)).await,
-                Offer::Missing => instead_of = Some(fetcher),
+                Offer::Missing => instead_of = Some(claim),
                 Offer::Varies(names) => {
                     let names: Vec<HeaderName> =
                         names.iter().filter_map(|name| name.parse().ok()).collect();
                     let before =
                         std::mem::replace(&mut id, self.key.id(&names, self.asked.headers()));
-                    instead_of = (before == id).then_some(fetcher);
+                    if before == id {
+                        instead_of = Some(claim);
+                    } else {
+                        // That peer may have this variant before its announcement has reached the owner.
+                        ask_again = Some(claim);
+                    }
                 }
             }
         }
@@ -302,7 +297,7 @@ impl Fetch {
             return;
         };
         flight.aim_at(id);
-        drop(store.caches.claim(cluster, &self.key.url, Question::Claim { id, instead_of: None }));
+        drop(store.caches.ask_owner(cluster, &self.key.url, Question::Announce(id)));
     }
 
     fn accept(&self, mut bytes: &[u8]) -> Option<Arc<Entry>> {

@@ -157,6 +157,26 @@ class Three(Case):
         self.assertEqual(together(serving(("Vary", "X-A")), ["a", "b"] * 15), 2)
         self.assertEqual(together(serving(("Set-Cookie", "a=1")), [str(n) for n in range(30)]), 30)
 
+    def test_with_shared_fetch_an_earlier_fetch_causes_no_second_one(self):
+        self.cache(sharedFetch=True)
+        # The peer that fetched it before begins just after the others have found it without the response.
+        with ThreadPoolExecutor(12) as pool:
+            for _ in range(40):
+                page = Page(("Cache-Tag", "again"))
+                self.versions(page, [2])
+                self.purge(tags=["again"])
+                page.version = 2
+                got = [pool.submit(self.versions, page, [peer]) for peer in [0, 1] * 4 + [2]]
+                self.assertEqual(([one.result() for one in got], len(calls(page.path))), ([[2]] * 9, 2))
+
+    def test_with_shared_fetch_a_variant_is_found_at_the_peer_that_fetched_it_last(self):
+        self.cache(sharedFetch=True)
+        page = Page(("Cache-Tag", "moved"), ("Vary", "X-A"))
+        self.versions(page, [0])
+        self.purge(tags=["moved"])
+        page.version = 2
+        self.assertEqual((self.versions(page, [1, 2, 0]), len(calls(page.path))), ([2] * 3, 2))
+
 
 if __name__ == "__main__":
     unittest.main()
