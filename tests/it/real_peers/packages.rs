@@ -104,6 +104,9 @@ ip link set lo up
 echo 0 > /proc/sys/net/ipv4/ip_unprivileged_port_start
 exec chroot "$2/root" sh -c '
     set -e
+    # A purge keeps files that the package did not install, such as those of an installation on this machine.
+    dpkg --purge pontoon > /removed 2>&1 || { cat /removed; exit 1; }
+    rm -rf /etc/pontoon /var/lib/pontoon /var/log/pontoon
     dpkg -i /pontoon.deb > /installed 2>&1 || { cat /installed; exit 1; }
     dpkg -L pontoon | grep -q man1/pontoon.1.gz
     test -s /usr/share/bash-completion/completions/pontoon
@@ -119,7 +122,7 @@ exec chroot "$2/root" sh -c '
     stat -c "%U:%G %a" /etc/pontoon
     rm /etc/pontoon/dynamic/routes.yml
     dpkg --purge pontoon > /removed 2>&1 || cat /removed
-    ls -d /etc/pontoon /usr/bin/pontoon 2>/dev/null || echo nothing left
+    find /etc/pontoon /usr/bin/pontoon /var/lib/pontoon /var/log/pontoon 2>/dev/null | grep . || echo nothing left
 ' "$3"
 "#;
 
