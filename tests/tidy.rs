@@ -3,8 +3,10 @@
 
 #![expect(clippy::string_slice, clippy::unwrap_used, reason = "a helper of a test fails the test")]
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use walkdir::WalkDir;
 
@@ -324,6 +326,28 @@ fn cargo_install_finds_one_package_with_a_program() {
         })
         .collect();
     assert_eq!(with_programs, [root().join("Cargo.toml")]);
+}
+
+/// Each package that Cargo compiles for these kinds of dependencies, with its features.
+fn resolved_features(edges: &str) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--frozen", "--prefix=none", "--format={p} {f}", "--edges", edges])
+        .current_dir(root())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8(output.stdout).unwrap();
+    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+/// Otherwise the tests compile everything above that library again, and test another binary than `cargo build` makes.
+#[test]
+fn tests_enable_no_feature_in_a_library_of_the_binary() {
+    let (built, tested) =
+        (resolved_features("normal,build"), resolved_features("normal,build,dev"));
+    assert!(built.len() > 300, "{} packages were found", built.len());
+    let changed: Vec<_> = built.difference(&tested).collect();
+    assert!(changed.is_empty(), "a dev-dependency adds features to {changed:#?}");
 }
 
 #[test]

@@ -343,7 +343,7 @@ mod tests {
         Some(body.collect().await.ok()?.to_bytes().len())
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn a_client_that_reads_nothing_does_not_delay_the_fetch() {
         let fill = Fill::new(None);
         let idle = fill.reader().unwrap();
@@ -351,7 +351,7 @@ mod tests {
         assert_eq!(size(idle).await, Some(1 << 20));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn a_broken_or_short_body_is_neither_stored_nor_complete() {
         for (announced, fails) in [(None, true), (Some(1 << 20), false)] {
             let fill = Fill::new(announced);
@@ -362,7 +362,7 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn an_oversized_body_reaches_those_who_read_and_drops_one_who_does_not() {
         let (fill, started) = (Fill::new(None), Instant::now());
         let [one, two, idle] = [(); 3].map(|()| fill.reader().unwrap());
