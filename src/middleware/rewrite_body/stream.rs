@@ -162,6 +162,8 @@ fn whole_characters(bytes: &[u8]) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -187,14 +189,19 @@ mod tests {
         Stage::new(Arc::new(Rule::new(pattern, "<$0$1>").unwrap()))
     }
 
+    /// Each pattern for streams and for whole texts. Compiling takes far longer than a case does.
+    static COMPILED: LazyLock<[(Arc<Rule>, regex::Regex); 14]> = LazyLock::new(|| {
+        PATTERNS.map(|pattern| (stage(pattern).rule, rewrite::compile("regex", pattern).unwrap()))
+    });
+
     proptest! {
         #[test]
         fn any_split_gives_what_the_whole_text_gives(text in "[abcé \n]{0,24}", size in 1..6_usize) {
-            for pattern in PATTERNS {
-                let mut stage = stage(pattern);
+            for (rule, pattern) in &*COMPILED {
+                let mut stage = Stage::new(Arc::clone(rule));
                 let mut out: Vec<u8> = text.as_bytes().chunks(size).flat_map(|it| stage.push(it, false, 9999).unwrap()).collect();
                 out.extend(stage.push(b"", true, 9999).unwrap());
-                let whole = rewrite::compile("regex", pattern).unwrap().replace_all(&text, "<$0$1>").into_owned();
+                let whole = pattern.replace_all(&text, "<$0$1>").into_owned();
                 prop_assert_eq!(String::from_utf8_lossy(&out), whole, "{}", pattern);
             }
         }
