@@ -242,6 +242,14 @@ impl Redis {
         output(&mut cli(&self.address, arguments)).await
     }
 
+    /// A replica reports its link as up as much as a second before writes reach it, and `WAIT` covers only those of its own connection.
+    async fn replicates(&self, key: &str) {
+        eventually(format!("the replica to have {key}"), || async {
+            (self.ask(&["exists", key]).await.trim() == "1").then_some(())
+        })
+        .await;
+    }
+
     /// How many clients wait for messages.
     async fn listeners(&self) -> usize {
         self.ask(&["client", "list", "type", "pubsub"]).await.matches("fd=").count()
@@ -418,6 +426,7 @@ async fn sentinels_say_where_redis_is() {
         format!("redis: {{endpoints: ['127.0.0.1:1', '{address}'], sentinel: {sentinel}}}");
     let running = running(&options).await;
     until(&running, "/first", 418).await;
+    replica.replicates("traefik/http/routers/r/rule").await;
     first.kill().await.unwrap();
     eventually("the replica to lead", || async {
         // It closes all connections when it takes over.
@@ -460,10 +469,10 @@ async fn replicas_may_be_read() {
 /// `useDisconnectedReplicas`: a replica that has lost its master still has what that said.
 #[tokio::test]
 async fn a_replica_without_its_master_may_be_read() {
-    let (master, _replica, address, [mut first, _second, _watcher]) = sentinel(60_000).await;
+    let (master, replica, address, [mut first, _second, _watcher]) = sentinel(60_000).await;
     master.put("traefik/http/routers/r/service", "noop@internal").await;
     master.put("traefik/http/routers/r/rule", "Path(`/left`)").await;
-    assert_eq!(master.ask(&["wait", "1", "10000"]).await.trim(), "1", "the replica has it");
+    replica.replicates("traefik/http/routers/r/rule").await;
     first.kill().await.unwrap();
     // The sentinel asks the replica every ten seconds.
     within(Duration::from_secs(30), "the sentinel to see the loss", || async {
