@@ -10,7 +10,6 @@ use crate::metrics::Counters;
 use crate::peer_clocks::PeerClocks;
 use crate::platform::Host;
 use crate::raft::Raft;
-use crate::raft::confirmations::Confirmations;
 use crate::raft::log::LogStore;
 use crate::raft::replicated::Shared;
 use crate::restarts::Restarts;
@@ -24,7 +23,6 @@ pub(crate) struct Base {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) clocks: Arc<PeerClocks>,
     pub(crate) restarts: Arc<Restarts>,
-    pub(crate) confirmations: Arc<Confirmations>,
     pub(crate) raft: Raft,
     pub(crate) log: LogStore,
     pub(crate) shared: Arc<Shared>,

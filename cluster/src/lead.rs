@@ -10,7 +10,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::contacts::Contacts;
-use crate::raft::confirmations::Confirmations;
 use crate::raft::log::LogStore;
 use crate::raft::runtime::RaftClock;
 use crate::raft::{LogId, Raft, observe};
@@ -47,7 +46,6 @@ pub(crate) struct Lead {
     log: LogStore,
     contacts: Arc<Contacts>,
     timing: Arc<Timing>,
-    confirmations: Arc<Confirmations>,
     /// With the term that it is about.
     handover: Mutex<Option<(u64, Handover)>>,
     /// Its wall clock is wrong, so that it runs no duties even while it leads.
@@ -63,14 +61,12 @@ impl Lead {
         log: LogStore,
         contacts: Arc<Contacts>,
         timing: Arc<Timing>,
-        confirmations: Arc<Confirmations>,
     ) -> Self {
         Self {
             raft,
             log,
             contacts,
             timing,
-            confirmations,
             handover: Mutex::default(),
             mistrusted: AtomicBool::new(false),
             ended: AtomicBool::new(false),
@@ -126,10 +122,7 @@ impl Lead {
             if metrics.membership_config.voter_ids().eq([metrics.id]) {
                 return Some(Instant::now());
             }
-            let voters = metrics.membership_config.membership().get_joint_config();
-            let confirmed = self.confirmations.latest(metrics.current_term, voters)?;
-            // openraft rejects writes until it has counted the quorum too.
-            Some(confirmed.at.min(metrics.last_quorum_acked?.real))
+            Some(metrics.last_quorum_acked?.real)
         })
     }
 

@@ -11,9 +11,8 @@ use crate::base::Base;
 use crate::codec::proto;
 use crate::contacts::Contacts;
 use crate::lead::Lead;
-use crate::raft::confirmations::Confirmations;
 use crate::raft::replicated::Shared;
-use crate::raft::{Raft, membership, read_index};
+use crate::raft::{Raft, read_index};
 use crate::rounds::Rounds;
 use crate::timing::{RETRY_PAUSE, Timing};
 
@@ -39,7 +38,6 @@ pub(crate) struct Reads {
     shared: Arc<Shared>,
     contacts: Arc<Contacts>,
     lead: Arc<Lead>,
-    confirmations: Arc<Confirmations>,
     /// Questions to the leader.
     asked: Rounds,
 }
@@ -53,7 +51,6 @@ impl Reads {
             shared: Arc::clone(&base.shared),
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
-            confirmations: Arc::clone(&base.confirmations),
             asked: Rounds::default(),
         }
     }
@@ -110,13 +107,6 @@ impl Reads {
         if !self.lead.is_leader() {
             return None;
         }
-        let began = self.confirmations.mark(self.lead.elected_term()?);
-        let voters = || membership(&self.raft).membership().get_joint_config().clone();
-        let confirming = async {
-            let index = read_index(&self.raft).await?;
-            self.confirmations.wait(began, voters).await;
-            Some(index)
-        };
-        timeout(3 * self.timing.election(), confirming).await.ok()?
+        timeout(3 * self.timing.election(), read_index(&self.raft)).await.ok()?
     }
 }

@@ -22,7 +22,6 @@ use crate::peer::Core;
 use crate::peer_clocks::PeerClocks;
 use crate::platform::{Host, Platform, System};
 use crate::raft::Raft;
-use crate::raft::confirmations::Confirmations;
 use crate::raft::log::LogStore;
 use crate::raft::network::Network;
 use crate::raft::runtime::RaftClock;
@@ -236,14 +235,10 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     let acquaintances = Arc::new(acquaintances);
     let links = Arc::new(Links::new(dialer, Arc::clone(&acquaintances)));
     let restarts = Arc::new(Restarts::new(log.vote().is_some()));
-    let confirmations = Arc::new(Confirmations::new(identity.id));
     let network = Network {
         links: Arc::clone(&links),
         shared: Arc::clone(&shared),
-        log: log.clone(),
         restarts: Arc::clone(&restarts),
-        voter_logs: Arc::default(),
-        confirmations: Arc::clone(&confirmations),
         host: Arc::clone(&host),
     };
     if read_only {
@@ -260,15 +255,8 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         identity.initial.clone(),
     );
     let contacts = Arc::new(contacts);
-    let lead = Lead::new(
-        raft.clone(),
-        log.clone(),
-        Arc::clone(&contacts),
-        Arc::clone(&timing),
-        Arc::clone(&confirmations),
-    );
+    let lead = Lead::new(raft.clone(), log.clone(), Arc::clone(&contacts), Arc::clone(&timing));
     let core = Arc::new(Core::new(Base {
-        confirmations,
         clocks: Arc::new(PeerClocks::new(identity.id, Arc::clone(&host))),
         options,
         identity,

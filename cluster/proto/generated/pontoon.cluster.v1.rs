@@ -595,7 +595,7 @@ pub struct AppendRequest {
     #[prost(fixed64, tag = "7")]
     pub previous_hash: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AppendResponse {
     #[prost(message, optional, tag = "1")]
     pub caller: ::core::option::Option<Caller>,
@@ -608,6 +608,9 @@ pub struct AppendResponse {
     /// See `ElectResponse`.
     #[prost(bool, tag = "5")]
     pub restarted: bool,
+    /// With a conflict. Releases before 0.3.0 send none, and the leader then bisects its log.
+    #[prost(message, optional, tag = "6")]
+    pub hint: ::core::option::Option<ConflictHint>,
 }
 /// Nested message and enum types in `AppendResponse`.
 pub mod append_response {
@@ -656,6 +659,12 @@ pub mod append_response {
             }
         }
     }
+}
+/// Samples of a follower's log, ending with its last entry.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConflictHint {
+    #[prost(message, repeated, tag = "1")]
+    pub log_ids: ::prost::alloc::vec::Vec<LogId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ElectRequest {

@@ -51,7 +51,7 @@ pub(crate) struct LogStore {
     writer: Writer,
 }
 
-pub(super) fn size(entry: &RaftEntry) -> usize {
+fn size(entry: &RaftEntry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.0.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
@@ -215,16 +215,6 @@ impl LogStore {
         }
         let found = self.entries(id.index, id.index.saturating_add(1), READ_BYTES).await;
         found.is_ok_and(|found| found.iter().any(|entry| entry.log_id == id))
-    }
-
-    /// Whether `vote` is the current vote, and the log up to `last` is on disk.
-    pub(crate) async fn is_durable(&self, vote: Vote, last: Option<LogId>) -> bool {
-        let durable = *self.writer.durable().borrow();
-        let has_last = match last {
-            Some(last) => last.index <= durable && self.has(last).await,
-            None => true,
-        };
-        has_last && self.vote() == Some(vote)
     }
 
     /// Writes the mark of what is committed, if it is not on disk.

@@ -1,7 +1,6 @@
 //! openraft's traits for our types.
 
 pub(crate) mod changes;
-pub(crate) mod confirmations;
 pub(crate) mod log;
 pub(crate) mod network;
 pub(crate) mod recovery;
@@ -13,7 +12,6 @@ pub(crate) mod snapshot_transfer;
 pub(crate) mod state_machine;
 #[cfg(test)]
 mod tests;
-pub(crate) mod voter_logs;
 
 use std::fmt;
 use std::sync::Arc;

@@ -11,16 +11,13 @@ use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 
-use super::confirmations::{Confirmations, Mark};
-use super::log::LogStore;
 use super::replicated::Shared;
-use super::voter_logs::VoterLogs;
-use super::{Peer, Snapshot, Types, Vote, log, snapshot_transfer};
+use super::{LogId, Peer, Snapshot, Types, Vote, snapshot_transfer};
 use crate::codec::{self, proto};
 use crate::platform::Host;
 use crate::restarts::Restarts;
@@ -30,36 +27,57 @@ use crate::transport::client::{Failure, Link, Links, Purpose};
 pub(super) const BACKOFF: Duration = Duration::from_millis(200);
 /// Longest wait for a heartbeat or a vote. A late reply counts; keep-alive pings end a dead connection sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Less than this fits the first window of a paced call, and so costs no round trip.
-const INHERITED_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
     pub(crate) shared: Arc<Shared>,
-    pub(crate) log: LogStore,
     pub(crate) restarts: Arc<Restarts>,
-    pub(crate) voter_logs: Arc<VoterLogs>,
-    pub(crate) confirmations: Arc<Confirmations>,
     pub(crate) host: Arc<dyn Host>,
 }
 
+/// What is remembered of an append, because its response does not repeat which entries it is about.
+#[derive(Clone, Copy)]
+struct SentAppend {
+    term: u64,
+    previous: Option<LogId>,
+    last: Option<LogId>,
+}
+
+impl SentAppend {
+    fn new(request: &AppendEntriesRequest<Types>) -> Self {
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+        Self { term: request.vote.leader_id.term, previous, last }
+    }
+}
+
 impl Network {
-    /// Decodes the response of `peer` to the append that was sent at `sent`, and records its support for this leader.
-    fn appended(
+    /// Decodes the response to an append, and records if a restarted peer supports this leader.
+    fn append_result(
         &self,
-        peer: u64,
-        sent: Mark,
-        message: &proto::AppendResponse,
-    ) -> Result<AppendEntriesResponse<Types>, Failure> {
-        if message.restarted {
+        sent: SentAppend,
+        response: &proto::AppendResponse,
+    ) -> Result<AppendResult<Types>, Failure> {
+        use proto::append_response::Result as Kind;
+        if response.restarted {
             self.restarts.note_support(sent.term);
         }
-        let response = appended_of(message)?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.confirmations.note(peer, sent);
-        }
-        Ok(response)
+        Ok(match response.result() {
+            Kind::Success => Ok(sent.last),
+            Kind::Partial => Ok(response.matching.as_ref().map(codec::log_id_of)),
+            Kind::Conflict => Err(AppendError::Conflict {
+                log_id: sent.previous.ok_or(Failure::Malformed("request"))?,
+                hint: response.hint.as_ref().map(|hint| {
+                    ConflictHint::new(hint.log_ids.iter().map(codec::log_id_of).collect())
+                }),
+            }),
+            Kind::HigherVote => {
+                let vote = response.vote.as_ref().ok_or(Failure::Malformed("vote"))?;
+                Err(AppendError::HigherVote(codec::vote_of(vote)))
+            }
+            Kind::Unspecified => return Err(Failure::Malformed("result")),
+        })
     }
 }
 
@@ -105,44 +123,12 @@ fn append_to(request: &AppendEntriesRequest<Types>, shared: &Shared) -> proto::A
     }
 }
 
-/// A new leader looks for the end of a follower's log by sending it entries of earlier terms, which it usually has. If these
-/// are large, returns the request that follows them: a follower that accepts it has them all.
-fn without_inherited(request: &AppendEntriesRequest<Types>) -> Option<AppendEntriesRequest<Types>> {
-    let term = request.vote.leader_id.term;
-    let count = request.entries.partition_point(|entry| entry.log_id.leader_id.term < term);
-    let (inherited, own) = request.entries.split_at(count);
-    (inherited.iter().map(log::size).sum::<usize>() > INHERITED_BYTES_MAX).then(|| {
-        AppendEntriesRequest {
-            vote: request.vote,
-            prev_log_id: inherited.last().map(|entry| entry.log_id),
-            entries: own.to_vec(),
-            leader_commit: request.leader_commit,
-        }
-    })
-}
-
-fn appended_of(response: &proto::AppendResponse) -> Result<AppendEntriesResponse<Types>, Failure> {
-    match response.result() {
-        proto::append_response::Result::Success => Ok(AppendEntriesResponse::Success),
-        proto::append_response::Result::Partial => {
-            let matching = response.matching.as_ref().map(codec::log_id_of);
-            Ok(AppendEntriesResponse::PartialSuccess(matching))
-        }
-        proto::append_response::Result::Conflict => Ok(AppendEntriesResponse::Conflict),
-        proto::append_response::Result::HigherVote => {
-            let vote = response.vote.as_ref().ok_or(Failure::Malformed("vote"))?;
-            Ok(AppendEntriesResponse::HigherVote(codec::vote_of(vote)))
-        }
-        proto::append_response::Result::Unspecified => Err(Failure::Malformed("result")),
-    }
-}
-
 fn elect_to(request: &VoteRequest<Types>) -> proto::ElectRequest {
     proto::ElectRequest {
         caller: None,
         vote: Some(codec::vote_to(&request.vote)),
         last: request.last_log_id.as_ref().map(codec::log_id_to),
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
@@ -161,26 +147,17 @@ impl Client {
     fn append_all(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Types>>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<Types>, RPCError<Types>>> {
-        // A response does not repeat which entries it is about.
+    ) -> BoxStream<'static, Result<AppendResult<Types>, RPCError<Types>>> {
         let unanswered = Arc::new(Mutex::new(VecDeque::new()));
         let (sent, shared) = (Arc::clone(&unanswered), Arc::clone(&self.network.shared));
-        let confirmations = Arc::clone(&self.network.confirmations);
         let requests = requests.map(move |request| {
-            let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            let mark = confirmations.mark(request.vote.leader_id.term);
-            sent.lock().push_back((mark, request.prev_log_id, last));
+            sent.lock().push_back(SentAppend::new(&request));
             append_to(&request, &shared)
         });
-        let (network, target) = (self.network.clone(), self.target);
+        let network = self.network.clone();
         let result = move |message: proto::AppendResponse| {
             let request = unanswered.lock().pop_front();
-            let (mark, previous, last) = request.ok_or(Failure::Malformed("request"))?;
-            let response = network.appended(target, mark, &message)?;
-            if previous.is_none() && response.is_conflict() {
-                return Err(Failure::Malformed("request"));
-            }
-            Ok(response.into_stream_result(previous, last))
+            network.append_result(request.ok_or(Failure::Malformed("request"))?, &message)
         };
         let responses = self.link(Purpose::Bulk).append_all(requests.boxed());
         let results = responses.map(move |response| {
@@ -197,12 +174,11 @@ impl RaftNetworkV2<Types> for Client {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let message = append_to(&request, &self.network.shared);
-        let mark = self.network.confirmations.mark(request.vote.leader_id.term);
         let response = self.link(Purpose::Raft).append(message, CALL_TIMEOUT).await;
-        let response =
-            response.and_then(|message| self.network.appended(self.target, mark, &message));
+        let response = response
+            .and_then(|message| self.network.append_result(SentAppend::new(&request), &message));
         response.map_err(|failure| unreachable(&failure))
     }
 
@@ -212,7 +188,7 @@ impl RaftNetworkV2<Types> for Client {
         option: RPCOption,
     ) -> BoxFuture<
         '_,
-        Result<BoxStream<'_, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+        Result<BoxStream<'_, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
@@ -223,19 +199,7 @@ impl RaftNetworkV2<Types> for Client {
         // openraft backs off only before a request. A call that is opened without one would be retried at once, for ever.
         let results = input.into_future().then(move |(first, rest)| async move {
             let Some(first) = first else { return stream::empty().boxed() };
-            let (term, previous) = (first.vote.leader_id.term, first.prev_log_id);
-            if self.network.voter_logs.skips(self.target, term, previous) {
-                return stream::iter([Ok(Ok(previous))]).boxed();
-            }
-            let Some(shortened) = without_inherited(&first) else {
-                return self.append_all(stream::iter([first]).chain(rest).boxed());
-            };
-            match self.append_all(stream::iter([shortened]).boxed()).next().await {
-                Some(Ok(Err(StreamAppendError::Conflict(_)))) | None => {
-                    self.append_all(stream::iter([first]).chain(rest).boxed())
-                }
-                Some(result) => stream::iter([result]).boxed(),
-            }
+            self.append_all(stream::iter([first]).chain(rest).boxed())
         });
         std::future::ready(Ok(results.flatten_stream().boxed())).boxed()
     }
@@ -246,16 +210,8 @@ impl RaftNetworkV2<Types> for Client {
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let response = self.link(Purpose::Raft).elect(elect_to(&request), CALL_TIMEOUT).await;
-        let term = request.vote.leader_id.term;
-        if let Some(granted) = response.as_ref().ok().filter(|response| response.granted) {
-            if granted.restarted {
-                self.network.restarts.note_support(term);
-            }
-            if let Some(last) = granted.last.as_ref().map(codec::log_id_of)
-                && self.network.log.has(last).await
-            {
-                self.network.voter_logs.note_vote(self.target, term, last.index);
-            }
+        if response.as_ref().is_ok_and(|response| response.granted && response.restarted) {
+            self.network.restarts.note_support(request.vote.leader_id.term);
         }
         response.and_then(elected_of).map_err(|failure| unreachable(&failure))
     }

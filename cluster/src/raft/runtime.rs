@@ -91,6 +91,16 @@ impl openraft::Instant for RaftInstant {
             Self { scaled: now, real: now }
         })
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        let (scaled, real) = (self.scaled.checked_add(duration)?, self.real.checked_add(duration)?);
+        Some(Self { scaled, real })
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        let (scaled, real) = (self.scaled.checked_sub(duration)?, self.real.checked_sub(duration)?);
+        Some(Self { scaled, real })
+    }
 }
 
 impl PartialEq for RaftInstant {
@@ -170,10 +180,6 @@ impl<F: Future> Future for Timeout<F> {
     }
 }
 
-/// openraft cancels a heartbeat after one heartbeat interval, and a vote after the shortest election timeout. A late reply
-/// must count, so these deadlines are this much later; the transport's own deadlines end the calls before.
-const CALL_DEADLINE_EXTENSION: Duration = Duration::from_mins(1);
-
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 
@@ -214,7 +220,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn timeout<R, F: Future<Output = R> + Send>(duration: Duration, future: F) -> Timeout<F> {
-        Self::timeout_at(RaftInstant::now() + duration + CALL_DEADLINE_EXTENSION, future)
+        Self::timeout_at(RaftInstant::now() + duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + Send>(deadline: RaftInstant, future: F) -> Timeout<F> {

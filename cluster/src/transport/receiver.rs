@@ -5,10 +5,10 @@ use std::sync::Arc;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, stream};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use parking_lot::Mutex;
-use tokio::time::timeout;
 use tonic::Status;
 
 use crate::base::Base;
@@ -22,14 +22,12 @@ use crate::raft::running_hash::{Checkpoint, RunningHash};
 use crate::raft::snapshot_transfer::{Partial, Received};
 use crate::raft::{Raft, Snapshot, SnapshotMeta, Types, Vote};
 use crate::restarts::Restarts;
-use crate::timing::Timing;
 
 pub(crate) struct Receiver {
     own: u64,
     raft: Raft,
     log: LogStore,
     shared: Arc<Shared>,
-    timing: Arc<Timing>,
     contacts: Arc<Contacts>,
     restarts: Arc<Restarts>,
     health: Arc<Health>,
@@ -55,24 +53,6 @@ fn vote_of(vote: Option<proto::Vote>) -> Result<Vote, Status> {
     Ok(codec::vote_of(&vote.ok_or_else(|| malformed(&codec::Error::Missing("vote")))?))
 }
 
-fn appended_to(response: &AppendEntriesResponse<Types>, restarted: bool) -> proto::AppendResponse {
-    let mut message = proto::AppendResponse { restarted, ..Default::default() };
-    let result = match response {
-        AppendEntriesResponse::Success => proto::append_response::Result::Success,
-        AppendEntriesResponse::PartialSuccess(matching) => {
-            message.matching = matching.as_ref().map(codec::log_id_to);
-            proto::append_response::Result::Partial
-        }
-        AppendEntriesResponse::Conflict => proto::append_response::Result::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => {
-            message.vote = Some(codec::vote_to(vote));
-            proto::append_response::Result::HigherVote
-        }
-    };
-    message.set_result(result);
-    message
-}
-
 impl Receiver {
     pub(crate) fn new(base: &Base, health: Arc<Health>, catch_up: Arc<CatchUp>) -> Self {
         Self {
@@ -80,7 +60,6 @@ impl Receiver {
             raft: base.raft.clone(),
             log: base.log.clone(),
             shared: Arc::clone(&base.shared),
-            timing: Arc::clone(&base.timing),
             contacts: Arc::clone(&base.contacts),
             restarts: Arc::clone(&base.restarts),
             health,
@@ -151,22 +130,31 @@ impl Receiver {
         message: proto::AppendRequest,
     ) -> Result<proto::AppendResponse, Status> {
         let request = self.admit_append(peer, message)?;
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        let (vote, is_heartbeat) = (request.vote, request.entries.is_empty());
-        let mut handled = std::pin::pin!(self.raft.append_entries(request));
-        let response = match timeout(self.timing.heartbeat / 2, handled.as_mut()).await {
-            Ok(response) => response,
-            // openraft answers a heartbeat only when all earlier appends are on disk. It claims no more than this.
-            Err(_slow) if is_heartbeat && self.log.is_durable(vote, last).await => {
-                Ok(AppendEntriesResponse::Success)
+        let result = self.raft.append_entries(request).await;
+        Ok(self.append_response(result.map_err(|error| unavailable(&error))?))
+    }
+
+    fn append_response(&self, result: AppendResult<Types>) -> proto::AppendResponse {
+        let restarted = self.restarts.may_have_forgotten();
+        let mut response = proto::AppendResponse { restarted, ..Default::default() };
+        let kind = match result {
+            Ok(last) => {
+                self.catch_up.note_matched(last);
+                proto::append_response::Result::Success
             }
-            Err(_slow) => handled.await,
+            Err(AppendError::Conflict { hint, .. }) => {
+                response.hint = hint.map(|hint| proto::ConflictHint {
+                    log_ids: hint.log_ids.iter().map(codec::log_id_to).collect(),
+                });
+                proto::append_response::Result::Conflict
+            }
+            Err(AppendError::HigherVote(vote)) => {
+                response.vote = Some(codec::vote_to(&vote));
+                proto::append_response::Result::HigherVote
+            }
         };
-        let response = response.map_err(|error| unavailable(&error))?;
-        if response.is_success() {
-            self.catch_up.note_matched(last);
-        }
-        Ok(appended_to(&response, self.restarts.may_have_forgotten()))
+        response.set_result(kind);
+        response
     }
 
     /// As [`Self::append`], but a request does not wait until the one before it is on disk.
@@ -181,11 +169,7 @@ impl Receiver {
             std::future::ready(request.map_err(|status| *rejected.lock() = Some(status)).ok())
         });
         let responses = self.raft.stream_append(requests).map(move |result| {
-            let result = result.map_err(|error| unavailable(&error))?;
-            if let Ok(last) = result {
-                self.catch_up.note_matched(last);
-            }
-            Ok(appended_to(&result.into(), self.restarts.may_have_forgotten()))
+            Ok(self.append_response(result.map_err(|error| unavailable(&error))?))
         });
         let rejection = stream::once(async move { rejection.lock().take().map(Err) });
         responses.chain(rejection.filter_map(std::future::ready)).boxed()
@@ -200,12 +184,15 @@ impl Receiver {
         self.admit(peer)?;
         let last = message.last.as_ref().map(codec::log_id_of);
         let mut request = VoteRequest::new(vote_of(message.vote)?, last);
-        request.leadership_transfer = message.transfer;
+        // The message does not name the leader that hands over. It is that of the term before, and a term has only one.
+        let previous_term = request.vote.leader_id.term.saturating_sub(1);
+        let leader = self.log.vote().filter(|known| known.leader_id.term == previous_term);
+        request.leadership_transfer_from = leader.filter(|_| message.transfer);
         let restarted = self.restarts.may_have_forgotten();
         let response = if is_pre_vote {
             self.raft.pre_vote(request).await.map_err(|error| unavailable(&error))?
         } else {
-            self.vote_once_per_term(request).await?
+            self.vote_once_per_term(request, message.transfer).await?
         };
         Ok(proto::ElectResponse {
             caller: None,
@@ -221,11 +208,12 @@ impl Receiver {
     async fn vote_once_per_term(
         &self,
         request: VoteRequest<Types>,
+        is_transfer: bool,
     ) -> Result<VoteResponse<Types>, Status> {
         let term = request.vote.leader_id.term;
         let mut granted_term = self.granted_term.lock().await;
         let known = self.log.vote().unwrap_or(Vote::new(0, 0));
-        let may_move = known == Vote::new(term, self.own) && !request.leadership_transfer;
+        let may_move = known == Vote::new(term, self.own) && !is_transfer;
         if *granted_term == term || known.leader_id.term == term && !may_move {
             return Ok(VoteResponse::new(known, None, false));
         }
