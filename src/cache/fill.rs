@@ -28,9 +28,7 @@ const CHUNK_BYTES: u64 = 64;
 /// How far a relay reads ahead of its slowest client.
 const WINDOW_BYTES: u64 = 256 << 10;
 /// In total, a relay keeps its fastest client waiting for so long; then it drops the slowest.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// What is left of the patience after that, so that a client is not dropped only because it runs a moment after another.
-const GRACE: Duration = Duration::from_secs(1);
+const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A fetch without clients ends after so long without data.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
@@ -53,6 +51,7 @@ pub(crate) struct Fill {
     pub(crate) size: Option<u64>,
     /// A client of a relay has advanced or left.
     progress: Notify,
+    slow_client_timeout: Duration,
 }
 
 /// Why a body is not stored; `None` if it was truncated.
@@ -60,7 +59,16 @@ pub(crate) type Unstored = Option<Reason>;
 
 impl Fill {
     pub(crate) fn new(size: Option<u64>) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::default(), size, progress: Notify::new() })
+        Self::with_timeout(size, SLOW_CLIENT_TIMEOUT)
+    }
+
+    fn with_timeout(size: Option<u64>, slow_client_timeout: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            state: Mutex::default(),
+            size,
+            progress: Notify::new(),
+            slow_client_timeout,
+        })
     }
 
     /// Whether a client can still get all of it.
@@ -162,9 +170,11 @@ impl Fill {
 
     async fn relay(&self, mut body: Body, lease: Lease) {
         let (mut lease, mut waited) = (Some(lease), Duration::ZERO);
+        // The grace is left after a drop, so that a client is not dropped only because it runs a moment after another.
+        let (limit, grace) = (self.slow_client_timeout, self.slow_client_timeout / 10);
         loop {
-            if waited >= PATIENCE && self.state.lock().drop_slow() {
-                waited = PATIENCE.saturating_sub(GRACE);
+            if waited >= limit && self.state.lock().drop_slow() {
+                waited = limit.saturating_sub(grace);
             }
             let Some((is_full, is_wanted)) = self.state.lock().trim() else {
                 return;
@@ -172,7 +182,7 @@ impl Fill {
             if is_full {
                 let since = Instant::now();
                 drop(
-                    timeout(PATIENCE.saturating_sub(waited).max(GRACE), self.progress.notified())
+                    timeout(limit.saturating_sub(waited).max(grace), self.progress.notified())
                         .await,
                 );
                 waited += if is_wanted { since.elapsed() } else { Duration::ZERO };
@@ -364,11 +374,12 @@ mod tests {
 
     #[tokio::test]
     async fn an_oversized_body_reaches_those_who_read_and_drops_one_who_does_not() {
-        let (fill, started) = (Fill::new(None), Instant::now());
+        let limit = Duration::from_secs(2);
+        let (fill, started) = (Fill::with_timeout(None, limit), Instant::now());
         let [one, two, idle] = [(); 3].map(|()| fill.reader().unwrap());
         let results = tokio::join!(run(&fill, Chunks(100, false)), size(one), size(two));
         assert_eq!(results, (Err(Some(reason::TOO_LARGE)), Some(100 << 16), Some(100 << 16)));
-        assert!(started.elapsed() <= PATIENCE * 2);
+        assert!(started.elapsed() <= limit * 2);
         assert_eq!(size(idle).await, None);
     }
 }
