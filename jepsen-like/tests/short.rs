@@ -93,7 +93,7 @@ fn an_interrupted_run_is_judged() {
     assert!(told.iter().any(|line| line.contains("all held")), "{told:?}");
 }
 
-/// What `tests/run --quick` leaves out: it needs root.
+/// These tests need root.
 mod real_peers {
     #[test]
     fn a_floating_address_never_has_two_holders() {

@@ -35,7 +35,7 @@ use self::scenarios::{Scenario, scenario_of};
 use self::time::{Dice, now};
 use self::world::World;
 
-const USAGE: &str = "usage: cargo test [-- --seeds FIRST..END | -- --seed SEED [--log [FILTER]]]";
+const USAGE: &str = "usage: cargo test -- [--list | --exact NAME | --seeds FIRST..END | --seed SEED [--log [FILTER]]]";
 const LOG_FILTER: &str = "simulation=info,pontoon=info,turmoil::sim=info,warn,openraft=off";
 
 fn main() -> io::Result<ExitCode> {
@@ -47,7 +47,14 @@ fn main() -> io::Result<ExitCode> {
     };
     let passed = match arguments[..] {
         ["--seeds", seeds] => range(seeds).map(suite::seeds),
-        [] => Some(suite::checks()),
+        [] => Some(suite::run_checks(None)),
+        ["--exact", name] => Some(suite::run_checks(Some(name))),
+        ["--list"] => {
+            for (name, _) in suite::checks() {
+                println!("{name}: test");
+            }
+            Some(Ok(true))
+        }
         ["--seed", seed] => seed.parse().ok().map(|seed| run_one(seed, None)),
         ["--seed", seed, "--log"] => seed.parse().ok().map(|seed| run_one(seed, Some(LOG_FILTER))),
         ["--seed", seed, "--log", filter] => {

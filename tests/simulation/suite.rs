@@ -1,5 +1,6 @@
 //! Runs seeds in child processes: a range of them, or the checks of `tests/run`.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::num::NonZero;
 use std::ops::Range;
@@ -37,8 +38,8 @@ fn run_child(seed: u64, known_fault: Option<&str>) -> io::Result<(bool, String)>
 }
 
 /// Runs seeds on all cores. Returns whether each has passed.
-pub(crate) fn seeds(seeds: Range<u64>) -> io::Result<bool> {
-    let total = seeds.end - seeds.start;
+pub(crate) fn seeds(seeds: impl Iterator<Item = u64> + Clone + Send) -> io::Result<bool> {
+    let total = seeds.clone().count();
     let (seeds, counts) = (Mutex::new(seeds), Mutex::new((0, 0)));
     let next = || seeds.lock().next();
     let work = || -> io::Result<()> {
@@ -80,8 +81,12 @@ fn seeds_replay_exactly() -> io::Result<bool> {
     Ok(replays)
 }
 
+fn fixed_seeds(scenario: &str) -> impl Iterator<Item = u64> + Clone {
+    FIXED_SEEDS.filter(move |seed| scenario_of(*seed).name == scenario)
+}
+
 fn is_caught(fault: &str, scenario: &str, check: &str) -> io::Result<bool> {
-    for seed in FIXED_SEEDS.filter(|seed| scenario_of(*seed).name == scenario) {
+    for seed in fixed_seeds(scenario) {
         let (_, output) = run_child(seed, Some(fault))?;
         if output.contains(&format!("FAILED [{check}]")) {
             println!("{fault}: {:.160}", output.trim_end());
@@ -91,26 +96,33 @@ fn is_caught(fault: &str, scenario: &str, check: &str) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Runs all checks, and reports them as Rust's test harness does.
-pub(crate) fn checks() -> io::Result<bool> {
-    let mut results = Vec::new();
-    let mut report = |name: String, passed: bool| {
-        println!("test {name} ... {}", if passed { "ok" } else { "FAILED" });
-        results.push((name, passed));
-    };
-    report("fixed_seeds_pass".to_owned(), seeds(FIXED_SEEDS)?);
-    report("seeds_replay_exactly".to_owned(), seeds_replay_exactly()?);
+type Check = Box<dyn Fn() -> io::Result<bool>>;
+
+/// The checks of `tests/run`, with their names.
+pub(crate) fn checks() -> Vec<(String, Check)> {
+    let mut checks: Vec<(String, Check)> = Vec::new();
+    for scenario in FIXED_SEEDS.map(|seed| scenario_of(seed).name).collect::<BTreeSet<_>>() {
+        let check = move || seeds(fixed_seeds(scenario));
+        checks.push((format!("fixed_seeds_of_{scenario}_pass"), Box::new(check)));
+    }
+    checks.push(("seeds_replay_exactly".to_owned(), Box::new(seeds_replay_exactly)));
     for (fault, scenario, check) in KNOWN_FAULTS {
-        report(format!("{fault}_is_caught_by_{check}"), is_caught(fault, scenario, check)?);
+        let name = format!("{fault}_is_caught_by_{check}");
+        checks.push((name, Box::new(|| is_caught(fault, scenario, check))));
     }
-    let (passed, failed): (Vec<_>, Vec<_>) = results.into_iter().partition(|(_, passed)| *passed);
-    if !failed.is_empty() {
-        println!("\nfailures:");
+    checks
+}
+
+/// Runs one check or all of them, and reports as Rust's test harness does.
+pub(crate) fn run_checks(only: Option<&str>) -> io::Result<bool> {
+    let verdict = |has_passed| if has_passed { "ok" } else { "FAILED" };
+    let (mut passed, mut failed) = (0, 0);
+    for (name, check) in checks().iter().filter(|(name, _)| only.is_none_or(|only| only == name)) {
+        let has_passed = check()?;
+        println!("test {name} ... {}", verdict(has_passed));
+        *(if has_passed { &mut passed } else { &mut failed }) += 1;
     }
-    for (name, _) in &failed {
-        println!("    {name}");
-    }
-    let result = if failed.is_empty() { "ok" } else { "FAILED" };
-    println!("\ntest result: {result}. {} passed; {} failed", passed.len(), failed.len());
-    Ok(failed.is_empty())
+    let is_success = failed == 0 && passed > 0;
+    println!("\ntest result: {}. {passed} passed; {failed} failed", verdict(is_success));
+    Ok(is_success)
 }

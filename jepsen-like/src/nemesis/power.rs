@@ -55,7 +55,7 @@ pub(super) async fn begin(
 
 #[cfg(test)]
 mod tests {
-    /// What `tests/run --quick` leaves out.
+    /// These tests need root.
     mod real_peers {
         use std::fs::File;
 
@@ -67,7 +67,7 @@ mod tests {
         fn what_was_not_synced_is_gone() {
             assert!(
                 disk::can_mount(),
-                "small disks need root and mkfs.ext4: run these tests as root, or `tests/run --quick`"
+                "small disks need root and mkfs.ext4: run these tests as root"
             );
             let folder = tempfile::tempdir().unwrap();
             let path = folder.path().join("data");

@@ -1,4 +1,4 @@
-//! What needs programs of others beside three peers; `tests/run --quick` leaves it out.
+//! What needs programs of others beside three peers; `tests/run` without `--all` leaves it out.
 
 mod dashboard;
 mod full_disk;

@@ -20,7 +20,7 @@ async fn session(address: &str, version: &str, option: &str, file: &str) -> Stri
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// `tests/run --quick` leaves out what is in a module of this name.
+/// `tests/run` without `--all` leaves out what is in a module of this name.
 mod real_peers {
     use super::*;
 

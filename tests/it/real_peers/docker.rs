@@ -56,10 +56,7 @@ impl Engine {
     pub(super) async fn start() -> Self {
         let root = std::fs::metadata("/proc/self")
             .is_ok_and(|facts| std::os::unix::fs::MetadataExt::uid(&facts) == 0);
-        assert!(
-            root,
-            "a Docker engine needs root: run these tests as root, or `tests/run --quick`"
-        );
+        assert!(root, "a Docker engine needs root: run these tests as root");
         let folder = tempfile::tempdir().unwrap();
         let mut numbers = (std::process::id() % 250..250).chain(0..250);
         let number = loop {

@@ -1,19 +1,17 @@
 //! Programs that others wrote, as clients, in front and behind: what they take for right is right.
 //!
-//! Most are Debian packages; `tests/run` installs them.
+//! Most are Debian packages; `tests/run peers` installs them. The Python tests in `ai/` and `edge/` are run by `tests/runner/python.py`.
 
 pub(crate) mod acme;
 mod acme_accounts;
 mod acme_caddy;
 mod acme_dns;
 pub(crate) mod acme_renewal;
-mod ai;
 pub(crate) mod chart;
 mod consul;
 mod curl;
 mod deploy;
 mod docker;
-mod edge;
 mod gateway_api;
 mod grpc;
 mod haproxy;
@@ -51,8 +49,7 @@ use crate::support::running::PATIENCE;
 const PYTHON: &str = "/usr/bin/python3";
 
 /// Of which `tests/peers` keeps the programs.
-const PACKAGES: [&str; 6] =
-    ["consul", "nomad", "traefik", "kubernetes-helm", "kubernetes-server", "llama.cpp"];
+const PACKAGES: [&str; 5] = ["consul", "nomad", "traefik", "kubernetes-helm", "kubernetes-server"];
 
 /// Where `tests/peers` installs the programs that Debian does not have.
 pub(crate) fn kept() -> PathBuf {
@@ -72,7 +69,7 @@ pub(crate) fn program(name: &str, package: &str) -> Command {
             .find(|file| file.is_file())
     });
     let Some(found) = found.filter(|file| file.is_file()) else {
-        panic!("{name} is missing: run tests/run, or apt-get install {package}");
+        panic!("{name} is missing: run tests/run peers, or apt-get install {package}");
     };
     let mut command = Command::new(found);
     command.stdin(Stdio::null()).kill_on_drop(true);

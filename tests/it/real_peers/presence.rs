@@ -2,14 +2,9 @@
 
 use std::time::Duration;
 
-use tokio::sync::Mutex;
-
 use super::{output_within, program, python};
 
 async fn scenario(name: &str) {
-    // A dozen peers on a small machine would miss their heartbeats.
-    static TURN: Mutex<()> = Mutex::const_new(());
-    let _turn = TURN.lock().await;
     program("ip", "iproute2");
     let mut command = python("presence.py", "json", "python3");
     command.args([env!("CARGO_BIN_EXE_pontoon"), name]);

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
@@ -62,15 +64,16 @@ pub(crate) fn write_certificate(folder: &Path) -> rustls::pki_types::Certificate
 /// A port of five digits that nobody has. It is below those that the system gives to connections and other tests, which would
 /// take it before its server does.
 pub(crate) fn free_port() -> u16 {
-    static TAKEN: AtomicU16 = AtomicU16::new(0);
-    let first = u16::try_from(10_000 + std::process::id() % 100 * 200).unwrap();
-    loop {
-        let port = first + TAKEN.fetch_add(1, Ordering::Relaxed);
-        let address = ("127.0.0.1", port);
-        if TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok() {
-            return port;
-        }
-    }
+    // Tests run in many processes. An abstract socket reserves the number among them until this process ends.
+    static RESERVATIONS: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
+    let first = rand::random_range(10_000..30_000);
+    let reserve = |port: u16| {
+        let name = UnixAddr::from_abstract_name(format!("pontoon-test-port-{port}"))?;
+        RESERVATIONS.lock().push(UnixDatagram::bind_addr(&name)?);
+        TcpListener::bind(("127.0.0.1", port))?;
+        UdpSocket::bind(("127.0.0.1", port))
+    };
+    (first..30_000).chain(10_000..first).find(|port| reserve(*port).is_ok()).expect("a free port")
 }
 
 /// The path in `variable`. A test that calls this has `#[ignore = "needs VARIABLE"]`; `tests/run` runs it if the variable is set.
@@ -121,8 +124,7 @@ pub(crate) async fn within<T, F: Future<Output = Option<T>>>(
 /// Lines of a program's log that a failed test shows.
 const LAST_WORDS: usize = 30;
 
-/// Tells what programs have said last, by their logs, and how to run the test alone, if that fails. To be dropped before the
-/// folder.
+/// Prints the end of these logs if the test fails. It must be dropped before their directory.
 pub(crate) struct LastWords(pub(crate) Vec<PathBuf>);
 
 impl Drop for LastWords {
@@ -137,16 +139,6 @@ impl Drop for LastWords {
             let lines: Vec<&str> = lines.collect();
             let last = lines.get(lines.len().saturating_sub(LAST_WORDS)..).unwrap_or_default();
             eprintln!("last lines of {}:\n{}", log.display(), last.join("\n"));
-        }
-        if let Some(name) = std::thread::current().name() {
-            let stage = if name.contains("real_peers::upgrade::") {
-                "upgrade"
-            } else if name.contains("real_peers::") {
-                "peers"
-            } else {
-                "it"
-            };
-            eprintln!("to run only this test: tests/run {stage} {name}");
         }
     }
 }

@@ -1,0 +1,39 @@
+"""Linters and other checks that only read the sources."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import tomllib
+
+from .model import ROOT, Scheduling, Test
+from .rust import SIMULATION
+
+SCRIPT_LINTERS = ["ruff", "mypy", "shellcheck", "oxlint", "typos", "deny", "actionlint"]
+
+
+def workspace_lints() -> str:
+    """The lints of the root workspace as compiler flags, for a workspace that cannot inherit them."""
+    tables = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["lints"]
+    return " ".join(
+        f"--{level if isinstance(level, str) else level['level']}={prefix}{name}"
+        for tool, prefix in [("rust", ""), ("clippy", "clippy::")]
+        for name, level in tables[tool].items()
+    )
+
+
+def check(stage: str, name: str, command: str, directory: Path = ROOT) -> Test:
+    lock = "cargo" if command.startswith("cargo") else ""
+    return Test(stage, name, command.split(), directory, scheduling=Scheduling.BACKGROUND, lock=lock)
+
+
+def tests() -> list[Test]:
+    clippy = "cargo clippy -q --workspace --all-targets -- -D warnings"
+    return [
+        check("lint", "rustfmt", "cargo fmt --all --check"),
+        check("lint", "rustfmt-simulation", "cargo fmt --check", SIMULATION),
+        check("lint", "clippy", clippy),
+        *(check("lint", linter, f"tests/lint {linter}") for linter in SCRIPT_LINTERS),
+        check("features", "no-default-features", "cargo check -q -p pontoon --no-default-features"),
+        check("simulation", "clippy", f"{clippy} {workspace_lints()}", SIMULATION),
+    ]

@@ -1,0 +1,155 @@
+"""Runs the linters and tests.
+
+  tests/run                         lint, unit and it: no root, and no third-party programs
+  tests/run --all                   all stages; needs root on Debian 12, and installs packages
+  tests/run STAGE... [FILTER...]    the tests of these stages whose names contain a FILTER
+  tests/run unit CRATE [FILTER...]  builds and runs only the tests of one crate, such as `middleware`
+
+stages:
+  lint        rustfmt, Clippy and the linters of tests/lint
+  unit        the tests of each crate, tests/tidy.rs and tests/rows.rs
+  it          black-box tests that need only the binary and mocks, in Rust and Python
+  features    the build without default features
+  simulation  a cluster on simulated time, network and disks
+  peers       black-box tests with third-party programs or namespaces; needs root
+  faults      fault injection in a cluster (jepsen-like); needs root
+  upgrade     clusters that mix this release with earlier ones
+
+A test whose input is missing is reported as skipped. These variables name the inputs:
+  PONTOON_TEST_CRS           directory with the OWASP Core Rule Set 4.28.0
+  PONTOON_TEST_GATEWAY_API   directory with the Gateway API conformance suite
+  PONTOON_TEST_MODEL         GGUF model; by default tests/peers downloads one
+  PONTOON_TEST_PREVIOUS      binary of the previous release; by default tests/previous builds it
+  PONTOON_TEST_OLDER         binary of the release before that, likewise
+  PONTOON_TEST_RELEASES      directory with those binaries as COMMIT.xz, to spare their builds
+
+Linters and Python libraries are downloaded into ${XDG_CACHE_HOME:-~/.cache}/pontoon.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+from . import linters, python, rust, setup
+from .model import DEFAULT_STAGES, REMAINING_STAGES, ROOT, STAGES, Selection, SetupError, Test
+from .pool import CORES, TIMEOUT_SECONDS, Pool
+from .report import Report
+
+# The stages that start the binary.
+BLACK_BOX = {"it", "peers", "faults", "upgrade"}
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise ValueError(text)
+    return int(text)
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser("tests/run", None, __doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("words", nargs="*", metavar="STAGE | FILTER")
+    add("--all", dest="stages", action="store_const", const=STAGES, default=[], help="run all stages")
+    add("--remaining", dest="stages", action="store_const", const=REMAINING_STAGES, help="run what --all adds")
+    add("--list", action="store_true", help="build, and print the selected tests instead of running them")
+    add("--no-skips", action="store_true", help="fail if a test is skipped")
+    add("-j", "--jobs", type=positive, default=4 * CORES, help="most tests at a time (default: %(default)s)")
+    add("--timeout", type=positive, default=TIMEOUT_SECONDS, help="seconds for one test (default: %(default)s)")
+    return parser.parse_intermixed_args()
+
+
+def select(options: argparse.Namespace, workspace: rust.Workspace) -> Selection:
+    stages = [stage for stage in STAGES if stage in options.words or stage in options.stages]
+    filters = [word for word in options.words if word not in STAGES]
+    if filters and not stages:
+        raise SetupError(f"unknown stage `{filters[0]}`; the stages are {', '.join(STAGES)}")
+    if not filters or stages != ["unit"]:
+        return Selection(stages or DEFAULT_STAGES, "", filters)
+    crates = {name.removeprefix("pontoon-"): name for name in workspace.packages}
+    package = crates.get(filters[0].removeprefix("pontoon-"))
+    if not package:
+        raise SetupError(f"unknown crate `{filters[0]}`; the crates are {', '.join(sorted(crates))}")
+    return Selection(stages, package, filters[1:])
+
+
+def build(selection: Selection, workspace: rust.Workspace) -> list[Test]:
+    is_needed = {"unit", *BLACK_BOX}.intersection(selection.stages)
+    return [rust.simulation(), *linters.tests(), *(workspace.build(selection) if is_needed else [])]
+
+
+def list_tests(selection: Selection, workspace: rust.Workspace) -> None:
+    for test in filter(selection.includes, build(selection, workspace) + python.tests(workspace.binary)):
+        print(test.label)
+
+
+def prepare(selection: Selection, workspace: rust.Workspace, report: Report) -> list[Test]:
+    """Builds and installs. A stage whose installation fails is reported as failed, and the others still run."""
+    if BLACK_BOX.intersection(selection.stages):
+        setup.reject_system_configuration()
+    # Downloads overlap with the compiler. There is one worker because apt has one lock.
+    with ThreadPoolExecutor(max_workers=1) as installer:
+        installations = {stage: installer.submit(setup.install, stage) for stage in selection.stages}
+        tests = build(selection, workspace)
+    ready = []
+    for stage, installation in installations.items():
+        try:
+            installation.result()
+            setup.provide_inputs(stage)
+            ready.append(stage)
+        except SetupError as error:
+            report.errors.append(f"the stage {stage} did not run: {error}")
+    return [test for test in tests + python.tests(workspace.binary) if test.stage in ready]
+
+
+def run(options: argparse.Namespace, selection: Selection, workspace: rust.Workspace) -> int:
+    report, pool = Report(workspace.target / "test-durations.json"), Pool(options.jobs, options.timeout)
+    matched = set()
+
+    def submit(tests: list[Test]) -> None:
+        for test in sorted(filter(selection.includes, tests), key=report.expected_seconds, reverse=True):
+            if not test.discover:
+                matched.add(test.stage)
+            if test.can_run():
+                pool.add(test)
+                report.total += 1
+            else:
+                report.skipped.append(test)
+
+    submit(prepare(selection, workspace, report))
+    for result in pool.run():
+        report.add(result)
+        if result.test.discover and not result.failure:
+            submit(result.test.discover(result.output))
+    if not report.results or not matched:
+        report.errors.append("no test ran; --list prints the names")
+    elif not selection.filters and not report.errors:
+        report.errors += [f"the stage {stage} has no tests" for stage in selection.stages if stage not in matched]
+    if options.no_skips and report.skipped:
+        report.errors.append("--no-skips: tests were skipped")
+    report.summarize(selection)
+    return 1 if report.failures() else 0
+
+
+def main() -> int:
+    options = parse_options()
+    # Tests are in process groups of their own, so only the pool can end them.
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+    try:
+        setup.prepare_environment()
+        os.chdir(ROOT)
+        workspace = rust.Workspace()
+        selection = select(options, workspace)
+        if options.list:
+            list_tests(selection, workspace)
+            return 0
+        return run(options, selection, workspace)
+    except (SetupError, OSError) as error:
+        print(f"tests/run: {error}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        return 130

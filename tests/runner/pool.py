@@ -1,0 +1,153 @@
+"""Runs each test as a process of its own.
+
+Most tests wait, so one for each core would leave the machine idle, while a fixed larger number would starve the
+clusters whenever several tests compute. The pool starts tests beyond one for each core only while CPU time is left.
+"""
+
+from __future__ import annotations
+
+import os
+import queue
+import re
+import signal
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from .model import Scheduling, Test
+
+CORES = len(os.sched_getaffinity(0))
+SAMPLE_SECONDS = 0.3
+# Another test starts if at least this share of the CPU time was unused.
+SPARE_SHARE = 0.35
+TIMEOUT_SECONDS = 20 * 60
+# A background test may get no CPU time until all others have ended.
+BACKGROUND_TIMEOUT_SECONDS = 120 * 60
+
+
+@dataclass
+class Result:
+    test: Test
+    # Empty if the test has passed.
+    failure: str
+    output: str
+    seconds: float
+    cpu_seconds: float
+
+
+class Load:
+    def __init__(self) -> None:
+        self.sampled, self.ticks = time.monotonic(), self.read_ticks()
+
+    @staticmethod
+    def read_ticks() -> tuple[int, int]:
+        """Spare and total time of this process's cores. Time at low priority counts as spare."""
+        cores = {f"cpu{core}" for core in os.sched_getaffinity(0)}
+        lines = (line.split() for line in Path("/proc/stat").read_text().splitlines())
+        rows = [[int(ticks) for ticks in line[1:9]] for line in lines if line[0] in cores]
+        return sum(nice + idle for _, nice, _, idle, *_ in rows), sum(map(sum, rows))
+
+    def admits_another(self) -> bool:
+        """True at most once for each sample, so that the next one shows the effect."""
+        if time.monotonic() - self.sampled < SAMPLE_SECONDS:
+            return False
+        before, self.ticks, self.sampled = self.ticks, self.read_ticks(), time.monotonic()
+        return self.ticks[0] - before[0] > SPARE_SHARE * (self.ticks[1] - before[1])
+
+
+class Process:
+    """A running test. Its output goes to a file, because a pipe would stay open while a leaked daemon holds it."""
+
+    def __init__(self, test: Test, results: queue.Queue[Result], timeout: float) -> None:
+        self.test, self.started, self.timeout = test, time.monotonic(), timeout
+        self.log = tempfile.TemporaryFile("a+b")  # noqa: SIM115 - `wait` closes it
+        priority = ["nice", "-n", "19", "chrt", "--idle", "0"] if test.scheduling is Scheduling.BACKGROUND else []
+        self.child = subprocess.Popen(
+            [*priority, *test.command],
+            cwd=test.directory,
+            env={**os.environ, **test.environment},
+            stdin=subprocess.DEVNULL,
+            stdout=self.log,
+            stderr=subprocess.STDOUT,
+            process_group=0,
+        )
+        threading.Thread(target=lambda: results.put(self.wait()), daemon=True).start()
+
+    def is_overdue(self) -> bool:
+        return time.monotonic() - self.started > self.timeout
+
+    def kill(self) -> None:
+        """Kills the test and what it has started."""
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(self.child.pid, signal.SIGKILL)
+
+    def wait(self) -> Result:
+        _, status, usage = os.wait4(self.child.pid, 0)
+        self.child.returncode = code = os.waitstatus_to_exitcode(status)
+        self.kill()
+        with self.log:
+            self.log.seek(0)
+            output = self.log.read().decode(errors="replace")
+        if code != 0:
+            failure = "timed out" if self.is_overdue() else f"exit status {code}"
+        else:
+            failure = "" if re.search(self.test.evidence, output) else "it did not run"
+        return Result(self.test, failure, output, time.monotonic() - self.started, usage.ru_utime + usage.ru_stime)
+
+
+class Pool:
+    def __init__(self, jobs: int, timeout: float = TIMEOUT_SECONDS) -> None:
+        self.jobs, self.timeout = jobs, timeout
+        self.pending: dict[Scheduling, list[Test]] = {scheduling: [] for scheduling in Scheduling}
+        self.running: dict[str, Process] = {}
+        self.results: queue.Queue[Result] = queue.Queue()
+        self.load = Load()
+
+    def add(self, test: Test) -> None:
+        self.pending[test.scheduling].append(test)
+
+    def run(self) -> Iterator[Result]:
+        """Yields results as tests end. More tests can be added meanwhile."""
+        try:
+            while self.running or any(self.pending.values()):
+                for scheduling in Scheduling:
+                    self.start_tests(scheduling)
+                for process in self.running.values():
+                    if process.is_overdue():
+                        process.kill()
+                with suppress(queue.Empty):
+                    result = self.results.get(timeout=SAMPLE_SECONDS)
+                    del self.running[result.test.label]
+                    yield result
+        finally:
+            for process in self.running.values():
+                process.kill()
+
+    def count(self, scheduling: Scheduling) -> int:
+        return sum(process.test.scheduling is scheduling for process in self.running.values())
+
+    def has_room(self, scheduling: Scheduling) -> bool:
+        if scheduling is Scheduling.BACKGROUND:
+            return self.count(scheduling) < min(CORES, self.jobs)
+        if self.count(Scheduling.EXCLUSIVE):
+            return False
+        shared = self.count(Scheduling.SHARED)
+        if scheduling is Scheduling.EXCLUSIVE:
+            return shared == 0
+        return shared < self.jobs and (shared < CORES or self.load.admits_another())
+
+    def start_tests(self, scheduling: Scheduling) -> None:
+        pending = self.pending[scheduling]
+        timeout = BACKGROUND_TIMEOUT_SECONDS if scheduling is Scheduling.BACKGROUND else self.timeout
+        while pending and self.has_room(scheduling):
+            locked = {process.test.lock for process in self.running.values()} - {""}
+            index = next((index for index, test in enumerate(pending) if test.lock not in locked), None)
+            if index is None:
+                return
+            test = pending.pop(index)
+            self.running[test.label] = Process(test, self.results, timeout)

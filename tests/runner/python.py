@@ -1,0 +1,85 @@
+"""Finds the tests that are written with `unittest`, and assigns each to a stage."""
+
+from __future__ import annotations
+
+import ast
+import os
+import shutil
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from .model import CACHE, ROOT, SetupError, Test
+
+SUITES = ROOT / "tests/it/real_peers"
+INSTALLED = CACHE / "peers"
+ONE_PASSED = r"\nRan 1 test in .*\n\nOK\n"
+
+
+@dataclass
+class Requirements:
+    needs: str = ""
+    # An option of `unshare`.
+    namespace: str = ""
+    # Directories that `tests/peers` has installed.
+    libraries: tuple[str, ...] = ("sdks", "mmdb")
+
+
+# The tests of the stage `peers`, by the beginning of their names. All others need only the binary and mocks.
+WITH_PROGRAMS = {
+    "ai::frameworks::": Requirements(libraries=("frameworks",)),
+    "ai::real_model::": Requirements("PONTOON_TEST_MODEL"),
+    "ai::telemetry::": Requirements(),  # promtool
+    "edge::adapters::Adapters::appsec_passes_grpc_and_rejects": Requirements(),  # nghttp
+    "edge::adapters::Adapters::appsec_rejects_grpc": Requirements(),  # nghttp
+    "edge::adapters::Adapters::jwt_always_checks": Requirements(),  # openssl
+    "edge::content::Small::a_revoked_certificate": Requirements(),  # openssl
+    "edge::crowdsec::": Requirements("root", "--net"),
+    "edge::full_disk::": Requirements("root", "--mount"),
+    "edge::ldap::": Requirements(),
+    "edge::logins::Logins::a_peer_with_a_wrong_clock": Requirements(),  # faketime
+    "edge::purges::Three::a_peer_with_a_wrong_clock": Requirements(),  # faketime
+    "edge::real_logins::": Requirements(),
+}
+
+
+def methods(path: Path) -> Iterator[tuple[str, str]]:
+    """Each test's name for `unittest`, and for us. The file is not imported, which would start its servers."""
+    for case in ast.parse(path.read_text(), path).body:
+        if isinstance(case, ast.ClassDef):
+            for method in case.body:
+                if isinstance(method, ast.FunctionDef) and method.name.startswith("test"):
+                    name = f"{path.parent.name}::{path.stem}::{case.name}::{method.name.removeprefix('test_')}"
+                    yield f"{case.name}.{method.name}", name
+
+
+def black_box_test(binary: Path, path: Path, method: str, name: str) -> Test:
+    listed = next((found for prefix, found in WITH_PROGRAMS.items() if name.startswith(prefix)), None)
+    requirements = listed or Requirements()
+    libraries = [SUITES / "ai", *(INSTALLED / library for library in requirements.libraries)]
+    environment = {
+        "PONTOON": str(binary),
+        "PYTHONPATH": os.pathsep.join(map(str, libraries)),
+        "no_proxy": "*",
+        "CROWDSEC": str(INSTALLED / "crowdsec"),
+        "LLAMA_SERVER": shutil.which("llama-server") or str(INSTALLED / "llama.cpp/bin/llama-server"),
+        "MODEL": os.environ.get("PONTOON_TEST_MODEL", ""),
+        "NODE_FRAMEWORKS": str(INSTALLED / "node-frameworks"),
+        "OIDC_PROVIDER": str(INSTALLED / "oidc-provider"),
+    }
+    isolation = ["unshare", requirements.namespace] if requirements.namespace else []
+    command = [*isolation, sys.executable, "-B", str(path), method]
+    return Test("peers" if listed else "it", name, command, ROOT, environment, ONE_PASSED, requirements.needs)
+
+
+def tests(binary: Path) -> list[Test]:
+    paths = sorted(SUITES.glob("*/*.py"))
+    found = [black_box_test(binary, path, *names) for path in paths for names in methods(path)]
+    for prefix in WITH_PROGRAMS:
+        if not any(test.name.startswith(prefix) for test in found):
+            raise SetupError(f"{__file__} lists `{prefix}`, but no test has such a name")
+    for method, name in methods(Path(__file__).with_name("test_pool.py")):
+        command = [sys.executable, "-B", "-m", "unittest", f"runner.test_pool.{method}"]
+        found.append(Test("it", name, command, ROOT / "tests", evidence=ONE_PASSED))
+    return found

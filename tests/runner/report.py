@@ -1,0 +1,67 @@
+"""Prints results and the summary, and keeps each test's duration for the order of the next run."""
+
+from __future__ import annotations
+
+import json
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from .model import STAGES, Selection, Test
+from .pool import Result
+
+SLOWEST_SHOWN = 5
+# It waits for minutes, so it starts first even before any duration is known.
+LONGEST = "real_peers::gateway_api::"
+
+
+def duration(seconds: float) -> str:
+    return f"{seconds:.1f} s" if seconds < 60 else f"{seconds // 60:.0f} min {int(seconds % 60)} s"
+
+
+class Report:
+    def __init__(self, durations_file: Path) -> None:
+        self.started = time.monotonic()
+        self.results: list[Result] = []
+        self.skipped: list[Test] = []
+        self.errors: list[str] = []
+        self.total = 0
+        self.durations_file = durations_file
+        self.durations: dict[str, float] = {}
+        with suppress(OSError, ValueError):
+            self.durations = json.loads(durations_file.read_text())
+
+    def expected_seconds(self, test: Test) -> float:
+        guess = 600 if LONGEST in test.name else 10 if test.lock else 0 if test.stage == "unit" else 1
+        return self.durations.get(test.label, guess)
+
+    def add(self, result: Result) -> None:
+        self.results.append(result)
+        self.durations[result.test.label] = round(result.seconds, 2)
+        verdict = "FAILED" if result.failure else "ok"
+        times = f"{result.seconds:6.1f} s (CPU {result.cpu_seconds:5.1f})"
+        print(f"[{len(self.results):4}/{self.total}] {verdict:6} {times}  {result.test.label}", flush=True)
+        if result.failure:
+            print(result.output, flush=True)
+
+    def failures(self) -> list[str]:
+        failed = [f"tests/run {result.test.label}  # {result.failure}" for result in self.results if result.failure]
+        return failed + self.errors
+
+    def summarize(self, selection: Selection) -> None:
+        with suppress(OSError):
+            self.durations_file.write_text(json.dumps(self.durations, indent=0))
+        print(f"\n== summary, after {duration(time.monotonic() - self.started)}")
+        for stage in selection.stages:
+            cpu = [result.cpu_seconds for result in self.results if result.test.stage == stage]
+            print(f"{stage:<10} {len(cpu):5} tests, CPU {duration(sum(cpu))}")
+        for result in sorted(self.results, key=lambda result: -result.seconds)[:SLOWEST_SHOWN]:
+            print(f"slowest {duration(result.seconds):>12}  {result.test.label}")
+        if omitted := [stage for stage in STAGES if stage not in selection.stages]:
+            print(f"left out: the stages {', '.join(omitted)}; `tests/run --all` runs them, and --help describes them")
+        for test in self.skipped:
+            print(f"skipped {test.label} (needs {test.needs})")
+        for failure in self.failures():
+            print("FAILED", failure)
+        passed = sum(not result.failure for result in self.results)
+        print(f"{passed} passed, {len(self.failures())} failed, {len(self.skipped)} skipped")

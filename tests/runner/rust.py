@@ -1,0 +1,118 @@
+"""Builds the Rust tests, and assigns each to a stage."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from .model import ROOT, Scheduling, Selection, SetupError, Test, stdout_of
+
+# A cargo workspace of its own.
+SIMULATION = ROOT / "tests/simulation"
+BUILD = ["cargo", "test", "--no-run", "--message-format=json-render-diagnostics"]
+ONE_PASSED = r"test result: ok\. 1 passed"
+# Tests with one of these in their name run one at a time, because each starts many or large programs.
+LOCKS = ["real_peers::presence::", "real_peers::dashboard::"]
+
+
+class Workspace:
+    def __init__(self) -> None:
+        metadata = json.loads(stdout_of("cargo", "metadata", "--no-deps", "--format-version=1"))
+        self.packages: dict[str, Any] = {package["name"]: package for package in metadata["packages"]}
+        self.target = Path(metadata["target_directory"])
+        self.binary = self.target / "debug/pontoon"
+
+    def target_arguments(self, selection: Selection) -> list[str]:
+        """Selects only the needed targets, but packages so that features resolve as in a full build."""
+        if not selection.package:
+            return ["--workspace", *(["--test=it"] if {"unit", "faults"}.isdisjoint(selection.stages) else [])]
+        targets = self.packages[selection.package]["targets"]
+        tests = [f"--test={target['name']}" for target in targets if target["kind"] == ["test"]]
+        if any(target["kind"] == ["bin"] for target in targets):
+            return ["--workspace", f"--bin={selection.package}", *(test for test in tests if test != "--test=it")]
+        return ["-p", "pontoon", "-p", selection.package, "--lib", *tests]
+
+    def build(self, selection: Selection) -> Iterator[Test]:
+        names = {package["manifest_path"]: name for name, package in self.packages.items()}
+        for artifact in executables(stdout_of(*BUILD, *self.target_arguments(selection))):
+            package = names[artifact["manifest_path"]]
+            if selection.package in ("", package):
+                yield from tests_in(artifact, package)
+        targets = (target for package in self.packages.values() for target in package["targets"])
+        if not selection.package and any(target["doctest"] for target in targets):
+            command = ["cargo", "test", "--workspace", "--doc"]
+            yield Test("unit", "doc", command, scheduling=Scheduling.BACKGROUND, lock="cargo")
+
+
+def executables(output: str) -> list[Any]:
+    """The test binaries among cargo's messages."""
+    messages = (json.loads(line) for line in output.splitlines() if line.startswith("{"))
+    found = [message for message in messages if message.get("executable") and message["profile"]["test"]]
+    if not found:
+        raise SetupError("cargo has built no test binary")
+    return sorted(found, key=lambda message: message["executable"])
+
+
+def list_tests(*command: str, environment: dict[str, str] | None = None) -> list[str]:
+    return re.findall(r"^(\S+): test$", stdout_of(*command, "--list", environment=environment), re.MULTILINE)
+
+
+def requirements(executable: str, environment: dict[str, str]) -> dict[str, str]:
+    """What each test with `#[ignore = "needs ..."]` needs."""
+    ignored = list_tests(executable, "--ignored", environment=environment)
+    # `--list` omits the reasons; a run that leaves the tests ignored prints them.
+    output = stdout_of(executable, "--exact", *ignored, environment=environment) if ignored else ""
+    needs = dict(re.findall(r"^test (\S+) .*?\.\. ignored, needs (.*)$", output, re.MULTILINE))
+    return {test: needs.get(test, "its `#[ignore]` removed") for test in ignored}
+
+
+def stage_of(package: str, target: str, name: str, needs: str) -> str:
+    needs_host = "real_peers::" in name or needs == "root"
+    if package == "pontoon-jepsen" and (target == "short" or needs_host):
+        return "faults"
+    if (package, target) != ("pontoon", "it"):
+        return "unit"
+    if "real_peers::upgrade::" in name:
+        return "upgrade"
+    return "peers" if needs_host else "it"
+
+
+def tests_in(artifact: Any, package: str) -> Iterator[Test]:
+    executable, target = artifact["executable"], artifact["target"]
+    directory = Path(artifact["manifest_path"]).parent
+    environment = {"CARGO_MANIFEST_DIR": str(directory)}
+    if "proc-macro" in target["kind"]:
+        # Their tests link the standard library dynamically.
+        environment["LD_LIBRARY_PATH"] = stdout_of("rustc", "--print=target-libdir").strip()
+    needs = requirements(executable, environment)
+    unit_prefix = package.removeprefix("pontoon-") + " " + (f"{target['name']}::" if target["kind"] == ["test"] else "")
+    for name in list_tests(executable, environment=environment):
+        stage = stage_of(package, target["name"], name, needs.get(name, ""))
+        yield Test(
+            stage,
+            unit_prefix + name if stage == "unit" else name,
+            [executable, "--include-ignored", "--exact", name],
+            directory,
+            environment,
+            evidence=ONE_PASSED,
+            needs=needs.get(name, ""),
+            scheduling=Scheduling.EXCLUSIVE if stage == "faults" else Scheduling.SHARED,
+            lock=next((lock for lock in LOCKS if lock in name), ""),
+        )
+
+
+def simulation() -> Test:
+    """The build of the simulation, which runs in the pool because it is long and no other test needs it."""
+
+    def discover(output: str) -> list[Test]:
+        executable = executables(output)[0]["executable"]
+        return [
+            Test("simulation", name, [executable, "--exact", name], evidence=ONE_PASSED, scheduling=background)
+            for name in list_tests(executable)
+        ]
+
+    background = Scheduling.BACKGROUND
+    return Test("simulation", "build", BUILD, SIMULATION, scheduling=background, lock="cargo", discover=discover)

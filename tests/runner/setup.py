@@ -1,0 +1,130 @@
+"""Provides what the stages need besides the build. Only `peers` and `faults` install anything outside the cache."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from .model import CACHE, SetupError, stdout_of
+
+# The commit of each earlier release, by the variable that names its binary.
+RELEASES = {"PONTOON_TEST_PREVIOUS": "90f36d9", "PONTOON_TEST_OLDER": "6fac873"}
+INPUTS = ["PONTOON_TEST_CRS", "PONTOON_TEST_GATEWAY_API", "PONTOON_TEST_MODEL", "PONTOON_TEST_RELEASES", *RELEASES]
+# The exit status of tests/previous in a shallow clone.
+NO_HISTORY = 3
+# The argument of tests/peers for each stage.
+DOWNLOADS = {"lint": "linters", "it": "libraries", "peers": "programs"}
+# Debian packages, each with the command or file that shows that it is installed.
+MODULES = "/usr/lib/python3/dist-packages"
+PACKAGES = {
+    "faults": {"e2fsprogs": "mkfs.ext4", "iproute2": "ip"},
+    "peers": {
+        "binutils": "strip",
+        "bind9-dnsutils": "dig",
+        "bird2": "bird",
+        "busybox-static": "busybox",
+        "caddy": "caddy",
+        "chromium": "chromium",
+        "curl": "curl",
+        "default-jre-headless": "java",
+        "docker-compose": "docker-compose",
+        "docker.io": "dockerd",
+        "dpkg": "dpkg",
+        "etcd-server": "etcd",
+        "faketime": "faketime",
+        "fish": "fish",
+        "glewlwyd": "glewlwyd",
+        "groff-base": "groff",
+        "haproxy": "haproxy",
+        "iproute2": "ip",
+        "keepalived": "keepalived",
+        "knot": "knotd",
+        "knot-dnsutils": "kdig",
+        "nghttp2-client": "h2load",
+        "ngtcp2-client": "gtlsclient",
+        "nodejs": "node",
+        "npm": "npm",
+        "openssl": "openssl",
+        "pdns-backend-sqlite3": "/usr/share/pdns-backend-sqlite3",
+        "pdns-server": "pdns_server",
+        "pebble": "pebble",
+        "prometheus": "promtool",
+        "python3-cryptography": f"{MODULES}/cryptography",
+        "python3-grpcio": f"{MODULES}/grpc",
+        "python3-jsonschema": f"{MODULES}/jsonschema",
+        "python3-pip": f"{MODULES}/pip",
+        "python3-websockets": f"{MODULES}/websockets",
+        "python3-yaml": f"{MODULES}/yaml",
+        "redis-server": "redis-server",
+        "slapd": "slapd",
+        "sqlite3": "sqlite3",
+        "strace": "strace",
+        "systemd": "systemd-socket-activate",
+        "unbound": "unbound",
+        "util-linux": "setpriv",
+        "zookeeper": "/usr/share/zookeeper/bin/zkCli.sh",
+    },
+}
+
+
+def prepare_environment() -> None:
+    """Call this before changing the directory: the inputs become absolute paths, since tests run in their packages."""
+    for variable in INPUTS:
+        if os.environ.get(variable):
+            os.environ[variable] = os.path.abspath(os.environ[variable])
+    # Libraries are installed for the interpreter that runs the tests.
+    os.environ["PYTHON"] = sys.executable
+    for program, remedy in [("cargo", "Rust 1.95 or newer"), ("cc", "a C compiler"), ("make", "it")]:
+        if not shutil.which(program):
+            raise SetupError(f"{program} is missing: install {remedy}")
+
+
+def reject_system_configuration() -> None:
+    """The binary prefers these files to flags, so tests would bind real ports and order real certificates."""
+    names = ["pontoon", "traefik"]
+    for directory, name, extension in itertools.product(names, names, ["toml", "yaml", "yml"]):
+        path = Path("/etc", directory, f"{name}.{extension}")
+        if os.path.exists(path):
+            hide = f"unshare --mount sh -c 'mount -t tmpfs none {path.parent} && tests/run'"
+            raise SetupError(f"the tested binary would read {path}; move it away, or hide it as root: {hide}")
+
+
+def install_packages(packages: dict[str, str]) -> None:
+    path = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
+    missing = [
+        package
+        for package, proof in packages.items()
+        if not (os.path.exists(proof) if "/" in proof else shutil.which(proof, path=path))
+    ]
+    if not missing:
+        return
+    install = ["install", "-y", "--no-install-recommends", *missing]
+    if os.geteuid() != 0 or not shutil.which("apt-get"):
+        raise SetupError(f"Debian packages are missing; run: sudo apt-get {' '.join(install)}")
+    print("installing", *missing, flush=True)
+    for arguments in [["update"], install]:
+        command = ["apt-get", "-q", "-o", "DPkg::Lock::Timeout=600", *arguments]
+        stdout_of(*command, environment={"DEBIAN_FRONTEND": "noninteractive"})
+
+
+def install(stage: str) -> None:
+    install_packages(PACKAGES.get(stage, {}))
+    if stage in DOWNLOADS:
+        stdout_of("tests/peers", DOWNLOADS[stage])
+
+
+def provide_inputs(stage: str) -> None:
+    """Sets the variables of inputs that the caller has not named."""
+    model = CACHE / "peers/model.gguf"
+    if stage == "peers" and model.is_file():
+        os.environ.setdefault("PONTOON_TEST_MODEL", str(model))
+    for variable, commit in RELEASES.items():
+        if stage == "upgrade" and not os.environ.get(variable):
+            result = subprocess.run(["tests/previous", commit], stdout=subprocess.PIPE, text=True, check=False)
+            if result.returncode not in (0, NO_HISTORY):
+                raise SetupError(f"`tests/previous {commit}` failed")
+            os.environ[variable] = result.stdout.strip()
