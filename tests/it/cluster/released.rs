@@ -4,6 +4,8 @@
 //! `format-2.tar.gz` holds the same peers after commit 6fac873 has raised their level, and has taken more writes and snapshots.
 //! `expected.json` in each says what they held. The certificates in them end in December 2031.
 
+mod format_3;
+
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -24,11 +26,15 @@ use crate::support::running::{eventually, within};
 /// The servers in those documents. Learned sessions know them by their addresses, so the system cannot choose those.
 const SERVERS: [&str; 3] = ["127.0.0.91:25911", "127.0.0.91:25912", "127.0.0.91:25913"];
 
+async fn bind(address: &'static str) -> TcpListener {
+    // Another test may have it.
+    let bound = || async { TcpListener::bind(address).await.ok() };
+    within(Duration::from_mins(5), "the address of a server", bound).await
+}
+
 /// Answers each request with the port of `address`.
 async fn serve(address: &'static str) {
-    // Another run of the tests may have it.
-    let bound = || async { TcpListener::bind(address).await.ok() };
-    let listener = within(Duration::from_mins(5), "the address of a server", bound).await;
+    let listener = bind(address).await;
     let port = &address[address.len() - 5..];
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -87,12 +93,19 @@ async fn proxied(peers: &Peers, peer: usize, host: &str, session: &str) -> (u16,
 
 /// SHA-256 of the certificate that a peer shows for a name.
 async fn certificate(peers: &Peers, peer: usize, name: &str) -> String {
+    chain(peers, peer, name).await.remove(0)
+}
+
+/// SHA-256 of each certificate that a peer sends for a name.
+async fn chain(peers: &Peers, peer: usize, name: &str) -> Vec<String> {
     let stream = TcpStream::connect(peers.entry_point(peer, "secure")).await.unwrap();
     let config = Arc::new(tls_config(&json!({}), Vec::new(), None));
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let stream = TlsConnector::from(config).connect(name, stream).await.unwrap();
-    let leaf = &stream.get_ref().1.peer_certificates().unwrap()[0];
-    Sha256::digest(leaf).iter().map(|byte| format!("{byte:02x}")).collect()
+    let digests = stream.get_ref().1.peer_certificates().unwrap().iter().map(Sha256::digest);
+    digests
+        .map(|digest| digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+        .collect()
 }
 
 fn by_name(list: &Value, key: &str) -> Value {
@@ -154,7 +167,8 @@ async fn data_of_format_2_opens_whole() {
     opens_whole("format-2.tar.gz").await;
 }
 
-async fn opens_whole(archive: &str) {
+/// The content of a fixture, and its `expected.json`.
+fn unpack(archive: &str) -> (tempfile::TempDir, Value) {
     let archive =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/cluster").join(archive);
     let folder = tempfile::tempdir().unwrap();
@@ -163,6 +177,11 @@ async fn opens_whole(archive: &str) {
     assert!(unpack.status().unwrap().success());
     let expected = std::fs::read(folder.path().join("expected.json")).unwrap();
     let expected: Value = serde_json::from_slice(&expected).unwrap();
+    (folder, expected)
+}
+
+async fn opens_whole(archive: &str) {
+    let (folder, expected) = unpack(archive);
     for server in SERVERS {
         serve(server).await;
     }
