@@ -1,4 +1,4 @@
-//! The previous release as a peer: `tests/previous` builds its binary from the history of this repository.
+//! Earlier releases as peers: `tests/previous` builds their binaries from the history of this repository.
 
 use std::sync::Arc;
 
@@ -8,16 +8,28 @@ use crate::cluster::peers::{ALL, Peers, text};
 use crate::cluster::rolling::Balancer;
 use crate::support::running::{eventually, input};
 
-async fn previous_cluster(more: &str) -> Peers {
+/// The variable that names a release's binary, and its feature level.
+#[derive(Clone, Copy)]
+struct Release {
+    variable: &'static str,
+    level: u64,
+}
+
+/// 0.2.0, commit 90f36d9.
+const PREVIOUS: Release = Release { variable: "PONTOON_TEST_PREVIOUS", level: 4 };
+/// 0.1.0, commit 6fac873.
+const OLDER: Release = Release { variable: "PONTOON_TEST_OLDER", level: 3 };
+
+async fn cluster_of(release: Release, more: &str) -> Peers {
     let mut peers = Peers::prepare(more).await;
     for peer in &mut peers.all {
-        peer.program = input("PONTOON_TEST_PREVIOUS");
+        peer.program = input(release.variable);
     }
     peers.spawn(&ALL).await;
     peers.put_service(0).await;
     peers.keep(0, "all").await;
     eventually("the previous level", || async {
-        (peers.status(0).await["level"] == 3).then_some(())
+        (peers.status(0).await["level"] == release.level).then_some(())
     })
     .await;
     peers
@@ -25,6 +37,18 @@ async fn previous_cluster(more: &str) -> Peers {
 
 fn upgrade(peers: &mut Peers, peer: usize) {
     peers.all[peer].program = env!("CARGO_BIN_EXE_pontoon").into();
+}
+
+/// Waits until the cluster has the level that every upgraded peer reports as its own.
+async fn wait_new_level(peers: &Peers) {
+    let level = eventually("the new level", || async {
+        let status = peers.status(0).await;
+        let is_reached =
+            status["peers"].as_array()?.iter().all(|peer| peer["level"] == status["level"]);
+        status["level"].as_u64().filter(|_| is_reached)
+    })
+    .await;
+    assert!(level >= PREVIOUS.level, "the level is {level}");
 }
 
 async fn make_leader(peers: &Peers, peer: usize) {
@@ -47,31 +71,50 @@ async fn crash(peers: &mut Peers, balancer: &Arc<Balancer>, peer: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PONTOON_TEST_PREVIOUS"]
+#[ignore = "needs PONTOON_TEST_OLDER"]
 async fn a_rolling_upgrade_with_crashing_leaders_loses_no_write_and_no_request() {
+    upgrade_with_crashing_leaders(OLDER).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PONTOON_TEST_PREVIOUS"]
+async fn a_rolling_upgrade_from_the_previous_release_loses_no_write_and_no_request() {
+    upgrade_with_crashing_leaders(PREVIOUS).await;
+}
+
+async fn upgrade_with_crashing_leaders(release: Release) {
     // So few that a peer which was down needs a snapshot, from either release.
-    let mut peers = previous_cluster("  snapshotThreshold: 3").await;
+    let mut peers = cluster_of(release, "  snapshotThreshold: 3").await;
     let (balancer, _load) = Balancer::start(&peers);
     for upgraded in ALL {
-        assert_eq!(peers.status(upgraded).await["level"], 3);
+        assert_eq!(peers.status(upgraded).await["level"], release.level);
         make_leader(&peers, upgraded).await;
         upgrade(&mut peers, upgraded);
         crash(&mut peers, &balancer, upgraded).await;
         make_leader(&peers, upgraded).await;
-        // First a follower, which is of the previous release until the last round; then the new leader.
+        // First a follower, which is of the earlier release until the last round; then the new leader.
         crash(&mut peers, &balancer, (upgraded + 1) % 3).await;
         crash(&mut peers, &balancer, upgraded).await;
     }
-    eventually("the new level", || async { (peers.status(0).await["level"] == 4).then_some(()) })
-        .await;
+    wait_new_level(&peers).await;
     balancer.wait_for_routes(3).await;
     balancer.assert_nothing_lost(&peers).await;
 }
 
 #[tokio::test]
-#[ignore = "needs PONTOON_TEST_PREVIOUS"]
+#[ignore = "needs PONTOON_TEST_OLDER"]
 async fn a_peer_can_be_downgraded_until_the_level_rises_and_replaced_after_that() {
-    let mut peers = previous_cluster("  snapshotThreshold: 3").await;
+    downgrade_and_replace(OLDER).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PONTOON_TEST_PREVIOUS"]
+async fn a_peer_can_return_to_the_previous_release_during_an_upgrade() {
+    downgrade_and_replace(PREVIOUS).await;
+}
+
+async fn downgrade_and_replace(release: Release) {
+    let mut peers = cluster_of(release, "  snapshotThreshold: 3").await;
     let backup = peers.folder.path().join("backup").display().to_string();
     text(&peers.cli(0, &["cluster", "backup", &backup]).await);
     let old_revision = peers.revision(0).await;
@@ -82,7 +125,7 @@ async fn a_peer_can_be_downgraded_until_the_level_rises_and_replaced_after_that(
         peers.write_until_accepted(0, &format!("new-{number}")).await;
     }
     peers.kill(&[0]).await;
-    peers.all[0].program = input("PONTOON_TEST_PREVIOUS");
+    peers.all[0].program = input(release.variable);
     peers.spawn(&[0]).await;
     peers.write_until_accepted(0, "back").await;
     peers.wait_proxied(0, "/new-7").await;
@@ -92,8 +135,7 @@ async fn a_peer_can_be_downgraded_until_the_level_rises_and_replaced_after_that(
         upgrade(&mut peers, peer);
     }
     peers.spawn(&ALL).await;
-    eventually("the new level", || async { (peers.status(0).await["level"] == 4).then_some(()) })
-        .await;
+    wait_new_level(&peers).await;
     let rollback =
         peers.call(0, "POST", &format!("/api/config/rollback?revision={old_revision}")).await;
     assert_eq!(
@@ -112,13 +154,13 @@ async fn a_peer_can_be_downgraded_until_the_level_rises_and_replaced_after_that(
 }
 
 #[tokio::test]
-#[ignore = "needs PONTOON_TEST_PREVIOUS"]
+#[ignore = "needs PONTOON_TEST_OLDER"]
 async fn certificates_move_from_documents_to_records_once_all_peers_are_upgraded() {
-    let mut peers = previous_cluster("metrics: {prometheus: {}}").await;
+    let mut peers = cluster_of(OLDER, "metrics: {prometheus: {}}").await;
     let (file, backup) =
         ["acme.json", "backup"].map(|it| peers.folder.path().join(it).display().to_string()).into();
     let mut served = Vec::new();
-    // Through the previous release, then through this one in a mixed cluster.
+    // Through the older release, then through this one in a mixed cluster.
     for (peer, name) in [(0, "old.test"), (0, "mixed.test")] {
         std::fs::write(&file, acme_json(name, 2090)).unwrap();
         text(&peers.cli(peer, &["certificate", "import", &file]).await);
