@@ -1,0 +1,68 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  faults:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: .ci/container tests/nightly faults
+        env:
+          PACKAGES: e2fsprogs faketime iproute2 nftables pebble strace
+      - if: failure()
+        run: sudo chmod -R a+rX target/nightly
+      - if: failure()
+        uses: actions/upload-artifact@v6
+        with:
+          name: faults
+          path: target/nightly
+
+  fuzz:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 330
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: .ci/container cargo install --locked --root target/container cargo-fuzz
+      - run: .ci/container tests/nightly fuzz
+      - if: failure()
+        uses: actions/upload-artifact@v6
+        with:
+          name: fuzz
+          path: tests/fuzz/artifacts
+
+  h2spec:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install h2spec
+        run: |
+          mkdir -p target/container/bin
+          gh release download v2.6.0 --repo summerwind/h2spec --pattern h2spec_linux_amd64.tar.gz --dir target
+          tar -xzf target/h2spec_linux_amd64.tar.gz -C target/container/bin
+        env:
+          GH_TOKEN: ${{ github.token }}
+      - run: .ci/container tests/nightly h2spec
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: .ci/container tests/nightly advisories --fetch
