@@ -183,7 +183,7 @@ impl Receiver {
     ) -> Result<proto::ElectResponse, Status> {
         self.admit(peer)?;
         let last = message.last.as_ref().map(codec::log_id_of);
-        let mut request = VoteRequest::new(vote_of(message.vote)?, last);
+        let mut request = VoteRequest::<Types>::new(vote_of(message.vote)?, last);
         // The message does not name the leader that hands over. It is that of the term before, and a term has only one.
         let previous_term = request.vote.leader_id.term.saturating_sub(1);
         let leader = self.log.vote().filter(|known| known.leader_id.term == previous_term);
