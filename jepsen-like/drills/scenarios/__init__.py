@@ -1,0 +1,1 @@
+"""The drills, by subject. Every module here is loaded."""
