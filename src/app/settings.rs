@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use pontoon_compile::Settings;
+use pontoon_compile::budget::Budget;
 use pontoon_config::value::FileOrContent;
 use pontoon_control::internal::{self, Wanted};
 use pontoon_http::SharedHandler;
@@ -36,7 +37,10 @@ pub(super) fn settings_with(
     let identity = startup.spiffe.as_ref().map(|_| Identity::default());
     // Without the Workload API there is a TCP transport, too: it refuses servers with TLS.
     let of_tcp = identity.clone().unwrap_or_default();
+    let plan = startup.plan.clone().unwrap_or_default();
     Ok(Settings {
+        budget: budget(&plan)?,
+        startup_timeout: plan.startup_timeout.into(),
         entry_points: startup
             .entry_points
             .iter()
@@ -85,6 +89,14 @@ pub(super) fn settings_with(
         .context("tcpServersTransport of the startup configuration")?,
         identity,
     })
+}
+
+fn budget(plan: &startup::Plan) -> Result<Budget> {
+    let max = Budget::DEPTH_MAX;
+    ensure!((1..=max).contains(&plan.max_depth), "plan.maxDepth must be between 1 and {max}");
+    ensure!(plan.max_memory.0 >= 1 << 20, "plan.maxMemory must be at least 1Mi");
+    ensure!(plan.max_fan_out > 0, "plan.maxFanOut must be at least 1");
+    Ok(Budget { memory: plan.max_memory, depth: plan.max_depth, fan_out: plan.max_fan_out })
 }
 
 fn internal_routers(startup: &Startup) -> Wanted {

@@ -113,9 +113,10 @@ impl Changes {
 
     /// Objects that have a mistake now, or had one: whoever names them is told so.
     fn add_mistaken(&mut self, provider: &Arc<str>, old: &Source, new: &Source) {
+        let rejected = old.rejected.symmetric_difference(&new.rejected);
         let (old, new) = (&old.errors, &new.errors);
         let gone = old.keys().filter(|key| !new.contains_key(*key));
-        for key in gone.chain(new.keys().filter(|key| !old.contains_key(*key))) {
+        for key in gone.chain(rejected).chain(new.keys().filter(|key| !old.contains_key(*key))) {
             let (kind, name) = key.rsplit_once('/').unwrap_or_default();
             let name = percent_decode_str(name).decode_utf8_lossy();
             let kind = match kind {

@@ -12,7 +12,7 @@ use super::report::{self, Report};
 use super::settings::Settings;
 use super::source::{self, Sources};
 use super::streams::{self, Streams};
-use super::{change, digest, objects, routers, tables, tls};
+use super::{budget, change, digest, objects, routers, tables, tls};
 
 /// The result of a compilation, and what the next one keeps of it.
 #[derive(Clone, Default)]
@@ -33,8 +33,9 @@ pub struct Compiled {
 /// What has been built, to be kept as long as nothing changes.
 #[derive(Default)]
 pub(super) struct Memory {
-    /// What it was built from, with that of the provider `internal`.
+    /// What it was built from: with the provider `internal`, and without what exceeds the budget.
     pub(super) sources: Sources,
+    ledger: budget::Ledger,
     /// The generation of the registry of plugins.
     plugins: u64,
     maintenance: Arc<maintenance::Routers>,
@@ -74,6 +75,14 @@ impl Compiled {
         self.memory.plugins == settings.plugins.generation()
     }
 
+    /// Provider, key and reason of each entry that exceeds the budget.
+    pub fn rejected(&self) -> impl Iterator<Item = (&str, &str, &str)> {
+        self.memory.sources.iter().flat_map(|(provider, source)| {
+            let keys = source.rejected.iter();
+            keys.filter_map(|key| Some((&**provider, &**key, &**source.errors.get(key)?)))
+        })
+    }
+
     /// What is wrong with certificates and TLS options.
     pub fn tls_problems(&self) -> &[tls::Problem] {
         &self.memory.tls.problems
@@ -88,7 +97,8 @@ impl Compiled {
 /// Compiles `sources`. `previous` is empty, or was compiled with these `settings`.
 pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> Compiled {
     let memory = &previous.memory;
-    let mut sources = sources.clone();
+    let ledger = memory.ledger.updated(sources, settings);
+    let mut sources = ledger.admitted(settings, &memory.sources);
     sources.insert(source::INTERNAL.into(), settings.internal.clone());
     let (plugins, maintenance) = (settings.plugins.generation(), settings.maintenance.load_full());
     let changes = memory.changes(&sources, plugins, &maintenance);
@@ -144,6 +154,7 @@ pub fn compile(sources: &Sources, settings: &Settings, previous: &Compiled) -> C
         listed_certificates,
         memory: Arc::new(Memory {
             sources,
+            ledger,
             plugins,
             maintenance,
             objects: built,

@@ -239,7 +239,11 @@ impl Walk<'_> {
     fn circle(&self, path: &[(usize, usize)], child: usize) -> Reason {
         let places = path.iter().map(|(place, _)| *place).skip_while(|place| *place != child);
         let names = places.chain([child]).filter_map(|place| self.drafts.get(place));
-        let names: Vec<&str> = names.map(|draft| &*draft.name).collect();
+        // Each router of a long path may close a cycle, so whole paths would take quadratic memory.
+        let mut names: Vec<&str> = names.map(|draft| &*draft.name).take(LAYERS_MAX + 2).collect();
+        if let Some(name) = names.get_mut(LAYERS_MAX + 1) {
+            *name = "…";
+        }
         let text = format!("cyclic reference detected in router tree: {}", names.join(" -> "));
         Reason::new(text, About::Circle)
     }

@@ -12,6 +12,7 @@
 //! takes 120 ms before anything is built, which is too slow for each change.
 
 mod advice;
+pub mod budget;
 pub mod certificate_names;
 mod change;
 mod compilation;

@@ -16,11 +16,11 @@ use pontoon_upstream::Transport;
 
 use super::change::{Key, Kind};
 use super::settings::Settings;
-use super::source::{Source, Sources, qualify, split};
+use super::source::{Source, Sources, abridged, is_rejected, over_budget, qualify, split};
 
 pub(crate) use built::Built;
 
-use built::{DEPTH_MAX, Own, Record, circle, service_user};
+use built::{Own, Record, circle, service_user};
 
 /// Builds objects, each at most once.
 pub(crate) struct Objects<'a> {
@@ -94,6 +94,7 @@ impl<'a> Objects<'a> {
             Kind::Transport => (reason::Kind::Transport, format!("servers transport {name}")),
         };
         match kind {
+            _ if is_rejected(self.sources, kind.place(), name) => over_budget(&object),
             _ if is_written => format!("{object} has an error").into(),
             Kind::Service | Kind::Middleware => {
                 Reason::missing(absent, name, format!("{object} does not exist"))
@@ -139,7 +140,7 @@ impl<'a> Objects<'a> {
         self.own.borrow_mut().insert(user.clone(), BTreeMap::new());
     }
 
-    /// The service of a qualified name.
+    /// The service of a qualified name. The budget bounds the recursion.
     pub(crate) fn service(&self, name: &str) -> Result<Arc<dyn Service>, Reason> {
         if let Some(known) = self.built.borrow().services.get(name) {
             return known.result.clone();
@@ -149,9 +150,6 @@ impl<'a> Objects<'a> {
             let start = stack.iter().position(|open| open == name);
             if let Some(start) = start {
                 return Err(circle("service", stack.iter().skip(start).map(String::as_str)));
-            }
-            if stack.len() >= DEPTH_MAX {
-                return Err(circle("service", std::iter::once(name)));
             }
         }
         self.stack.borrow_mut().push(name.to_owned());
@@ -206,7 +204,7 @@ impl<'a> Objects<'a> {
             let chain = Chain::new(chain.iter().map(Link::shared).collect(), handler);
             *service = Arc::new(service::Behind { handler: chain, service: service.clone() });
         }
-        (result, needs)
+        (result.map_err(abridged), needs)
     }
 
     /// The transport of a qualified name.

@@ -26,7 +26,7 @@ use super::conflicts;
 use super::models::draft;
 use super::object_report::Status;
 use super::objects::Built;
-use super::source::{INTERNAL, no_entry_point, split};
+use super::source::{INTERNAL, is_rejected, no_entry_point, split};
 use super::tls::{DEFAULT, Tls};
 
 /// From this number of changed routers on, and if they are half of all, all are compiled.
@@ -196,7 +196,9 @@ fn parse(context: &Context<'_>, draft: &mut Draft, previous: &All) {
         // The default syntax comes with an entry point.
         let default = if layered { Syntax::V3 } else { settings.default_syntax };
         let syntax = Syntax::of(&draft.options.rule_syntax, default);
-        match Rule::parse(&draft.options.rule, syntax) {
+        let is_rejected = is_rejected(context.sources, "http/routers", &draft.origin);
+        let parse = if is_rejected { Rule::parse_widened } else { Rule::parse };
+        match parse(&draft.options.rule, syntax) {
             Ok(rule) => draft.rule = Some(Arc::new(rule)),
             Err(error) => {
                 draft.disable(error.of_requests());

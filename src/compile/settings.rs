@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use pontoon_config::decode::nearest_of;
@@ -17,6 +18,7 @@ use pontoon_router::{self as router, Syntax};
 use pontoon_tcp as tcp;
 use pontoon_upstream::{Identity, Transport};
 
+use super::budget::Budget;
 use super::source::Source;
 
 /// What the startup configuration says to the compiler.
@@ -60,6 +62,9 @@ pub struct Settings {
     pub issued: Option<Arc<dyn pontoon_tls::issued::Issued>>,
     /// Learned sessions, which outlive plans.
     pub sessions: Sessions,
+    pub budget: Budget,
+    /// How long a start waits for the first plan.
+    pub startup_timeout: Duration,
 }
 
 impl Settings {

@@ -1,6 +1,6 @@
 //! What one provider says, as objects that keep their identity: an entry whose bytes are the same is the same `Arc`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
@@ -25,8 +25,10 @@ macro_rules! source {
         pub struct Source {
             $(pub $source: Objects<$options>,)*
             pub(crate) tls_certificates: Objects<tls::options::CertificateOptions>,
-            /// Entries that cannot be decoded, by key, with what is wrong.
+            /// Entries that cannot be decoded or exceed the budget, by key, with what is wrong.
             pub errors: BTreeMap<Arc<str>, Arc<str>>,
+            /// The keys of those that exceed the budget.
+            pub(crate) rejected: BTreeSet<Arc<str>>,
         }
 
         impl Source {
@@ -61,6 +63,13 @@ impl Source {
     /// True if there is such an object, of a kind such as `http/middlewares`, that cannot be used.
     pub(crate) fn has_mistaken(&self, kind: &str, name: &str) -> bool {
         !self.errors.is_empty() && self.errors.contains_key(entry_key(kind, name).as_str())
+    }
+
+    /// Removes an entry that exceeds the budget.
+    pub(crate) fn reject(&mut self, key: Arc<str>, reason: Arc<str>) {
+        self.put(&key, None).expect("the key is that of a decoded object");
+        self.errors.insert(key.clone(), reason);
+        self.rejected.insert(key);
     }
 
     fn put(&mut self, entry: &str, bytes: Option<&[u8]>) -> Result<(), String> {
@@ -119,6 +128,32 @@ fn decoded<T: Object + Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, 
 
 /// All providers by name. `Arc`s are the same as long as a provider says the same.
 pub type Sources = BTreeMap<Arc<str>, Arc<Source>>;
+
+/// Whether the object of a qualified name exceeds the budget.
+pub(crate) fn is_rejected(sources: &Sources, kind: &str, name: &str) -> bool {
+    let (name, provider) = split(name);
+    let rejected = sources.get(provider).map(|source| &source.rejected);
+    rejected.is_some_and(|keys| !keys.is_empty() && keys.contains(entry_key(kind, name).as_str()))
+}
+
+/// The error for those who use such an object.
+pub(crate) fn over_budget(object: &str) -> Reason {
+    format!("{object} exceeds the limits of the plan").into()
+}
+
+/// Shortens the error of an object, which may quote its options, and is copied for each router that uses it.
+pub(crate) fn abridged(reason: Reason) -> Reason {
+    const END_CHARS: usize = 1024;
+    let head = reason.char_indices().nth(END_CHARS).map(|(at, _)| at);
+    let tail = reason.char_indices().nth_back(END_CHARS).map(|(at, _)| at);
+    match head.zip(tail).filter(|(head, tail)| head < tail) {
+        Some((head, tail)) => {
+            let text = format!("{}…{}", reason.split_at(head).0, reason.split_at(tail).1);
+            if reason.is_circle() { reason.reworded(text) } else { text.into() }
+        }
+        None => reason,
+    }
+}
 
 /// `name@provider` for a reference made by an object of `provider`; absolute references stay as they are.
 pub fn qualify(name: &str, provider: &str) -> String {

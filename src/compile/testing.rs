@@ -7,7 +7,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
+use pontoon_config::size::ByteSize;
 use pontoon_dynamic::Configuration;
 use pontoon_replica::limits::Limits;
 use pontoon_replica::sessions::Sessions;
@@ -16,6 +18,7 @@ use pontoon_tcp as tcp;
 use pontoon_upstream::Transport;
 use serde_json::{Value, json};
 
+use crate::budget::Budget;
 use crate::compilation::{Compiled, compile};
 use crate::settings::{Model, Settings};
 use crate::source::{Source, Sources};
@@ -51,6 +54,8 @@ pub fn settings() -> Settings {
         resolvers: ["le".to_owned()].into(),
         issued: None,
         sessions: Sessions::default(),
+        budget: Budget { memory: ByteSize(2 << 30), depth: 64, fan_out: 10_000 },
+        startup_timeout: Duration::from_secs(10),
     }
 }
 

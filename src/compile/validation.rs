@@ -46,11 +46,11 @@ pub fn judge(
     provider: &str,
     keys: &[&str],
 ) -> Verdict {
-    let empty = Source::default();
-    let source = sources.get(provider).map_or(&empty, |source| &**source);
     let mut with_probes = sources.clone();
     with_probes.insert(PROBE.into(), Arc::new(probes(settings, provider, keys)));
     let after = compile(&with_probes, settings, current);
+    let empty = Source::default();
+    let source = after.memory.sources.get(provider).map_or(&empty, |source| &**source);
     let mut verdict = Verdict::default();
     for key in keys {
         if let Some(error) = source.errors.get(*key) {
@@ -95,6 +95,7 @@ pub fn judge(
         }
     }
     tls(provider, keys, current, &after, &mut verdict);
+    displaced(provider, keys, current, &after, &mut verdict);
     others(current, &after, &mut verdict);
     let objects = keys.iter().filter_map(|key| key.rsplit_once('/'));
     let objects = objects
@@ -230,6 +231,26 @@ fn tls(provider: &str, keys: &[&str], current: &Compiled, after: &Compiled, verd
         if told.insert((*key).to_owned()) {
             verdict.fault(key, problem.text.as_str().into(), after);
         }
+    }
+}
+
+/// A write that fits must not push another object over the budget. Other providers that already exceed it do not count: they
+/// would block all writes.
+fn displaced(
+    writer: &str,
+    keys: &[&str],
+    current: &Compiled,
+    after: &Compiled,
+    verdict: &mut Verdict,
+) {
+    let Some(first) = keys.first().filter(|_| verdict.faults.is_empty()) else { return };
+    let new = after.rejected().find(|(provider, key, _)| {
+        let known = current.memory.sources.get(*provider).map(|source| &source.rejected);
+        known.is_none_or(|known| known.is_empty() || *provider == writer && !known.contains(*key))
+    });
+    if let Some((provider, key, reason)) = new {
+        let text = format!("{key} of provider {provider} would be rejected: {reason}");
+        verdict.fault(first, text.into(), after);
     }
 }
 

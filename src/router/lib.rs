@@ -15,7 +15,7 @@ pub use model_reader::ModelReader;
 
 pub use options::Options;
 
-pub use rule::{Rule, Syntax};
+pub use rule::{Outline, Rule, Syntax};
 
 pub use table::{Entry, Table};
 

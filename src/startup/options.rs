@@ -41,6 +41,27 @@ pub struct Core {
     pub strict_tls_options: bool,
 }
 
+/// `plan`: limits of the compiled dynamic configuration. They must be the same on all peers.
+#[options]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Plan {
+    /// Limit of the estimated memory of all dynamic objects. Above it, the largest objects of the largest provider are rejected.
+    /// Default: 2Gi. Pontoon extension.
+    #[default(ByteSize(2 << 30))]
+    pub max_memory: ByteSize,
+    /// Levels of services and middlewares that refer to each other, 1 to 128. Default: 64. Pontoon extension.
+    #[default(64)]
+    pub max_depth: usize,
+    /// Services and middlewares that one of them may expand to, counting each repeated reference. Default: 10,000. Pontoon extension.
+    #[default(10_000)]
+    pub max_fan_out: u64,
+    /// How long a start waits for the stored configuration to compile. Then the API and providers start, and requests get 503
+    /// until it has compiled. Default: 10 s. Pontoon extension.
+    #[default(Duration::from_secs(10))]
+    pub startup_timeout: Duration,
+}
+
 /// `spiffe`.
 #[options]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]

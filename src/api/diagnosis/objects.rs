@@ -25,6 +25,11 @@ const KINDS: [Kind; 8] = [
 pub(super) fn look(compiled: &Compiled, sources: &Sources) -> Findings {
     let mut findings = Findings::default();
     let mut hints = 0..HINTS_MAX;
+    for (provider, key, reason) in compiled.rejected() {
+        findings.add(Severity::Bad, || {
+            entry(provider, key, reason, "budget", "exceeds the limits of the plan")
+        });
+    }
     for kind in KINDS {
         for one in faulty(kind, &compiled.report) {
             let severity = severity(one.status());
@@ -33,7 +38,7 @@ pub(super) fn look(compiled: &Compiled, sources: &Sources) -> Findings {
     }
     for (provider, source) in sources {
         for (key, error) in &source.errors {
-            findings.add(Severity::Bad, || unread(provider, key, error));
+            findings.add(Severity::Bad, || entry(provider, key, error, "unread", "cannot be read"));
         }
     }
     for problem in compiled.tls_problems() {
@@ -135,14 +140,13 @@ fn object(
     Finding { of: Some(kind), source, ..finding }
 }
 
-/// An entry that is no object.
-fn unread(provider: &str, key: &str, error: &str) -> Finding {
+/// An entry that has not become an object.
+fn entry(provider: &str, key: &str, error: &str, what: &'static str, verdict: &str) -> Finding {
     let (place, _) = key.rsplit_once('/').unwrap_or_default();
     let known = kind_of(place);
     let name = format!("{}@{provider}", name_of(key));
-    let title = format!("{} of {provider} cannot be read", path_of(key));
-    let finding =
-        Finding::new(Severity::Bad, known.map_or("objects", Kind::plural), &name, "unread");
+    let title = format!("{} of {provider} {verdict}", path_of(key));
+    let finding = Finding::new(Severity::Bad, known.map_or("objects", Kind::plural), &name, what);
     let finding = finding.saying(title, error.to_owned(), advice(provider));
     Finding { of: known, source: place_in(error), ..finding }
 }

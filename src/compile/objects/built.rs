@@ -16,9 +16,6 @@ use super::super::routers::all::{All, Outcome};
 use super::super::routers::compiled::Kept;
 use super::super::source::qualify;
 
-/// How deep services and chains may refer to each other.
-pub(super) const DEPTH_MAX: usize = 64;
-
 /// Traefik's words for objects that lead back to themselves. Where a circle is entered makes no difference: it is told
 /// from the first of its names on.
 pub(super) fn circle<'a>(kind: &str, names: impl Iterator<Item = &'a str>) -> Reason {
@@ -228,7 +225,7 @@ impl Built {
             Ok(Some(_)) => return None,
             Ok(None) => {}
         }
-        if open.len() >= DEPTH_MAX || !seen.insert(name) {
+        if !seen.insert(name) {
             return None;
         }
         open.push(name);

@@ -8,8 +8,8 @@ use pontoon_config::reason::Reason;
 use pontoon_middleware::{self as middleware, BuildContext, Link, Shared};
 
 use super::super::change::{Key, Kind};
-use super::super::source::{qualify, split};
-use super::built::{DEPTH_MAX, Own, Record, circle};
+use super::super::source::{abridged, qualify, split};
+use super::built::{Own, Record, circle};
 use super::{Objects, Recorder};
 
 /// Most middlewares that one name may stand for.
@@ -55,7 +55,7 @@ impl<'a> Objects<'a> {
             return;
         }
         parts.looked += 1;
-        if parts.open.len() > DEPTH_MAX || parts.looked > PARTS_MAX {
+        if parts.looked > PARTS_MAX {
             let problem = "too many chains and middlewares in one";
             let text = format!("could not instantiate middleware {name}: {problem}");
             parts.found.push(Err(text.into()));
@@ -184,6 +184,6 @@ impl<'a> Objects<'a> {
             }
             self.built.borrow_mut().warnings.insert(name.into(), warnings.into());
         }
-        (result.map_err(Reason::from), lookup.seen.into_inner())
+        (result.map_err(|error| abridged(error.into())), lookup.seen.into_inner())
     }
 }

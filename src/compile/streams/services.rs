@@ -14,13 +14,14 @@ use pontoon_tcp::{self as tcp, Transport};
 use pontoon_udp as udp;
 
 use super::super::settings::Settings;
-use super::super::source::{Objects, Source, Sources, qualify, split};
-
-/// How deep services may refer to each other.
-const DEPTH_MAX: usize = 64;
+use super::super::source::{
+    Objects, Source, Sources, abridged, is_rejected, over_budget, qualify, split,
+};
 
 /// TCP or UDP.
 pub(super) trait Protocol: Sized {
+    /// As keys of documents begin.
+    const KIND: &'static str;
     type Options;
     type Service: ?Sized;
 
@@ -109,26 +110,29 @@ impl<'a, P: Protocol> Services<'a, P> {
         self.results.borrow().get(name)?.as_ref().err().cloned()
     }
 
-    /// The service of a qualified name.
+    /// The service of a qualified name. The budget bounds the recursion.
     pub(super) fn get(&self, name: &str) -> Result<Arc<P::Service>, Reason> {
         if let Some(known) = self.results.borrow().get(name) {
             return known.clone();
         }
         {
             let stack = self.stack.borrow();
-            if stack.len() >= DEPTH_MAX || stack.iter().any(|open| open == name) {
+            if stack.iter().any(|open| open == name) {
                 let text = format!("could not build service {name}: recursion detected in {name}");
                 return Err(Reason::new(text, About::Circle));
             }
         }
         self.stack.borrow_mut().push(name.to_owned());
-        let result = self.make(name);
+        let result = self.make(name).map_err(abridged);
         self.stack.borrow_mut().pop();
         self.results.borrow_mut().insert(name.to_owned(), result.clone());
         result
     }
 
     fn make(&self, name: &str) -> Result<Arc<P::Service>, Reason> {
+        if is_rejected(self.sources, P::KIND, name) {
+            return Err(over_budget(&format!("the service \"{name}\"")));
+        }
         let (short, provider) = split(name);
         let source = self.sources.get(provider);
         let options = source.and_then(|source| P::services(source).get(short));
@@ -191,6 +195,7 @@ impl<P: Protocol> Lookup<'_, '_, P> {
 pub(super) struct OverTcp;
 
 impl Protocol for OverTcp {
+    const KIND: &'static str = "tcp/services";
     type Options = tcp::options::Service;
     type Service = dyn tcp::Service;
 
@@ -234,6 +239,7 @@ impl tcp::service::Lookup for Lookup<'_, '_, OverTcp> {
 pub(super) struct OverUdp;
 
 impl Protocol for OverUdp {
+    const KIND: &'static str = "udp/services";
     type Options = udp::options::Service;
     type Service = dyn udp::Service;
 

@@ -17,7 +17,7 @@ use pontoon_tls::Acceptance;
 use super::super::certificate_names::no_certificate;
 use super::super::models::default_entry_points;
 use super::super::object_report::{ObjectReport, RouterReport, Status, StreamServiceReport};
-use super::super::source::{qualify, split};
+use super::super::source::{abridged, is_rejected, qualify, split};
 use super::super::tls::{DEFAULT, Tls};
 use super::findings::{Context, Findings, reports};
 use super::services::{Built, MadeTransports, OverTcp, Services, Transports};
@@ -220,8 +220,9 @@ impl Work<'_> {
             rule
         } else {
             let syntax = Syntax::of(&options.rule_syntax, self.context.settings.default_syntax);
-            let rule =
-                Rule::parse(&options.rule, syntax).map_err(|error| error.of_connections())?;
+            let is_rejected = is_rejected(self.context.sources, "tcp/routers", name);
+            let parse = if is_rejected { Rule::parse_widened } else { Rule::parse };
+            let rule = parse(&options.rule, syntax).map_err(|error| error.of_connections())?;
             Arc::new(rule)
         };
         if options.tls.is_none() && rule.names_servers() {
@@ -292,7 +293,7 @@ impl Work<'_> {
         let kept = self.previous.made.get(&key).filter(|kept| Arc::ptr_eq(&kept.0, options));
         let one = kept.cloned().unwrap_or_else(|| {
             let built = middleware::build(options, name);
-            let built = built.map_err(|error| error.to_string().into());
+            let built = built.map_err(|error| abridged(error.to_string().into()));
             (options.clone(), built)
         });
         let result = one.1.clone();

@@ -14,6 +14,7 @@ pub(super) fn find(tree: &Tree, found: &mut Vec<String>) {
             found.extend(contradiction(terms));
             terms.iter().for_each(|term| find(term, found));
         }
+        Tree::Widened(_) => {}
         Tree::Any(terms) => terms.iter().for_each(|term| find(term, found)),
     }
 }

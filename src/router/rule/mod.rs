@@ -4,9 +4,13 @@
 
 mod doubts;
 mod lexer;
+mod outline;
 mod parser;
 mod tree;
+mod widened;
 
+pub use outline::Outline;
+pub(super) use parser::Precision;
 pub(super) use tree::Tree;
 
 use std::fmt;
@@ -183,7 +187,12 @@ pub enum SyntaxError {
 impl Rule {
     /// Parses `text`. Depth and size of the result are limited.
     pub fn parse(text: &str, syntax: Syntax) -> Result<Self, RuleError> {
-        Ok(Self { tree: parse(text, syntax)? })
+        Ok(Self { tree: parse(text, syntax, Precision::Exact)? })
+    }
+
+    /// A rule without regular expressions that matches at least what `text` does.
+    pub fn parse_widened(text: &str, syntax: Syntax) -> Result<Self, RuleError> {
+        Ok(Self { tree: parse(text, syntax, Precision::Widened)? })
     }
 
     pub fn matches(&self, target: &Target<'_>) -> bool {
@@ -234,11 +243,15 @@ impl Rule {
 }
 
 /// Parses `text`. Depth and size of the result are limited.
-pub(super) fn parse<M: Asks>(text: &str, syntax: Syntax) -> Result<Tree<M>, RuleError> {
+pub(super) fn parse<M: Asks>(
+    text: &str,
+    syntax: Syntax,
+    precision: Precision,
+) -> Result<Tree<M>, RuleError> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(RuleError::TooLong { start: text.chars().take(64).collect() });
     }
-    parser::parse(text, syntax).map_err(|error| error.of_rule(text))
+    parser::parse(text, syntax, precision).map_err(|error| error.of_rule(text))
 }
 
 #[cfg(test)]

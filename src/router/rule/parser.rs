@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::marker::PhantomData;
 
 use super::lexer::{Lexer, Token};
-use super::{Asks, RuleError, Syntax, SyntaxError, Tree};
+use super::{Asks, RuleError, Syntax, SyntaxError, Tree, widened};
 use crate::matcher::MatcherError;
 
 /// Limit of nested parentheses.
@@ -15,6 +15,13 @@ const PATTERNS_MAX: usize = 128;
 
 /// What can make a program long; expressions without are not counted.
 const REPEATING: [char; 7] = ['{', '[', '(', '*', '+', '?', '\\'];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Precision {
+    Exact,
+    /// See [`widened`].
+    Widened,
+}
 
 /// A mistake, before the rule's text is added.
 pub(super) enum Error {
@@ -39,10 +46,23 @@ impl From<SyntaxError> for Error {
 }
 
 /// Reads the whole of `text`.
-pub(super) fn parse<M: Asks>(text: &str, syntax: Syntax) -> Result<Tree<M>, Error> {
+pub(super) fn parse<M: Asks>(
+    text: &str,
+    syntax: Syntax,
+    precision: Precision,
+) -> Result<Tree<M>, Error> {
     let mut lexer = Lexer::new(text);
     let (column, token) = lexer.next()?;
-    let mut parser = Parser { lexer, token, column, syntax, patterns: 0, asks: PhantomData };
+    let mut parser = Parser {
+        lexer,
+        token,
+        column,
+        syntax,
+        precision,
+        patterns: 0,
+        paths: 0,
+        asks: PhantomData,
+    };
     let tree = parser.alternatives(false, 0)?;
     match parser.token {
         Token::End => Ok(tree),
@@ -55,7 +75,9 @@ struct Parser<'a, M> {
     token: Token<'a>,
     column: usize,
     syntax: Syntax,
+    precision: Precision,
     patterns: usize,
+    paths: usize,
     asks: PhantomData<M>,
 }
 
@@ -107,6 +129,15 @@ impl<'a, M: Asks> Parser<'a, M> {
         self.advance()?;
         self.expect(&Token::Open, "'('")?;
         let arguments = self.arguments()?;
+        if self.precision == Precision::Widened {
+            let is_path = definition.name.starts_with("Path");
+            self.paths += if is_path { arguments.len() } else { 0 };
+            if is_path && self.paths > widened::PATHS_MAX || definition.is_pattern && negated {
+                return Ok(widened::anything());
+            } else if definition.is_pattern {
+                return Ok(widened::matcher(definition.name, &arguments, self.syntax));
+            }
+        }
         if definition.is_pattern {
             self.patterns += arguments.iter().filter(|text| text.contains(REPEATING)).count();
             if self.patterns > PATTERNS_MAX {

@@ -4,13 +4,15 @@ use super::Asks;
 use crate::matcher::Matcher;
 
 /// Matchers and how they are joined. Groups of a kind are flattened into their parent, and a group has at least two
-/// members, so the depth is at most that of the parentheses.
+/// members (or none, in a widened rule), so the depth is at most that of the parentheses.
 #[derive(Debug)]
 pub(crate) enum Tree<M = Matcher> {
     Is(M),
     IsNot(M),
     All(Box<[Self]>),
     Any(Box<[Self]>),
+    /// Stands for a pattern. Nobody has written its hosts, so they get no certificates and no TLS options.
+    Widened(Box<Self>),
 }
 
 impl<M: Asks> Tree<M> {
@@ -18,7 +20,7 @@ impl<M: Asks> Tree<M> {
     pub(crate) fn all(terms: Vec<Self>) -> Self {
         Self::group(terms, Self::All, |term| match term {
             Self::All(inner) => Ok(inner),
-            Self::Is(_) | Self::IsNot(_) | Self::Any(_) => Err(term),
+            Self::Is(_) | Self::IsNot(_) | Self::Any(_) | Self::Widened(_) => Err(term),
         })
     }
 
@@ -26,7 +28,7 @@ impl<M: Asks> Tree<M> {
     pub(crate) fn any(terms: Vec<Self>) -> Self {
         Self::group(terms, Self::Any, |term| match term {
             Self::Any(inner) => Ok(inner),
-            Self::Is(_) | Self::IsNot(_) | Self::All(_) => Err(term),
+            Self::Is(_) | Self::IsNot(_) | Self::All(_) | Self::Widened(_) => Err(term),
         })
     }
 
@@ -58,6 +60,7 @@ impl<M: Asks> Tree<M> {
             Self::IsNot(matcher) => Self::Is(matcher),
             Self::All(terms) => Self::Any(negate(terms)),
             Self::Any(terms) => Self::All(negate(terms)),
+            Self::Widened(_) => super::widened::anything(),
         }
     }
 
@@ -67,6 +70,7 @@ impl<M: Asks> Tree<M> {
             Self::IsNot(matcher) => !matcher.matches(target),
             Self::All(terms) => terms.iter().all(|term| term.matches(target)),
             Self::Any(terms) => terms.iter().any(|term| term.matches(target)),
+            Self::Widened(inner) => inner.matches(target),
         }
     }
 
@@ -82,6 +86,7 @@ impl<M: Asks> Tree<M> {
                 matcher.matches(target).then(|| format!("!{matcher} does not match"))
             }
             Self::All(terms) => terms.iter().find_map(|term| term.refusal(target)),
+            Self::Widened(inner) => inner.refusal(target),
             Self::Any(terms) => {
                 let mut reasons = Vec::new();
                 for term in terms {
@@ -99,7 +104,7 @@ impl<M: Asks> Tree<M> {
     pub(crate) fn visit_positive<'a>(&'a self, visit: &mut impl FnMut(&'a M)) {
         match self {
             Self::Is(matcher) => visit(matcher),
-            Self::IsNot(_) => {}
+            Self::IsNot(_) | Self::Widened(_) => {}
             Self::All(terms) | Self::Any(terms) => {
                 for term in terms {
                     term.visit_positive(visit);
@@ -112,6 +117,7 @@ impl<M: Asks> Tree<M> {
     pub(crate) fn has(&self, wanted: &impl Fn(&M) -> bool) -> bool {
         match self {
             Self::Is(matcher) | Self::IsNot(matcher) => wanted(matcher),
+            Self::Widened(_) => false,
             Self::All(terms) | Self::Any(terms) => terms.iter().any(|term| term.has(wanted)),
         }
     }
@@ -122,6 +128,7 @@ impl<M: Asks> Tree<M> {
         match self {
             Self::Is(matcher) => key(matcher).map(|key| vec![key]),
             Self::IsNot(_) => None,
+            Self::Widened(inner) => inner.required(key),
             Self::All(terms) => {
                 terms.iter().filter_map(|term| term.required(key)).min_by_key(Vec::len)
             }

@@ -8,7 +8,7 @@ mod table;
 use std::net::IpAddr;
 
 use super::options::length_of;
-use super::rule::{RuleError, Syntax, Tree, parse};
+use super::rule::{Precision, RuleError, Syntax, Tree, parse};
 use matcher::{Matcher, Name};
 
 pub use matcher::names as matchers;
@@ -35,7 +35,12 @@ pub struct Rule {
 impl Rule {
     /// Parses `text`. Depth and size of the result are limited.
     pub fn parse(text: &str, syntax: Syntax) -> Result<Self, RuleError> {
-        Ok(Self { tree: parse(text, syntax)? })
+        Ok(Self { tree: parse(text, syntax, Precision::Exact)? })
+    }
+
+    /// A rule without regular expressions that matches at least what `text` does.
+    pub fn parse_widened(text: &str, syntax: Syntax) -> Result<Self, RuleError> {
+        Ok(Self { tree: parse(text, syntax, Precision::Widened)? })
     }
 
     pub fn matches(&self, target: &Target<'_>) -> bool {

@@ -13,7 +13,7 @@ pub(crate) use hrw::Hrw;
 
 pub(crate) use load::{InFlight, Load};
 
-pub use wrr::Wrr;
+pub use wrr::{TURNS_MAX, Wrr};
 
 /// What a balancer chooses from: a server, or a service of a weighted one.
 #[derive(Debug, Clone)]

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::{Balancer, Member, Phases};
 
 /// Turns of a round, at most (more only where there are more members). Larger sums of weights are scaled down to it.
-const TURNS_MAX: u64 = 16_384;
+pub const TURNS_MAX: u64 = 16_384;
 
 pub struct Wrr {
     /// Name, weight after scaling, and phase at the start of a round.
