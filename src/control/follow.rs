@@ -1,25 +1,37 @@
 //! The log to the plan: compiles what is in force and swaps it in, on every peer alike.
 
+mod documents;
+mod last_good;
+mod marker;
+mod recovery;
+mod retry;
+mod stale;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use pontoon_base::task::Group;
-use pontoon_cluster::{Document, Documents, Revision, is_internal};
-use pontoon_compile::{Compiled, HINTS_MAX, Settings, Source, Sources, Status, compile};
+use pontoon_cluster::{Documents, Revision};
+use pontoon_compile::{Compiled, HINTS_MAX, Settings, Sources, Status, compile};
 use pontoon_config::reason::Reason;
 use pontoon_plan::{self as plan, Plan};
 use pontoon_service::health::Checker;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::task::{JoinError, JoinHandle};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
+use self::documents::{same, updated};
+use self::recovery::Recovery;
 use super::acme::Answers;
 use super::documents::Store;
 use super::servers::Obeyed;
 use super::{maintenance, record_limits};
+
+pub use stale::Stale;
 
 /// Longest wait for requests to end that began under an older plan; those that take longer pay for it themselves.
 const RETIRE_MAX: Duration = Duration::from_mins(1);
@@ -28,7 +40,9 @@ const RETIRE_LOOK: Duration = Duration::from_millis(100);
 /// What is in force on this peer.
 #[derive(Clone, Default)]
 pub struct InForce {
+    /// The newest revision that has been handled. The plan is that of this revision, unless it is `stale`.
     pub revision: Revision,
+    pub stale: Option<Stale>,
     pub compiled: Arc<Compiled>,
     pub sources: Arc<Sources>,
     /// How long the compilation took.
@@ -98,6 +112,23 @@ pub struct Follower {
     checkers: HashMap<usize, (Arc<Checker>, CancellationToken)>,
     /// Lines that were logged last, so that each is logged once.
     told: HashSet<Reason>,
+    recovery: Option<Recovery>,
+    /// When to compile stored documents that are held back.
+    retry_at: Option<Instant>,
+    /// The first compilation, if the start has not waited for it.
+    unfinished: Option<Compilation>,
+}
+
+type Output = (Arc<Sources>, Arc<Compiled>);
+
+/// A compilation on a blocking thread.
+struct Compilation {
+    task: JoinHandle<Output>,
+    started: Instant,
+    stored: Arc<Documents>,
+    /// What is compiled: `stored`, or the last good documents.
+    documents: Arc<Documents>,
+    stale: Option<Stale>,
 }
 
 impl Follower {
@@ -116,31 +147,54 @@ impl Follower {
             full_records: record_limits::Warnings::default(),
             checkers: HashMap::new(),
             told: HashSet::new(),
+            recovery: None,
+            retry_at: None,
+            unfinished: None,
         }
     }
 
-    /// Compiles what the store holds now, before anything is served.
+    /// Compiles what the store holds now, before anything is served, for at most `plan.startupTimeout`.
     pub async fn first(&mut self) {
-        self.apply().await;
+        self.recovery = Recovery::open(self.store.replica(), &self.tasks).await;
+        if let Some(mut compilation) = self.begin().await {
+            match timeout_at(self.slow_from(&compilation), &mut compilation.task).await {
+                Ok(result) => self.activate(compilation, result),
+                Err(_) => self.unfinished = Some(compilation),
+            }
+        }
+        let now = self.shown.now.load_full();
+        if now.plans == 0 {
+            let compiled = Arc::new(stale::placeholder(&self.settings));
+            self.plan.store(compiled.plan.clone());
+            let stale = self.unfinished.as_ref().map(|_| Stale::Compiling).or(now.stale);
+            self.publish(InForce { stale, compiled, ..InForce::default() });
+        }
     }
 
     /// Follows until the group ends.
     pub async fn run(mut self) {
         let stop = self.tasks.stop_token();
         let (mut watch, mut plugins) = (self.store.watch(), self.settings.plugins.watch());
-        loop {
+        if let Some(compilation) = self.unfinished.take() {
+            self.finish(compilation).await;
+        }
+        while !stop.is_cancelled() {
             watch.borrow_and_update();
-            self.apply().await;
+            if let Some(compilation) = self.begin().await {
+                self.finish(compilation).await;
+            }
             tokio::select! {
                 () = stop.cancelled() => return,
                 changed = watch.changed() => if changed.is_err() { return },
                 Ok(()) = plugins.changed() => {}
+                () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)), if self.retry_at.is_some() => {}
             }
         }
     }
 
-    async fn apply(&mut self) {
-        let documents = self.store.documents();
+    /// Applies what needs no new plan, and starts a compilation if one is due.
+    async fn begin(&mut self) -> Option<Compilation> {
+        let stored = self.store.documents();
         // Before the revision is told: whoever waits for it wants these to be there.
         if !self.store.index().is_current(self.store.replica()) {
             let store = self.store.clone();
@@ -148,57 +202,117 @@ impl Follower {
         }
         self.answers.follow(self.store.inventory().state());
         self.full_records.follow(&self.store.replica().records());
-        let before = self.shown.now.load_full();
-        if !self.maintenance.follow(&documents, &self.settings)
-            && before.plans > 0
-            && same(&documents, &self.documents)
-            && before.compiled.has_plugins_of(&self.settings)
-        {
-            if self.obeyed.differs(&documents) {
-                self.obeyed.enforce(&documents, &before.compiled.report);
-            }
-            // A revision without a change of a document: what is in force is in force at that revision, too.
-            if documents.revision > before.revision {
-                let now = InForce { revision: documents.revision, ..InForce::clone(&before) };
-                self.publish(now);
-            }
-            return;
-        }
-        let (settings, previous) = (self.settings.clone(), before.clone());
-        let (old, new) = (self.documents.clone(), documents.clone());
-        let started = Instant::now();
-        let work = move || {
-            let sources = Arc::new(updated(&previous.sources, &old, &new));
-            let compiled = Arc::new(compile(&sources, &settings, &previous.compiled));
-            (sources, compiled)
+        let hold = match &mut self.recovery {
+            Some(recovery) => recovery.hold(&stored, &self.settings).await,
+            None => None,
         };
-        let (sources, compiled) = match tokio::task::spawn_blocking(work).await {
+        self.retry_at = hold.as_ref().and_then(|hold| hold.until);
+        let stale = hold.as_ref().map(|hold| hold.stale);
+        let wanted = hold.map_or_else(|| Some(stored.clone()), |hold| hold.fallback);
+        let before = self.shown.now.load_full();
+        let Some(documents) = wanted.filter(|wanted| {
+            self.maintenance.follow(&stored, &self.settings)
+                || before.plans == 0
+                || !same(wanted, &self.documents)
+                || !before.compiled.has_plugins_of(&self.settings)
+        }) else {
+            self.keep_plan(&stored, stale);
+            return None;
+        };
+        if let Some(recovery) = &mut self.recovery {
+            recovery.mark_compiling(&documents, false).await;
+        }
+        let (settings, old, new) =
+            (self.settings.clone(), self.documents.clone(), documents.clone());
+        let started = Instant::now();
+        let task = tokio::task::spawn_blocking(move || {
+            let sources = Arc::new(updated(&before.sources, &old, &new));
+            let compiled = Arc::new(compile(&sources, &settings, &before.compiled));
+            (sources, compiled)
+        });
+        Some(Compilation { task, started, stored, documents, stale })
+    }
+
+    fn keep_plan(&mut self, stored: &Arc<Documents>, stale: Option<Stale>) {
+        let before = self.shown.now.load_full();
+        if self.obeyed.differs(stored) {
+            self.obeyed.enforce(stored, &before.compiled.report);
+        }
+        if stale.is_none()
+            && let Some(recovery) = self.recovery.as_mut().filter(|it| it.is_recovering())
+        {
+            recovery.mark_good(stored);
+        }
+        let revision = stored.revision.max(before.revision);
+        if (revision, stale) != (before.revision, before.stale) {
+            self.publish(InForce { revision, stale, ..InForce::clone(&before) });
+        }
+    }
+
+    fn slow_from(&self, compilation: &Compilation) -> Instant {
+        compilation.started + self.settings.startup_timeout
+    }
+
+    async fn finish(&mut self, mut compilation: Compilation) {
+        let (stop, slow_from, mut is_slow) =
+            (self.tasks.stop_token(), self.slow_from(&compilation), false);
+        loop {
+            tokio::select! {
+                result = &mut compilation.task => return self.activate(compilation, result),
+                () = sleep_until(slow_from), if !is_slow => is_slow = true,
+                () = stop.cancelled() => break,
+            }
+            if let Some(recovery) = &mut self.recovery {
+                recovery.mark_compiling(&compilation.documents, is_slow).await;
+            }
+        }
+        if let Some(recovery) = &self.recovery {
+            recovery.mark_interrupted(&compilation.documents, is_slow);
+        }
+    }
+
+    fn activate(&mut self, compilation: Compilation, result: Result<Output, JoinError>) {
+        let Compilation { started, stored, documents, stale, .. } = compilation;
+        let (sources, compiled) = match result {
             Ok(done) => done,
             Err(error) => {
                 error!(%error, "compiling the configuration failed; the last plan stays active");
                 return;
             }
         };
-        let took = started.elapsed();
-        self.obeyed.enforce(&documents, &compiled.report);
+        let (took, before) = (started.elapsed(), self.shown.now.load_full());
+        self.obeyed.enforce(&stored, &compiled.report);
         self.plan.store(compiled.plan.clone());
         self.tasks.spawn(retire(before.compiled.plan.clone()));
         self.watch_health(&compiled.checkers);
         self.tell(&compiled, documents.revision, took);
-        self.documents = documents.clone();
-        let now = InForce {
-            revision: documents.revision,
-            compiled,
-            sources,
-            took,
-            plans: before.plans + 1,
-        };
-        self.publish(now);
+        if let Some(recovery) = &mut self.recovery {
+            recovery.mark_good(&documents);
+        }
+        self.documents = documents;
+        let (revision, plans) = (stored.revision, before.plans + 1);
+        self.publish(InForce { revision, stale, compiled, sources, took, plans });
     }
 
     /// Shows it here, and tells the other peers: revision and digest are always told together.
-    fn publish(&self, now: InForce) {
-        let revision = now.revision;
+    fn publish(&self, mut now: InForce) {
+        // A peer is ready once it has handled the newest revision, which one with nothing to serve must not be.
+        if now.stale.is_some() && now.sources.is_empty() {
+            now.revision = self.documents.revision;
+        }
+        match now.stale {
+            unchanged if unchanged == self.shown.now.load().stale => {}
+            Some(stale) => {
+                error!(reason = %stale, remedy = stale.remedy(), "this peer does not serve the current configuration");
+            }
+            None => info!("this peer serves the current configuration again"),
+        }
+        // Whoever waits for a revision must not be told that a stale plan has it. To peers, 0 would mean the applied revision.
+        let revision = if now.stale.is_some() {
+            self.documents.revision.max(Revision(1))
+        } else {
+            now.revision
+        };
         let digest = now.compiled.digest.to_string();
         self.shown.now.store(Arc::new(now));
         if let Some(cluster) = self.store.cluster() {
@@ -268,49 +382,4 @@ async fn retire(plan: Arc<Plan>) {
         tokio::time::sleep(RETIRE_LOOK).await;
     }
     drop(tokio::task::spawn_blocking(move || drop(plan)).await);
-}
-
-/// The documents that hold configuration.
-fn configuration(documents: &Documents) -> impl Iterator<Item = (&String, &Arc<Document>)> {
-    documents.documents.iter().filter(|(name, _)| !is_internal(name))
-}
-
-fn same(a: &Documents, b: &Documents) -> bool {
-    let (mut one, mut other) = (configuration(a), configuration(b));
-    loop {
-        match (one.next(), other.next()) {
-            (None, None) => return true,
-            (Some((name, one)), Some((other_name, other)))
-                if name == other_name
-                    && (Arc::ptr_eq(one, other) || one.revision == other.revision) => {}
-            _ => return false,
-        }
-    }
-}
-
-/// The sources with what has changed between two states of the documents.
-fn updated(sources: &Sources, before: &Documents, now: &Documents) -> Sources {
-    let empty = Document::default();
-    let mut next = Sources::new();
-    for (provider, document) in configuration(now) {
-        let old = before.documents.get(provider);
-        let source = sources.get(provider.as_str());
-        let source = match (old, source) {
-            (Some(old), Some(source)) if Arc::ptr_eq(old, document) => source.clone(),
-            (old, source) => {
-                let old = old.map_or(&empty, |old| old);
-                let nothing = Source::default();
-                let source = source.map_or(&nothing, |source| source);
-                Arc::new(source.with(changes(old, document)))
-            }
-        };
-        next.insert(provider.as_str().into(), source);
-    }
-    next
-}
-
-/// Entries that differ: key, and what it holds now.
-fn changes<'a>(old: &'a Document, new: &'a Document) -> Vec<(&'a str, Option<&'a [u8]>)> {
-    let found = old.entries.differences(&new.entries, |a, b| a.bytes == b.bytes);
-    found.into_iter().map(|one| (&**one.key, one.new.map(|entry| &*entry.bytes))).collect()
 }

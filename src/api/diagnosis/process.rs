@@ -1,4 +1,4 @@
-//! What a restart of this process would apply or lose, and what its state has no room for.
+//! What a restart of this process would apply or lose, whether its plan is stale, and what its state has no room for.
 
 use pontoon_cluster::PEOPLE;
 use pontoon_control::record_limits;
@@ -32,5 +32,12 @@ pub(super) fn look(parts: &Parts) -> Vec<Finding> {
             "Delete those that are no longer needed.".to_owned(),
         )
     });
-    restart.into_iter().chain(volatile).chain(full).collect()
+    let stale = parts.readiness.view.load().stale.map(|stale| {
+        Finding::new(Severity::Bad, "peers", &parts.name, "stale-plan").saying(
+            format!("{} does not serve the current configuration", parts.name),
+            stale.to_string(),
+            stale.remedy().to_owned(),
+        )
+    });
+    stale.into_iter().chain(restart).chain(volatile).chain(full).collect()
 }

@@ -1,0 +1,120 @@
+//! The documents of an earlier plan. They come from the replicated history; only when that no longer reaches back far enough
+//! does a peer keep an encrypted copy in `dataDir`.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use pontoon_cluster::{Cluster, Document, Documents, Entry, Replica, Revision};
+
+use super::documents::configuration;
+
+const NAME: &str = "plan-last-good";
+
+/// The configuration as of `revision`, or `stored` if that is not newer.
+pub(super) fn from_history(
+    replica: &Replica,
+    stored: &Documents,
+    revision: Revision,
+) -> Option<Documents> {
+    let mut documents = BTreeMap::new();
+    for (name, document) in configuration(stored) {
+        if document.revision <= revision {
+            documents.insert(name.clone(), document.clone());
+            continue;
+        }
+        let entries = replica.document_at(name, revision).ok()?;
+        if !entries.is_empty() {
+            documents.insert(name.clone(), Arc::new(Document { revision, entries }));
+        }
+    }
+    Some(Documents { revision: revision.min(stored.revision), documents })
+}
+
+/// Whether [`from_history`] would succeed.
+pub(super) fn is_in_history(replica: &Replica, stored: &Documents, revision: Revision) -> bool {
+    configuration(stored)
+        .all(|(name, it)| it.revision <= revision || replica.changes_since(name, revision).is_ok())
+}
+
+/// Name, revision and entries of each document.
+type Content = Vec<(String, Revision, Vec<(String, String)>)>;
+
+/// The encrypted copy. Its methods block.
+pub(super) struct Snapshot {
+    directory: PathBuf,
+    key: LessSafeKey,
+}
+
+impl Snapshot {
+    pub(super) fn of(cluster: &Cluster) -> Option<Self> {
+        Self::new(cluster.data_dir().to_owned(), &cluster.derived_key("last good plan").ok()?)
+    }
+
+    fn new(directory: PathBuf, key: &[u8; 32]) -> Option<Self> {
+        Some(Self { directory, key: LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).ok()?) })
+    }
+
+    /// Not synced: a torn file fails authentication.
+    pub(super) fn save(&self, documents: &Documents) -> io::Result<()> {
+        let entry = |(key, entry): (&Arc<str>, &Entry)| {
+            (key.to_string(), String::from_utf8_lossy(&entry.bytes).into_owned())
+        };
+        let content: Content = configuration(documents)
+            .map(|(name, it)| (name.clone(), it.revision, it.entries.iter().map(entry).collect()))
+            .collect();
+        let (nonce, mut bytes) = (rand::random::<[u8; NONCE_LEN]>(), serde_json::to_vec(&content)?);
+        let revision = Aad::from(documents.revision.0.to_be_bytes());
+        self.key
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), revision, &mut bytes)
+            .map_err(io::Error::other)?;
+        let mut file = tempfile::NamedTempFile::new_in(&self.directory)?;
+        file.write_all(&nonce)?;
+        file.write_all(&bytes)?;
+        file.persist(self.directory.join(NAME))?;
+        Ok(())
+    }
+
+    /// `None` unless it holds exactly this revision.
+    pub(super) fn load(&self, revision: Revision) -> Option<Documents> {
+        let mut bytes = std::fs::read(self.directory.join(NAME)).ok()?;
+        let (nonce, sealed) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let plain =
+            self.key.open_in_place(nonce, Aad::from(revision.0.to_be_bytes()), sealed).ok()?;
+        let content: Content = serde_json::from_slice(plain).ok()?;
+        let documents = content.into_iter().map(|(name, revision, entries)| {
+            let entries = entries
+                .into_iter()
+                .map(|(key, text)| (key.into(), Entry { revision, bytes: text.into() }));
+            (name, Arc::new(Document { revision, entries: entries.collect() }))
+        });
+        Some(Documents { revision, documents: documents.collect() })
+    }
+
+    pub(super) fn remove(&self) {
+        drop(std::fs::remove_file(self.directory.join(NAME)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_is_encrypted_and_opens_only_with_its_key_and_revision() {
+        let (directory, revision) = (tempfile::tempdir().unwrap(), Revision(7));
+        let snapshot = |key| Snapshot::new(directory.path().to_owned(), &[key; 32]).unwrap();
+        let entries =
+            [("http/middlewares/m".into(), Entry { revision, bytes: "password".into() })].into();
+        let documents = [("file".to_owned(), Arc::new(Document { revision, entries }))].into();
+        let documents = Documents { revision, documents };
+        snapshot(1).save(&documents).unwrap();
+        let bytes = std::fs::read(directory.path().join(NAME)).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains("password"));
+        assert_eq!(snapshot(1).load(revision), Some(documents));
+        assert_eq!((snapshot(2).load(revision), snapshot(1).load(Revision(8))), (None, None));
+    }
+}

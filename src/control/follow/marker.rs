@@ -1,0 +1,134 @@
+//! A file in `dataDir` that tells the next process whether this one died while compiling.
+//!
+//! It is never synced: the page cache outlives a process, and a power cut is not the configuration's fault. It is overwritten in
+//! place, which needs no free space.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_base::task::Group;
+use pontoon_cluster::Revision;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use tokio::sync::watch;
+use tracing::warn;
+
+const NAME: &str = "plan-marker";
+const BYTES: usize = 256;
+/// How long a stalled disk may delay a compilation.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// What is true if the process ends now.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Record {
+    /// The last revision that compiled.
+    pub(super) good: Revision,
+    /// The last revision that did not.
+    pub(super) failed: Revision,
+    /// Processes in a row that ended while compiling it, or one before it.
+    pub(super) crashes: u32,
+    /// Those that then ended while compiling the good revision.
+    pub(super) fallback_crashes: u32,
+    /// The compilation took longer than a start waits.
+    pub(super) is_slow: bool,
+}
+
+pub(super) struct Marker {
+    wanted: watch::Sender<Record>,
+    written: watch::Receiver<Record>,
+}
+
+impl Marker {
+    /// With the record of the last process.
+    pub(super) async fn open(directory: &Path, tasks: &Group) -> (Self, Record) {
+        let path = directory.join(NAME);
+        let source = path.clone();
+        let record = tokio::task::spawn_blocking(move || read(&source))
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_default();
+        let ((wanted, requests), (done, written)) =
+            (watch::channel(record), watch::channel(record));
+        tasks.spawn(write_all(Arc::new(path), requests, done));
+        (Self { wanted, written }, record)
+    }
+
+    pub(super) fn set(&self, record: Record) {
+        self.wanted.send_replace(record);
+    }
+
+    /// Waits until the last record is written, or has failed.
+    pub(super) async fn flush(&mut self) {
+        let wanted = *self.wanted.borrow();
+        drop(tokio::time::timeout(WRITE_TIMEOUT, self.written.wait_for(|it| *it == wanted)).await);
+    }
+}
+
+/// A file that cannot be written may be long outdated, and is ignored.
+fn read(path: &Path) -> Option<Record> {
+    let mut bytes = [0; BYTES];
+    File::options().read(true).write(true).open(path).ok()?.read_exact_at(&mut bytes, 0).ok()?;
+    let record = serde_json::from_slice(bytes.split(|byte| *byte == b'\n').next()?).ok()?;
+    (encode(record).ok()? == bytes).then_some(record)
+}
+
+/// A line of JSON, and its checksum.
+fn encode(record: Record) -> io::Result<Vec<u8>> {
+    let json = serde_json::to_string(&record)?;
+    let text = format!("{json}\n{}", pontoon_base::hex::lower(&Sha256::digest(&json)));
+    Ok(format!("{text:BYTES$}").into_bytes())
+}
+
+fn write(path: &Path, record: Record) -> io::Result<()> {
+    let bytes = encode(record)?;
+    File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)?
+        .write_all_at(&bytes, 0)
+}
+
+/// Ends after the last record, when the [`Marker`] is dropped.
+async fn write_all(
+    path: Arc<PathBuf>,
+    mut requests: watch::Receiver<Record>,
+    done: watch::Sender<Record>,
+) {
+    let mut is_failing = false;
+    while requests.changed().await.is_ok() {
+        let (record, target) = (*requests.borrow_and_update(), path.clone());
+        let Ok(result) = tokio::task::spawn_blocking(move || write(&target, record)).await else {
+            return;
+        };
+        if !is_failing && let Err(error) = &result {
+            warn!(%error, path = %path.display(), "a crash while compiling would not be detected: make this file writable");
+        }
+        is_failing = result.is_err();
+        done.send_replace(record);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_record_is_read_back_unless_it_is_damaged() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (good, crashes) = (Revision(u64::MAX), u32::MAX);
+        let record =
+            Record { good, failed: good, crashes, fallback_crashes: crashes, is_slow: false };
+        write(file.path(), record).unwrap();
+        assert_eq!(read(file.path()), Some(record));
+        file.as_file().write_all_at(b"0", 10).unwrap();
+        assert_eq!(read(file.path()), None);
+    }
+}

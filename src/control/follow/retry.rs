@@ -1,0 +1,113 @@
+//! When a peer that died while compiling tries again. It cannot know whether the configuration was the cause, so it goes by the
+//! number of crashes in a row, and by the size of the change.
+
+use std::time::Duration;
+
+use pontoon_base::backoff::Backoff;
+use pontoon_cluster::{Document, Documents, Entry};
+use pontoon_compile::Settings;
+use pontoon_compile::budget::entry_bytes;
+
+use super::documents::configuration;
+
+/// A change that adds this much is a likely cause of a crash.
+const LARGE_BYTES: u64 = 16 << 20;
+pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_hours(1));
+
+/// The estimated memory that documents add to the last good plan, and take from it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Growth {
+    added: u64,
+    removed: u64,
+}
+
+impl Growth {
+    /// Decodes one entry at a time, since all of them together may be what does not fit.
+    pub(super) fn between(good: &Documents, new: &Documents, settings: &Settings) -> Self {
+        let (mut growth, empty) = (Self::default(), Document::default());
+        for (provider, document) in configuration(new) {
+            let old = good.documents.get(provider).map_or(&empty, |old| old);
+            for found in old.entries.differences(&document.entries, |a, b| a.bytes == b.bytes) {
+                let bytes =
+                    |entry: &Entry| entry_bytes(settings, provider, found.key, &entry.bytes);
+                growth.added += found.new.map_or(0, bytes);
+                growth.removed += found.old.map_or(0, bytes);
+            }
+        }
+        growth
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Evidence {
+    /// In a row.
+    pub(super) crashes: u32,
+    pub(super) was_slow: bool,
+    pub(super) has_fallback: bool,
+    /// Of the documents that were being compiled.
+    pub(super) failed: Growth,
+    /// Of the stored ones, if they have changed since.
+    pub(super) changed: Option<Growth>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Retry {
+    Now,
+    AfterBackoff,
+    AfterCorrection,
+}
+
+impl Evidence {
+    pub(super) fn retry(self) -> Retry {
+        let Self { crashes, was_slow, has_fallback, failed, changed } = self;
+        let saved = changed.map_or(0, |now| {
+            (failed.added + now.removed).saturating_sub(now.added + failed.removed)
+        });
+        let is_large = failed.added >= LARGE_BYTES;
+        let may_succeed =
+            if is_large { saved > failed.added / 10 } else { crashes == 2 || changed.is_some() };
+        if saved > failed.added / 2 || crashes == 1 && !(has_fallback && (is_large || was_slow)) {
+            Retry::Now
+        } else if crashes == 1 || may_succeed {
+            Retry::AfterBackoff
+        } else {
+            Retry::AfterCorrection
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Retry::{AfterBackoff, AfterCorrection, Now};
+    use super::*;
+
+    #[test]
+    fn chance_is_ruled_out_quickly_and_only_a_correction_risks_another_crash() {
+        let growth =
+            |(added, removed): (u64, u64)| Growth { added: added << 20, removed: removed << 20 };
+        // Crashes, MiB that the failed change added, and MiB that the stored documents add and remove.
+        for (crashes, failed, changed, retry) in [
+            (1, 1, None, Now),
+            (2, 1, None, AfterBackoff),
+            (3, 1, None, AfterCorrection),
+            (3, 1, Some((2, 0)), AfterBackoff),
+            (9, 1, Some((0, 0)), Now),
+            (1, 500, None, AfterBackoff),
+            (2, 500, None, AfterCorrection),
+            (2, 500, Some((501, 2)), AfterCorrection),
+            (2, 500, Some((400, 0)), AfterBackoff),
+            (9, 500, Some((1, 0)), Now),
+            (9, 500, Some((500, 300)), Now),
+        ] {
+            let (failed, changed) = (growth((failed, 0)), changed.map(growth));
+            let evidence =
+                Evidence { crashes, was_slow: false, has_fallback: true, failed, changed };
+            assert_eq!(evidence.retry(), retry, "{evidence:?}");
+        }
+        let slow = Evidence { crashes: 1, was_slow: true, ..Evidence::default() };
+        assert_eq!(
+            (slow.retry(), Evidence { has_fallback: true, ..slow }.retry()),
+            (Now, AfterBackoff)
+        );
+    }
+}
