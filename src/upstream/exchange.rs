@@ -195,6 +195,16 @@ impl Server {
         &self.transport
     }
 
+    /// How many connections the calling core has opened. While this stays the same, the server has not restarted.
+    pub fn connections_opened(&self) -> u64 {
+        self.pool.opened()
+    }
+
+    /// Stops reusing the calling core's connections. If one has gone silent, the others probably have too.
+    pub fn discard_connections(&self) {
+        self.pool.discard();
+    }
+
     /// Sends a request and gives the response, its body still on the way. Where nothing was sent, as errors say, it can be
     /// sent again, to another server too.
     ///

@@ -157,6 +157,7 @@ impl Pool {
         let (stream, protocol) =
             self.target.connect(settings.dial_timeout, &settings.tls, http1_only).await?;
         let stream = settings.silence.put_on(stream);
+        home.lock().opened += 1;
         if !http1_only {
             home.lock().speaks = Some(protocol);
         }
@@ -173,6 +174,18 @@ impl Pool {
                 Ok(Lease::Http2(lease))
             }
         }
+    }
+
+    /// How many connections the calling core has opened so far.
+    pub(super) fn opened(&self) -> u64 {
+        self.local().lock().opened
+    }
+
+    /// Makes the calling core's next request open a new connection.
+    pub(super) fn discard(&self) {
+        let mut state = self.local().lock();
+        state.http1.entries.clear();
+        state.http2.clear();
     }
 
     fn local(&self) -> &Arc<Cell> {
@@ -242,6 +255,7 @@ struct State {
     watched: bool,
     /// A task closes what is above the limit.
     trimmed: bool,
+    opened: u64,
 }
 
 impl State {
@@ -253,6 +267,7 @@ impl State {
             dial: None,
             watched: false,
             trimmed: false,
+            opened: 0,
         }
     }
 
