@@ -14,8 +14,10 @@ use super::objects::Kind;
 
 /// The page size of client-go.
 const PAGE_SIZE: &str = "500";
-/// The server ends a watch after this time, just before the client's read timeout.
-const WATCH_SECONDS: &str = "290";
+/// The server ends a watch after this time, which proves that the connection works.
+const WATCH_SECONDS: &str = "20";
+/// A watch that is silent for this long is broken.
+pub(super) const WATCH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(25);
 
 /// The objects of one kind, in one namespace or in all.
 pub(super) struct Api {
@@ -85,6 +87,10 @@ impl Api {
             ("resourceVersion", resource_version),
         ];
         self.client.stream(&with_query(&self.path, &query)).await
+    }
+
+    pub(super) async fn discard_connections(&self) {
+        self.client.discard_connections().await;
     }
 
     /// Reads one object with the permission `list`, which providers need anyway.

@@ -16,11 +16,13 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 pub(super) const JSON: &str = "application/json";
-/// A connection that is silent for this long is broken: a watch sends a bookmark each minute.
-pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(295);
+/// A connection that is silent for this long is broken: the server gives up on a request after a minute.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(65);
 /// Enough for a page of 500 objects of the largest size that etcd stores by default.
 const BODY_BYTES_MAX: usize = 1 << 30;
 const RETRIES_MAX: u32 = 15;
+/// Of a read from a server that is unavailable. More would hide the outage; watchers retry by themselves.
+const OUTAGE_RETRIES_MAX: u32 = 8;
 const RETRY_DELAY_MAX: Duration = Duration::from_mins(5);
 const BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(10), RETRY_DELAY_MAX).with_jitter(Jitter::Shorter(0.5));
@@ -53,6 +55,9 @@ pub(crate) struct ApiStatus {
 #[async_trait]
 pub(super) trait Transport: Send + Sync {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, Error>;
+
+    /// Makes the next request open a new connection.
+    async fn discard_connections(&self) {}
 }
 
 /// A client of one API server. Clones share its connections.
@@ -77,6 +82,10 @@ impl Client {
 
     pub(super) async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T, Error> {
         Ok(serde_json::from_slice(&read(self.stream(target).await?).await?)?)
+    }
+
+    pub(super) async fn discard_connections(&self) {
+        self.0.discard_connections().await;
     }
 
     /// The body of a response that may never end.
@@ -104,9 +113,11 @@ impl Client {
         let mut retries = 0;
         loop {
             let (head, body) = self.0.send(request.clone()).await?.into_parts();
+            let is_outage = request.method() == Method::GET && head.status != 429;
+            let retries_max = if is_outage { OUTAGE_RETRIES_MAX } else { RETRIES_MAX };
             match head.status.as_u16() {
                 200..300 => return Ok(body),
-                429 | 503 | 504 if retries < RETRIES_MAX => drop(body),
+                429 | 503 | 504 if retries < retries_max => drop(body),
                 code => return Err(Error::Api(ApiStatus::parse(code, &read(body).await?))),
             }
             sleep(retry_delay(BACKOFF.delay(retries), &head.headers)).await;

@@ -80,14 +80,20 @@ impl client::Transport for Connection {
             request = credentials.authorize(request);
             (state.server.clone(), credentials.issued())
         };
-        let response =
-            server.open(request, READ_TIMEOUT).await.map_err(client::Error::transport)?;
+        let response = server.open(request, READ_TIMEOUT).await;
+        let response = response
+            .inspect_err(|_| server.discard_connections())
+            .map_err(client::Error::transport)?;
         if response.status() == 401
             && let Some(rejected) = issued
         {
             self.0.lock().await.config.credentials.forget(&rejected);
         }
         Ok(response)
+    }
+
+    async fn discard_connections(&self) {
+        self.0.lock().await.server.discard_connections();
     }
 }
 

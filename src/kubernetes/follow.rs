@@ -129,24 +129,39 @@ impl KubernetesProvider {
         updates: Updates,
         statuses: watch::Sender<Told>,
     ) -> Result<(), ProviderError> {
-        let mut watches = Watches::new(client, self.translate.watched(), &self.source.namespaces);
+        let mut watches = Watches::new(
+            client,
+            self.translate.watched(),
+            &self.source.namespaces,
+            updates.clone(),
+        );
         let mut objects = Arc::new(Objects::default());
-        let mut sent = Sent::new(updates);
+        let mut sent = Sent::new(updates.clone());
         let mut entries = Entries::new();
         let mut told = BTreeSet::new();
         // When the document is due, and since when something has changed.
         let mut due: Option<(Instant, Instant)> = None;
         let mut earliest = Instant::now();
+        let mut has_sent = false;
         while !sent.has_ended() {
+            if has_sent && watches.work() {
+                updates.report_success();
+            }
+            let problems: Vec<String> = watches.problems().chain(told.iter().cloned()).collect();
+            if !updates.is_probe() {
+                source_errors::note(self.translate.name(), &problems);
+            }
             let next = watches.next(Arc::make_mut(&mut objects));
             let changed = match due {
                 None => next.await,
                 Some((due, _)) => timeout_at(due, next).await.unwrap_or_default(),
             };
             let now = Instant::now();
-            let problems: Vec<String> = watches.problems().chain(told.iter().cloned()).collect();
-            source_errors::note(self.translate.name(), &problems);
-            if changed && watches.are_complete() {
+            if !watches.are_complete() {
+                due = None;
+                continue;
+            }
+            if changed {
                 let since = due.map_or(now, |(_, since)| since);
                 let settled = (now + SETTLE).min(since + SETTLE_MAX);
                 due = Some((settled.max(earliest), since));
@@ -160,7 +175,8 @@ impl KubernetesProvider {
             let Some(made) = self.make(objects.clone(), entries.clone()).await else { continue };
             entries = made.entries;
             sent.send(&entries);
-            for problem in made.problems.difference(&told) {
+            has_sent = true;
+            for problem in made.problems.difference(&told).filter(|_| !updates.is_probe()) {
                 error!(provider = self.translate.name(), "{problem}");
             }
             told = made.problems;
@@ -186,12 +202,12 @@ impl KubernetesProvider {
         made.await.ok()
     }
 
-    async fn client(&self) -> Client {
-        let mut retry = Retry::new(self.translate.name());
+    async fn client(&self, updates: &Updates) -> Client {
+        let mut retry = Retry::new(self.translate.name(), updates.clone());
         loop {
             match self.source.access.client().await {
                 Ok(client) => {
-                    retry.works();
+                    retry.reset();
                     return client;
                 }
                 Err(error) => retry.failed(&error),
@@ -208,16 +224,19 @@ impl Provider for KubernetesProvider {
     }
 
     async fn run(&self, updates: Updates, stop: CancellationToken) -> Result<(), ProviderError> {
-        let Some(client) = stop.run_until_cancelled(self.client()).await else { return Ok(()) };
+        let Some(client) = stop.run_until_cancelled(self.client(&updates)).await else {
+            return Ok(());
+        };
         let (statuses, wanted) = watch::channel(Vec::new());
         let writes = status::write(client.clone(), wanted, self.source.pace);
         let (told, made) = watch::channel(Told::default());
         let handing_on = hand_on(made, updates.clone(), statuses);
+        let is_probe = updates.is_probe();
         tokio::select! {
             () = stop.cancelled() => Ok(()),
             ended = self.follow(&client, updates, told) => ended,
             () = handing_on => Err(ProviderError::Ended),
-            () = writes => Err(ProviderError::Ended),
+            () = writes, if !is_probe => Err(ProviderError::Ended),
         }
     }
 

@@ -6,18 +6,23 @@ use bytes::BytesMut;
 use pontoon_http::Body;
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
-use super::api::{Api, DynamicObject};
+use super::api::{Api, DynamicObject, WATCH_TIMEOUT};
 use super::client::{self, ApiStatus, next_chunk};
 
 /// Far more than the largest object that the API server accepts.
 const EVENT_BYTES_MAX: usize = 64 << 20;
 /// Keeps a server that ends each watch at once from causing a busy loop.
 const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// After this many watches in a row that end at once and without an event, something else than the API server responds.
+const EMPTY_WATCHES_MAX: u32 = 3;
+const SHORT_WATCH: Duration = Duration::from_secs(1);
 /// The server no longer has the changes since the requested resource version.
 const GONE: u16 = 410;
+/// "Too large resource version": the server was restored from older data.
+const TOO_NEW: u16 = 504;
 
 #[derive(Debug)]
 pub(super) enum Event {
@@ -27,6 +32,8 @@ pub(super) enum Event {
     InitApply(DynamicObject),
     /// The list is complete: objects that it lacks are deleted.
     InitDone,
+    /// The server has accepted a watch.
+    Watching,
     Apply(DynamicObject),
     Delete(DynamicObject),
 }
@@ -42,6 +49,8 @@ pub(super) enum Error {
     Reported(#[source] ApiStatus),
     #[error("no metadata.resourceVersion in watch result (does resource support watch?)")]
     NoResourceVersion,
+    #[error("watches end at once, without any event")]
+    EmptyWatches,
 }
 
 pub(super) struct Watcher {
@@ -51,6 +60,7 @@ pub(super) struct Watcher {
     /// Where the next watch resumes.
     resource_version: String,
     next_watch: Instant,
+    empty_watches: u32,
 }
 
 enum State {
@@ -75,7 +85,14 @@ impl Watcher {
     /// An empty label `selector` selects all objects.
     pub(super) fn new(api: Api, selector: String) -> Self {
         let (state, resource_version) = (State::Unlisted, String::new());
-        Self { api, selector, state, resource_version, next_watch: Instant::now() }
+        Self {
+            api,
+            selector,
+            state,
+            resource_version,
+            next_watch: Instant::now(),
+            empty_watches: 0,
+        }
     }
 
     /// Waits for the next event. After an error the caller should back off.
@@ -96,13 +113,19 @@ impl Watcher {
                     };
                     self.list(&token).await?;
                 }
-                State::Listed => self.watch().await?,
+                State::Listed => return self.watch().await.map(|()| Event::Watching),
                 State::Watching(lines) => {
-                    let Some(line) = lines.next().await else {
-                        self.state = State::Listed;
+                    let Ok(line) = timeout(WATCH_TIMEOUT, lines.next()).await else {
+                        return Err(self.timed_out().await);
+                    };
+                    let Some(line) = line else {
+                        self.end_watch()?;
                         continue;
                     };
-                    if let Some(event) = self.decode(&line)? {
+                    self.empty_watches = 0;
+                    // As in client-go: after any error in the stream, only a new list tells what was missed.
+                    let event = self.decode(&line).inspect_err(|_| self.state = State::Unlisted);
+                    if let Some(event) = event? {
                         return Ok(event);
                     }
                 }
@@ -126,14 +149,37 @@ impl Watcher {
     async fn watch(&mut self) -> Result<(), Error> {
         sleep_until(self.next_watch).await;
         self.next_watch = Instant::now() + WATCH_INTERVAL_MIN;
-        match self.api.watch(&self.selector, &self.resource_version).await {
+        let opening = self.api.watch(&self.selector, &self.resource_version);
+        let Ok(opened) = timeout(WATCH_TIMEOUT, opening).await else {
+            return Err(self.timed_out().await);
+        };
+        match opened {
             Ok(body) => {
                 self.state = State::Watching(Lines { body, buffer: BytesMut::new() });
                 Ok(())
             }
-            Err(client::Error::Api(status)) if status.code == GONE => Err(self.reported(status)),
+            Err(client::Error::Api(status)) if matches!(status.code, GONE | TOO_NEW) => {
+                Err(self.reported(status))
+            }
             Err(error) => Err(Error::Watch(error)),
         }
+    }
+
+    fn end_watch(&mut self) -> Result<(), Error> {
+        let is_short = self.next_watch.elapsed() < SHORT_WATCH;
+        self.empty_watches = if is_short { self.empty_watches.saturating_add(1) } else { 0 };
+        if self.empty_watches >= EMPTY_WATCHES_MAX {
+            self.state = State::Unlisted;
+            return Err(Error::EmptyWatches);
+        }
+        self.state = State::Listed;
+        Ok(())
+    }
+
+    async fn timed_out(&mut self) -> Error {
+        self.state = State::Listed;
+        self.api.discard_connections().await;
+        Error::Watch(client::Error::transport(format!("no response within {WATCH_TIMEOUT:?}")))
     }
 
     /// `None` for a line that changes no object.
@@ -164,9 +210,7 @@ impl Watcher {
     }
 
     fn reported(&mut self, status: ApiStatus) -> Error {
-        if status.code == GONE {
-            self.state = State::Unlisted;
-        }
+        self.state = State::Unlisted;
         Error::Reported(status)
     }
 }
@@ -220,7 +264,12 @@ mod tests {
         let mut watcher = Watcher::new(api, "a!=b".to_owned());
         for expected in expected {
             let name = |object: DynamicObject| object.metadata["name"].as_str().unwrap().to_owned();
-            let event = match watcher.next().await {
+            let mut event = watcher.next().await;
+            while matches!(event, Ok(Event::Watching)) {
+                event = watcher.next().await;
+            }
+            let event = match event {
+                Ok(Event::Watching) => unreachable!("skipped above"),
                 Ok(Event::Init) => "init".to_owned(),
                 Ok(Event::InitApply(object)) => format!("list {}", name(object)),
                 Ok(Event::InitDone) => "done".to_owned(),
@@ -259,7 +308,8 @@ mod tests {
     #[tokio::test]
     async fn an_expired_version_or_token_starts_a_new_list() {
         let expired = format!("{}\n", json!({"type": "ERROR", "object": {"code": 410}}));
-        for (code, body) in [(200, expired), (410, String::new())] {
+        let too_new = expired.replace("410", "504");
+        for (code, body) in [(200, expired), (200, too_new), (410, String::new())] {
             let script = vec![
                 ("limit=500", 200, page("a", "")),
                 ("resourceVersion=1", code, body),

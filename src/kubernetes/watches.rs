@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use pontoon_base::backoff::Backoff;
+use pontoon_provider::Updates;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
@@ -22,11 +23,15 @@ const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 /// A watch that has gone on for so long works.
 const WORKS: Duration = Duration::from_mins(1);
+/// Every cluster has these API groups, so a 404 for one of their kinds comes from something in front of the server.
+const BUILT_IN_GROUPS: [&str; 3] = ["", "discovery.k8s.io", "networking.k8s.io"];
 
 type Seen = (usize, Result<Event, watcher::Error>);
 
 /// The watches of a provider.
 pub(crate) struct Watches {
+    client: Client,
+    updates: Updates,
     streams: SelectAll<BoxStream<'static, Seen>>,
     kinds: Vec<Watch>,
     /// Why the API could not be reached last: that is told once, and not for each kind.
@@ -47,6 +52,10 @@ struct Watch {
     is_absent: bool,
     /// It may have another version, which is watched, too.
     is_elsewhere: bool,
+    /// The server has accepted the watch, and nothing has failed since.
+    is_open: bool,
+    /// Once this kind is listed, all others have to be listed again.
+    outdates_others: bool,
 }
 
 /// Longer each time, until a watch works again.
@@ -85,26 +94,39 @@ fn events(number: usize, watcher: Watcher) -> BoxStream<'static, Seen> {
 }
 
 impl Watches {
-    pub(crate) fn new(client: &Client, watched: Vec<Watched>, namespaces: &[String]) -> Self {
+    pub(crate) fn new(
+        client: &Client,
+        watched: Vec<Watched>,
+        namespaces: &[String],
+        updates: Updates,
+    ) -> Self {
         let mut watches = Vec::new();
         for watched in watched {
             let everywhere = watched.kind.cluster_wide || namespaces.is_empty();
             let places = if everywhere { vec![String::new()] } else { namespaces.to_vec() };
-            watches.extend(places.into_iter().map(|namespace| Watch {
-                watched: watched.clone(),
-                namespace,
-                listed: BTreeSet::new(),
-                complete: false,
-                told: None,
-                is_absent: false,
-                is_elsewhere: false,
-            }));
+            watches
+                .extend(places.into_iter().map(|namespace| Watch::new(watched.clone(), namespace)));
         }
-        let streams = watches.iter().enumerate().map(|(number, watch)| {
-            let api = Api::new(client.clone(), watch.watched.kind, &watch.namespace);
+        let mut watches = Self {
+            client: client.clone(),
+            updates,
+            streams: SelectAll::new(),
+            kinds: watches,
+            away: None,
+        };
+        watches.list_all();
+        watches
+    }
+
+    /// Starts every watch with a new list. Nothing is complete until all have arrived.
+    fn list_all(&mut self) {
+        self.updates.begin_epoch();
+        let streams = self.kinds.iter_mut().enumerate().map(|(number, watch)| {
+            (watch.complete, watch.is_open, watch.outdates_others) = (false, false, false);
+            let api = Api::new(self.client.clone(), watch.watched.kind, &watch.namespace);
             events(number, Watcher::new(api, watch.watched.selector.clone()))
         });
-        Self { streams: streams.collect(), kinds: watches, away: None }
+        self.streams = streams.collect();
     }
 
     /// Waits for something to happen. True: what is known has changed. Nothing is lost where this is dropped.
@@ -112,6 +134,19 @@ impl Watches {
         let Some((number, seen)) = self.streams.next().await else {
             return std::future::pending().await;
         };
+        let (has_failed, is_listed) = (seen.is_err(), matches!(seen, Ok(Event::InitDone)));
+        let changed = self.take((number, seen), objects);
+        let Some(watch) = self.kinds.get_mut(number) else { return changed };
+        watch.is_open &= !has_failed;
+        if has_failed && !watch.works() {
+            self.updates.report_failure();
+        } else if is_listed && watch.outdates_others {
+            self.list_all();
+        }
+        changed
+    }
+
+    fn take(&mut self, (number, seen): Seen, objects: &mut Objects) -> bool {
         let Some(kind) = self.kinds.get(number).map(|watch| watch.watched.kind) else {
             return false;
         };
@@ -155,6 +190,11 @@ impl Watches {
         away.chain(kinds)
     }
 
+    /// Changes of all required kinds arrive.
+    pub(crate) fn work(&self) -> bool {
+        self.kinds.iter().all(Watch::works)
+    }
+
     /// All kinds have been listed: before, what is known may lack what others refer to.
     pub(crate) fn are_complete(&self) -> bool {
         self.kinds.iter().all(|watch| watch.complete)
@@ -162,6 +202,24 @@ impl Watches {
 }
 
 impl Watch {
+    fn new(watched: Watched, namespace: String) -> Self {
+        Self {
+            watched,
+            namespace,
+            listed: BTreeSet::new(),
+            complete: false,
+            told: None,
+            is_absent: false,
+            is_elsewhere: false,
+            is_open: false,
+            outdates_others: false,
+        }
+    }
+
+    fn works(&self) -> bool {
+        self.complete && (self.is_open || self.is_absent || self.watched.optional)
+    }
+
     fn take(&mut self, seen: Result<Event, watcher::Error>, objects: &mut Objects) -> bool {
         let event = match seen {
             Ok(event) => event,
@@ -186,7 +244,13 @@ impl Watch {
             Event::InitDone => {
                 let listed = std::mem::take(&mut self.listed);
                 let removed = objects.keep(self.watched.kind, &self.namespace, &listed);
+                // The server may have lost its data. Then stale routes must not be published without their Services and Secrets.
+                self.outdates_others |= removed && self.complete;
                 !std::mem::replace(&mut self.complete, true) || removed
+            }
+            Event::Watching => {
+                self.is_open = true;
+                false
             }
             Event::Apply(object) => {
                 let (meta, data) = parts(object);
@@ -207,12 +271,16 @@ impl Watch {
         if status == Some(410) && matches!(error, watcher::Error::Reported(_)) {
             return false;
         }
+        let is_built_in = BUILT_IN_GROUPS.contains(&kind.group);
         let absent = match status {
-            Some(404) => true,
+            Some(404) => !is_built_in || self.watched.optional,
             Some(403) => self.watched.optional,
             _ => false,
         };
+        // A server that starts, or a proxy, gives this response for all kinds, and others may have been taken for absent.
+        self.outdates_others |= !absent && !self.complete && matches!(status, Some(403 | 404));
         let text = match status {
+            Some(404) if is_built_in => "404 for a built-in kind: check `endpoint`, and any proxy in front of the API server".to_owned(),
             Some(404) => {
                 "the cluster has no such kind: install its definition to use it".to_owned()
             }
@@ -221,7 +289,7 @@ impl Watch {
             }
             _ => error.to_string(),
         };
-        self.is_absent = status == Some(404);
+        self.is_absent = absent && status == Some(404);
         if self.is_absent && self.is_elsewhere {
             return !std::mem::replace(&mut self.complete, true);
         }
@@ -289,9 +357,13 @@ mod tests {
     }
 
     fn watch(watched: Watched) -> Watch {
-        let (namespace, listed) = (String::new(), BTreeSet::new());
-        let (complete, is_absent, is_elsewhere) = (false, false, false);
-        Watch { watched, namespace, listed, complete, told: None, is_absent, is_elsewhere }
+        Watch::new(watched, String::new())
+    }
+
+    fn custom() -> Watched {
+        let mut watched = Watched::all::<Service>();
+        watched.kind.group = "example.test";
+        watched
     }
 
     fn service(name: &str) -> DynamicObject {
@@ -339,7 +411,7 @@ mod tests {
     #[test]
     fn an_old_version_of_a_kind_is_not_missed() {
         let mut objects = Objects::default();
-        let mut watch = Watch { is_elsewhere: true, ..watch(Watched::all::<Service>()) };
+        let mut watch = Watch { is_elsewhere: true, ..watch(custom()) };
         assert!(watch.take(Err(refused(404)), &mut objects) && watch.complete);
         assert!(watch.is_absent && watch.told.is_none());
         watch.is_elsewhere = false;
@@ -348,14 +420,15 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_may_be_missing_but_a_right_must_not() {
+    fn a_custom_kind_may_be_missing_but_a_right_must_not() {
         let mut objects = Objects::default();
         let mut complete = |watched: Watched, code| {
             let mut watch = watch(watched);
             watch.take(Err(refused(code)), &mut objects);
             watch.complete
         };
-        assert!(complete(Watched::all::<Service>(), 404));
+        assert!(complete(custom(), 404));
+        assert!(!complete(Watched::all::<Service>(), 404));
         assert!(!complete(Watched::all::<Service>(), 403));
         assert!(complete(Watched::all::<Service>().optional(), 403));
         assert!(!complete(Watched::all::<Service>().optional(), 500));

@@ -15,6 +15,8 @@ use pontoon_config::value::{ClientTls, Secret};
 use pontoon_upstream::{FetchError, Server, Transport};
 use serde::de::{DeserializeOwned, IgnoredAny};
 
+use super::heartbeat;
+
 /// Longest wait for an answer that waits for nothing.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an agent may wait for a change where no option says it. Their own is five minutes, but a cut connection is noticed after so long.
@@ -67,6 +69,26 @@ pub(super) struct Answer<T> {
     pub(super) index: u64,
     /// There may be more, which our token may not see.
     pub(super) is_filtered: bool,
+}
+
+/// Notices from the responses to one query that an agent has lost data or has begun to hide some.
+#[derive(Default)]
+pub(super) struct Continuity {
+    index: u64,
+    is_filtered: bool,
+    is_broken: bool,
+}
+
+impl Continuity {
+    pub(super) fn observe<T>(&mut self, answer: &Answer<T>) {
+        self.is_broken |= answer.index < self.index || (answer.is_filtered && !self.is_filtered);
+        (self.index, self.is_filtered) = (answer.index, answer.is_filtered);
+    }
+
+    /// Whether that has happened since the last call.
+    pub(super) fn take_break(&mut self) -> bool {
+        std::mem::take(&mut self.is_broken)
+    }
 }
 
 impl Agent {
@@ -146,7 +168,12 @@ impl Agent {
         let wait = self.wait.as_millis();
         // Agents add up to a sixteenth, so that not all clients come back at once.
         let timeout = self.wait + self.wait / 16 + TIMEOUT;
-        let mut answer = self.ask(path, &format!("&index={index}&wait={wait}ms"), timeout).await?;
+        let query = format!("&index={index}&wait={wait}ms");
+        let silence = heartbeat::failure(&self.server, self.request("/v1/status/leader"));
+        let mut answer = tokio::select! {
+            answer = self.ask(path, &query, timeout) => answer?,
+            error = silence => return Err(error.into()),
+        };
         // It has begun anew: to wait for the old index would be to wait for long.
         if answer.index < index {
             answer.index = 0;
@@ -178,26 +205,35 @@ impl Agent {
         select_all(waits).await.0
     }
 
+    fn request(&self, target: &str) -> Request<Bytes> {
+        let mut request = Request::new(Bytes::new());
+        *request.uri_mut() = target.parse().expect("what is percent-encoded is a path");
+        *request.headers_mut() = self.headers.clone();
+        request
+    }
+
     async fn ask<T: DeserializeOwned>(
         &self,
         path: &str,
         more: &str,
         timeout: Duration,
     ) -> Result<Answer<T>, Error> {
-        let target = target(path, &self.query, more);
-        let mut request = Request::new(Bytes::new());
-        *request.uri_mut() = target.parse().expect("what is percent-encoded is a path");
-        *request.headers_mut() = self.headers.clone();
-        let answer = self.server.fetch(request, false, timeout, ANSWER_BYTES_MAX).await?;
+        let request = self.request(&target(path, &self.query, more));
+        let answer = self.server.fetch(request, false, timeout, ANSWER_BYTES_MAX).await;
+        let answer = answer.inspect_err(|_| self.server.discard_connections())?;
         let index = ["x-consul-index", "x-nomad-index"]
             .iter()
             .find_map(|name| answer.headers().get(*name)?.to_str().ok()?.parse().ok());
+        // An agent's 404 has an index, except at its local endpoints. That of a proxy in front of it has none.
+        let is_from_agent = index.is_some() || path.starts_with("/v1/agent/");
         let index = index.unwrap_or_default();
         let filtered = answer.headers().get("x-consul-results-filtered-by-acls");
         let is_filtered = filtered.is_some_and(|said| said == "true");
         let path = || path.to_owned();
         match answer.status() {
-            StatusCode::NOT_FOUND => Ok(Answer { found: None, index, is_filtered }),
+            StatusCode::NOT_FOUND if is_from_agent => {
+                Ok(Answer { found: None, index, is_filtered })
+            }
             status if !status.is_success() => {
                 const SHOWN_MAX: usize = 200;
                 let message = String::from_utf8_lossy(answer.body());

@@ -21,12 +21,18 @@ const REST_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Feed {
     sent: Sent,
     retry: Retry,
+    updates: Updates,
 }
 
 impl Feed {
     /// Sends all objects, unless they are the same memory as the last ones.
     pub(super) fn send(&mut self, entries: &Entries) {
         self.sent.send(entries);
+    }
+
+    /// The source may have lost data, although no request has failed.
+    pub(super) fn begin_epoch(&self) {
+        self.updates.begin_epoch();
     }
 
     /// The source answers: the next failure is a new one.
@@ -52,10 +58,15 @@ pub(super) async fn follow<S: Source>(
     updates: Updates,
     stop: CancellationToken,
 ) -> Result<(), ProviderError> {
-    let mut feed = Feed { sent: Sent::new(updates), retry: Retry::new(provider) };
+    let retry = Retry::new(provider, updates.clone());
+    let mut feed = Feed { sent: Sent::new(updates.clone()), retry, updates };
     loop {
         match stop.run_until_cancelled(source.follow(&mut feed)).await {
-            None | Some(Ok(())) => return Ok(()),
+            None => return Ok(()),
+            Some(Ok(())) => {
+                feed.works();
+                return Ok(());
+            }
             Some(Err(error)) => feed.retry.failed(&error),
         }
         if feed.sent.has_ended() {
@@ -114,7 +125,7 @@ mod tests {
         let started = Instant::now();
         let source = Brittle { breaks: 1, entries: Entries::new() };
         follow("x", source, updates, CancellationToken::new()).await.unwrap();
-        assert_eq!(intake.newest.borrow_and_update().as_ref().unwrap().len(), 2);
+        assert_eq!(intake.newest.borrow_and_update().as_ref().unwrap().entries.len(), 2);
         assert!(started.elapsed() >= Duration::from_millis(250));
     }
 

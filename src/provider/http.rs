@@ -23,8 +23,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::file::inline;
+use super::retention::count_routers;
 use super::retry::Retry;
 use super::{Entries, Provider, ProviderError, Sent, Updates, entries_after, invalid_objects};
+
+/// Between the attempts of a probe.
+const PROBE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// `providers.http`.
 #[options]
@@ -93,11 +97,53 @@ impl HttpProvider {
         })
     }
 
+    async fn follow(&self, updates: Updates) {
+        let mut sent = Sent::new(updates.clone());
+        let mut retry = Retry::new("http", updates.clone());
+        let mut entries = Entries::new();
+        // The digest of the last body, and why that cannot be used.
+        let (mut last, mut rejection) = (None, None);
+        let mut is_reused = false;
+        let interval = if updates.is_probe() { PROBE_INTERVAL } else { self.interval };
+        let mut polls = tokio::time::interval(interval);
+        polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        while !sent.has_ended() {
+            polls.tick().await;
+            let opened = self.server.connections_opened();
+            let body = match self.poll().await {
+                Ok(body) => body,
+                Err(error) => {
+                    retry.failed(&error);
+                    continue;
+                }
+            };
+            let was_reused =
+                std::mem::replace(&mut is_reused, opened == self.server.connections_opened());
+            let digest = Some(Sha256::digest(&body));
+            if last != digest {
+                last = digest;
+                rejection = apply(&body, &mut entries).err();
+                // A new connection is the only trace of a restart between two polls. If the server never keeps one open,
+                // it means little, and only the loss of all routers is suspicious.
+                if !is_reused && (was_reused || count_routers(entries.keys()) == 0) {
+                    updates.begin_epoch();
+                }
+            }
+            if let Some(problem) = &rejection {
+                retry.failed(problem);
+            } else {
+                sent.send(&entries);
+                retry.works();
+            }
+        }
+    }
+
     async fn poll(&self) -> Result<Bytes, String> {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from(self.target.clone());
         *request.headers_mut() = self.headers.clone();
         let answer = self.server.fetch(request, true, self.timeout, self.body_bytes_max).await;
+        let answer = answer.inspect_err(|_| self.server.discard_connections());
         let answer = answer.map_err(|error| error.to_string())?;
         match answer.status() {
             StatusCode::OK => Ok(answer.into_body()),
@@ -106,12 +152,43 @@ impl HttpProvider {
     }
 }
 
+/// Replaces `entries` with those of a body, and logs its errors. Returns the first one if the body cannot be used at all.
+fn apply(body: &[u8], entries: &mut Entries) -> Result<(), String> {
+    let (result, problems) = match decode(body) {
+        Ok((configuration, mut problems)) => {
+            let before = |key: &str| entries.get(key).map(|bytes| bytes.to_vec());
+            let settled = invalid_objects::settle(&configuration, "http", before);
+            problems.extend(settled.told);
+            *entries = entries_after(entries, settled.entries);
+            (Ok(()), problems)
+        }
+        Err(problems) => (Err(problems.first().cloned().unwrap_or_default()), problems),
+    };
+    for problem in problems {
+        error!("providers.http: {problem}");
+    }
+    result
+}
+
+/// Whether a body is something like `{"error": "starting"}`. An empty body and `{}` are empty configurations, as in Traefik.
+fn is_unrelated(text: &str, document: &Document) -> bool {
+    let is_section =
+        |key: &str| ["http", "tcp", "udp", "tls"].iter().any(|it| it.eq_ignore_ascii_case(key));
+    let members = document.root.entries().unwrap_or_default();
+    matches!(text.trim(), "null" | "[]")
+        || !(members.is_empty() || members.iter().any(|member| is_section(&member.key)))
+}
+
 /// The configuration of a body, as YAML, of which JSON is a part but for tabs, and what is wrong with single objects.
 fn decode(body: &[u8]) -> Result<(Configuration, Vec<String>), Vec<String>> {
     let text = &text_of(body).map_err(|error| vec![error.to_string()])?;
     let format = if text.trim_start().starts_with('{') { Format::Json } else { Format::Yaml };
     let document =
         Document::parse("response", text, format).map_err(|error| vec![error.line()])?.handmade();
+    if is_unrelated(text, &document) {
+        let problem = "the response is not a configuration: it has none of `http`, `tcp`, `udp` and `tls`; send `{}` for an empty one";
+        return Err(vec![problem.to_owned()]);
+    }
     let (mut configuration, mistakes) = Configuration::decode_each(&document);
     let mut problems: Vec<String> = mistakes.iter().map(Error::line).collect();
     if !mistakes.iter().all(|mistake| mistake.in_object) {
@@ -128,42 +205,7 @@ impl Provider for HttpProvider {
     }
 
     async fn run(&self, updates: Updates, stop: CancellationToken) -> Result<(), ProviderError> {
-        let mut sent = Sent::new(updates);
-        let mut retry = Retry::new("http");
-        let mut entries = Entries::new();
-        let mut last = None;
-        let mut polls = tokio::time::interval(self.interval);
-        polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        while stop.run_until_cancelled(polls.tick()).await.is_some() && !sent.has_ended() {
-            let body = match stop.run_until_cancelled(self.poll()).await {
-                None => return Ok(()),
-                Some(Ok(body)) => body,
-                Some(Err(error)) => {
-                    retry.failed(&error);
-                    continue;
-                }
-            };
-            retry.works();
-            let digest = Some(Sha256::digest(&body));
-            if last == digest {
-                continue;
-            }
-            last = digest;
-            let problems = match decode(&body) {
-                Ok((configuration, mut problems)) => {
-                    let before = |key: &str| entries.get(key).map(|bytes| bytes.to_vec());
-                    let settled = invalid_objects::settle(&configuration, "http", before);
-                    problems.extend(settled.told);
-                    entries = entries_after(&entries, settled.entries);
-                    sent.send(&entries);
-                    problems
-                }
-                Err(problems) => problems,
-            };
-            for problem in problems {
-                error!("providers.http: {problem}");
-            }
-        }
+        stop.run_until_cancelled(self.follow(updates)).await;
         Ok(())
     }
 

@@ -17,12 +17,15 @@ mod catalog;
 mod consul;
 mod environment;
 mod follow;
+mod heartbeat;
 mod invalid_objects;
 pub mod labels;
 #[cfg(feature = "catalogs")]
 mod listing;
+pub mod retention;
 pub mod retry;
 pub mod source_errors;
+mod updates;
 
 // Without its feature a provider has only its options, so that it can be said what is missing.
 #[cfg(feature = "docker")]
@@ -67,8 +70,9 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use pontoon_state::{Document, Map, Value};
 use serde::Serialize;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+pub use updates::{Health, Intake, Sent, Update, Updates, probe};
 
 /// One provider's whole configuration as entries: key such as `http/routers/NAME`, value canonical JSON.
 pub type Entries = Map<Arc<str>, Value>;
@@ -106,11 +110,6 @@ pub trait Provider: Send + Sync {
     /// A digest of what this peer sees of the source now; `None` where it sees nothing.
     async fn digest(&self) -> Option<String>;
 
-    /// Returns when the digest may be another one, also on a peer where the provider does not run.
-    async fn changed(&self) {
-        std::future::pending::<()>().await;
-    }
-
     /// Keeps what the document of this provider holds, too, as that, and not a second time.
     async fn share(&self, _document: &Arc<Document>) {}
 
@@ -142,66 +141,6 @@ impl Providers {
     pub fn place(&self, provider: &str, key: &str) -> Option<Place> {
         let known = self.0.get()?.iter().find(|known| known.name() == provider)?;
         known.place(key)
-    }
-}
-
-/// Takes whole configurations from a provider. Only the newest waits; what it replaces was never published.
-#[derive(Clone)]
-pub struct Updates {
-    newest: watch::Sender<Option<Entries>>,
-    stored: watch::Receiver<Option<Entries>>,
-}
-
-/// The control loop's side of [`Updates`].
-pub struct Intake {
-    pub newest: watch::Receiver<Option<Entries>>,
-    /// Is told what has been stored last.
-    pub stored: watch::Sender<Option<Entries>>,
-}
-
-impl Updates {
-    pub fn channel() -> (Self, Intake) {
-        let (sender, newest) = watch::channel(None);
-        let (stored, told) = watch::channel(None);
-        (Self { newest: sender, stored: told }, Intake { newest, stored })
-    }
-
-    pub fn send(&self, entries: Entries) -> Result<(), ProviderError> {
-        self.newest.send(Some(entries)).map_err(|_closed| ProviderError::Ended)
-    }
-
-    /// Waits until `entries`, which were sent, are stored. Never comes back where others have taken their place before.
-    pub async fn stored(&self, entries: &Entries) {
-        let are_these =
-            |stored: &Option<Entries>| stored.as_ref().is_some_and(|it| it.is_copy_of(entries));
-        if self.stored.clone().wait_for(are_these).await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-/// Updates, without those that say the same again.
-pub struct Sent {
-    updates: Updates,
-    last: Option<Entries>,
-    ended: bool,
-}
-
-impl Sent {
-    pub fn new(updates: Updates) -> Self {
-        Self { updates, last: None, ended: false }
-    }
-
-    /// Nobody takes updates any more.
-    pub fn has_ended(&self) -> bool {
-        self.ended
-    }
-
-    pub fn send(&mut self, entries: &Entries) {
-        if self.last.as_ref().is_none_or(|last| !last.is_copy_of(entries)) {
-            self.ended |= self.updates.send(entries.clone()).is_err();
-            self.last = Some(entries.clone());
-        }
     }
 }
 

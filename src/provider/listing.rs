@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio_util::sync::CancellationToken;
 
-use super::agent::{Agent, Error, Place};
+use super::agent::{Agent, Continuity, Error, Place};
 use super::catalog::{Catalog, Listed, Rules};
 use super::follow::{Feed, Pace, Source, follow};
 use super::{Provider, ProviderError, Updates};
@@ -35,7 +35,7 @@ pub(super) trait Listing: Send + Sync + 'static {
     fn places(&self) -> Vec<Place>;
 
     /// All instances that are used, by a key of their own.
-    async fn look(&self) -> Result<BTreeMap<String, Listed>, Error>;
+    async fn look(&self, continuity: &mut Continuity) -> Result<BTreeMap<String, Listed>, Error>;
 }
 
 /// A catalogue that is followed, and what is known of it.
@@ -50,13 +50,17 @@ impl<L: Listing> Source for Following<'_, L> {
 
     async fn follow(&mut self, feed: &mut Feed) -> Result<(), Error> {
         let mut places = self.listing.places();
+        let mut continuity = Continuity::default();
         loop {
             let again = self.listing.again();
             if let Again::Changed(_) = again {
                 self.listing.agent().changed(&mut places).await?;
             }
             let pace = Pace::start();
-            self.catalog.replace(self.listing.look().await?).await;
+            self.catalog.replace(self.listing.look(&mut continuity).await?).await;
+            if continuity.take_break() {
+                feed.begin_epoch();
+            }
             feed.send(self.catalog.entries());
             feed.works();
             let pause = match again {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pontoon_base::backoff::Backoff;
 use tracing::{error, info};
 
-use super::source_errors;
+use super::{Updates, source_errors};
 
 const FIRST: Duration = Duration::from_millis(250);
 const LONGEST: Duration = Duration::from_secs(15);
@@ -14,18 +14,25 @@ const LONGEST: Duration = Duration::from_secs(15);
 /// The state of tries to reach one source.
 pub struct Retry {
     provider: &'static str,
+    updates: Updates,
     backoff: Backoff,
     /// What was logged last.
     told: Option<String>,
 }
 
 impl Retry {
-    pub fn new(provider: &'static str) -> Self {
-        Self { provider, backoff: Backoff::new(FIRST, LONGEST), told: None }
+    pub fn new(provider: &'static str, updates: Updates) -> Self {
+        Self { provider, updates, backoff: Backoff::new(FIRST, LONGEST), told: None }
     }
 
     /// The source answers.
     pub fn works(&mut self) {
+        self.updates.report_success();
+        self.reset();
+    }
+
+    /// Forgets earlier failures, although nothing has been read yet.
+    pub fn reset(&mut self) {
         self.backoff.reset();
         if self.told.take().is_some() {
             source_errors::note(self.provider, &[]);
@@ -35,8 +42,10 @@ impl Retry {
 
     /// Logs why the source cannot be followed, once for each reason.
     pub fn failed(&mut self, error: &dyn Display) {
+        self.updates.begin_epoch();
+        self.updates.report_failure();
         let text = error.to_string();
-        if self.told.as_ref() != Some(&text) {
+        if !self.updates.is_probe() && self.told.as_ref() != Some(&text) {
             let provider = self.provider;
             error!(error = %text, provider, "cannot watch the source; keeping the last configuration");
             source_errors::note(provider, std::slice::from_ref(&text));
@@ -61,7 +70,7 @@ mod tests {
 
     #[test]
     fn waits_grow_until_it_works() {
-        let mut retry = Retry::new("x");
+        let mut retry = Retry::new("x", Updates::channel().0);
         let waits: Vec<u128> = (0..8).map(|_| retry.next().as_millis()).collect();
         assert_eq!(waits, [250, 500, 1000, 2000, 4000, 8000, 15000, 15000]);
         retry.works();

@@ -14,6 +14,18 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 static ALL: Mutex<BTreeMap<String, Trouble>> = Mutex::new(BTreeMap::new());
 
+static RETAINED: Mutex<BTreeMap<String, Retained>> = Mutex::new(BTreeMap::new());
+
+/// Objects that stay active although their source no longer has them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retained {
+    pub routers: usize,
+    /// Of all kinds.
+    pub objects: usize,
+    /// When they are deleted, in seconds since 1970.
+    pub until: u64,
+}
+
 /// What is wrong with one provider.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trouble {
@@ -21,6 +33,8 @@ pub struct Trouble {
     pub texts: Vec<String>,
     /// In seconds since 1970.
     pub since: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained: Option<Retained>,
     /// From when on it is told of, since 1970.
     #[serde(skip)]
     due: Duration,
@@ -33,7 +47,8 @@ fn all() -> MutexGuard<'static, BTreeMap<String, Trouble>> {
 /// Notes that a provider starts.
 pub fn start(provider: &str) {
     let now = clock::now();
-    let trouble = Trouble { texts: Vec::new(), since: now.as_secs(), due: now + PATIENCE };
+    let trouble =
+        Trouble { texts: Vec::new(), since: now.as_secs(), retained: None, due: now + PATIENCE };
     all().insert(provider.to_owned(), trouble);
 }
 
@@ -58,8 +73,23 @@ pub fn note(provider: &str, texts: &[String]) {
         all.remove(provider);
     } else {
         let texts = texts.iter().take(TEXTS_MAX).cloned().collect();
-        all.insert(provider.to_owned(), Trouble { texts, since, due: Duration::ZERO });
+        all.insert(
+            provider.to_owned(),
+            Trouble { texts, since, retained: None, due: Duration::ZERO },
+        );
     }
+}
+
+/// Notes what is retained of a provider now.
+pub fn set_retained(provider: &str, retained: Option<Retained>) {
+    match retained {
+        Some(retained) => RETAINED.lock().insert(provider.to_owned(), retained),
+        None => RETAINED.lock().remove(provider),
+    };
+}
+
+pub fn retained(provider: &str) -> Option<Retained> {
+    RETAINED.lock().get(provider).copied()
 }
 
 /// Forgets a provider that has ended.
@@ -71,7 +101,12 @@ pub fn end(provider: &str) {
 pub fn now() -> BTreeMap<String, Trouble> {
     let now = clock::now();
     let all = all().clone().into_iter();
-    all.filter(|(_, one)| one.due <= now).collect()
+    let mut due: BTreeMap<_, _> = all.filter(|(_, one)| one.due <= now).collect();
+    for (provider, retained) in &*RETAINED.lock() {
+        let new = || Trouble { since: now.as_secs(), ..Trouble::default() };
+        due.entry(provider.clone()).or_insert_with(new).retained = Some(*retained);
+    }
+    due
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use serde::Deserialize;
 
-use super::agent::{Agent, Answer, Error, Place};
+use super::agent::{Agent, Answer, Continuity, Error, Place};
 use super::catalog::{Listed, Rules, key, owner, service_name};
 use super::consul::Access;
 use super::labels::constraints::About;
@@ -213,7 +213,7 @@ impl Listing for ConsulCatalogProvider {
         places
     }
 
-    async fn look(&self) -> Result<BTreeMap<String, Listed>, Error> {
+    async fn look(&self, continuity: &mut Continuity) -> Result<BTreeMap<String, Listed>, Error> {
         let identity = if self.options.connect_aware {
             let service = &self.options.service_name;
             let identity = Identity::ask(&self.agent, service).await?;
@@ -223,6 +223,7 @@ impl Listing for ConsulCatalogProvider {
             None
         };
         let services = self.agent.get::<BTreeMap<String, Vec<String>>>(SERVICES).await?;
+        continuity.observe(&services);
         let listed = services.found.unwrap_or_default();
         let hidden = |path: &str| Error::Hidden { path: path.to_owned() };
         if listed.is_empty() && services.is_filtered {

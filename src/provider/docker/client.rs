@@ -22,6 +22,7 @@ use serde::de::DeserializeOwned;
 
 use super::options::ENDPOINT;
 use crate::environment::Environment;
+use crate::heartbeat;
 
 /// Longest wait for an answer where `httpClientTimeout` is 0.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -111,7 +112,8 @@ impl Client {
         filters: &Filters<'_>,
     ) -> Result<T, Error> {
         let request = self.request(path, filters);
-        let answer = self.server.fetch(request, false, self.timeout, ANSWER_BYTES_MAX).await?;
+        let answer = self.server.fetch(request, false, self.timeout, ANSWER_BYTES_MAX).await;
+        let answer = answer.inspect_err(|_| self.server.discard_connections())?;
         if !answer.status().is_success() {
             return Err(refused(path, answer.status(), answer.body()));
         }
@@ -119,6 +121,18 @@ impl Client {
             let path = path.to_owned();
             Error::Answer { path, source }
         })
+    }
+
+    /// Runs `watch` for as long as the engine responds.
+    pub(crate) async fn while_alive(
+        &self,
+        watch: impl Future<Output = Result<(), Error>>,
+    ) -> Result<(), Error> {
+        let silence = heartbeat::failure(&self.server, self.request("/_ping", &Filters::new()));
+        tokio::select! {
+            result = watch => result,
+            error = silence => Err(error.into()),
+        }
     }
 
     /// What happens from now on.

@@ -113,17 +113,20 @@ struct Endpoint {
 
 /// The answer of `GET /containers/ID/json`.
 #[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
+#[serde(rename_all = "PascalCase")]
 pub(super) struct Inspected {
+    #[serde(default)]
     name: String,
     /// In RFC 3339.
+    #[serde(default)]
     created: String,
+    /// Required, so that an error page is not taken for a stopped container.
     state: State,
-    #[serde(deserialize_with = "null_is_default")]
+    #[serde(default, deserialize_with = "null_is_default")]
     config: Config,
-    #[serde(deserialize_with = "null_is_default")]
+    #[serde(default, deserialize_with = "null_is_default")]
     host_config: HostConfig,
-    #[serde(deserialize_with = "null_is_default")]
+    #[serde(default, deserialize_with = "null_is_default")]
     network_settings: NetworkSettings,
 }
 

@@ -177,8 +177,15 @@ impl Source for Following<'_> {
         provider.list(known).await?;
         feed.send(known.entries());
         let Some(events) = events else { return Ok(()) };
-        let mut events = events?;
+        let events = events?;
         feed.works();
+        self.provider.client.while_alive(self.watch(events, feed)).await
+    }
+}
+
+impl Following<'_> {
+    async fn watch(&mut self, mut events: Events, feed: &mut Feed) -> Result<(), Error> {
+        let Self { provider, known } = self;
         // A list may be behind the events: after some, it is asked for again.
         let mut due = Instant::now() + LOOK_SOON;
         let mut quiet_since = Instant::now();

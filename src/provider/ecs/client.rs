@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 
 use super::options::Ecs;
 
+/// Of one call, with its retries.
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 /// Pages of one list.
 const PAGES_MAX: usize = 1000;
 
@@ -21,6 +23,8 @@ pub(super) enum Error {
     Call { call: &'static str, source: aws::Error },
     #[error("{call}: returned {status}: {message}")]
     Status { call: &'static str, status: StatusCode, message: String },
+    #[error("{call}: no response within {TIMEOUT:?}")]
+    Timeout { call: &'static str },
     #[error("{call}: invalid response: {problem}")]
     Answer { call: &'static str, problem: String },
 }
@@ -83,7 +87,8 @@ impl Client {
         let mut all = Vec::new();
         for _ in 0..PAGES_MAX {
             let mut page: Value = self.ecs(call, &input).await?;
-            let elements = page.get(field).and_then(Value::as_array).into_iter().flatten();
+            let missing = || Error::Answer { call, problem: format!("it has no `{field}`") };
+            let elements = page.get(field).and_then(Value::as_array).ok_or_else(missing)?.iter();
             all.extend(elements.filter_map(Value::as_str).map(str::to_owned));
             match page.get_mut("nextToken").map(Value::take) {
                 Some(Value::String(next)) => go_on(&mut input, "nextToken", next),
@@ -165,7 +170,9 @@ impl Client {
         let keys = self.credentials.keys(&self.region).await?;
         let target = target.map(|target| (HeaderName::from_static("x-amz-target"), target));
         let headers = HeaderMap::from_iter(target);
-        let answer = service.call(&keys, content_type, headers, body).await;
+        let answer =
+            tokio::time::timeout(TIMEOUT, service.call(&keys, content_type, headers, body)).await;
+        let answer = answer.map_err(|_elapsed| Error::Timeout { call })?;
         let answer = answer.map_err(|source| Error::Call { call, source })?;
         let text = String::from_utf8_lossy(answer.body()).into_owned();
         match answer.status() {

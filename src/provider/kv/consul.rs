@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
 use super::{Consul, Error, Pairs, Store, Turns, Watch, root};
-use crate::agent::{Agent, Error as AgentError};
+use crate::agent::{Agent, Continuity, Error as AgentError};
 use crate::consul::Access;
 
 /// The store, or one of its namespaces.
@@ -54,7 +54,13 @@ impl ConsulStore {
 impl Store for ConsulStore {
     async fn watch(&self) -> Result<Box<dyn Watch>, Error> {
         let agent = self.agents.take().clone();
-        Ok(Box::new(Watched { agent, root: self.root.clone(), index: 0, pairs: Pairs::new() }))
+        Ok(Box::new(Watched {
+            agent,
+            root: self.root.clone(),
+            index: 0,
+            pairs: Pairs::new(),
+            continuity: Continuity::default(),
+        }))
     }
 }
 
@@ -63,6 +69,7 @@ struct Watched {
     root: String,
     index: u64,
     pairs: Pairs,
+    continuity: Continuity,
 }
 
 #[async_trait]
@@ -75,6 +82,7 @@ impl Watch for Watched {
             0 => self.agent.get::<Vec<Listed>>(&path).await?,
             index => self.agent.newer(&path, index).await?,
         };
+        self.continuity.observe(&answer);
         let listed = answer.found.unwrap_or_default();
         if listed.is_empty() && answer.is_filtered {
             return Err(AgentError::Hidden { path }.into());
@@ -82,6 +90,10 @@ impl Watch for Watched {
         self.index = answer.index;
         self.pairs = listed.into_iter().filter_map(|one| pair(&self.root, one)).collect();
         Ok(&self.pairs)
+    }
+
+    fn take_break(&mut self) -> bool {
+        self.continuity.take_break()
     }
 }
 

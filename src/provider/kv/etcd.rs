@@ -10,16 +10,18 @@ use http::HeaderValue;
 use pontoon_config::value::Secret;
 use pontoon_upstream::{Server, Transport};
 use prost::Message;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::grpc::{Caller, Error as GrpcError, Stream};
 use super::{BYTES_MAX, Error, Etcd, Pairs, Store, Turns, Watch, bytes, root};
+use crate::heartbeat;
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const HEALTH: &str = "/grpc.health.v1.Health/Check";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// After so long without a change, the store is asked whether there was one: a connection may have died in silence.
+/// After so long without a change, the store is asked whether there was one: the watch may have stalled.
 const QUIET_MAX: Duration = Duration::from_mins(1);
 /// What comes within this time is taken together.
 const SETTLE: Duration = Duration::from_millis(2);
@@ -297,12 +299,19 @@ impl Watched {
 impl Watch for Watched {
     async fn next(&mut self) -> Result<&Pairs, Error> {
         let mut changed = usize::from(std::mem::take(&mut self.is_first));
+        let mut compared = Instant::now();
         while changed < TOGETHER_MAX {
-            let patience = if changed == 0 { QUIET_MAX } else { SETTLE };
+            let patience = if changed == 0 { heartbeat::INTERVAL } else { SETTLE };
             match timeout(patience, self.changes.next()).await {
                 Ok(answer) => changed += self.known.apply(answer?)?,
                 Err(_elapsed) if changed > 0 => break,
-                Err(_elapsed) => self.compare().await?,
+                Err(_elapsed) if compared.elapsed() < QUIET_MAX => {
+                    Caller { server: &self.server, token: None }.ping(HEALTH).await?;
+                }
+                Err(_elapsed) => {
+                    self.compare().await?;
+                    compared = Instant::now();
+                }
             }
         }
         if bytes(self.known.pairs.iter()) > BYTES_MAX {

@@ -11,6 +11,7 @@ use pontoon_upstream::{FetchError, Server, Trailers};
 use prost::Message;
 
 use super::BYTES_MAX;
+use crate::heartbeat;
 
 /// Longest wait for an answer, and for the beginning of a stream.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,7 +46,8 @@ impl Caller<'_> {
         message: &impl Message,
     ) -> Result<A, Error> {
         let request = self.request(call, message);
-        let answer = self.server.fetch(request, false, TIMEOUT, BYTES_MAX).await?;
+        let answer = self.server.fetch(request, false, TIMEOUT, BYTES_MAX).await;
+        let answer = answer.inspect_err(|_| self.server.discard_connections())?;
         check(call, answer.status(), answer.headers())?;
         if let Some(Trailers(trailers)) = answer.extensions().get() {
             check(call, answer.status(), trailers)?;
@@ -60,9 +62,17 @@ impl Caller<'_> {
         call: &'static str,
         message: &impl Message,
     ) -> Result<Stream, Error> {
-        let answer = self.server.open(self.request(call, message), TIMEOUT).await?;
+        let mut request = self.request(call, message);
+        // Otherwise an etcd member that is cut off from its cluster keeps the stream open, and never sends anything.
+        request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));
+        let answer = self.server.open(request, TIMEOUT).await?;
         check(call, answer.status(), answer.headers())?;
         Ok(Stream { call, body: answer.into_body(), received: BytesMut::new() })
+    }
+
+    /// Fails unless the server responds promptly, if only with an error.
+    pub(super) async fn ping(&self, call: &'static str) -> Result<(), Error> {
+        Ok(heartbeat::ping(self.server, self.request(call, &())).await?)
     }
 
     fn request(&self, call: &'static str, message: &impl Message) -> Request<Bytes> {

@@ -45,6 +45,8 @@ enum Error {
     Redis(#[from] RedisError),
     #[error("redis sentinel: {0}")]
     Sentinel(String),
+    #[error("redis: unexpected reply to {0}")]
+    RedisReply(&'static str),
     #[error("zookeeper at {server}: {reason}")]
     ZooKeeper { server: String, reason: String },
     #[error("it has more than {BYTES_MAX} bytes below the root key")]
@@ -63,6 +65,11 @@ trait Store: Send + Sync {
 trait Watch: Send {
     /// All that it has: at once the first time, and then as soon as something has changed.
     async fn next(&mut self) -> Result<&Pairs, Error>;
+
+    /// Whether the store may have lost data since the last call, although the watch has not failed.
+    fn take_break(&mut self) -> bool {
+        false
+    }
 }
 
 /// The provider of one store.
@@ -120,6 +127,9 @@ impl Source for Following<'_> {
             let pairs = watch.next().await?;
             let pace = Pace::start();
             self.tree.replace(pairs).await;
+            if watch.take_break() {
+                feed.begin_epoch();
+            }
             if let Some(entries) = self.tree.entries() {
                 feed.send(entries);
             }

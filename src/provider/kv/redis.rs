@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::info;
 
 use super::{BYTES_MAX, Error, Pairs, Redis, RedisError, Sentinel, Store, Watch, bytes, root};
+use crate::heartbeat;
 
 /// Longest wait for a connection, and for an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -270,7 +271,9 @@ impl Watched {
         loop {
             let scan: [&[u8]; 6] =
                 [b"SCAN", cursor.as_bytes(), b"MATCH", pattern.as_bytes(), b"COUNT", b"1000"];
-            let Reply::Array(answer) = self.reader.ask(&scan).await? else { break };
+            let Reply::Array(answer) = self.reader.ask(&scan).await? else {
+                return Err(Error::RedisReply("SCAN"));
+            };
             let mut answer = answer.into_iter();
             let next = answer.next().and_then(text).unwrap_or_default();
             keys.extend(answer.next().map(texts).unwrap_or_default());
@@ -289,7 +292,9 @@ impl Watched {
         for some in keys.chunks(AT_ONCE) {
             let all = std::iter::once(&b"MGET"[..]).chain(some.iter().map(String::as_bytes));
             let all: Vec<&[u8]> = all.collect();
-            let Reply::Array(values) = self.reader.ask(&all).await? else { continue };
+            let Reply::Array(values) = self.reader.ask(&all).await? else {
+                return Err(Error::RedisReply("MGET"));
+            };
             for (key, value) in some.iter().zip(values) {
                 let Some(key) = key.strip_prefix(&self.root) else { continue };
                 // As in Traefik, an empty value says nothing: `true` stands for an empty object.
@@ -323,8 +328,10 @@ impl Watch for Watched {
                 tokio::time::sleep_until(until).await;
                 break;
             };
-            match timeout_at(until, notices.next()).await {
+            let ping_at = Instant::now() + heartbeat::INTERVAL;
+            match timeout_at(until.min(ping_at), notices.next()).await {
                 Ok(message) => changed.extend(self.key(message?)),
+                Err(_elapsed) if ping_at < until => drop(self.reader.ask(&[b"PING"]).await?),
                 Err(_elapsed) => break,
             }
             if changed.len() > ONE_BY_ONE_MAX {

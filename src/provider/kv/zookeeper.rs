@@ -321,7 +321,12 @@ impl Watched {
                 let (data, children) = (answers.next().flatten(), answers.next().flatten());
                 let said = data
                     .zip(children)
-                    .and_then(|(data, children)| Some((data.data()?, children.children()?)));
+                    .map(|(data, children)| {
+                        data.data()
+                            .zip(children.children())
+                            .ok_or_else(|| self.session.misunderstood())
+                    })
+                    .transpose()?;
                 let is_there = said.is_some();
                 waiting.extend(self.nodes.take(path, said));
                 // Whoever makes the root again is to be noticed, though nobody watches what is above it.

@@ -11,7 +11,7 @@ use futures_util::future::try_join_all;
 use pontoon_config::value::Secret;
 use serde::Deserialize;
 
-use super::agent::{Agent, Error, Place, url};
+use super::agent::{Agent, Continuity, Error, Place, url};
 use super::catalog::{Listed, Rules, key, owner, service_name};
 use super::environment::{Environment, TlsNames};
 use super::labels::constraints::About;
@@ -244,9 +244,10 @@ impl Listing for NomadProvider {
         places
     }
 
-    async fn look(&self) -> Result<BTreeMap<String, Listed>, Error> {
-        let namespaces = self.agent.get::<Vec<Namespace>>(SERVICES).await?.found;
-        let stubs = namespaces.into_iter().flatten().flat_map(|one| one.services);
+    async fn look(&self, continuity: &mut Continuity) -> Result<BTreeMap<String, Listed>, Error> {
+        let namespaces = self.agent.get::<Vec<Namespace>>(SERVICES).await?;
+        continuity.observe(&namespaces);
+        let stubs = namespaces.found.into_iter().flatten().flat_map(|one| one.services);
         let mut wanted = Vec::new();
         let mut found = BTreeMap::new();
         for Stub { service_name, tags } in stubs {

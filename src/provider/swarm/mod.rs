@@ -107,10 +107,22 @@ impl Source for Following<'_> {
         let Self { provider, known } = self;
         let events =
             if provider.watch { Some(provider.client.events(&filters()).await) } else { None };
-        let mut settled = provider.look(known, feed).await?;
+        let settled = provider.look(known, feed).await?;
         let Some(events) = events else { return Ok(()) };
-        let mut events = events?;
+        let events = events?;
         feed.works();
+        self.provider.client.while_alive(self.watch(events, feed, settled)).await
+    }
+}
+
+impl Following<'_> {
+    async fn watch(
+        &mut self,
+        mut events: Events,
+        feed: &mut Feed,
+        mut settled: bool,
+    ) -> Result<(), Error> {
+        let Self { provider, known } = self;
         let mut pause = SOON;
         loop {
             let looked = Instant::now();
