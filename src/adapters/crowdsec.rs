@@ -155,7 +155,11 @@ impl Bouncer {
         match self.options.crowdsec_mode {
             Mode::Alone => self.streams.decide(subscription, client).await,
             Mode::Stream if self.streams.can_store() => {
-                self.streams.decide(subscription, client).await
+                match self.streams.decide(subscription, client).await {
+                    // The peer that has polled may be the only one that cannot reach the server.
+                    Err(_) if self.streams.is_clustered() => self.ask(api, client).await,
+                    decided => decided,
+                }
             }
             Mode::Stream | Mode::Live | Mode::None | Mode::Appsec => self.ask(api, client).await,
         }

@@ -153,6 +153,16 @@ impl Adapters {
         }
     }
 
+    /// The middlewares for which the leader polls `CrowdSec`, and whether that fails.
+    pub fn failing_streams(&self) -> BTreeMap<String, bool> {
+        self.streams.failing()
+    }
+
+    /// Whether this peer could poll for a middleware.
+    pub async fn probe_stream(&self, middleware: &str) -> bool {
+        self.streams.probe(middleware).await
+    }
+
     /// The middlewares whose decisions cannot be fetched, with the reason.
     pub fn stream_errors(&self) -> BTreeMap<String, String> {
         self.streams.errors()

@@ -65,11 +65,42 @@ pub(super) struct Changes {
 pub(super) struct Api {
     /// Equal on all peers for one server and credential.
     pub(super) id: String,
+    /// Equal on all peers even if their credential files differ in content. Without such files it is `id`.
+    pub(super) shared_id: String,
     server: Endpoint,
     /// With the key, or the token of the last login.
     headers: Mutex<HeaderMap>,
     /// For the Central API.
     login: Option<Value>,
+}
+
+fn digest(identity: &Value) -> String {
+    format!("{:.16}", hex::lower(&Sha256::digest(identity.to_string())))
+}
+
+/// The server and the paths of the credentials, if any of them is in a file.
+fn identity_by_files(options: &Options) -> Option<Value> {
+    let (server, files) = if options.crowdsec_mode == Mode::Alone {
+        (
+            json!([
+                options.crowdsec_capi_url,
+                options.crowdsec_capi_scenarios,
+                options.crowdsec_capi_machine_id
+            ]),
+            [&options.crowdsec_capi_machine_id_file, &options.crowdsec_capi_password_file],
+        )
+    } else {
+        (
+            json!([
+                options.crowdsec_lapi_scheme,
+                options.crowdsec_lapi_host,
+                options.crowdsec_lapi_path,
+                options.crowdsec_lapi_key
+            ]),
+            [&options.crowdsec_lapi_key_file, &options.crowdsec_lapi_tls_certificate_bouncer_file],
+        )
+    };
+    files.iter().any(|path| !path.is_empty()).then(|| json!([server, files]))
 }
 
 impl Api {
@@ -122,7 +153,8 @@ impl Api {
         };
         server.body_bytes_max = STREAM_BYTES_MAX;
         Ok(Self {
-            id: format!("{:.16}", hex::lower(&Sha256::digest(identity.to_string()))),
+            id: digest(&identity),
+            shared_id: digest(&identity_by_files(options).unwrap_or(identity)),
             server,
             headers: Mutex::new(headers),
             login,
@@ -185,7 +217,34 @@ impl Api {
 
     /// It may take long.
     pub(super) fn changes(&self, answer: &Answer) -> Result<Changes, Error> {
-        self.server.json(answer)
+        let changes: Changes = self.server.json(answer)?;
+        if changes.new.is_none() && changes.deleted.is_none() {
+            // An error page that is taken for an empty list would lift all bans.
+            let members: serde_json::Map<String, Value> = self.server.json(answer)?;
+            if !(members.is_empty()
+                || members.contains_key("new")
+                || members.contains_key("deleted"))
+            {
+                return Err(self.server.invalid("the response is not a list of decisions"));
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Whether the server can be used from here. A `GET` may advance the key's position in the stream, so it is sent only if
+    /// the next poll fetches all decisions anyway.
+    pub(super) async fn probe(&self, is_stream_broken: bool) -> bool {
+        if self.is_central() {
+            // Logins are rate limited, so this checks only that the server responds.
+            return self.get("/").await.is_ok_and(|answer| !answer.status().is_server_error());
+        }
+        if is_stream_broken {
+            return self.decision(std::net::Ipv4Addr::LOCALHOST.into()).await.is_ok();
+        }
+        let (target, headers) =
+            (self.server.below("/v1/decisions?ip=127.0.0.1"), self.headers.lock().clone());
+        let answer = self.server.send(Method::HEAD, &target, headers, bytes::Bytes::new()).await;
+        answer.is_ok_and(|answer| answer.status().is_success())
     }
 
     /// Reports the requests that this peer has stopped, for `cscli metrics`.

@@ -20,11 +20,11 @@ use super::streams::{Scopes, Status};
 use crate::endpoint;
 
 /// The name under which writes are fenced.
-const FENCE: &str = ".crowdsec";
+pub(super) const FENCE: &str = ".crowdsec";
 const RETRY_MAX: Duration = Duration::from_secs(5);
 const CENTRAL_RETRY: Duration = Duration::from_mins(5);
 /// The status of a server that is no longer configured goes after this. It is renewed at half of it.
-const STATUS_LIFETIME: Duration = Duration::from_hours(48);
+pub(super) const STATUS_LIFETIME: Duration = Duration::from_hours(48);
 /// A decision whose end has moved by less is not written again.
 const END_TOLERANCE_MS: u64 = 60_000;
 
@@ -130,8 +130,8 @@ pub(super) struct Poller {
 }
 
 impl Poller {
-    pub(super) fn new(api: Arc<Api>, replica: Replica, term: u64) -> Self {
-        let keys = Arc::new(Keys { scopes: Scopes::new(&api.id), has_ids: !api.is_central() });
+    pub(super) fn new(api: Arc<Api>, id: &str, replica: Replica, term: u64) -> Self {
+        let keys = Arc::new(Keys { scopes: Scopes::new(id), has_ids: !api.is_central() });
         Self { api, keys, replica, fence: (FENCE.to_owned(), term) }
     }
 
