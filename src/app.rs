@@ -2,6 +2,7 @@
 
 pub(crate) mod allocator;
 mod control_plane;
+mod crowdsec;
 mod extensions;
 mod limits;
 pub(crate) mod liveness;
@@ -31,12 +32,12 @@ use pontoon_control as control;
 use pontoon_control::acme::{Answers, Resolvers};
 use pontoon_control::documents::Store;
 use pontoon_control::follow::{self, Follower};
+use pontoon_control::handover::Dependencies;
 use pontoon_control::leader::{self, Duty};
 use pontoon_control::members::Members;
 use pontoon_control::metrics::Numbers;
 use pontoon_control::ocsp::Stapler;
 use pontoon_control::orphaned_documents::{self, Leftovers};
-use pontoon_control::stale_files::FileVersions;
 use pontoon_control::tickets;
 use pontoon_entrypoint::host_resolver::HostResolver;
 use pontoon_entrypoint::{self as entrypoint, Bound};
@@ -321,9 +322,9 @@ fn start_providers(
     resolvers: Option<Arc<Resolvers>>,
     tasks: &Group,
 ) -> Vec<&'static str> {
-    let ControlPlane { store, providers: sources, readiness, .. } = plane;
+    let ControlPlane { store, providers: sources, readiness, files, plugins, .. } = plane;
     let migration = control::acme::Migration(store.clone(), readiness.view.clone());
-    let (providers, problems) = providers(startup);
+    let (mut providers, problems) = providers(startup);
     sources.set(&providers);
     let all_built = problems.is_empty();
     let names = providers.iter().map(|provider| provider.name()).collect();
@@ -331,25 +332,26 @@ fn start_providers(
         error!("{problem}: this provider is not used");
     }
     let throttle = startup.providers.providers_throttle_duration.into();
-    let file_versions = Arc::<FileVersions>::default();
+    let timing = leader::Timing { throttle, grace: startup.providers.deletion_grace_period.into() };
     if let Some(cluster) = store.cluster().cloned() {
         let view = readiness.view.clone();
         let ready = move || readiness.check().is_ok();
-        let files = control::cluster::Files {
-            providers: providers.clone(),
-            versions: file_versions.clone(),
-        };
         // One that could not be built is in the configuration, too: then nothing is told.
         if all_built {
             cluster.report(|report| report.providers = orphaned_documents::told(&providers));
         }
-        tasks.spawn(control::cluster::report(cluster, view, ready, files, tasks.clone()));
+        tasks.spawn(control::cluster::report(cluster, view, ready, tasks.clone()));
+    }
+    if let Some(files) = files
+        && let Some(index) = providers.iter().position(|it| it.name() == control::files::PROVIDER)
+    {
+        files.start(providers.remove(index), throttle, tasks);
     }
     let (local, providers): (Vec<_>, Vec<_>) =
         providers.into_iter().partition(|provider| provider.is_local());
     let leftovers = Leftovers::new(store.clone(), local.iter().map(|provider| provider.name()));
     for provider in local {
-        leader::run_here(&store, provider, throttle, tasks);
+        leader::run_here(&store, provider, timing, tasks);
     }
     let mut duties: Vec<Arc<dyn Duty>> = vec![
         Arc::new(tickets::Rotation(store.clone())),
@@ -357,9 +359,11 @@ fn start_providers(
         Arc::new(Members(store.clone())),
         Arc::new(migration),
     ];
+    let mut dependencies: Vec<Arc<dyn Dependencies>> = vec![Arc::new(crowdsec::Streams(plugins))];
+    dependencies.extend(resolvers.clone().map(|resolvers| resolvers as Arc<dyn Dependencies>));
     duties.extend(resolvers.map(|resolvers| resolvers as Arc<dyn Duty>));
     tasks.spawn(tickets::follow(store.clone(), tasks.stop_token()));
-    let work = leader::Work { providers, throttle, duties, file_versions };
+    let work = leader::Work { providers, timing, duties, dependencies };
     tasks.spawn(leader::lead(store, work, tasks.clone()));
     names
 }

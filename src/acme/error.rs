@@ -82,6 +82,24 @@ impl Error {
         }
     }
 
+    /// No ACME server has responded, which may be different from another machine.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        match self {
+            Self::Url { .. } | Self::Fetch { .. } | Self::Unexpected { .. } => true,
+            Self::Status { status, after, .. } => {
+                after.is_none() && *status != StatusCode::TOO_MANY_REQUESTS
+            }
+            Self::Before(error) => error.is_unreachable(),
+            Self::Refused { .. }
+            | Self::GivenUp(_)
+            | Self::Late(_)
+            | Self::Profile { .. }
+            | Self::NoKeyChange
+            | Self::Key(_)
+            | Self::Client(_) => false,
+        }
+    }
+
     /// The account is unknown or deactivated (RFC 8555, 7.3.6). No problem type says the latter.
     pub(crate) fn is_account_gone(&self) -> bool {
         let is_deactivated = |why: &Refusal| {

@@ -29,6 +29,7 @@ mod outcome;
 mod pacer;
 pub mod packed;
 mod permission;
+pub mod reachability;
 mod renewal_info;
 pub mod resolver;
 mod rsa;

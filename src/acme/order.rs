@@ -106,6 +106,10 @@ impl Failure {
         if let Self::Authority(error) = self { error.is_silence() } else { false }
     }
 
+    pub(crate) fn is_unreachable(&self) -> bool {
+        matches!(self, Self::Authority(error) if error.is_unreachable())
+    }
+
     /// Whether the order may still come to a good end.
     pub(crate) fn leaves_order(&self) -> bool {
         match self {

@@ -94,6 +94,7 @@ pub(crate) fn record(
         order: record.order.filter(|order| failure.leaves_order() && !order.url.is_empty()),
         next_try: now.saturating_add(wait),
         failed_at: now,
+        unreachable: failure.is_unreachable(),
         last_error: failure.to_string(),
         ..record
     })

@@ -46,7 +46,7 @@ pub fn document_of(resolver: &str) -> String {
 }
 
 /// The resolver whose certificates a document holds.
-pub(crate) fn resolver_of(document: &str) -> Option<&str> {
+pub fn resolver_of(document: &str) -> Option<&str> {
     document.strip_suffix(SUFFIX).filter(|resolver| !resolver.is_empty())
 }
 
@@ -122,6 +122,9 @@ pub struct Record {
     /// Why the last try failed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub last_error: String,
+    /// The last try did not reach the CA, so another leader need not wait for `next_try`. Older releases ignore this.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unreachable: bool,
     /// After these failures, an authority for tests has accepted the names.
     #[serde(skip_serializing_if = "is_default")]
     pub rehearsed: bool,

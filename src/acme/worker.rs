@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use pontoon_base::{clock, log_throttle};
 use pontoon_state::records::{Kind, Write};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -18,6 +18,7 @@ use super::book::{Batch, Book, BookError};
 use super::lanes::{Cause, Lanes, Wait};
 use super::order::{Desk, Failure, Job, Outcome};
 pub use super::outcome::Counts;
+use super::reachability::{self, Outages};
 use super::renewal_info::{self, Response};
 use super::resolver::Resolver;
 use super::schedule::Decision;
@@ -34,6 +35,8 @@ const SLEEP_MAX: Duration = Duration::from_secs(30);
 const REVIEW: Duration = Duration::from_hours(24);
 /// A clock that is off by more has been set.
 const JUMP: Duration = Duration::from_secs(5);
+/// All orders of a new leader wait for its probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// After something could not be stored.
 const RETRY: Duration = Duration::from_secs(2);
 
@@ -43,6 +46,7 @@ pub struct Worker {
     book: Arc<dyn Book>,
     desk: Desk,
     counts: Arc<Counts>,
+    outages: Arc<Outages>,
 }
 
 /// What this leader knows beside the replicated state.
@@ -85,12 +89,18 @@ enum Done {
 }
 
 impl Worker {
-    pub fn new(resolvers: Vec<Resolver>, book: Arc<dyn Book>, counts: Arc<Counts>) -> Self {
+    pub fn new(
+        resolvers: Vec<Resolver>,
+        book: Arc<dyn Book>,
+        counts: Arc<Counts>,
+        outages: Arc<Outages>,
+    ) -> Self {
         Self {
             resolvers: resolvers.into_iter().map(|one| (one.name.clone(), Arc::new(one))).collect(),
             desk: Desk::new(book.clone()),
             book,
             counts,
+            outages,
         }
     }
 
@@ -99,7 +109,45 @@ impl Worker {
         stop.run_until_cancelled(self.work()).await;
     }
 
+    /// Ends the backoff of orders for which an earlier leader could not reach the CA, if this one can.
+    async fn retry_unreachable(&self, resolver: &Resolver) -> Result<(), BookError> {
+        let mut delayed = Vec::new();
+        for (key, record) in self.book.inventory().unsettled() {
+            let (name, id) = state::place_of(key);
+            if name == resolver.name
+                && record.unreachable
+                && record.next_try > clock::now().as_secs()
+            {
+                delayed.push((id, record));
+            }
+        }
+        if delayed.is_empty() {
+            return Ok(());
+        }
+        if timeout(PROBE_TIMEOUT, reachability::probe(resolver)).await != Ok(true) {
+            self.outages.set(&resolver.name, true);
+            return Ok(());
+        }
+        let mut batch = Batch::default();
+        for (id, record) in delayed {
+            batch.order(
+                &resolver.name,
+                &id,
+                Some(Record { next_try: 0, unreachable: false, ..record }),
+            );
+            if batch.is_full() {
+                self.store(std::mem::take(&mut batch)).await?;
+            }
+        }
+        self.store(batch).await
+    }
+
     async fn work(&self) {
+        for resolver in self.resolvers.values() {
+            if let Err(error) = self.retry_unreachable(resolver).await {
+                warn!(%error, resolver = resolver.name, "failed orders keep their backoff");
+            }
+        }
         let policies = self.resolvers.iter().map(|(name, one)| (name.clone(), one.policy()));
         let mut memory = Memory {
             agenda: Agenda::new(policies.collect()),
@@ -295,6 +343,7 @@ impl Worker {
         match done {
             Done::Order(job, result) => {
                 let place = (job.resolver.name.clone(), job.id.clone());
+                self.outages.set(&place.0, result.as_ref().is_err_and(Failure::is_unreachable));
                 let record = outcome::record(*job, result, &mut memory.lanes, &self.counts);
                 return memory.tasks.push(Box::pin(self.store_outcome(place, record)));
             }

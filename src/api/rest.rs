@@ -64,7 +64,7 @@ impl Rest {
         let (_, body, _) = request.into_parts();
         let body = gather(body, BYTES_MAX).await?;
         // What was sent by mistake must not take all away.
-        if body.trim_ascii().is_empty() {
+        if matches!(body.trim_ascii(), b"" | b"null" | b"[]") {
             return Err(Problem::bad_request(
                 "the body is empty: send a configuration, or `{}` for none",
             ));
@@ -84,6 +84,7 @@ impl Rest {
             Ok(Err(PublishError::Refused(why))) => {
                 Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, why))
             }
+            Ok(Err(PublishError::Conflict(current))) => Err(Problem::precondition(current)),
             Err(_ended) => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "shutting down")),
         }
     }

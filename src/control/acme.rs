@@ -16,6 +16,7 @@ use pontoon_acme::inventory::Inventory;
 use pontoon_acme::on_demand::{Gate, OptionsError};
 use pontoon_acme::options::{Acme, Resolver as Options};
 use pontoon_acme::packed::Packed;
+use pontoon_acme::reachability::{self, Outages};
 use pontoon_acme::resolver::Resolver;
 use pontoon_acme::state::{self, Key, Stored, encoded};
 use pontoon_acme::storage;
@@ -30,6 +31,7 @@ use self::shelf::Shelf;
 pub use self::shelf::propose;
 use super::documents::Store;
 use super::follow::View;
+use super::handover::{Ability, Dependencies};
 use super::leader::Duty;
 
 /// Between two tries to write the file.
@@ -48,6 +50,7 @@ pub struct Resolvers {
     store: Store,
     view: View,
     pub(crate) counts: Arc<Counts>,
+    outages: Arc<Outages>,
     /// Present if one has `onDemand`.
     pub(crate) gate: Option<Arc<Gate>>,
     /// Whose files cannot be read or made. Without a cluster they order nothing: it would be lost, and ordered again and
@@ -75,6 +78,7 @@ impl Resolvers {
             store,
             view,
             counts: Arc::default(),
+            outages: Arc::default(),
             gate,
             unreadable: Mutex::default(),
         })
@@ -256,14 +260,38 @@ impl Duty for Resolvers {
             if alone && self.unreadable().contains(name) {
                 continue;
             }
-            match Resolver::new(name, options, &book) {
+            let built = Resolver::new(name, options, &book);
+            self.outages.set(name, built.is_err());
+            match built {
                 Ok(resolver) => resolvers.push(resolver),
                 Err(error) => {
                     error!("certificatesResolvers.{name}.acme: {error}: it gets no certificates");
                 }
             }
         }
-        Worker::new(resolvers, book, self.counts.clone()).run(stop).await;
+        Worker::new(resolvers, book, self.counts.clone(), self.outages.clone()).run(stop).await;
+    }
+}
+
+#[async_trait]
+impl Dependencies for Resolvers {
+    fn kind(&self) -> &'static str {
+        "resolver"
+    }
+
+    fn failing(&self) -> BTreeMap<String, bool> {
+        self.options.keys().map(|name| (name.clone(), self.outages.contains(name))).collect()
+    }
+
+    async fn probe(&self, name: &str) -> Ability {
+        let book: Arc<dyn Book> = Arc::new(Shelf::new(&self.store, &self.view, None));
+        let built = self.options.get(name).map(|options| Resolver::new(name, options, &book));
+        let Some(Ok(resolver)) = built else { return Ability::None };
+        if !reachability::probe(&resolver).await {
+            return Ability::None;
+        }
+        self.outages.set(name, false);
+        Ability::Full
     }
 }
 

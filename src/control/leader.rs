@@ -6,13 +6,15 @@ use std::time::Duration;
 use async_trait::async_trait;
 use pontoon_base::task::Group;
 use pontoon_cluster::{Cluster, Document};
-use pontoon_provider::{Provider, Updates, source_errors};
+use pontoon_provider::{Health, Provider, Updates, source_errors};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
 
 use super::documents::Store;
+use super::handover::{Dependencies, Handover};
+use super::provider_health::ProviderHealth;
 use super::publish::{Publisher, publish};
-use super::stale_files::FileVersions;
 
 /// Between two questions for what is in force.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -31,19 +33,42 @@ pub trait Duty: Send + Sync {
 /// What the leader runs.
 pub struct Work {
     pub providers: Vec<Arc<dyn Provider>>,
+    pub timing: Timing,
+    pub duties: Vec<Arc<dyn Duty>>,
+    /// What it needs apart from the sources of the providers.
+    pub dependencies: Vec<Arc<dyn Dependencies>>,
+}
+
+/// When providers publish.
+#[derive(Clone, Copy)]
+pub struct Timing {
     /// Shortest time between two publications of a provider.
     pub throttle: Duration,
-    pub duties: Vec<Arc<dyn Duty>>,
-    pub file_versions: Arc<FileVersions>,
+    /// `providers.deletionGracePeriod`.
+    pub grace: Duration,
+}
+
+impl Timing {
+    fn publisher(self, document: &'static str, term: u64) -> Publisher {
+        let grace = if document == super::files::PROVIDER { Duration::ZERO } else { self.grace };
+        Publisher { document, term, throttle: self.throttle, grace }
+    }
 }
 
 /// Does the work while this peer leads; for ever where it is alone.
-pub async fn lead(store: Store, work: Work, tasks: Group) {
+pub async fn lead(store: Store, mut work: Work, tasks: Group) {
     let stop = tasks.stop_token();
     let Some(cluster) = store.cluster() else {
         work.start(&store, 0, &tasks, &stop);
         return;
     };
+    let health = Arc::new(ProviderHealth::new(store.clone(), work.providers.clone()));
+    work.dependencies.push(health.clone());
+    work.duties.push(Arc::new(Handover::new(
+        cluster.clone(),
+        work.dependencies.clone(),
+        tasks.clone(),
+    )));
     let mut leadership = cluster.leadership();
     let mut term: Option<(u64, CancellationToken)> = None;
     loop {
@@ -55,7 +80,9 @@ pub async fn lead(store: Store, work: Work, tasks: Group) {
             }
             if let Some(new) = leads {
                 let running = stop.child_token();
-                work.start(&store, new, &tasks, &running);
+                for (provider, run) in work.start(&store, new, &tasks, &running) {
+                    health.track(provider, run);
+                }
                 term = Some((new, running));
             }
         }
@@ -67,42 +94,42 @@ pub async fn lead(store: Store, work: Work, tasks: Group) {
 }
 
 /// Runs a provider on this peer, whoever leads: its source is this peer's own, and its document has this peer's name.
-pub fn run_here(store: &Store, provider: Arc<dyn Provider>, throttle: Duration, tasks: &Group) {
+pub fn run_here(store: &Store, provider: Arc<dyn Provider>, timing: Timing, tasks: &Group) {
     let document: &'static str = match store.cluster() {
         // Once for each provider, and as long as the program runs.
         Some(cluster) => format!("{}-{}", provider.name(), cluster.status().name).leak(),
         None => provider.name(),
     };
     // Nobody else writes this document, so no term is newer.
-    let publisher = Publisher { document, term: 0, throttle };
-    start(store, Job { provider, publisher, versions: None }, tasks, &tasks.stop_token());
+    let publisher = timing.publisher(document, 0);
+    start(store, Job { provider, publisher, is_shared: false }, tasks, &tasks.stop_token());
 }
 
 /// A provider to run.
 struct Job {
     provider: Arc<dyn Provider>,
     publisher: Publisher,
-    /// Present if it runs on the leader.
-    versions: Option<Arc<FileVersions>>,
+    /// It runs on the leader, for all peers.
+    is_shared: bool,
 }
 
 fn start(
     store: &Store,
-    Job { provider, publisher, versions }: Job,
+    Job { provider, publisher, is_shared }: Job,
     tasks: &Group,
     stop: &CancellationToken,
-) {
+) -> watch::Receiver<Health> {
     let document = publisher.document;
     info!(provider = document, "Starting provider");
     source_errors::start(document);
     let (updates, intake) = Updates::channel();
+    let health = intake.health.clone();
     tasks.spawn(publish(store.clone(), publisher, intake, stop.clone()));
     let (store, stop) = (store.clone(), stop.clone());
     tasks.spawn(async move {
-        if let (Some(cluster), Some(versions)) = (store.cluster(), versions) {
+        if let Some(cluster) = store.cluster().filter(|_| is_shared) {
             let take_over = async {
                 if let Some(in_force) = published(cluster, document).await {
-                    versions.wait_until_current(cluster, &*provider, &in_force).await;
                     provider.resume(&in_force).await;
                 }
             };
@@ -119,6 +146,7 @@ fn start(
             }
         }
     });
+    health
 }
 
 /// What earlier leaders have published, to the last: a new leader may not have applied all of it yet.
@@ -131,11 +159,19 @@ async fn published(cluster: &Cluster, document: &str) -> Option<Arc<Document>> {
 }
 
 impl Work {
-    fn start(&self, store: &Store, term: u64, tasks: &Group, stop: &CancellationToken) {
+    /// Returns the health of each provider.
+    fn start(
+        &self,
+        store: &Store,
+        term: u64,
+        tasks: &Group,
+        stop: &CancellationToken,
+    ) -> Vec<(&'static str, watch::Receiver<Health>)> {
+        let mut runs = Vec::new();
         for provider in &self.providers {
-            let publisher = Publisher { document: provider.name(), term, throttle: self.throttle };
-            let versions = Some(self.file_versions.clone());
-            start(store, Job { provider: provider.clone(), publisher, versions }, tasks, stop);
+            let publisher = self.timing.publisher(provider.name(), term);
+            let job = Job { provider: provider.clone(), publisher, is_shared: true };
+            runs.push((provider.name(), start(store, job, tasks, stop)));
         }
         for duty in &self.duties {
             if store.cluster().is_some() {
@@ -144,5 +180,6 @@ impl Work {
             let (duty, stop) = (duty.clone(), stop.clone());
             tasks.spawn(async move { duty.run(term, stop).await });
         }
+        runs
     }
 }

@@ -9,7 +9,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::documents::{Edits, Store};
+use super::brake::Brake;
+use super::documents::{Edits, PublishError, Store};
 
 /// Between two tries to publish while there is no quorum.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -23,6 +24,8 @@ pub(crate) struct Publisher {
     pub term: u64,
     /// Shortest time between two publications.
     pub throttle: Duration,
+    /// How long the [`Brake`] retains routes.
+    pub grace: Duration,
 }
 
 /// Publishes what a provider sends until `stop`: the first at once, then at most one each `throttle`, the newest. It is
@@ -33,38 +36,43 @@ pub(crate) async fn publish(
     intake: Intake,
     stop: CancellationToken,
 ) {
-    let Publisher { document: provider, term, throttle } = publisher;
-    let Intake { newest: mut updates, stored } = intake;
+    let Publisher { document: provider, term, throttle, .. } = publisher;
+    let Intake { newest: mut updates, stored, .. } = intake;
+    let mut brake = Brake::new(store.clone(), publisher);
     let mut published: Option<Published> = None;
     let mut applied = store.watch();
     loop {
         let news = async {
             tokio::select! {
                 Ok(()) = updates.changed() => {}
+                () = brake.expired() => {}
                 () = replaced(&store, provider, published.as_ref(), &mut applied) => {}
             }
         };
         if stop.run_until_cancelled(news).await.is_none() {
             return;
         }
-        let Some(entries) = updates.borrow_and_update().clone() else { continue };
+        let Some(update) = updates.borrow_and_update().clone() else { continue };
         source_errors::spoke(provider);
+        let entries = brake.apply(&update);
         let edits = edits(store.document(provider).as_ref(), published.as_ref(), &entries);
-        if edits.as_ref().is_none_or(|edits| !edits.is_empty()) {
-            match store.publish(provider, &entries, edits, term).await {
-                Ok(()) => info!(provider, "configuration published"),
-                Err(error) => {
-                    warn!(%error, provider, "configuration not published; retrying");
-                    updates.mark_changed();
-                    if stop.run_until_cancelled(tokio::time::sleep(AGAIN)).await.is_none() {
-                        return;
-                    }
-                    continue;
-                }
+        let writes = async {
+            if edits.as_ref().is_none_or(|edits| !edits.is_empty()) {
+                store.publish(provider, &entries, edits, term).await?;
+                info!(provider, "configuration published");
             }
+            published = store.document(provider).map(|document| Published { entries, document });
+            brake.store_deadline().await.map_err(PublishError::from)
+        };
+        if let Err(error) = writes.await {
+            warn!(%error, provider, "configuration not published; retrying");
+            updates.mark_changed();
+            if stop.run_until_cancelled(tokio::time::sleep(AGAIN)).await.is_none() {
+                return;
+            }
+            continue;
         }
-        stored.send_replace(Some(entries.clone()));
-        published = store.document(provider).map(|document| Published { entries, document });
+        stored.send_replace(Some(update.entries));
         if stop.run_until_cancelled(tokio::time::sleep(throttle)).await.is_none() {
             return;
         }
@@ -92,13 +100,13 @@ async fn replaced(
 }
 
 /// What was published last, so that the next time only what has changed since is looked at.
-struct Published {
-    entries: Entries,
-    document: Arc<Document>,
+pub(crate) struct Published {
+    pub(crate) entries: Entries,
+    pub(crate) document: Arc<Document>,
 }
 
 /// What must change for a provider's document to hold `wanted`. `None`: there is no document yet.
-fn edits(
+pub(crate) fn edits(
     document: Option<&Arc<Document>>,
     published: Option<&Published>,
     wanted: &Entries,
@@ -149,7 +157,12 @@ mod tests {
         };
         let publishing = publish(
             store.clone(),
-            Publisher { document: "file", term: 0, throttle: Duration::from_millis(1) },
+            Publisher {
+                document: "file",
+                term: 0,
+                throttle: Duration::from_millis(1),
+                grace: Duration::ZERO,
+            },
             intake,
             stop.clone(),
         );

@@ -43,6 +43,9 @@ macro_rules! providers {
         pub struct Providers {
             /// Minimum interval between updates from one provider. Default: 2 s.
             pub providers_throttle_duration: Duration,
+            /// How long routes stay active if their source comes back from an outage, a restart or an election without more than
+            /// half of them. Other deletions, and those in files, apply at once. 0 turns this off. Default: 5 min. Pontoon extension.
+            pub deletion_grace_period: Duration,
             /// Provider names, in the order that decides between routers of equal priority. Default: from kubernetesgateway to
             /// rest.
             pub precedence: Vec<String>,
@@ -68,6 +71,7 @@ macro_rules! providers {
             fn default() -> Self {
                 Self {
                     providers_throttle_duration: Duration::from_secs(2),
+                    deletion_grace_period: Duration::from_secs(300),
                     precedence: PRECEDENCE.map(str::to_owned).to_vec(),
                     $($field: None,)*
                     plugin: BTreeMap::new(),

@@ -300,7 +300,7 @@ async fn what_consul_hides_is_not_gone() {
         "consul: {{endpoints: ['{0}']}}\n  consulCatalog: {{endpoint: {{address: '{0}'}}, refreshInterval: 50ms}}",
         server.address
     );
-    let running = running(&options).await;
+    let running = running(&format!("deletionGracePeriod: 1s\n  {options}")).await;
     let expected = json!({"r@consul": "Path(`/`)", "web@consulcatalog": "Host(`web`)",
         "service web@consulcatalog": ["http://127.0.0.1:81"]});
     until_shown(&running, &expected).await;
@@ -314,6 +314,7 @@ async fn what_consul_hides_is_not_gone() {
     running.logged("/v1/catalog/services: the agent's ACLs hide all").await;
     until_shown(&running, &expected).await;
     server.has.send_modify(|has| has.filters = false);
+    running.logged("the grace period has ended").await;
     until_shown(&running, &json!({})).await;
 }
 

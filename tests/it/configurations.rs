@@ -46,7 +46,8 @@ async fn an_endpoint_is_polled_and_its_mistakes_change_nothing() {
         "http: {{endpoint: 'http://{}/conf?a=b', pollInterval: 30ms, headers: {{X-Own: 'secret'}}}}",
         endpoint.address
     );
-    let running = running(&options).await;
+    // Otherwise the empty configuration at the end would be delayed, because it follows errors.
+    let running = running(&format!("deletionGracePeriod: 0\n  {options}")).await;
     running.until("/", |answer| answer.status == 200).await;
     let asked = endpoint.take();
     assert!(asked.starts_with("GET /conf?a=b HTTP/1.1\r\n"), "{asked}");

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use pontoon_provider::source_errors::Trouble;
+use pontoon_provider::source_errors::{Retained, Trouble};
 
 use super::finding::{Finding, Severity, place_in};
+use crate::certificates::instant;
 
 pub(super) fn look(troubles: &BTreeMap<String, Trouble>) -> Vec<Finding> {
     let each = |(provider, trouble): (&String, &Trouble)| {
         let since = i64::try_from(trouble.since).ok();
         let new = |what| Finding::new(Severity::Warn, "providers", provider, what);
-        if trouble.texts.is_empty() {
+        if trouble.texts.is_empty() && trouble.retained.is_none() {
             let title = format!("The provider {provider} has not published a configuration yet");
             let detail =
                 "Nothing is served from it, or its previous configuration stays active.".to_owned();
@@ -24,7 +25,21 @@ pub(super) fn look(troubles: &BTreeMap<String, Trouble>) -> Vec<Finding> {
             let finding = new("source").saying(title, text.clone(), hint);
             Finding { since, source: place_in(text), ..finding }
         });
-        each.collect()
+        each.chain(trouble.retained.map(|it| retention(provider, it))).collect()
     };
     troubles.iter().flat_map(each).collect()
+}
+
+fn retention(provider: &str, Retained { routers, objects, until }: Retained) -> Finding {
+    let title = format!("The provider {provider} came back without most of its routes");
+    let until = instant(i64::try_from(until).unwrap_or(i64::MAX));
+    let detail = format!(
+        "{objects} missing object(s), {routers} of them router(s), stay active until {until}."
+    );
+    let hint = "Restore them in the source before then. If they were deleted on purpose, wait for `providers.deletionGracePeriod` to end.";
+    Finding::new(Severity::Warn, "providers", provider, "retained").saying(
+        title,
+        detail,
+        hint.to_owned(),
+    )
 }

@@ -270,6 +270,8 @@ async fn routes_of_a_cluster_are_followed_and_outlive_its_api() {
 entryPoints: {{web: {{address: '127.0.0.1:0'}}}}
 providers:
   providersThrottleDuration: 20ms
+  # The only IngressRoute is deleted before the watches have reconnected.
+  deletionGracePeriod: 0
   kubernetesCRD: {{{0}}}
   kubernetesIngress: {{{0}, ingressEndpoint: {{ip: 192.0.2.7}}}}
 ",

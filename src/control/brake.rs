@@ -1,0 +1,149 @@
+//! Delays the deletion of routes when a source comes back without most of them.
+//!
+//! The retained objects stay in the provider's document. Only their deadline is stored apart, so that a new leader neither
+//! deletes them early nor starts the period again.
+
+use std::time::Duration;
+
+use pontoon_base::clock;
+use pontoon_cluster::{Expected, PatchDocument, ProposeError};
+use pontoon_provider::retention::Missing;
+use pontoon_provider::source_errors::{self, Retained};
+use pontoon_provider::{Entries, Update};
+use tokio::time::{Instant, sleep_until};
+use tracing::{error, info, warn};
+
+use super::documents::Store;
+use super::publish::Publisher;
+
+/// The internal document with each provider's deadline, in milliseconds since 1970.
+const DEADLINES: &str = ".retained";
+/// The feature level from which on it is written.
+const DEADLINES_LEVEL: u32 = 5;
+
+/// The brake of one provider, for one term.
+pub(crate) struct Brake {
+    store: Store,
+    publisher: Publisher,
+    /// Of the last update.
+    epoch: Option<u64>,
+    hold: Option<Hold>,
+}
+
+struct Hold {
+    missing: Missing,
+    deadline: Instant,
+    /// The same time, since 1970.
+    until: Duration,
+}
+
+impl Brake {
+    pub(crate) fn new(store: Store, publisher: Publisher) -> Self {
+        Self { store, publisher, epoch: None, hold: None }
+    }
+
+    /// The entries to publish for an update.
+    pub(crate) fn apply(&mut self, update: &Update) -> Entries {
+        let (provider, source) = (self.publisher.document, &update.entries);
+        if self.publisher.grace.is_zero() {
+            return source.clone();
+        }
+        let previous = self.epoch.replace(update.epoch);
+        if previous != Some(update.epoch) {
+            self.engage(source, previous.is_none());
+        } else if let Some(hold) = &mut self.hold {
+            hold.missing.remove_returned(source);
+        }
+        if self.hold.take_if(|hold| hold.missing.objects() == 0).is_some() {
+            info!(provider, "the source has all retained objects again");
+        } else if let Some(hold) = self.hold.take_if(|hold| hold.deadline <= Instant::now()) {
+            let routers = hold.missing.routers();
+            warn!(provider, routers, "the grace period has ended; deleting the retained objects");
+        }
+        let retained = self.hold.as_ref().map(|Hold { missing, until, .. }| Retained {
+            routers: missing.routers(),
+            objects: missing.objects(),
+            until: until.as_secs(),
+        });
+        source_errors::set_retained(provider, retained);
+        self.hold.as_ref().map_or_else(|| source.clone(), |hold| hold.missing.added_to(source))
+    }
+
+    /// Looks at the first update after an election or an outage.
+    fn engage(&mut self, source: &Entries, is_new_term: bool) {
+        let Publisher { document: provider, grace, .. } = self.publisher;
+        let Some(active) = self.store.document(provider) else { return };
+        let missing = Missing::new(&active, source);
+        if let Some(hold) = &mut self.hold {
+            hold.missing = missing;
+            return;
+        }
+        let now = clock::now();
+        // A deadline that has long passed belongs to another incident, such as one in a restored backup.
+        let inherited = self
+            .stored_deadline()
+            .filter(|until| is_new_term && now.saturating_sub(*until) < grace);
+        let until = match inherited {
+            Some(until) => until.min(now + grace),
+            None if missing.is_most_of(&active, source) => {
+                error!(
+                    provider,
+                    routers = missing.routers(),
+                    "the source came back without most of its routes; restore them before `providers.deletionGracePeriod` ends"
+                );
+                now + grace
+            }
+            None => return,
+        };
+        self.hold =
+            Some(Hold { missing, deadline: Instant::now() + until.saturating_sub(now), until });
+    }
+
+    /// Returns when retained objects are due for deletion.
+    pub(crate) async fn expired(&self) {
+        match &self.hold {
+            Some(hold) => sleep_until(hold.deadline).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    fn stored_deadline(&self) -> Option<Duration> {
+        let deadlines = self.store.document(DEADLINES)?;
+        let entry = deadlines.entries.get(self.publisher.document)?;
+        serde_json::from_slice(&entry.bytes).ok().map(Duration::from_millis)
+    }
+
+    /// Brings the replicated deadline up to date.
+    pub(crate) async fn store_deadline(&self) -> Result<(), ProposeError> {
+        let Publisher { document: provider, term, .. } = self.publisher;
+        let until_ms = self.hold.as_ref().map(|hold| clock::milliseconds(hold.until));
+        if self.store.cluster().is_none_or(|cluster| cluster.level() < DEADLINES_LEVEL)
+            || until_ms == self.stored_deadline().map(clock::milliseconds)
+        {
+            return Ok(());
+        }
+        let (mut set, mut delete) = (Vec::new(), Vec::new());
+        match until_ms {
+            Some(until_ms) => {
+                set.push((provider.to_owned(), until_ms.to_string().into(), Expected::Any));
+            }
+            None => delete.push((provider.to_owned(), Expected::Any)),
+        }
+        let patch = PatchDocument {
+            provider: DEADLINES.to_owned(),
+            set,
+            delete,
+            expected_document: Expected::Any,
+            fence: Some(term).filter(|term| *term > 0),
+        };
+        self.store.patch(patch, provider).await.map(drop)
+    }
+}
+
+impl Drop for Brake {
+    fn drop(&mut self) {
+        if self.hold.is_some() {
+            source_errors::set_retained(self.publisher.document, None);
+        }
+    }
+}

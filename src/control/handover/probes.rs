@@ -1,0 +1,136 @@
+//! Runs probes on this peer and on others. A handler must not block, so the leader repeats its request until there is a result.
+//!
+//! A dependency is named `KIND NAME`. Older releases do not respond, and are therefore no candidates.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pontoon_base::task::Group;
+use pontoon_cluster::Cluster;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::DropGuard;
+
+use super::{Ability, Dependencies};
+
+const LIST_TOPIC: &str = "dependencies";
+const PROBE_TOPIC: &str = "dependency-probe";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    name: String,
+    /// Requests of one round share a probe.
+    round: u64,
+}
+
+pub(super) struct Probes {
+    dependencies: Vec<Arc<dyn Dependencies>>,
+    tasks: Group,
+    /// Those of the latest round, by dependency.
+    requested: Mutex<BTreeMap<String, Probe>>,
+    candidate_from: Mutex<Instant>,
+}
+
+struct Probe {
+    round: u64,
+    result: Arc<OnceLock<Ability>>,
+    _cancel: DropGuard,
+}
+
+impl Probes {
+    /// Responds to other peers for as long as the result lives.
+    pub(super) fn serve(
+        cluster: &Cluster,
+        dependencies: Vec<Arc<dyn Dependencies>>,
+        tasks: Group,
+    ) -> Arc<Self> {
+        let candidate_from = Mutex::new(Instant::now());
+        let probes =
+            Arc::new(Self { dependencies, tasks, requested: Mutex::default(), candidate_from });
+        let weak = Arc::downgrade(&probes);
+        cluster.answer_others(LIST_TOPIC, Arc::new(move |_| weak.upgrade()?.list()));
+        let weak = Arc::downgrade(&probes);
+        cluster.answer_others(
+            PROBE_TOPIC,
+            Arc::new(move |question| weak.upgrade()?.respond(question.bytes)),
+        );
+        probes
+    }
+
+    /// [`Dependencies::failing`] of all kinds.
+    pub(super) fn failing(&self) -> BTreeMap<String, bool> {
+        let mut all = BTreeMap::new();
+        for group in &self.dependencies {
+            for (name, is_failing) in group.failing() {
+                all.insert(format!("{} {name}", group.kind()), is_failing);
+            }
+        }
+        all
+    }
+
+    /// Keeps leaders from handing over to this peer for a while.
+    pub(super) fn withdraw(&self, duration: Duration) {
+        *self.candidate_from.lock() = Instant::now() + duration;
+    }
+
+    pub(super) async fn local(&self, name: &str) -> Ability {
+        let (kind, name) = name.split_once(' ').unwrap_or_default();
+        let Some(group) = self.dependencies.iter().find(|it| it.kind() == kind) else {
+            return Ability::None;
+        };
+        timeout(PROBE_TIMEOUT, group.probe(name)).await.unwrap_or(Ability::None)
+    }
+
+    fn list(&self) -> Option<Vec<u8>> {
+        if Instant::now() < *self.candidate_from.lock() {
+            return None;
+        }
+        serde_json::to_vec(&self.failing().into_keys().collect::<Vec<_>>()).ok()
+    }
+
+    fn respond(self: Arc<Self>, request: &[u8]) -> Option<Vec<u8>> {
+        let Request { name, round } = serde_json::from_slice(request).ok()?;
+        let mut requested = self.requested.lock();
+        requested.retain(|_, probe| probe.round == round);
+        let probe = requested.entry(name.clone()).or_insert_with(|| {
+            let (probes, stop) = (self.clone(), self.tasks.stop_token().child_token());
+            let probe = Probe { round, result: Arc::default(), _cancel: stop.clone().drop_guard() };
+            let result = probe.result.clone();
+            self.tasks.spawn(async move {
+                let ability = stop.run_until_cancelled(probes.local(&name)).await;
+                result.get_or_init(|| ability.unwrap_or(Ability::None));
+            });
+            probe
+        });
+        serde_json::to_vec(&probe.result.get()).ok()
+    }
+}
+
+/// The peers that would take over, with the dependencies that each has configured. This starts no probe.
+pub(super) async fn candidates(cluster: &Cluster) -> Vec<(String, Vec<String>)> {
+    let responses = cluster.ask_others(LIST_TOPIC, Vec::new(), REQUEST_TIMEOUT).await.into_iter();
+    responses
+        .filter_map(|(peer, names)| Some((peer, serde_json::from_slice(&names).ok()?)))
+        .collect()
+}
+
+pub(super) async fn remote(cluster: &Cluster, peer: &str, name: &str, round: u64) -> Ability {
+    let request = serde_json::to_vec(&Request { name: name.to_owned(), round }).unwrap_or_default();
+    let poll = async {
+        loop {
+            let response = cluster
+                .ask_peer(peer.to_owned(), PROBE_TOPIC, request.clone(), REQUEST_TIMEOUT)
+                .await?;
+            if let Some(ability) = serde_json::from_slice::<Option<Ability>>(&response).ok()? {
+                return Some(ability);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(PROBE_TIMEOUT, poll).await.ok().flatten().unwrap_or(Ability::None)
+}

@@ -1,0 +1,71 @@
+//! How well this peer can read the sources of the providers that run on the leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use pontoon_provider::retention::{Missing, count_routers};
+use pontoon_provider::{Health, Provider, source_errors};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::documents::Store;
+use super::handover::{Ability, Dependencies};
+
+/// For this long, a new leader whose source has no routes checks whether the other peers see some.
+const EMPTY_IS_SUSPECT: Duration = Duration::from_secs(15);
+
+pub(crate) struct ProviderHealth {
+    store: Store,
+    providers: Vec<Arc<dyn Provider>>,
+    /// The latest run of each provider, with its start.
+    runs: Mutex<BTreeMap<&'static str, (watch::Receiver<Health>, Instant)>>,
+}
+
+impl ProviderHealth {
+    pub(crate) fn new(store: Store, providers: Vec<Arc<dyn Provider>>) -> Self {
+        Self { store, providers, runs: Mutex::default() }
+    }
+
+    pub(crate) fn track(&self, provider: &'static str, health: watch::Receiver<Health>) {
+        self.runs.lock().insert(provider, (health, Instant::now()));
+    }
+
+    fn is_failing(&self, provider: &str) -> bool {
+        let run = self.runs.lock().get(provider).map(|(health, start)| (*health.borrow(), *start));
+        let Some((health, start)) = run else { return false };
+        let is_empty =
+            || self.store.document(provider).is_none_or(|it| count_routers(it.entries.keys()) == 0);
+        health != Health::Working
+            || source_errors::retained(provider).is_some_and(|retained| retained.routers > 0)
+            || (start.elapsed() < EMPTY_IS_SUSPECT && is_empty())
+    }
+}
+
+#[async_trait]
+impl Dependencies for ProviderHealth {
+    fn kind(&self) -> &'static str {
+        "provider"
+    }
+
+    fn failing(&self) -> BTreeMap<String, bool> {
+        self.providers.iter().map(|it| (it.name().to_owned(), self.is_failing(it.name()))).collect()
+    }
+
+    async fn probe(&self, name: &str) -> Ability {
+        let Some(provider) = self.providers.iter().find(|it| it.name() == name) else {
+            return Ability::None;
+        };
+        let Some(source) = pontoon_provider::probe(&**provider).await else { return Ability::None };
+        let active = self.store.document(name).unwrap_or_default();
+        if count_routers(source.keys()) == 0
+            || Missing::new(&active, &source).is_most_of(&active, &source)
+        {
+            Ability::Partial
+        } else {
+            Ability::Full
+        }
+    }
+}
