@@ -1,0 +1,99 @@
+"""Peers that each have their own startup configuration. The processes come from `../ai/harness.py`."""
+
+import os
+import random
+import tempfile
+import time
+import unittest
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import harness
+from server import Json, Source
+from sources import WEB_PORT, Ecs
+
+DEADLINE_SECONDS = 90
+
+
+class Case(unittest.TestCase):
+    def setUp(self) -> None:
+        self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.network = f"127.{random.randrange(128, 255)}.{random.randrange(255)}"
+        self.peers: list[Any] = []
+        (self.root / "secret").write_text(os.urandom(32).hex())
+
+    def add_peer(self, *sources: Source, clustered: bool = True, providers: Json | None = None, **more: object) -> None:
+        number = len(self.peers)
+        name, addresses = f"edge-{number}", {f"edge-{n}": f"{self.network}.{n + 1}:7300" for n in range(3)}
+        startup = {
+            "entryPoints": {
+                "web": {"address": f"{self.network}.{number + 1}:{WEB_PORT}"},
+                "traefik": {"address": "127.0.0.1:0"},
+            },
+            "api": {"insecure": True},
+            "log": {"level": "INFO"},
+            "experimental": {"knative": True},
+            "providers": {
+                "providersThrottleDuration": "20ms",
+                **{it.OPTION: it.options() for it in sources},
+                **(providers or {}),
+            },
+            **more,
+        }
+        if clustered:
+            startup["cluster"] = {
+                "name": name,
+                "address": addresses[name],
+                "dataDir": "data",
+                "secretFile": "../secret",
+                "initialPeers": addresses,
+            }
+        # Providers must find nothing but the mocks.
+        environment = {"KUBERNETES_SERVICE_HOST": "", "KUBECONFIG": "", "AWS_EC2_METADATA_DISABLED": "true"}
+        environment.update(("AWS_ENDPOINT_URL", it.url) for it in sources if isinstance(it, Ecs))
+        self.peers.append(harness.Peer(self.root / name, startup, environment))
+
+    def start(self, *peers: Any) -> None:
+        for peer in peers or self.peers:
+            peer.spawn()
+            self.addCleanup(peer.kill)
+        for peer in peers or self.peers:
+            peer.wait()
+
+    def running(self) -> list[Any]:
+        return [peer for peer in self.peers if peer.process.poll() is None]
+
+    def until(self, look: Callable[[], object], expected: object = True) -> None:
+        deadline = time.monotonic() + DEADLINE_SECONDS
+        while (found := look()) != expected and time.monotonic() < deadline:
+            time.sleep(0.2)
+        self.assertEqual(found, expected, "\n".join(peer.log()[-4000:] for peer in self.peers))
+
+    def stays(self, look: Callable[[], object], expected: object, seconds: float) -> None:
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            self.assertEqual(look(), expected)
+            time.sleep(0.2)
+
+    def api(self, path: str) -> Any:
+        return harness.call(self.running()[0].api, "GET", f"/api/{path}").json
+
+    def leader(self) -> int:
+        names = [peer.home.name for peer in self.running()]
+        name = harness.eventually(lambda: (found := self.api("cluster").get("leader")) in names and found)
+        return int(name.removeprefix("edge-"))
+
+    def handovers(self) -> int:
+        return sum(peer.log().count("handing over leadership") for peer in self.peers)
+
+    def statuses(self, source: Source, *sites: str) -> set[int]:
+        hosts = [source.host(site) for site in sites]
+        return {
+            harness.call(peer.web, "GET", "/", None, {"Host": host}).status for peer in self.running() for host in hosts
+        }
+
+    def problems(self, words: str = "") -> dict[str, str]:
+        """The details of the providers' problems that have `words` in their title."""
+        found = [it for it in self.api("problems") if it["object"]["kind"] == "providers" and words in it["title"]]
+        return {it["object"]["name"]: it["detail"] for it in found}
