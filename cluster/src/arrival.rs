@@ -4,6 +4,7 @@
 //! add it: as a learner, and as a voter once it has caught up; a peer of its name that is gone leaves with that. Where none
 //! is in a cluster, and all of `initialPeers` are there, the first of them by name forms one with all of them. Since all are
 //! needed, nobody can take a lost disk, or a cut network, for a cluster that does not exist yet.
+//! A peer that has `join` instead founds a cluster only with the permission of [`crate::founding`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use pontoon_state::level;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -21,6 +23,7 @@ use crate::base::Base;
 use crate::codec::proto::arrive_response::Result as Answer;
 use crate::codec::{self, proto};
 use crate::contacts::Contacts;
+use crate::founding;
 use crate::health::{Health, Hold};
 use crate::lead::Lead;
 use crate::members::{ChangeError, Changes, Newcomer, Tried};
@@ -29,6 +32,7 @@ use crate::platform::{Host, Work};
 use crate::raft::log::LogStore;
 use crate::raft::replicated::{ClusterIds, Shared};
 use crate::raft::{Peer, Raft};
+use crate::retired::Retirement;
 use crate::status::{Role, Standing};
 use crate::transport::client::{Failure, Links};
 use crate::{Options, membership};
@@ -75,6 +79,10 @@ pub(crate) struct Arrival {
     wish: watch::Sender<Vec<String>>,
     /// Another peer says that this one is no member any more.
     doubt: Notify,
+    /// An operator has asked this peer to join, which overrides an earlier removal or demotion.
+    is_join_requested: AtomicBool,
+    /// The address of a peer that has called this one as the member that it was before it lost its data.
+    former_member: Mutex<Option<String>>,
 }
 
 impl Arrival {
@@ -107,6 +115,8 @@ impl Arrival {
             standing: watch::Sender::new(standing),
             wish: watch::Sender::default(),
             doubt: Notify::new(),
+            is_join_requested: AtomicBool::new(false),
+            former_member: Mutex::default(),
         }
     }
 
@@ -118,6 +128,25 @@ impl Arrival {
     /// Another peer says that this one is no member any more: it asks.
     pub(crate) fn doubt(&self) {
         self.doubt.notify_one();
+    }
+
+    /// Notices a call that is meant for this peer's former self, whose data is lost.
+    pub(crate) fn note_caller(&self, request: &proto::ExchangeRequest) {
+        let Some((caller, report)) = request.caller.zip(request.report.as_ref()) else { return };
+        // Earlier releases send neither the name nor their address.
+        let is_named = request.target_name == self.identity.name;
+        if caller.target == self.identity.id || !is_named && !report.address.is_empty() {
+            return;
+        }
+        let theirs = ClusterIds { current: caller.cluster, former: caller.former_cluster };
+        if self.is_new() && is_named {
+            *self.former_member.lock() = Some(report.address.clone());
+        } else if self.founders().len() == 1
+            && self.contacts.members().len() == 1
+            && self.shared.progress().cluster.exclude(theirs)
+        {
+            self.health.note_former_cluster(if is_named { &report.address } else { "MEMBER:7300" });
+        }
     }
 
     /// Nothing has ever been said about who is in the cluster.
@@ -252,7 +281,14 @@ impl Arrival {
     async fn note_own_address(&self) -> Round {
         let proto::PeerAddress { id, name, address } = self.own_address();
         let peer = Peer { name, address };
-        let newcomer = Newcomer { id, peer, joins: false, level: level::OWN };
+        let newcomer = Newcomer {
+            id,
+            peer,
+            joins: false,
+            learner: false,
+            retirement: None,
+            level: level::OWN,
+        };
         match self.changes.lead_admission(&newcomer).await {
             Tried::Done | Tried::Stepped => Round::Moved,
             Tried::Refused(reason) => Round::Waiting(reason),
@@ -267,10 +303,17 @@ impl Arrival {
         self.health.hold_elections(Hold::Removed, false);
         let identity = Identity { arrived: true, ..self.identity.clone() };
         let directory = self.options.data_dir.clone();
-        let saved = self.host.run(Work::Sync, move || identity.save(&directory)).await;
+        let saved = self
+            .host
+            .run(Work::Sync, move || {
+                founding::withdraw(&directory);
+                identity.save(&directory)
+            })
+            .await;
         let reason = match saved {
             Ok(Ok(())) => {
                 self.arrived.store(true, Ordering::Relaxed);
+                self.is_join_requested.store(false, Ordering::Relaxed);
                 return Ok(());
             }
             Ok(Err(membership::Error::Store(error))) => error.whole(),
@@ -284,7 +327,8 @@ impl Arrival {
     fn addresses(&self) -> BTreeSet<String> {
         let members = self.contacts.members();
         let configured = self.options.join.iter().chain(self.options.initial_peers.values());
-        let wished = self.wish.borrow().clone();
+        let mut wished = self.wish.borrow().clone();
+        wished.extend(self.former_member.lock().clone());
         let known = members.values().map(|(peer, _)| &peer.address);
         let all = configured.chain(&wished).chain(known);
         let all = all.filter(|address| **address != self.options.advertise);
@@ -294,7 +338,11 @@ impl Arrival {
     fn announcement(&self, joins: bool) -> proto::ArriveRequest {
         let applied = self.shared.read().applied.filter(|_| joins);
         let own_cluster = self.shared.progress().cluster;
+        let is_requested = self.is_join_requested.load(Ordering::Relaxed);
         proto::ArriveRequest {
+            learner: self.options.learner,
+            overrides_removal: is_requested || self.options.is_orchestrated,
+            overrides_demotion: is_requested,
             cluster: own_cluster.current,
             former_cluster: own_cluster.former,
             peer: Some(self.own_address()),
@@ -364,9 +412,6 @@ impl Arrival {
         if !leaderless.is_empty() {
             return Round::Waiting(self.why_leaderless(&leaderless));
         }
-        if !self.is_new() || self.founders().is_empty() {
-            return Round::Waiting(reason);
-        }
         self.gather(others, reason).await
     }
 
@@ -391,7 +436,19 @@ impl Arrival {
 
     /// Forms a cluster, if all are there and it is for this peer to do so.
     async fn gather(&self, others: BTreeMap<String, proto::PeerAddress>, reason: String) -> Round {
+        if !self.is_new() {
+            return Round::Waiting(reason);
+        }
+        if founding::is_permitted(&self.options.data_dir) {
+            return self.form(BTreeMap::new()).await;
+        }
         let founders = self.founders();
+        if founders.is_empty() {
+            return Round::Waiting(format!(
+                "{reason}. If its cluster is running, `pontoon cluster join HOST:PORT` here names a member; \
+                 if all peers have lost their data, `pontoon cluster found` on one of them founds a new one"
+            ));
+        }
         let names = founders.iter().filter(|name| **name != self.identity.name);
         let missing: Vec<&str> =
             names.filter(|name| !others.contains_key(*name)).map(String::as_str).collect();
@@ -481,13 +538,7 @@ impl Arrival {
             );
             return answer(Answer::Refused, reason);
         }
-        let newcomer = Newcomer {
-            id: peer.id,
-            peer: Peer { name: peer.name, address: peer.address },
-            joins: request.joins,
-            level: request.level.max(1),
-        };
-        match self.changes.lead_admission(&newcomer).await {
+        match self.admit(peer, &request).await {
             Tried::Done => answer(Answer::Member, String::new()),
             Tried::Stepped => answer(Answer::Done, String::new()),
             Tried::Stranger => answer(Answer::Stranger, String::new()),
@@ -498,7 +549,28 @@ impl Arrival {
         }
     }
 
-    /// Asks these, beside those that are configured, to add this peer; waits until it votes.
+    /// Takes the next step of a peer's admission, if this peer leads.
+    async fn admit(&self, peer: proto::PeerAddress, request: &proto::ArriveRequest) -> Tried {
+        let retired = &self.changes.retired;
+        let is_overridden = retired.get(&peer.name).is_some_and(|retirement| match retirement {
+            Retirement::Removed => request.overrides_removal,
+            Retirement::Demoted => request.overrides_demotion,
+        });
+        if request.joins && is_overridden && retired.set(&peer.name, None).await.is_err() {
+            return Tried::NoQuorum;
+        }
+        let newcomer = Newcomer {
+            id: peer.id,
+            retirement: retired.get(&peer.name),
+            peer: Peer { name: peer.name, address: peer.address },
+            joins: request.joins,
+            learner: request.learner,
+            level: request.level.max(1),
+        };
+        self.changes.lead_admission(&newcomer).await
+    }
+
+    /// Asks these, beside those that are configured, to add this peer; waits until it is a member.
     pub(crate) async fn join(&self, addresses: Vec<String>) -> Result<(), ChangeError> {
         let arrived = || self.arrived.load(Ordering::Relaxed);
         if arrived() && *self.standing.borrow() == Standing::Member {
@@ -508,11 +580,12 @@ impl Arrival {
                 return Ok(());
             }
         }
+        self.is_join_requested.store(true, Ordering::Relaxed);
         self.arrived.store(false, Ordering::Relaxed);
         self.stand(Standing::Outside("join requested".to_owned()));
         self.wish.send_replace(addresses);
         let deadline = Instant::now() + self.options.request_timeout;
-        while !(arrived() && self.is_led()) {
+        while !(arrived() && (self.is_led() || self.options.learner)) {
             if Instant::now() >= deadline {
                 return match &*self.standing.borrow() {
                     Standing::Outside(reason) | Standing::Returning(reason) => {
@@ -535,8 +608,9 @@ impl Arrival {
         }
         let names: Vec<&str> = members.values().map(|(peer, _)| peer.name.as_str()).collect();
         Err(ChangeError::Refused(format!(
-            "this peer is already in the cluster of `{}`: to join another one, remove it with \
-             `pontoon cluster leave`, and start it with an empty data directory",
+            "this peer is already in the cluster of `{}`: to join another one, stop it \
+             (with `pontoon cluster leave` if there are other peers), list the other cluster's peers \
+             in `cluster.join` instead of `initialPeers`, and start it with an empty data directory",
             names.join("`, `")
         )))
     }

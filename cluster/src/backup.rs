@@ -1,13 +1,18 @@
-//! The file of a backup. Without records it is one encrypted piece, which earlier releases read; with them it is a stream of
-//! [`frames`]: the documents, and then each batch.
+//! The file of a backup. Without records and files it is one encrypted piece, which all releases read; with them it is a
+//! stream of frames: the documents and files, and then each batch of records.
+
+mod snapshot;
 
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use bytes::Bytes;
+use pontoon_state::Value;
 use pontoon_state::command::Restore;
 use pontoon_state::records::{Kind, Record, Records};
 use prost::Message as _;
 
+pub use self::snapshot::{Error as SnapshotError, Snapshot};
 use crate::codec::{self, proto};
 use crate::frames;
 use crate::secret::{self, Keyring};
@@ -61,15 +66,81 @@ impl From<frames::Error> for Error {
 pub type Pieces = Box<dyn Iterator<Item = Result<Vec<u8>, Error>> + Send>;
 
 /// The batches of records in a backup.
-pub(crate) type Batches =
-    Box<dyn Iterator<Item = Result<(Kind, Vec<(String, Record)>), Error>> + Send>;
+pub type Batches = Box<dyn Iterator<Item = Result<(Kind, Vec<(String, Record)>), Error>> + Send>;
 
-pub(crate) fn write(keyring: Arc<Keyring>, documents: &Restore, records: &Records) -> Pieces {
-    if records.is_empty() {
-        return Box::new(std::iter::once(encode(&keyring, documents)));
+/// Where and when a backup was taken. It is empty in backups of releases before 0.3.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Origin {
+    /// Empty before feature level 4.
+    #[prost(string, tag = "1")]
+    pub cluster_id: String,
+    /// The name of the peer.
+    #[prost(string, tag = "2")]
+    pub peer: String,
+    /// Milliseconds since 1970.
+    #[prost(uint64, tag = "3")]
+    pub taken_ms: u64,
+    /// No quorum has confirmed that it has the latest writes.
+    #[prost(bool, tag = "4")]
+    pub is_possibly_stale: bool,
+}
+
+/// Follows the fields of `proto::Restore`. Earlier releases skip it, and so can restore the rest.
+#[derive(prost::Message)]
+struct Extension {
+    #[prost(message, required, tag = "100")]
+    origin: Origin,
+    #[prost(bytes = "bytes", repeated, tag = "101")]
+    files: Vec<Bytes>,
+}
+
+/// All of a backup but its records.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Backup {
+    /// Where and when it was taken.
+    pub origin: Origin,
+    /// The documents and their revision.
+    pub state: Restore,
+    /// Contents that are kept outside the log, and named by their digests.
+    pub files: Vec<Bytes>,
+}
+
+impl Backup {
+    /// Opens a backup without a running peer. The records are read and verified as they are asked for. Blocks.
+    pub fn open(
+        secrets: &[String],
+        source: impl Read + Send + 'static,
+    ) -> Result<(Self, Batches), Error> {
+        read(Arc::new(Keyring::new(secret::parse(secrets)?)?), source)
     }
-    let head = codec::restore_to(documents).encode_to_vec();
-    let all = std::iter::once(head).chain(codec::records::batches(records));
+
+    /// The entries of a document; none if there is no such document.
+    pub fn entries(&self, document: &str) -> &[(String, Value)] {
+        let found = self.state.documents.iter().find(|(name, _)| name == document);
+        found.map_or(&[], |(_, entries)| entries)
+    }
+
+    fn to_bytes(&self) -> Vec<u8> {
+        let extension = Extension { origin: self.origin.clone(), files: self.files.clone() };
+        let mut bytes = codec::restore_to(&self.state).encode_to_vec();
+        extension.encode(&mut bytes).expect("a vector grows");
+        bytes
+    }
+
+    fn from_bytes(plain: Vec<u8>) -> Result<Self, Error> {
+        let (plain, foreign) = (Bytes::from(plain), |_undecodable| Error::Foreign);
+        let Extension { origin, files } = Extension::decode(plain.clone()).map_err(foreign)?;
+        let state = codec::restore_of(proto::Restore::decode(plain).map_err(foreign)?);
+        Ok(Self { origin, state, files })
+    }
+}
+
+fn write(keyring: Arc<Keyring>, backup: Backup, records: &Records) -> Pieces {
+    if records.is_empty() && backup.files.is_empty() {
+        return Box::new(std::iter::once_with(move || encode(&keyring, &backup)));
+    }
+    let all =
+        std::iter::once_with(move || backup.to_bytes()).chain(codec::records::batches(records));
     Box::new(frames::seal(keyring, FRAMED, all.map(Ok), Error::Sealed))
 }
 
@@ -77,7 +148,7 @@ pub(crate) fn write(keyring: Arc<Keyring>, documents: &Restore, records: &Record
 pub(crate) fn read(
     keyring: Arc<Keyring>,
     mut source: impl Read + Send + 'static,
-) -> Result<(Restore, Batches), Error> {
+) -> Result<(Backup, Batches), Error> {
     let magic: [u8; MAGIC.len()] =
         frames::read_array(&mut source).map_err(|_short| Error::Foreign)?;
     if magic != *FRAMED {
@@ -87,24 +158,19 @@ pub(crate) fn read(
         return Ok((decode(&keyring, &bytes)?, Box::new(std::iter::empty())));
     }
     let mut frames = frames::Reader::new(keyring, FRAMED, source)?;
-    let documents = documents_of(frames.next().ok_or(Error::Foreign)??)?;
+    let documents = Backup::from_bytes(frames.next().ok_or(Error::Foreign)??)?;
     let batch = |frame: Result<Vec<u8>, frames::Error>| {
         codec::records::batch_of(frame?.into()).map_err(|_undecodable| Error::Foreign)
     };
     Ok((documents, Box::new(frames.map(batch))))
 }
 
-fn documents_of(plain: Vec<u8>) -> Result<Restore, Error> {
-    let message = proto::Restore::decode(bytes::Bytes::from(plain));
-    Ok(codec::restore_of(message.map_err(|_undecodable| Error::Foreign)?))
-}
-
 fn digest(bytes: &[u8]) -> aws_lc_rs::digest::Digest {
     aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes)
 }
 
-fn encode(keyring: &Keyring, documents: &Restore) -> Result<Vec<u8>, Error> {
-    let sealed = keyring.seal(MAGIC, &codec::restore_to(documents).encode_to_vec())?;
+fn encode(keyring: &Keyring, backup: &Backup) -> Result<Vec<u8>, Error> {
+    let sealed = keyring.seal(MAGIC, &backup.to_bytes())?;
     let length = (sealed.len() as u64).to_be_bytes();
     let mut bytes = [MAGIC.as_slice(), &length, &sealed].concat();
     let checksum = digest(&bytes);
@@ -112,7 +178,7 @@ fn encode(keyring: &Keyring, documents: &Restore) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-fn decode(keyring: &Keyring, bytes: &[u8]) -> Result<Restore, Error> {
+fn decode(keyring: &Keyring, bytes: &[u8]) -> Result<Backup, Error> {
     let rest = bytes.strip_prefix(MAGIC).ok_or(Error::Foreign)?;
     let (length, rest) = rest.split_first_chunk().ok_or(Error::Foreign)?;
     let whole = (MAGIC.len() + length.len() + CHECKSUM) as u64;
@@ -127,7 +193,7 @@ fn decode(keyring: &Keyring, bytes: &[u8]) -> Result<Restore, Error> {
     if computed.is_none_or(|computed| computed.as_ref() != checksum) {
         return Err(Error::Damaged);
     }
-    documents_of(keyring.open(MAGIC, sealed)?)
+    Backup::from_bytes(keyring.open(MAGIC, sealed)?)
 }
 
 #[cfg(test)]
@@ -145,6 +211,8 @@ mod tests {
         let documents = vec![("cluster".to_owned(), entries)];
         let restore =
             Restore { documents, revision: pontoon_state::Revision(7), ..Restore::default() };
+        let origin = Origin { peer: "edge-1".to_owned(), taken_ms: 5, ..Origin::default() };
+        let restore = Backup { origin, state: restore, files: vec![Bytes::from_static(b"rules")] };
         let bytes = encode(&ours, &restore).unwrap();
         assert_eq!(decode(&ours, &bytes).unwrap(), restore);
         assert_eq!(decode(&theirs, &bytes), Err(Error::Sealed(secret::Error::Unknown)));

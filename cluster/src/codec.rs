@@ -133,7 +133,8 @@ fn operation_to(operation: &Operation) -> proto::command::Operation {
 pub(crate) fn restore_to(restore: &Restore) -> proto::Restore {
     let document = |(provider, entries): &(String, Vec<(String, Value)>)| {
         let (provider, entries) = (provider.clone(), entries.clone());
-        put_to(&PutDocument { provider, entries, ..PutDocument::default() })
+        let expected = restore.expected.get(&provider).copied().unwrap_or_default();
+        put_to(&PutDocument { provider, entries, expected, fence: None })
     };
     proto::Restore {
         documents: restore.documents.iter().map(document).collect(),
@@ -144,9 +145,11 @@ pub(crate) fn restore_to(restore: &Restore) -> proto::Restore {
 }
 
 pub(crate) fn restore_of(restore: proto::Restore) -> Restore {
-    let documents = restore.documents.into_iter().map(put_of);
+    let documents: Vec<_> = restore.documents.into_iter().map(put_of).collect();
+    let conditional = documents.iter().filter(|put| put.expected != Expected::Any);
     Restore {
-        documents: documents.map(|put| (put.provider, put.entries)).collect(),
+        expected: conditional.map(|put| (put.provider.clone(), put.expected)).collect(),
+        documents: documents.into_iter().map(|put| (put.provider, put.entries)).collect(),
         force: restore.force,
         revision: Revision(restore.revision),
         stale_records: restore.stale_records.map(Revision),

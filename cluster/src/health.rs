@@ -1,6 +1,6 @@
 //! What is wrong with this peer, and what follows from it: whether it may lead, and whether it may take traffic.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -48,6 +48,8 @@ pub(crate) struct Health {
     histories: Arc<Histories>,
     /// Bits of [`Hold`].
     holds: Mutex<u8>,
+    /// The address of a peer that counts this machine as a member, although it has founded a cluster of its own.
+    former_cluster: OnceLock<String>,
     findings: watch::Sender<Findings>,
     /// What the user of this package tells of this peer.
     report: watch::Sender<PeerReport>,
@@ -64,6 +66,7 @@ impl Health {
             lead: Arc::clone(&base.lead),
             histories,
             holds: Mutex::new(Hold::Twin as u8),
+            former_cluster: OnceLock::new(),
             findings: watch::Sender::default(),
             report: watch::Sender::default(),
             condition: watch::Sender::default(),
@@ -140,8 +143,28 @@ impl Health {
         Some(format!("it has fallen behind `{ahead}`: check its link to the leader, and its disk"))
     }
 
+    pub(crate) fn note_former_cluster(&self, address: &str) {
+        if self.former_cluster.set(address.to_owned()).is_ok() {
+            tracing::error!(trouble = self.trouble(), "this peer is not ready");
+            self.tell_news();
+        }
+    }
+
+    /// Why this peer's state is not that of its cluster.
+    pub(crate) fn second_cluster(&self) -> Option<String> {
+        let address = self.former_cluster.get()?;
+        Some(format!(
+            "it has founded a second cluster after losing its data, and members of the first still \
+             call it. To rejoin, stop it, replace `cluster.initialPeers` by `join: [\"{address}\"]`, \
+             make sure that `cluster.advertise` is set, empty its data directory, and start it"
+        ))
+    }
+
     /// Trouble that ends only by an operator's action.
     fn lasting_trouble(&self) -> Option<String> {
+        if let Some(trouble) = self.second_cluster() {
+            return Some(trouble);
+        }
         if let Some(others) = self.histories.others() {
             return Some(format!(
                 "it holds writes that the cluster has lost: `{others}` were restored from older \

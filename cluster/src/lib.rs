@@ -7,13 +7,14 @@
 mod address_check;
 mod arrival;
 mod ask;
-mod backup;
+pub mod backup;
 mod base;
 mod catch_up;
 mod clock;
 mod codec;
 mod compaction;
 mod contacts;
+mod founding;
 mod frames;
 mod health;
 mod histories;
@@ -37,6 +38,7 @@ mod replica;
 mod reports;
 mod restarts;
 mod restore;
+mod retired;
 mod rounds;
 mod secret;
 mod start;
@@ -63,13 +65,11 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use self::backup::{Error as BackupError, Pieces as BackupPieces};
-
 pub use pontoon_state::command::{
     COMMAND_BYTES_MAX, Command, Expected, Idempotency, LearnScope, LearnSessions, NewSession,
     Operation, PatchDocument, PutDocument, Refusal, Reply, Restore, Revision, WriteRecords,
 };
-pub use pontoon_state::{known_fault, records};
+pub use pontoon_state::{known_fault, level, records};
 
 pub use pontoon_state::map::{Difference, Iter, Map};
 
@@ -77,6 +77,7 @@ pub use self::invitation::{Doorman, Invitation, MalformedToken, Terms, Visit};
 
 pub use self::transport::admission::AdmissionError;
 
+pub use self::founding::{Error as FoundingError, permit as permit_founding};
 pub use self::members::{Change as MemberChange, ChangeError};
 
 pub use self::membership::Error as MembershipError;
@@ -102,7 +103,7 @@ pub use self::recovery::{Error as RecoveryError, Survivor};
 
 pub use self::replica::Replica;
 
-pub use self::restore::Error as RestoreError;
+pub use self::restore::{Author as RestoreAuthor, Error as RestoreError, Policy as RestorePolicy};
 
 use self::secret::Keyring;
 
@@ -111,8 +112,8 @@ pub use self::secret::{Error as SecretError, check_secrets, new_secret};
 pub use self::start::Error;
 
 pub use pontoon_state::{
-    Change, ChangeKind, Compacted, Document, Documents, Entry, KeyChange, MEMBERS, PEOPLE,
-    SERVER_STATES, SESSIONS_MAX, Scope, Session, Sessions, is_internal,
+    API_TOKENS, CLIENT_KEYS, Change, ChangeKind, Compacted, Document, Documents, Entry, KeyChange,
+    MEMBERS, PEOPLE, RETIRED, SERVER_STATES, SESSIONS_MAX, Scope, Session, Sessions, is_internal,
 };
 
 pub use self::status::{Leadership, PeerReport, PeerStatus, Role, Standing, Start, Status};
@@ -150,6 +151,12 @@ pub struct Options {
     pub initial_peers: BTreeMap<String, String>,
     /// Addresses of peers of a running cluster, which are asked to add this one. Forms none.
     pub join: Vec<String>,
+    /// This peer joins as a learner.
+    pub learner: bool,
+    /// With an empty data directory this peer joins even if it was removed: an orchestrator decides which peers exist.
+    pub is_orchestrated: bool,
+    /// The cluster's feature level does not rise above this while this peer is a member.
+    pub hold_level: Option<u32>,
     /// How often the leader says that it is there. Usual: 100 ms.
     pub heartbeat_interval: Duration,
     /// A follower that hears nothing for this to twice this long calls an election. None: 500 ms, plus an allowance for
@@ -430,15 +437,28 @@ impl Cluster {
         self.0.core.metrics()
     }
 
-    /// All documents and records, encrypted. Blocks.
-    pub fn backup(&self) -> BackupPieces {
-        let (documents, records, revision) = {
-            let replicated = self.0.core.base.shared.read();
-            let state = &replicated.state;
-            (pontoon_state::exported(&state.store), state.records.clone(), replicated.revision())
-        };
-        let documents = Restore { documents, revision, ..Restore::default() };
-        backup::write(Arc::clone(&self.0.keyring), &documents, &records)
+    /// The members that keep the feature level below what they support, each with its limit.
+    pub fn level_holds(&self) -> Vec<(String, u32)> {
+        self.0.core.reports.level_holds()
+    }
+
+    /// See [`Options::learner`].
+    pub fn joins_as_learner(&self) -> bool {
+        self.0.core.base.options.learner
+    }
+
+    /// Whether an operator has removed the peer of this name, and not readmitted it.
+    pub fn was_removed(&self, name: &str) -> bool {
+        self.0.core.changes.retired.get(name) == Some(retired::Retirement::Removed)
+    }
+
+    /// Lets a removed peer join again with an empty data directory.
+    pub fn readmit(&self, name: String) -> BoxFuture<'_, Result<(), ProposeError>> {
+        Box::pin(async move {
+            let core = Arc::clone(&self.0.core);
+            let result = self.run(async move { core.changes.retired.set(&name, None).await }).await;
+            result.unwrap_or(Err(ProposeError::Shutdown))
+        })
     }
 
     /// Where this peer stores its data.

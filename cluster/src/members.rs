@@ -11,10 +11,12 @@ use crate::codec::proto;
 use crate::contacts::Contacts;
 use crate::lead::Lead;
 use crate::membership::PEERS_MAX;
+use crate::proposals::Proposals;
 use crate::raft::changes::{self, Missed, Step};
 use crate::raft::replicated::Shared;
 use crate::raft::{Peer, Raft};
 use crate::reports::Reports;
+use crate::retired::{Retired, Retirement};
 use crate::status::Role;
 use crate::timing::{RETRY_PAUSE, Timing};
 use crate::transfer::{Kept, Transfer};
@@ -203,8 +205,12 @@ fn promote(member: &Member, members: &[Member]) -> Verdict {
 pub(crate) struct Newcomer {
     pub(crate) id: u64,
     pub(crate) peer: Peer,
-    /// It asks to vote; otherwise it only tells where it is.
+    /// It asks to become a member; otherwise it only tells where it is.
     pub(crate) joins: bool,
+    /// It is configured not to vote.
+    pub(crate) learner: bool,
+    /// What an operator has decided about the peer of its name.
+    pub(crate) retirement: Option<Retirement>,
     pub(crate) level: u32,
 }
 
@@ -223,7 +229,11 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
         .filter(|member| member.peer.name == *name && member.id != newcomer.id)
         .collect();
     let known = members.iter().find(|member| member.id == newcomer.id);
-    if known.is_none() && !newcomer.joins {
+    // A decision is recorded before it is carried out, so it counts only if the membership agrees with it.
+    let was_removed = newcomer.retirement == Some(Retirement::Removed) && others.is_empty();
+    let stays_learner = (newcomer.learner || newcomer.retirement == Some(Retirement::Demoted))
+        && !others.iter().any(|other| other.votes);
+    if known.is_none() && (!newcomer.joins || was_removed) {
         return Verdict::Stranger;
     }
     if let Some(other) = others.iter().find(|other| other.reachable) {
@@ -249,6 +259,7 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
                     "the leader cannot reach `{name}` at {}: check `cluster.advertise`",
                     member.peer.address
                 )),
+                Verdict::Make(_) if stays_learner => Verdict::Done,
                 verdict => verdict,
             }
         }
@@ -276,13 +287,20 @@ pub(crate) struct Changes {
     lead: Arc<Lead>,
     reports: Arc<Reports>,
     transfer: Arc<Transfer>,
+    pub(crate) retired: Retired,
     /// Held by whoever changes the members, if this peer leads.
     one: tokio::sync::Mutex<()>,
 }
 
 impl Changes {
-    pub(crate) fn new(base: &Base, reports: Arc<Reports>, transfer: Arc<Transfer>) -> Self {
+    pub(crate) fn new(
+        base: &Base,
+        reports: Arc<Reports>,
+        transfer: Arc<Transfer>,
+        proposals: Arc<Proposals>,
+    ) -> Self {
         Self {
+            retired: Retired { shared: Arc::clone(&base.shared), proposals },
             own: base.identity.id,
             timing: Arc::clone(&base.timing),
             raft: base.raft.clone(),
@@ -374,15 +392,32 @@ impl Changes {
 
     /// Judges and carries out a wish, if this peer leads.
     pub(crate) async fn lead_change(&self, change: &Change, dry: bool) -> Tried {
-        self.one_at_a_time(dry, |members| judge(change, members, self.own)).await
+        self.one_at_a_time(dry, Some(change), |members| judge(change, members, self.own)).await
     }
 
     /// As [`Self::lead_change`], for what a peer asks for itself.
     pub(crate) async fn lead_admission(&self, newcomer: &Newcomer) -> Tried {
-        self.one_at_a_time(false, |members| admit(newcomer, members, self.shared.level())).await
+        self.one_at_a_time(false, None, |members| admit(newcomer, members, self.shared.level()))
+            .await
     }
 
-    async fn one_at_a_time(&self, dry: bool, judge: impl Fn(&[Member]) -> Verdict) -> Tried {
+    /// Records an operator's decision, so that it outlasts the disk of the peer. False if that has failed.
+    async fn record(&self, change: &Change) -> bool {
+        let (name, retirement) = match change {
+            Change::Remove(name) => (name, Some(Retirement::Removed)),
+            Change::Demote(name) => (name, Some(Retirement::Demoted)),
+            Change::Promote(name) => (name, None),
+            Change::Transfer(_) => return true,
+        };
+        self.retired.set(name, retirement).await.is_ok()
+    }
+
+    async fn one_at_a_time(
+        &self,
+        dry: bool,
+        change: Option<&Change>,
+        judge: impl Fn(&[Member]) -> Verdict,
+    ) -> Tried {
         if !self.lead.is_leader() {
             return Tried::NotLeader;
         }
@@ -411,6 +446,12 @@ impl Changes {
             }
             sleep(RETRY_PAUSE).await;
         };
+        if let Some(change) = change.filter(|_| !dry)
+            && matches!(verdict, Verdict::Done | Verdict::Make(_))
+            && !self.record(change).await
+        {
+            return Tried::NoQuorum;
+        }
         let step = match verdict {
             Verdict::Done => return Tried::Done,
             Verdict::Refuse(reason) | Verdict::Short(reason) => return Tried::Refused(reason),
@@ -462,7 +503,7 @@ impl Changes {
         let gone = before.into_iter().filter(|(id, _)| !now.contains_key(id));
         let calls = gone.map(|(id, (peer, _))| async move {
             let report = Some(self.reports.own_report());
-            let request = proto::ExchangeRequest { caller: None, report, removed: true };
+            let request = proto::ExchangeRequest { report, removed: true, ..Default::default() };
             // One that does not run hears it when it starts.
             drop(
                 self.links

@@ -23,7 +23,7 @@ use crate::raft::Peer;
 use crate::raft::replicated::{ClusterIds, Shared};
 use crate::store::disk::Owed;
 use crate::store::writer::Writer;
-use crate::store::{self, Backend, Error as StoreError, Step, replace_file};
+use crate::store::{self, Backend, DAMAGE_REMEDY, Error as StoreError, Step, replace_file};
 
 /// Most peers of a cluster.
 pub(crate) const PEERS_MAX: usize = 64;
@@ -31,8 +31,6 @@ const NAME_BYTES_MAX: usize = 253;
 const FILE: &str = "identity.json";
 /// Beside the members of an [`Identity`] in its file; not there in those of release 0.1.
 const CHECKSUM: &str = "checksum";
-const DAMAGED: &str =
-    "it is corrupt: restore this data directory from a copy, or remove it and let the peer rejoin";
 
 /// Why this peer cannot be what it is configured to be.
 #[derive(Debug, thiserror::Error)]
@@ -153,7 +151,10 @@ impl Identity {
             // With another id it would pass for somebody else, and its vote would be missing for good.
             None if directory.join(store::LOG_FOLDER).exists() => {
                 let path = directory.join(FILE).display().to_string();
-                return Err(Error::Identity { path, reason: format!("it is missing; {DAMAGED}") });
+                return Err(Error::Identity {
+                    path,
+                    reason: format!("it is missing, so the directory is corrupt: {DAMAGE_REMEDY}"),
+                });
             }
             None if joins || peers.contains_key(name) => {
                 peers.keys().try_for_each(|name| check_name(name))?;
@@ -188,8 +189,8 @@ impl Identity {
         match fs::read(&path) {
             Ok(bytes) => match Self::parse(&bytes) {
                 Ok(Some(identity)) => Ok(Some(identity)),
-                Ok(None) => Err(fail(DAMAGED.to_owned())),
-                Err(error) => Err(fail(format!("{error}; {DAMAGED}"))),
+                Ok(None) => Err(fail(format!("it is corrupt: {DAMAGE_REMEDY}"))),
+                Err(error) => Err(fail(format!("{error}; it is corrupt: {DAMAGE_REMEDY}"))),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(fail(error.to_string())),
@@ -312,12 +313,12 @@ impl Acquaintances {
         from: Option<u64>,
     ) -> Result<u64, Stranger> {
         let caller = caller.ok_or(Stranger::Nobody)?;
-        if caller.target != self.id || from.is_some_and(|from| from != caller.peer) {
-            return Err(Stranger::WrongTarget);
-        }
         let theirs = ClusterIds { current: caller.cluster, former: caller.former_cluster };
         if self.shared.progress().cluster.exclude(theirs) {
             return Err(Stranger::OtherCluster(caller.peer));
+        }
+        if caller.target != self.id || from.is_some_and(|from| from != caller.peer) {
+            return Err(Stranger::WrongTarget);
         }
         self.note_level(caller);
         if let Some(known) = self.known(caller)? {

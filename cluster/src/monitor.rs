@@ -165,7 +165,8 @@ impl Monitor {
             memory.quorum_seen = Some(now);
         }
         let is_recent = |at: Instant| now - at <= QUORUM_ASSUMED * election;
-        let quorum_exists = memory.quorum_seen.is_some_and(is_recent);
+        let quorum_exists =
+            memory.quorum_seen.is_some_and(is_recent) && !self.reports.most_disks_fail();
 
         let (ahead, highest) = self.reports.most_advanced().unwrap_or_default();
         let lag = memory.lag.update(self.shared.progress().index(), highest, now);

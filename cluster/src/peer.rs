@@ -44,7 +44,14 @@ impl Core {
         let catch_up = Arc::new(CatchUp::new(&base, Arc::clone(&health), Arc::clone(&reads)));
         let receiver = Arc::new(Receiver::new(&base, Arc::clone(&health), Arc::clone(&catch_up)));
         let transfer = Arc::new(Transfer::new(&base, Arc::clone(&reports)));
-        let changes = Arc::new(Changes::new(&base, Arc::clone(&reports), Arc::clone(&transfer)));
+        let proposals = Arc::new(Proposals::new(&base));
+        let changes = Changes::new(
+            &base,
+            Arc::clone(&reports),
+            Arc::clone(&transfer),
+            Arc::clone(&proposals),
+        );
+        let changes = Arc::new(changes);
         let places = Places::new(&base, Arc::clone(&reports));
         let arrival = Arrival::new(&base, Arc::clone(&health), Arc::clone(&changes), places);
         Self {
@@ -53,7 +60,7 @@ impl Core {
             health,
             reads,
             catch_up,
-            proposals: Arc::new(Proposals::new(&base)),
+            proposals,
             questions: Questions::new(&base, Arc::clone(&reports)),
             reports,
             changes,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use pontoon_state::command::Revision;
 
+use crate::backup::Snapshot;
 use crate::membership::{self, Identity};
 use crate::platform::{Host, System};
 use crate::raft::Peer;
@@ -52,7 +53,7 @@ impl Survivor {
         let empty = || Error::Empty(directory.to_owned());
         // Opening would create a database.
         Identity::read(directory)?.ok_or_else(empty)?;
-        let backend = match Disk::open(directory, keyring) {
+        let backend = match Disk::salvage(directory, &keyring) {
             Ok(disk) => Arc::new(disk),
             Err(error) if error.is_locked() => return Err(Error::Running(directory.to_owned())),
             Err(error) => return Err(error.into()),
@@ -101,6 +102,18 @@ impl Survivor {
     /// When something was last written, in milliseconds since 1970.
     pub fn stamp_ms(&self) -> u64 {
         self.whole.replicated.state.stamp_ms
+    }
+
+    /// Its state, for a backup.
+    pub fn snapshot(&self, secrets: &[String]) -> Result<Snapshot, Error> {
+        if !self.identity.arrived {
+            return Err(Error::Empty(self.directory.clone()));
+        }
+        let keyring = Arc::new(Keyring::new(secret::parse(secrets)?)?);
+        let mut snapshot =
+            Snapshot::new(keyring, &self.whole.replicated, self.name(), self.host.wall_clock_ms());
+        snapshot.backup.origin.is_possibly_stale = !self.others().is_empty();
+        Ok(snapshot)
     }
 
     /// Makes it a cluster of one. Interrupted, it can be done again.

@@ -44,6 +44,8 @@ const LOOK: Duration = Duration::from_millis(200);
 pub(crate) struct Reports {
     identity: Identity,
     release: String,
+    advertise: String,
+    hold_level: Option<u32>,
     timing: Arc<Timing>,
     host: Arc<dyn Host>,
     clocks: Arc<PeerClocks>,
@@ -59,6 +61,8 @@ pub(crate) struct Reports {
     seen: Mutex<BTreeMap<u64, Seen>>,
     /// Peers with which the last handshake has failed.
     untrusted: Mutex<BTreeSet<u64>>,
+    /// Peers whose rejection of this one has been logged.
+    mismatched: Mutex<BTreeSet<u64>>,
     /// Reports of this peer.
     count: AtomicU64,
     /// Changes with each report of another peer.
@@ -71,6 +75,8 @@ impl Reports {
         Self {
             identity: base.identity.clone(),
             release: base.options.release.clone(),
+            advertise: base.options.advertise.clone(),
+            hold_level: base.options.hold_level,
             timing: Arc::clone(&base.timing),
             host: Arc::clone(&base.host),
             clocks: Arc::clone(&base.clocks),
@@ -84,6 +90,7 @@ impl Reports {
             health,
             seen: Mutex::default(),
             untrusted: Mutex::default(),
+            mismatched: Mutex::default(),
             count: AtomicU64::new(0),
             heard: watch::Sender::default(),
             probed: Notify::new(),
@@ -144,6 +151,8 @@ impl Reports {
                 .unwrap_or(u64::MAX),
             timing_warning: self.timing.warning().unwrap_or_default(),
             silent: self.silent(),
+            address: self.advertise.clone(),
+            held_level: self.hold_level.unwrap_or(0),
             ..report
         }
     }
@@ -167,6 +176,16 @@ impl Reports {
     /// Whether this peer, or one that it hears, knows of a leader with a quorum. An older release does not say.
     pub(crate) fn quorum_exists(&self) -> bool {
         self.lead.leads() || self.any_current(|report| report.sees_quorum.unwrap_or(report.ready))
+    }
+
+    /// Whether so many voters report a disk that takes no writes that the rest is no quorum.
+    pub(crate) fn most_disks_fail(&self) -> bool {
+        let voters: Vec<u64> = membership(&self.raft).voter_ids().collect();
+        let mut failing = self.current(|id, Seen { report, .. }| {
+            (!report.trouble.is_empty() && !report.unfit.is_empty()).then_some(id)
+        });
+        failing.extend(self.log.has_trouble().then_some(self.identity.id));
+        2 * voters.iter().filter(|id| !failing.contains(id)).count() <= voters.len()
     }
 
     /// The peer that has applied the most, and its index.
@@ -271,7 +290,11 @@ impl Reports {
     /// Tells one peer, and hears from it; gives its id back.
     async fn exchange(&self, id: u64, link: Link) -> u64 {
         let report = Some(self.own_report());
-        let request = proto::ExchangeRequest { report, ..Default::default() };
+        let request = proto::ExchangeRequest {
+            report,
+            target_name: self.contacts.name(id),
+            ..Default::default()
+        };
         let set_silent = |silent| {
             if let Some(seen) = self.seen.lock().get_mut(&id) {
                 seen.silent = silent;
@@ -293,7 +316,11 @@ impl Reports {
             self.untrusted.lock().remove(&id);
         }
         match answer {
+            Err(error) if error.is_mismatch() && self.mismatched.lock().insert(id) => {
+                tracing::error!(peer = %self.contacts.name(id), %error, "check what runs at the address of a peer");
+            }
             Ok(response) => {
+                self.mismatched.lock().remove(&id);
                 if let Some(report) = response.report {
                     let differs = response.contradicts || self.histories.contradicts(&report);
                     self.health.note_history(id, differs);
@@ -383,12 +410,28 @@ impl Reports {
         }
     }
 
-    /// The lowest level of all members; none while one of them has not been heard of lately.
+    /// The members that keep the feature level below what they support, each with its limit.
+    pub(crate) fn level_holds(&self) -> Vec<(String, u32)> {
+        let mut holds = self.current(|id, Seen { report, .. }| {
+            (1..report.level).contains(&report.held_level).then_some((id, report.held_level))
+        });
+        holds.extend(
+            self.hold_level.filter(|held| *held < level::OWN).map(|held| (self.identity.id, held)),
+        );
+        holds.into_iter().map(|(id, held)| (self.contacts.name(id), held)).collect()
+    }
+
+    /// The lowest level that a member supports or holds; none while one of them has not been heard of lately.
     pub(crate) fn lowest_level(&self) -> Option<u32> {
         let seen = self.seen.lock();
         let level = |id: &u64| match seen.get(id) {
-            _ if *id == self.identity.id => Some(level::OWN),
-            Some(seen) if seen.at.elapsed() <= REACHABLE => Some(seen.report.level.max(1)),
+            _ if *id == self.identity.id => {
+                Some(self.hold_level.unwrap_or(level::OWN).min(level::OWN))
+            }
+            Some(seen) if seen.at.elapsed() <= REACHABLE => Some(match seen.report.held_level {
+                0 => seen.report.level.max(1),
+                held => held.min(seen.report.level),
+            }),
             _ => None,
         };
         let levels: Option<Vec<u32>> = self.contacts.members().keys().map(level).collect();

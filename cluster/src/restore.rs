@@ -1,20 +1,46 @@
-//! Restores a backup. Its records are too many for one command, so they are written first, in batches. One last command
-//! replaces the documents and deletes all other records: no certificate of the backup is ever missing.
+//! Restores a backup. Its records are too many for one command, so those that the cluster lacks are written first, in batches.
+//! One last command replaces the documents. No record is deleted or replaced, because the cluster's own are newer.
 
-use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 
+use pontoon_state::Documents;
 use pontoon_state::command::{
     Command, Idempotency, Operation, Reply, Restore, Revision, WriteRecords,
 };
 use pontoon_state::records::{Kind, Record, Write};
 
-use crate::backup::{self, Batches};
+use crate::backup::{self, Backup, Batches, Error as BackupError};
 use crate::platform::Work;
-use crate::proposals::{Applied, ProposeError};
-use crate::reads::ReadError;
-use crate::{BackupError, Cluster, Document, Invitation, Value};
+use crate::{Applied, Cluster, ProposeError, ReadError};
+
+/// Decides how much of a backup is restored. This crate does not know what documents and records mean.
+pub trait Policy: Sync {
+    /// Whether a record that the cluster lacks is restored.
+    fn admits(&self, kind: Kind, key: &str) -> bool;
+
+    /// The documents after the restore.
+    fn merge(&self, saved: Restore, current: &Documents) -> Restore;
+}
+
+/// Restores everything.
+impl Policy for () {
+    fn admits(&self, _: Kind, _: &str) -> bool {
+        true
+    }
+
+    fn merge(&self, saved: Restore, _: &Documents) -> Restore {
+        saved
+    }
+}
+
+/// Who asks for a restore.
+pub struct Author<'a> {
+    /// For the history.
+    pub name: &'a str,
+    /// See [`Command::idempotency`].
+    pub idempotency: Option<Idempotency>,
+}
 
 /// Why a backup was not restored.
 #[derive(Debug, thiserror::Error)]
@@ -37,39 +63,76 @@ pub enum Error {
 }
 
 impl Cluster {
-    /// Replaces all documents and records with those of a backup; without `force` only if there is no configuration and no
-    /// certificate. `open` is called twice: all of the backup is verified before anything changes.
+    /// Opens a backup with this peer's secrets. Blocks.
+    pub fn open_backup(
+        &self,
+        source: impl Read + Send + 'static,
+    ) -> Result<(Backup, Batches), BackupError> {
+        backup::read(Arc::clone(&self.0.keyring), source)
+    }
+
+    /// Whether this cluster's state may descend from the one at `revision`. After a restore or a recovery that cannot be ruled
+    /// out, nor for a backup from before feature level 4, whose revision is 0.
+    pub fn may_descend_from(&self, revision: Revision) -> bool {
+        let replicated = self.0.core.base.shared.read();
+        let lineage = &replicated.state.lineage;
+        lineage.was_renewed()
+            || revision <= replicated.revision() && lineage.check(revision).is_ok()
+    }
+
+    /// The records of a batch that this cluster lacks, and that have not expired.
+    pub fn missing_records(&self, kind: Kind, batch: Vec<(String, Record)>) -> Vec<Write> {
+        let (current, now_ms) =
+            (self.replica().records(), self.0.core.base.clocks.times().stamp_ms);
+        let missing = batch.into_iter().filter(|(key, record)| {
+            kind.is_restored() && record.is_live(now_ms) && current.of(kind).get(key).is_none()
+        });
+        let write = |(key, record): (String, Record)| Write {
+            ttl_ms: record.expires_ms.saturating_sub(now_ms),
+            ..Write::put(kind, key, record.value)
+        };
+        missing.map(write).collect()
+    }
+
+    /// Restores a backup; without `force` only if there is no configuration and no
+    /// certificate. `open` is called several times: all of the backup is verified before anything changes.
     pub async fn restore<R: Read + Send + 'static>(
         &self,
         open: impl Fn() -> std::io::Result<R>,
+        policy: &dyn Policy,
         force: bool,
-        author: &str,
-        idempotency: Option<Idempotency>,
+        author: Author<'_>,
     ) -> Result<Applied, Error> {
         let open = || open().map_err(|error| BackupError::Read(error.kind()));
         let (keyring, source) = (Arc::clone(&self.0.keyring), open()?);
         let verify = move || backup::read(keyring, source)?.1.try_for_each(|batch| batch.map(drop));
         self.compute(verify).await??;
-        let before = self.linearizable().await?;
+        self.linearizable().await?;
         if !force && self.has_data() {
-            let reason =
-                "the cluster holds documents or certificates; restore with force replaces them";
+            let reason = "the cluster holds documents or certificates; restore with force replaces its configuration";
             return Err(Error::Refused(reason.to_owned()));
         }
-        let (keyring, source) = (Arc::clone(&self.0.keyring), open()?);
-        let (documents, batches) = self.compute(move || backup::read(keyring, source)).await??;
-        let stale_records = self.replica().has_records().then_some(before);
-        let mut restore = Restore { force, stale_records, ..documents };
+        let read = || {
+            let (keyring, source) = (Arc::clone(&self.0.keyring), open());
+            self.compute(move || backup::read(keyring, source?))
+        };
         let mut written = Revision(0);
         let restored = async {
-            self.restore_records(batches, &mut written).await?;
-            // A machine may have joined while the records were written.
+            // The leader would postpone the renewal of a certificate whose name is not allowed yet.
+            let allowed = |kind, key: &str| kind == Kind::AllowedNames && policy.admits(kind, key);
+            self.restore_records(read().await??.1, &allowed, &mut written).await?;
+            let (saved, batches) = read().await??;
+            self.restore_records(batches, &|kind, key| policy.admits(kind, key), &mut written)
+                .await?;
+            // Something may have been revoked while the records were written.
             self.linearizable().await?;
-            if let Some(uses) = self.replica().document(Invitation::USES_DOCUMENT) {
-                keep_token_uses(&mut restore, &uses);
-            }
-            let operation = Operation::Restore(restore);
-            let command = Command { operation, author: author.to_owned(), idempotency };
+            let merged = policy.merge(saved.state, &self.replica().documents());
+            let operation = Operation::Restore(Restore { force, ..merged });
+            let command = Command {
+                operation,
+                author: author.name.to_owned(),
+                idempotency: author.idempotency,
+            };
             accepted(self.propose(command).await?)
         };
         match restored.await {
@@ -88,22 +151,19 @@ impl Cluster {
     async fn restore_records(
         &self,
         mut batches: Batches,
+        admits: &(dyn Fn(Kind, &str) -> bool + Sync),
         written: &mut Revision,
     ) -> Result<(), Error> {
         loop {
             let (batch, rest) = self.compute(move || (batches.next(), batches)).await?;
             let Some((kind, records)) = batch.transpose()? else { return Ok(()) };
             batches = rest;
-            if !kind.is_restored() {
+            let mut writes = self.missing_records(kind, records);
+            writes.retain(|write| admits(kind, &write.key));
+            if writes.is_empty() {
                 continue;
             }
-            let now_ms = self.0.core.base.clocks.times().stamp_ms;
-            let live = records.into_iter().filter(|(_, record)| record.is_live(now_ms));
-            let write = |(key, record): (String, Record)| Write {
-                ttl_ms: record.expires_ms.saturating_sub(now_ms),
-                ..Write::put(kind, key, record.value)
-            };
-            let command = WriteRecords { writes: live.map(write).collect(), fence: None };
+            let command = WriteRecords { writes, fence: None };
             *written = accepted(self.propose(command.into()).await?)?.revision;
         }
     }
@@ -118,24 +178,12 @@ impl Cluster {
     }
 }
 
-/// Adds the `current` uses of join tokens to those of the backup, so that no used token becomes valid again.
-fn keep_token_uses(restore: &mut Restore, current: &Document) {
-    let saved = restore.documents.extract_if(.., |(name, _)| *name == Invitation::USES_DOCUMENT);
-    let mut uses: BTreeMap<String, Value> = saved.flat_map(|(_, entries)| entries).collect();
-    for (token, entry) in &current.entries {
-        if uses.get(&**token).is_none_or(|saved| saved.len() <= entry.bytes.len()) {
-            uses.insert(token.to_string(), entry.bytes.clone());
-        }
-    }
-    restore.documents.push((Invitation::USES_DOCUMENT.to_owned(), uses.into_iter().collect()));
-}
-
 fn accepted(applied: Applied) -> Result<Applied, Error> {
     match applied.reply {
         Reply::Stored { .. } | Reply::Unchanged => Ok(applied),
         Reply::Refused { reason, .. } => Err(Error::Refused(reason)),
-        Reply::Conflict { current, .. } => {
-            Err(Error::Refused(format!("conflict with revision {current}")))
-        }
+        Reply::Conflict { current, .. } => Err(Error::Refused(format!(
+            "credentials were changed meanwhile, at revision {current}: try again"
+        ))),
     }
 }

@@ -449,3 +449,26 @@ proptest! {
         drop(codec::proposal_of(bytes.into()));
     }
 }
+
+#[test]
+fn records_expire_by_the_wall_clock_after_clocks_were_ahead() {
+    for (level, expires_ms) in [(4, 7_203_001), (5, 4000)] {
+        let mut state = State { level, stamp_ms: 7_200_000, ..State::default() };
+        let write = Write { ttl_ms: 3000, ..Write::put(Kind::Bans, "client", "1") };
+        let command = WriteRecords { writes: vec![write], fence: None }.into();
+        state.apply(position(1), &Proposal { wall_ms: Some(1000), ..proposal(1, command) });
+        assert_eq!(state.records.of(Kind::Bans).get("client").unwrap().expires_ms, expires_ms);
+    }
+}
+
+#[test]
+fn a_restore_conflicts_with_a_change_that_it_has_not_seen() {
+    let mut state = State { level: 5, ..State::default() };
+    run(&mut state, [Command::put(put(&[("a", "1")]), "t")]);
+    let (documents, expected) =
+        (vec![("p".to_owned(), Vec::new())], [("p".to_owned(), Expected::Absent)].into());
+    let restore = Restore { documents, expected, force: true, ..Restore::default() };
+    let operation = Operation::Restore(codec::restore_of(codec::restore_to(&restore)));
+    let reply = run(&mut state, [Command { operation, author: "t".into(), idempotency: None }]);
+    assert!(matches!(reply, Reply::Conflict { .. }) && state.has_configuration(), "{reply:?}");
+}

@@ -114,6 +114,13 @@ pub struct Status {
 }
 
 impl Status {
+    /// How many more voters can fail before writes stop. `None` if they have stopped already.
+    pub fn fault_tolerance(&self) -> Option<usize> {
+        let voters = || self.peers.iter().filter(|peer| peer.role == Role::Voter);
+        let working = voters().filter(|peer| peer.reachable && peer.trouble.is_none()).count();
+        working.checked_sub(voters().count() / 2 + 1)
+    }
+
     /// Whether more than half of the voters can be reached from here. A leader may still be named when they cannot.
     pub fn reaches_majority(&self) -> bool {
         let voters = || self.peers.iter().filter(|peer| peer.role == Role::Voter);

@@ -83,7 +83,15 @@ impl Upkeep {
     /// Any write deletes the records that have expired; this one is for when there is no other.
     async fn expire_records(&self) {
         let next = self.shared.records().next_expiry_ms();
-        let now_ms = || self.clocks.times().stamp_ms.max(self.shared.read().state.stamp_ms);
+        let now_ms = || {
+            let times = self.clocks.times();
+            let stamp_ms = times.stamp_ms.max(self.shared.read().state.stamp_ms);
+            if self.shared.level() >= level::WALL_CLOCK_EXPIRY {
+                stamp_ms.min(times.wall_ms)
+            } else {
+                stamp_ms
+            }
+        };
         if next.is_some_and(|next| next <= now_ms()) {
             if let Err(error) = self.proposals.carry(WriteRecords::default().into()).await {
                 tracing::debug!(%error, "cannot expire records");

@@ -1,5 +1,6 @@
 //! What a client can ask the cluster for, and what it is answered.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -92,8 +93,10 @@ pub struct Restore {
     pub force: bool,
     /// The revision at which the backup was taken. Revisions continue above it.
     pub revision: Revision,
-    /// The records of the backup are written first, after this revision. Older ones are deleted by this command.
+    /// Records that were last written at or before this revision are deleted. Only release 0.2 proposes this.
     pub stale_records: Option<Revision>,
+    /// What some of the documents must still be, because their new content was derived from them.
+    pub expected: BTreeMap<String, Expected>,
 }
 
 /// Writes records: all of them, or none. Without writes it only deletes those that have expired.

@@ -22,6 +22,12 @@ pub const PEOPLE: &str = "cluster";
 pub const SERVER_STATES: &str = ".servers";
 /// The leader's copy of the membership.
 pub const MEMBERS: &str = ".members";
+/// The peers that an operator has removed or demoted, by name.
+pub const RETIRED: &str = ".retired";
+/// The tokens of the API, by name.
+pub const API_TOKENS: &str = ".tokens";
+/// The keys of clients that were created through the API, by name.
+pub const CLIENT_KEYS: &str = ".keys";
 
 /// Whether a document holds what peers keep for themselves (certificate orders, ticket keys …), and no configuration:
 /// its name begins with a dot. Apart from [`SERVER_STATES`] and [`MEMBERS`] it has no history, so that what is replaced is gone.

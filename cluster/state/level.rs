@@ -14,9 +14,10 @@ use super::command::Operation;
 /// | 2 | format 1 | levels, joining and leaving, learned sessions |
 /// | 3 | format 2 | what people wrote has a history of its own, with the time of the wall clock; idempotency keys outlast a leap of that clock |
 /// | 4 | format 3 | the cluster id, the running hash, revisions that differ between histories; a history of drained servers and of the membership; records |
+/// | 5 | 0.3 | removals and demotions are recorded; records expire by the wall clock; a restore can be conditional |
 ///
 /// What a release adds has one level, however many things it is; name them here.
-pub const OWN: u32 = 4;
+pub const OWN: u32 = 5;
 
 /// From this level on people's changes and those of providers are remembered apart, each with the time that the leader's wall
 /// clock showed. Before, all peers have to keep what older releases keep.
@@ -36,6 +37,19 @@ pub const STREAMS: u32 = 4;
 
 /// From this level on there are [`crate::records`].
 pub const RECORDS: u32 = 4;
+
+/// From this level on the cluster records whom an operator has removed or demoted, in [`crate::RETIRED`].
+pub const RETIREMENTS: u32 = 5;
+
+/// From this level on records expire by the wall clock, which their readers use too. Stamps never fall, so they stay ahead
+/// for a long time after clocks that were ahead have been corrected.
+pub const WALL_CLOCK_EXPIRY: u32 = 5;
+
+/// From this level on [`crate::command::Restore::expected`] is checked.
+pub(crate) const CONDITIONAL_RESTORE: u32 = 5;
+
+/// A peer whose release understands this level publishes edits of its files, and leaves those of other peers alone.
+pub const FILE_EDITS: u32 = 5;
 
 /// The level from which on an operation may be proposed.
 pub fn needed(operation: &Operation) -> u32 {

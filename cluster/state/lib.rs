@@ -28,8 +28,8 @@ use self::documents::Context;
 pub use self::documents::Store;
 
 pub use self::documents::{
-    Change, ChangeKind, Document, Documents, Entry, KeyChange, MEMBERS, PEOPLE, SERVER_STATES,
-    is_internal,
+    API_TOKENS, CLIENT_KEYS, Change, ChangeKind, Document, Documents, Entry, KeyChange, MEMBERS,
+    PEOPLE, RETIRED, SERVER_STATES, is_internal,
 };
 
 pub use self::history::Compacted;
@@ -207,7 +207,10 @@ impl State {
                 {
                     return reply;
                 }
-                return self.records.write(&command.writes, revision, self.stamp_ms);
+                // The stamp is the earlier one if the voters' clocks disagree and the leader's is ahead.
+                let wall_ms = wall_ms.filter(|_| self.level() >= level::WALL_CLOCK_EXPIRY);
+                let now_ms = wall_ms.map_or(self.stamp_ms, |wall_ms| wall_ms.min(self.stamp_ms));
+                return self.records.write(&command.writes, revision, now_ms);
             }
         };
         let level = self.level();
@@ -252,7 +255,10 @@ impl State {
         let gone = self.store.documents.keys().filter(|provider| !kept.contains(provider.as_str()));
         let cleared = gone.map(|provider| (provider.clone(), Vec::new()));
         for (provider, entries) in cleared.chain(restore.documents.iter().cloned()) {
-            let put = PutDocument { provider, entries, ..PutDocument::default() };
+            let expected = restore.expected.get(&provider).copied();
+            let expected =
+                expected.filter(|_| self.level() >= level::CONDITIONAL_RESTORE).unwrap_or_default();
+            let put = PutDocument { provider, entries, expected, fence: None };
             let (reply, change) = store.put(&put, Context { bounded: false, ..context });
             if let Reply::Refused { .. } | Reply::Conflict { .. } = reply {
                 return reply;

@@ -60,6 +60,11 @@ impl Lineage {
         self.jump(index, random, above);
     }
 
+    /// Whether the cluster has been restored or recovered since it was founded.
+    pub fn was_renewed(&self) -> bool {
+        self.former_cluster != 0 || self.generation != mix(self.cluster)
+    }
+
     /// Skips revisions before the entry at `index`, unless `id` is 0 or that of the last skip.
     pub fn skip_once(&mut self, index: u64, id: u64) {
         if id != 0 && std::mem::replace(&mut self.skip_id, id) != id {

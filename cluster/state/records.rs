@@ -1,7 +1,7 @@
 //! Records: many small keyed values outside the documents, without a history.
 //!
-//! Each [`Kind`] has its own keys and its own size limit, so that a full one blocks no other. Time is that of the commands'
-//! stamps. An expired record counts as absent for writes, and is deleted by the next write of any record.
+//! Each [`Kind`] has its own keys and its own size limit, so that a full one blocks no other. Time is that of the
+//! commands. An expired record counts as absent for writes, and is deleted by the next write of any record.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pontoon_cluster::{
     Applied, Cluster, Command, Expected, Leadership, LearnScope, LearnSessions, NewSession, PEOPLE,
-    PatchDocument, ProposeError, Reply, RestoreError, Revision,
+    PatchDocument, ProposeError, Reply, RestoreAuthor, RestoreError, Revision,
 };
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -39,7 +39,7 @@ pub(crate) struct Client {
 }
 
 pub(crate) fn backup(cluster: &Cluster) -> Verdict<Vec<u8>> {
-    let pieces: Result<Vec<_>, _> = cluster.backup().collect();
+    let pieces: Result<Vec<_>, _> = cluster.local_snapshot().encrypt().collect();
     Ok(pieces.map_err(|error| Failure::new("restore", error.to_string()))?.concat())
 }
 
@@ -51,7 +51,9 @@ impl Client {
     ) -> Result<Applied, RestoreError> {
         self.ledger.lock().records.begin_restore();
         let open = || Ok(std::io::Cursor::new(backup.to_vec()));
-        self.cluster.restore(open, true, author, None).await
+        self.cluster
+            .restore(open, &(), true, RestoreAuthor { name: author, idempotency: None })
+            .await
     }
 
     pub(crate) async fn run(self) {

@@ -70,6 +70,9 @@ fn options(peer: usize, environment: &Environment, directory: &FilePath) -> Opti
         heartbeat_interval: HEARTBEAT,
         election_timeout: environment.election_timeout,
         request_timeout: REQUEST_TIMEOUT,
+        learner: false,
+        is_orchestrated: false,
+        hold_level: None,
         snapshot_threshold: environment.snapshot_threshold,
         release: "simulation".to_owned(),
     }

@@ -887,6 +887,12 @@ pub struct Report {
     /// The peers that have not answered its last call.
     #[prost(uint64, repeated, tag = "23")]
     pub silent: ::prost::alloc::vec::Vec<u64>,
+    /// Its peer port, by which a member that has lost its data finds the cluster again. Since release 0.3.
+    #[prost(string, tag = "24")]
+    pub address: ::prost::alloc::string::String,
+    /// The level above which it keeps the cluster from rising; 0 for none.
+    #[prost(uint32, tag = "25")]
+    pub held_level: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExchangeRequest {
@@ -897,6 +903,9 @@ pub struct ExchangeRequest {
     /// Who is called has just been removed from the cluster.
     #[prost(bool, tag = "3")]
     pub removed: bool,
+    /// The name of the member that is called. Since release 0.3.
+    #[prost(string, tag = "4")]
+    pub target_name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExchangeResponse {
@@ -956,6 +965,15 @@ pub struct ArriveRequest {
     pub cluster: u64,
     #[prost(fixed64, tag = "8")]
     pub former_cluster: u64,
+    /// It is configured to join as a learner.
+    #[prost(bool, tag = "9")]
+    pub learner: bool,
+    /// It may join although an operator has removed a peer of its name.
+    #[prost(bool, tag = "10")]
+    pub overrides_removal: bool,
+    /// It may vote although an operator has demoted a peer of its name.
+    #[prost(bool, tag = "11")]
+    pub overrides_demotion: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ArriveResponse {

@@ -55,7 +55,31 @@ fn the_leader_hands_over_before_it_goes() {
 }
 
 fn newcomer(id: u64, name: &str) -> Newcomer {
-    Newcomer { id, peer: member(id, name, false, true).peer, joins: true, level: 2 }
+    Newcomer {
+        id,
+        peer: member(id, name, false, true).peer,
+        joins: true,
+        learner: false,
+        retirement: None,
+        level: 2,
+    }
+}
+
+#[test]
+fn removal_and_demotion_apply_to_a_peer_with_new_data() {
+    let retired = |retirement| Newcomer { retirement: Some(retirement), ..newcomer(9, "c") };
+    let mut members = vec![member(1, "a", true, true), member(2, "b", true, true)];
+    assert_eq!(admit(&retired(Retirement::Removed), &members, 2), Verdict::Stranger);
+    members.push(member(9, "c", false, true));
+    assert_eq!(admit(&retired(Retirement::Demoted), &members, 2), Verdict::Done);
+    assert_eq!(admit(&Newcomer { learner: true, ..newcomer(9, "c") }, &members, 2), Verdict::Done);
+
+    // Its former self still votes, so the recorded decision was never carried out.
+    members.push(member(3, "c", true, false));
+    for retirement in [Retirement::Removed, Retirement::Demoted] {
+        let replaces = Verdict::Make(Step::Voters { ids: [1, 2, 9].into(), keep: false });
+        assert_eq!(admit(&retired(retirement), &members, 2), replaces);
+    }
 }
 
 #[test]

@@ -179,6 +179,13 @@ impl RaftNetworkV2<Types> for Client {
         let response = self.link(Purpose::Raft).append(message, CALL_TIMEOUT).await;
         let response = response
             .and_then(|message| self.network.append_result(SentAppend::new(&request), &message));
+        // A heartbeat names only what its receiver has acknowledged.
+        if self.heartbeats && matches!(response, Ok(Err(AppendError::Conflict { .. }))) {
+            tracing::error!(
+                peer = self.peer.name,
+                "a peer has lost log entries that it had acknowledged, as when its data directory is replaced by an older copy: it gets them again, but may also have forgotten a vote. Start such a peer with an empty data directory instead"
+            );
+        }
         response.map_err(|failure| unreachable(&failure))
     }
 

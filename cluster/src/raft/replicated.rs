@@ -63,7 +63,7 @@ impl Replicated {
         Documents { revision: self.revision(), documents: self.state.store.documents.clone() }
     }
 
-    fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> Progress {
         let lineage = &self.state.lineage;
         Progress {
             applied: self.applied.map(|id| Checkpoint { id, hash: self.hashes.current() }),

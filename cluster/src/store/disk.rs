@@ -62,6 +62,11 @@ impl Disk {
         Ok(Self::with_open(directory, keyring, Open::new(directory)?))
     }
 
+    /// Opens the store of a stopped peer, even if the count of its batches is damaged.
+    pub(crate) fn salvage(directory: &Path, keyring: &Arc<Keyring>) -> Result<Self, Error> {
+        super::witness::ignoring_damage(directory, || Self::open(directory, Arc::clone(keyring)))
+    }
+
     fn with_open(directory: &Path, keyring: Arc<Keyring>, open: Open) -> Self {
         Self {
             directory: directory.to_owned(),

@@ -19,6 +19,11 @@ use crate::secret;
 /// The folder of the log in a data directory.
 pub(crate) const LOG_FOLDER: &str = "log";
 
+/// An older copy of the directory is no remedy: the peer would have forgotten votes and acknowledged writes.
+pub(crate) const DAMAGE_REMEDY: &str = "if there are other peers, empty this data directory and start \
+    again: they hold all committed data, and this peer rejoins as a new member. Otherwise try \
+    `pontoon cluster recover`, or restore a backup into a new cluster";
+
 /// A large file is synced in steps: one long sync would delay those of the log.
 const UNSYNCED_BYTES_MAX: usize = 8 << 20;
 
@@ -83,9 +88,7 @@ pub enum Error {
     },
     /// The database is so damaged that its library gave up.
     #[error(
-        "the database in `{}` is corrupt: restore this data directory from a copy, or, if there \
-         are other peers, remove it: they hold all committed data, and this peer rejoins as a new \
-         member",
+        "the database in `{}` is corrupt: {DAMAGE_REMEDY}",
         .path.display()
     )]
     Damaged {
@@ -93,10 +96,7 @@ pub enum Error {
         path: PathBuf,
     },
     /// A checksum does not match, or a part is missing.
-    #[error(
-        "{what} is corrupt: restore this data directory from a copy, or, if there are other \
-         peers, remove it: they hold all committed data, and this peer rejoins as a new member"
-    )]
+    #[error("{what} is corrupt: {DAMAGE_REMEDY}")]
     Corrupt {
         /// What does not match.
         what: String,

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use super::replace_file;
 use super::{Error, file_error};
 
+pub(super) const FILE: &str = "written";
 const BYTES: usize = 12;
 
 pub(super) struct Witness {
@@ -31,6 +32,24 @@ fn encode(batches: u64) -> [u8; BYTES] {
 fn decode(bytes: &[u8]) -> Option<u64> {
     let batches = u64::from_be_bytes(*bytes.first_chunk()?);
     (encode(batches) == bytes).then_some(batches)
+}
+
+/// Calls `open` as if a damaged or missing file had counted nothing. The file stays damaged until the next batch is written, so
+/// that merely reading the database does not let the peer start on it.
+pub(super) fn ignoring_damage<T>(
+    directory: &Path,
+    open: impl Fn() -> Result<T, Error>,
+) -> Result<T, Error> {
+    let path = directory.join(FILE);
+    let is_damaged = || fs::read(&path).ok().and_then(|bytes| decode(&bytes)).is_none();
+    match open() {
+        Err(Error::Damaged { .. }) if is_damaged() => {}
+        opened => return opened,
+    }
+    fs::write(&path, encode(0)).map_err(file_error("write", &path))?;
+    let opened = open();
+    fs::write(&path, []).map_err(file_error("write", &path))?;
+    opened
 }
 
 impl Witness {

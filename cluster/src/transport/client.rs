@@ -95,6 +95,11 @@ impl Failure {
     pub(crate) fn is_unimplemented(&self) -> bool {
         matches!(self, Self::Refused(status) if status.code() == Code::Unimplemented)
     }
+
+    /// The peer at that address does not count the caller as a member of its cluster.
+    pub(crate) fn is_mismatch(&self) -> bool {
+        matches!(self, Self::Refused(status) if status.code() == Code::FailedPrecondition)
+    }
 }
 
 /// Opens connections to one address.

@@ -258,6 +258,7 @@ impl Peers for Service {
         request: Request<proto::ExchangeRequest>,
     ) -> Answer<proto::ExchangeResponse> {
         let message = request.into_inner();
+        self.0.arrival.note_caller(&message);
         let caller = self.check(message.caller).await?;
         if message.removed {
             self.0.arrival.doubt();

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use pontoon_cluster::{
     Applied, AskError, Cluster, Command, Error, Expected, Options, PatchDocument, ProposeError,
-    PutDocument, QUESTION_BYTES_MAX, Question, ReadError, Reply, RestoreError, Revision,
-    new_secret,
+    PutDocument, QUESTION_BYTES_MAX, Question, ReadError, Reply, RestoreAuthor, RestoreError,
+    Revision, new_secret,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -88,6 +88,9 @@ impl Peers {
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: self.election_timeout,
             request_timeout: self.request_timeout,
+            learner: false,
+            is_orchestrated: false,
+            hold_level: None,
             snapshot_threshold: 20,
             release: "test".to_owned(),
         }
@@ -110,11 +113,12 @@ impl Peers {
 }
 
 fn backup_of(cluster: &Cluster) -> Vec<u8> {
-    cluster.backup().flat_map(Result::unwrap).collect()
+    cluster.local_snapshot().encrypt().flat_map(Result::unwrap).collect()
 }
 
 async fn restore(cluster: &Cluster, backup: &[u8], force: bool) -> Result<Applied, RestoreError> {
-    cluster.restore(|| Ok(std::io::Cursor::new(backup.to_vec())), force, "admin", None).await
+    let author = RestoreAuthor { name: "admin", idempotency: None };
+    cluster.restore(|| Ok(std::io::Cursor::new(backup.to_vec())), &(), force, author).await
 }
 
 /// Starts a peer; one that was just dropped may still be letting go of its port and files.

@@ -65,11 +65,11 @@ async fn records_reach_a_peer_by_snapshot_and_survive_its_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_replaces_all_records_and_a_cut_backup_none() {
+async fn a_restore_adds_the_missing_records_and_a_cut_backup_none() {
     let peers = Peers::new();
     let clusters = peers.start_all().await;
     write(&clusters[0], (0..12).flat_map(batch).collect()).await;
-    let (backup, saved) = (backup_of(&clusters[0]), contents(&clusters[0]));
+    let (backup, mut saved) = (backup_of(&clusters[0]), contents(&clusters[0]));
     let changes =
         [Write::delete(Kind::Certificates, "0-0"), Write::put(Kind::Certificates, "new", "1")];
     write(&clusters[1], changes.into()).await;
@@ -79,6 +79,7 @@ async fn a_restore_replaces_all_records_and_a_cut_backup_none() {
     let unforced = restore(&clusters[1], &backup, false).await;
     assert!(matches!(unforced, Err(RestoreError::Refused(_))), "{unforced:?}");
     assert!(contents(&clusters[1]) == changed);
+    saved.push(("new".into(), b"1".into()));
     let revision = restore(&clusters[1], &backup, true).await.unwrap().revision;
     for cluster in &clusters {
         reaches(cluster, revision).await;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::keys::{check, meta_key};
 use crate::store::stand_in::StandIn;
-use crate::store::witness::Witness;
+use crate::store::witness::{self, Witness};
 use crate::store::{Error, LOG_FOLDER, file_error};
 
 const SEGMENT_BYTES: usize = 8 << 20;
@@ -81,7 +81,7 @@ impl Open {
             File::open(directory)?.sync_all()
         };
         sync().map_err(file_error("sync", &path))?;
-        let witness = Some(Witness::open(directory.join("written"), batches, &path)?);
+        let witness = Some(Witness::open(directory.join(witness::FILE), batches, &path)?);
         let batches = AtomicU64::new(batches);
         Ok(Self { database, file, batches, witness, _stand_in: None })
     }
@@ -93,7 +93,7 @@ impl Open {
         let stand_in = StandIn::new(&path, COPIES.fetch_add(1, Ordering::Relaxed));
         let stand_in = stand_in.map_err(file_error("copy to memory", &path))?;
         let (database, batches) = open_database(&stand_in.folder)?;
-        Witness::compare(&directory.join("written"), batches, &path)?;
+        Witness::compare(&directory.join(witness::FILE), batches, &path)?;
         let file = stand_in.folder.join("db");
         let file = File::open(&file).map_err(file_error("open", &file))?;
         // What is open stays readable, and a peer that is killed leaves nothing behind.
