@@ -18,7 +18,8 @@ const LINES_MAX: usize = 800;
 const USERS: &[(&[&str], &[&str])] = &[
     // The core does not import features.
     (&["ai", "ai-formats"], &["ai", "api"]),
-    (&["plugins", "waf", "wasm"], &["plugins", "api"]),
+    (&["plugins", "waf", "wasm"], &["plugins", "backup", "api"]),
+    (&["backup"], &["api"]),
     (&["adapters"], &["plugins"]),
     (&["bans"], &["adapters", "plugins", "api"]),
     (&["cache", "login"], &["plugins", "api"]),
@@ -29,13 +30,13 @@ const USERS: &[(&[&str], &[&str])] = &[
         &["cluster"],
         &[
             "limits", "control", "ai", "bans", "cache", "login", "adapters", "plugins", "presence",
-            "api",
+            "backup", "api",
         ],
     ),
     // Only the program needs the Kubernetes providers.
     (&["kubernetes"], &[]),
     // The data plane knows nothing of where its configuration comes from.
-    (&["provider", "acme"], &["kubernetes", "startup", "control", "api"]),
+    (&["provider", "acme"], &["kubernetes", "startup", "control", "backup", "api"]),
     (&["compile"], &["control", "api"]),
     // Routers, middlewares and services do not know each other.
     (&["router"], &["dynamic", "plan", "entrypoint", "compile", "control", "ai", "api"]),

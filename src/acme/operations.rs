@@ -1,5 +1,6 @@
 //! Revocations and account key rollovers. Any peer records one; the leader carries it out and records the result.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use instant_acme::RevocationReason;
 use pontoon_base::clock;
-use pontoon_state::records::{Kind, Write};
+use pontoon_state::records::{Kind, Records, Write};
 use serde::{Deserialize, Serialize};
 use tracing::{error, info};
 
@@ -19,6 +20,8 @@ use super::state::{self, encoded};
 
 /// How long an operation, and then its result, is kept.
 const TTL_MS: u64 = 3_600_000;
+/// A revocation is kept for longer than a public certificate is valid, so that no restore brings that back.
+const REVOCATION_TTL_MS: u64 = 400 * 86_400_000;
 const RETRY: Duration = Duration::from_secs(2);
 
 /// The reasons of RFC 5280 that a subscriber may give.
@@ -67,8 +70,25 @@ impl Operation {
     }
 
     pub fn write(&self, key: &str) -> Write {
-        Write { ttl_ms: TTL_MS, ..Write::put(Kind::AcmeOperations, key, encoded(self)) }
+        let (mut stored, mut ttl_ms) = (self.clone(), TTL_MS);
+        if let (Action::Revoke { leaf, .. }, Some(Ok(()))) = (&mut stored.action, &self.result) {
+            leaf.clear();
+            ttl_ms = REVOCATION_TTL_MS;
+        }
+        Write { ttl_ms, ..Write::put(Kind::AcmeOperations, key, encoded(&stored)) }
     }
+}
+
+/// The keys of the certificates whose revocation was requested.
+pub fn revoked(records: &Records) -> BTreeSet<String> {
+    let values = records.of(Kind::AcmeOperations).records().values();
+    let operations =
+        values.filter_map(|record| serde_json::from_slice::<Operation>(&record.value).ok());
+    let key = |Operation { resolver, action, .. }| match action {
+        Action::Revoke { id, .. } => Some(state::key_of(&resolver, &id)),
+        Action::RollKey => None,
+    };
+    operations.filter_map(key).collect()
 }
 
 /// Those without a result.

@@ -20,7 +20,7 @@ use crate::statistics::Summary;
 use crate::{body, cache, usage};
 
 /// The document of keys that were made through the API, by their names.
-pub const KEYS: &str = ".keys";
+pub const KEYS: &str = pontoon_cluster::CLIENT_KEYS;
 /// Whose budgets those keys have.
 pub const KEY_OWNER: &str = "key";
 /// Topics of questions to other peers. They never change: releases differ.

@@ -3,6 +3,7 @@
 //! Every path is served by the one handler behind `api@internal`; encoded path segments are kept while matching.
 
 mod ai;
+mod backups;
 mod bans;
 mod cache;
 pub mod calls;
@@ -57,6 +58,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use http::{HeaderValue, Method, StatusCode, header};
 use percent_encoding::percent_decode_str;
+use pontoon_backup::Backups;
+use pontoon_control::files::Files;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::runtime;
@@ -121,6 +124,10 @@ pub struct ControlPlane {
     pub presence: Option<Presence>,
     /// Present in a cluster.
     pub admission: Option<Arc<Admission>>,
+    /// Present in a cluster.
+    pub backups: Option<Arc<Backups>>,
+    /// Present in a cluster with `providers.file`.
+    pub files: Option<Arc<Files>>,
     /// What has changed in the startup configuration file since the start.
     pub pending_restart: tokio::sync::watch::Receiver<Option<String>>,
 }

@@ -1,7 +1,9 @@
-//! `POST /cluster/{join,leave,remove,promote,demote,transfer}`: who is in the cluster.
+//! `POST /cluster/{join,leave,remove,promote,demote,transfer,publish-files}`: who is in the cluster, and whose files apply.
 
 use http::StatusCode;
 use pontoon_cluster::MemberChange;
+use pontoon_control::documents::PublishError;
+use pontoon_control::files;
 use pontoon_http::Response;
 use serde_json::json;
 
@@ -21,6 +23,25 @@ pub(crate) enum Wish {
 }
 
 impl Inner {
+    /// `POST /cluster/publish-files`
+    pub(super) async fn publish_files(&self, head: &Head) -> Result<Response, Problem> {
+        self.cluster()?;
+        let conflict = |detail: &str| Problem::new(StatusCode::CONFLICT, detail);
+        let files = self
+            .parts
+            .files
+            .as_ref()
+            .ok_or_else(|| conflict("this peer has no `providers.file`"))?;
+        let revision = files.publish().await.map_err(|error| match error {
+            files::Error::Publish(PublishError::Propose(error)) => error.into(),
+            error => conflict(&error.to_string()),
+        })?;
+        Ok(answer(
+            StatusCode::OK,
+            &self.with_progress(head, revision, json!({ "peer": self.parts.name })).await,
+        ))
+    }
+
     /// Any peer takes these calls. `join` and `leave` are about the peer that is asked; the others name one.
     pub(super) async fn change_members(
         &self,
@@ -37,7 +58,11 @@ impl Inner {
             Wish::Join => {
                 let addresses = head.query.all("address");
                 cluster.join(addresses.into_iter().map(ToOwned::to_owned).collect()).await?;
-                return Ok(answer(StatusCode::OK, &json!({ "joined": cluster.status().name })));
+                let role = if cluster.joins_as_learner() { "learner" } else { "voter" };
+                return Ok(answer(
+                    StatusCode::OK,
+                    &json!({ "joined": cluster.status().name, "role": role }),
+                ));
             }
             Wish::Leave => {
                 let own = cluster.status().name;

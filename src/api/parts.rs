@@ -9,11 +9,13 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use pontoon_ai::gateway::Gateway;
 use pontoon_ai_formats::json::set;
+use pontoon_backup::Backups;
 use pontoon_cluster::{Cluster, Replica, Revision};
 use pontoon_compile::Settings;
 use pontoon_compile::validation::Verdict;
 use pontoon_control::admission::Admission;
 use pontoon_control::documents::Store;
+use pontoon_control::files::Files;
 use pontoon_control::peer_problems::PeerProblems;
 use pontoon_control::requests::Requests;
 use pontoon_control::traffic::Everywhere;
@@ -57,6 +59,10 @@ pub struct Parts {
     pub presence: Option<Presence>,
     /// Present in a cluster.
     pub admission: Option<Arc<Admission>>,
+    /// Present in a cluster.
+    pub backups: Option<Arc<Backups>>,
+    /// Present in a cluster with `providers.file`.
+    pub files: Option<Arc<Files>>,
     /// What has changed in the startup configuration file since the start.
     pub pending_restart: tokio::sync::watch::Receiver<Option<String>>,
     /// Those that the plan is made with, so that a compilation without effect finds everything as it was left.
@@ -288,6 +294,16 @@ impl Inner {
         {
             let peers = cluster.wait_all(revision, timeout).await;
             set(&mut body, "applied", json!(peers.iter().all(|(_, done)| *done)));
+            // An earlier release applies the revision, but disables objects with options that it does not know.
+            let mut earlier = cluster.status().peers;
+            earlier.retain(|peer| (1..pontoon_cluster::level::OWN).contains(&peer.level));
+            if !earlier.is_empty() {
+                set(
+                    &mut body,
+                    "earlierReleases",
+                    earlier.into_iter().map(|peer| peer.name).collect::<Value>(),
+                );
+            }
             set(
                 &mut body,
                 "peers",

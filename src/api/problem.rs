@@ -233,7 +233,7 @@ mod tests {
     /// That a backup was sealed under another secret was not told.
     #[test]
     fn an_error_is_told_with_its_cause() {
-        let error = pontoon_cluster::RestoreError::Backup(pontoon_cluster::BackupError::Sealed(
+        let error = pontoon_cluster::RestoreError::Backup(pontoon_cluster::backup::Error::Sealed(
             pontoon_cluster::SecretError::Unknown,
         ));
         let told = with_causes(&error);

@@ -182,14 +182,6 @@ impl Inner {
         let verdict = self.judge_alone(wanted).await?;
         Ok(checked(&json!(mistakes(&verdict)), &verdict.warnings))
     }
-
-    pub(super) fn backup(
-        &self,
-        permit: tokio::sync::OwnedSemaphorePermit,
-    ) -> Result<Response, Problem> {
-        let pieces = self.cluster()?.backup().map(|piece| piece.map_err(Into::into));
-        Ok(super::large_bodies::stream("application/octet-stream", pieces, permit))
-    }
 }
 
 fn checked(errors: &Value, warnings: &[String]) -> Response {
@@ -255,6 +247,8 @@ fn shown(cluster: &Cluster, problems: &[PeerProblem]) -> Value {
         "leader": status.leader,
         "term": status.term,
         "level": status.level,
+        "levelHolds": cluster.level_holds().into_iter().collect::<Value>(),
+        "faultTolerance": status.fault_tolerance(),
         "revision": status.revision,
         "committed": status.committed,
         "planDigest": status.plan_digest,

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use pontoon_base::clock;
-use pontoon_cluster::{Expected, PatchDocument, Reply, Revision};
+use pontoon_cluster::{Expected, PatchDocument, Reply, Revision, Standing};
 use pontoon_config::value::Duration;
 use pontoon_control::admission::{TTL_DEFAULT, TTL_MAX, USES_MAX};
 use pontoon_control::documents::Store;
@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 
 use super::answer;
 use super::certificates::timestamp;
-use super::parts::{Head, Inner, broken, number};
+use super::parts::{Caller, Head, Inner, broken, number};
 use super::problem::Problem;
 use super::tokens::{self, Role, Token};
 
-const DOCUMENT: &str = ".tokens";
+const DOCUMENT: &str = pontoon_cluster::API_TOKENS;
 const TOKENS_MAX: usize = 1000;
 
 /// An entry of the document; its key is the token's name.
@@ -150,7 +150,16 @@ impl Inner {
 
     /// `POST /api/cluster/token`
     pub(super) fn join_token(&self, head: &Head) -> Result<Response, Problem> {
-        self.cluster()?;
+        // Such a peer does not learn that the caller's token was revoked.
+        let cluster = self.cluster()?;
+        let is_removed =
+            matches!(*cluster.standing().borrow(), Standing::Removed | Standing::Returning(_));
+        if is_removed || head.caller != Caller::Owner && !cluster.status().reaches_majority() {
+            return Err(Problem::new(
+                StatusCode::CONFLICT,
+                "this peer was removed, or has no quorum: ask a current member",
+            ));
+        }
         let ttl = match head.query.get("ttl") {
             Some(text) => text.parse::<Duration>().ok().and_then(Duration::positive),
             None => Some(TTL_DEFAULT),

@@ -76,7 +76,7 @@ const WRITE: Callers = Callers::Writers(Role::Write);
 const ADMIN: Callers = Callers::Writers(Role::Admin);
 
 /// All calls. Of two paths that fit, the first one counts.
-static ROWS: [Row; 72] = [
+static ROWS: [Row; 73] = [
     row("GET", "/api/config", SECRETS, |inner, asked| {
         Box::pin(async move { inner.read_document(&asked.head).await })
     }),
@@ -131,7 +131,7 @@ static ROWS: [Row; 72] = [
     }),
     row("GET", "/api/cluster", ANY, |inner, _| Box::pin(async move { inner.status() })),
     row("GET", "/api/cluster/backup", Callers::Trusted(Role::Admin), |inner, asked| {
-        Box::pin(async move { inner.backup(asked.permit) })
+        Box::pin(async move { inner.backup(asked.permit).await })
     }),
     Row {
         parameters: &["force"],
@@ -142,11 +142,15 @@ static ROWS: [Row; 72] = [
         })
     },
     Row {
+        is_for_owner: true,
         knows_dry_run: false,
         ..member("/api/cluster/join", |inner, asked| {
             Box::pin(async move { inner.change_members(Wish::Join, &asked.head).await })
         })
     },
+    for_owner("POST", "/api/cluster/publish-files", ADMIN, |inner, asked| {
+        Box::pin(async move { inner.publish_files(&asked.head).await })
+    }),
     member("/api/cluster/leave", |inner, asked| {
         Box::pin(async move { inner.change_members(Wish::Leave, &asked.head).await })
     }),

@@ -1,14 +1,15 @@
 //! `GET /config/watch`: each change of the document, as server-sent events.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
-use pontoon_cluster::{Change, ChangeKind, PEOPLE, Replica, Revision};
+use pontoon_cluster::{Change, ChangeKind, Cluster, PEOPLE, Replica, Revision, Standing};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::changes::path_in;
 use super::events::{CHECK_INTERVAL, Events};
@@ -16,6 +17,8 @@ use super::problem::Problem;
 
 /// The provider whose document these calls are about.
 pub(crate) const PROVIDER: &str = PEOPLE;
+/// A watch ends when its peer has received no updates for this long, which outlasts an election.
+const ISOLATION_MAX: Duration = Duration::from_secs(5);
 
 /// A change as history and watch show it. What was changed to what is not told: documents hold secrets.
 pub(crate) fn shown(change: &Change) -> Value {
@@ -60,8 +63,15 @@ pub(crate) fn ahead(newest: Revision) -> Problem {
 
 /// Sends the changes after `from`, until the stream has to end.
 pub(super) async fn feed(replica: Replica, mut from: Revision, mut events: Events) {
-    let mut applied = replica.watch();
+    let (mut applied, mut in_contact) = (replica.watch(), Instant::now());
     while events.keep_alive().await {
+        if replica.cluster().is_none_or(receives_updates) {
+            in_contact = Instant::now();
+        } else if in_contact.elapsed() > ISOLATION_MAX {
+            // The client continues at another peer, from the last revision that it has seen.
+            events.send(Bytes::from_static(b"event: isolated\ndata: {}\n\n")).await;
+            return;
+        }
         applied.borrow_and_update();
         let Ok(changes) = replica.changes_since(PROVIDER, from) else {
             // Too slow: the client asks again and is told what there is.
@@ -78,6 +88,12 @@ pub(super) async fn feed(replica: Replica, mut from: Revision, mut events: Event
             return;
         }
     }
+}
+
+fn receives_updates(cluster: &Cluster) -> bool {
+    let status = cluster.status();
+    let is_member = *cluster.standing().borrow() == Standing::Member;
+    is_member && status.leader.is_some() && status.reaches_majority() && cluster.trouble().is_none()
 }
 
 fn event(change: &Arc<Change>) -> Bytes {

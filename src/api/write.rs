@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::fs::File;
-use std::io::Seek as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,12 +9,11 @@ use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
 use pontoon_cluster::{
     Applied, Command, Document, Expected, Idempotency, Operation, PatchDocument, PutDocument,
-    Refusal, Reply, RestoreError, Revision, is_internal,
+    Refusal, Reply, RestoreAuthor, Revision,
 };
 use pontoon_compile::Source;
 use pontoon_compile::named_files::named_files;
 use pontoon_compile::validation::{Verdict, judge};
-use pontoon_control::orphaned_documents;
 use pontoon_http::Response;
 use serde_json::{Value, json};
 
@@ -26,7 +24,7 @@ use super::credentials;
 use super::document::{self, Difference, Object, Stored, Wanted, Write};
 use super::idempotency;
 use super::parts::{self, Head, Inner, mistakes, number};
-use super::problem::{Problem, with_causes};
+use super::problem::Problem;
 use super::watch::{self, PROVIDER};
 
 /// Tries of a merge patch while others write, too.
@@ -71,6 +69,8 @@ struct Checked {
 enum Ended {
     /// A dry run: what it would do to what is there.
     Would(Checked, Arc<Document>),
+    /// The response to a dry run of a restore.
+    WouldRestore(Value),
     Done(Done),
 }
 
@@ -82,13 +82,15 @@ struct Done {
     warnings: Vec<String>,
     /// The revision that its subject had before, if that is known.
     before: Option<Revision>,
+    /// All that a restore has changed.
+    restore: Option<Value>,
 }
 
 impl Ended {
     fn done(applied: Applied, checked: Checked, before: Revision) -> Self {
         let Checked { difference, warnings } = checked;
         let changes = difference.to_json();
-        Self::Done(Done { applied, changes, warnings, before: Some(before) })
+        Self::Done(Done { applied, changes, warnings, before: Some(before), restore: None })
     }
 }
 
@@ -129,6 +131,7 @@ impl Inner {
             Ended::Would(checked, now) => {
                 Ok(would(&checked, &now, self.parts.store.cluster().is_some()))
             }
+            Ended::WouldRestore(body) => Ok(answer(StatusCode::OK, &body)),
             Ended::Done(done) => self.written(write, head, &done).await,
         }
     }
@@ -168,7 +171,7 @@ impl Inner {
                 Ok((!is_unconfirmed).then_some(done))
             }
             Err(problem) if problem.status().is_server_error() => Err(problem),
-            Ok(Ended::Would(..)) | Err(_) => Ok(None),
+            Ok(Ended::Would(..) | Ended::WouldRestore(_)) | Err(_) => Ok(None),
         }
     }
 
@@ -195,7 +198,7 @@ impl Inner {
                 changes = watch::objects(&change);
             }
         }
-        Done { applied, changes, warnings: Vec::new(), before: None }
+        Done { applied, changes, warnings: Vec::new(), before: None, restore: None }
     }
 
     async fn put_document(&self, asked: &Asked<'_>) -> Result<Ended, Problem> {
@@ -349,42 +352,18 @@ impl Inner {
 
     /// Replaces the documents of all providers; there is no revision of all of them to expect, and no trying.
     async fn restore(&self, asked: &Asked<'_>) -> Result<Ended, Problem> {
-        if dry_run(asked.head) || asked.condition != Condition::None {
-            return Err(Problem::bad_request("restoring supports neither conditions nor `dryRun`"));
+        if asked.condition != Condition::None {
+            return Err(Problem::bad_request("restoring supports no conditions"));
         }
-        let force =
-            asked.head.query.get("force") == Some("true") || self.has_only_provided().await?;
-        let (author, key) = (&asked.head.author, asked.idempotency.clone());
         let file = asked.spooled.ok_or_else(parts::broken)?;
-        let open = || {
-            let mut file = file.try_clone()?;
-            file.rewind().map(|()| file)
-        };
-        let applied = self.cluster()?.restore(open, force, author, key).await.map_err(|error| {
-            let detail = with_causes(&error);
-            match error {
-                RestoreError::Backup(_) => Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail),
-                RestoreError::Read(error) => error.into(),
-                RestoreError::Propose(error) => error.into(),
-                RestoreError::Refused(_) => Problem::new(StatusCode::CONFLICT, detail),
-                RestoreError::Interrupted(_) => {
-                    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, detail)
-                }
-            }
-        })?;
-        Ok(Ended::Done(self.again(applied)))
-    }
-
-    /// Whether running providers write all documents that there are: those are in force again right after a backup.
-    async fn has_only_provided(&self) -> Result<bool, Problem> {
-        self.newest().await?;
-        let documents = self.replica().documents();
-        let mut told =
-            documents.documents.iter().filter(|(_, document)| !document.entries.is_empty());
-        Ok(self.parts.store.inventory().certificates().is_empty()
-            && told.all(|(name, _)| {
-                is_internal(name) || orphaned_documents::provider_of(name).is_some()
-            }))
+        if dry_run(asked.head) {
+            return self.preview_restore(file).await.map(Ended::WouldRestore);
+        }
+        let force = asked.head.query.get("force") == Some("true");
+        let author =
+            RestoreAuthor { name: &asked.head.author, idempotency: asked.idempotency.clone() };
+        let (applied, changes) = self.restore_backup(file, force, author).await?;
+        Ok(Ended::Done(Done { restore: Some(changes), ..self.again(applied) }))
     }
 
     /// The document as it is now, anywhere.
@@ -484,7 +463,7 @@ impl Inner {
 
     /// The answer to a write that was carried out, once it is in force.
     async fn written(&self, write: &Write, head: &Head, done: &Done) -> Result<Response, Problem> {
-        let Done { applied, changes, warnings, before } = done;
+        let Done { applied, changes, warnings, before, restore } = done;
         let (revision, tag, created) = match applied.reply {
             Reply::Stored { revision, created } => (revision, Some(revision), created),
             Reply::Unchanged | Reply::Conflict { .. } | Reply::Refused { .. } => {
@@ -502,6 +481,9 @@ impl Inner {
             }
         };
         add("durable", json!(self.parts.store.cluster().is_some()));
+        if let Some(restore) = restore {
+            add("restore", restore.clone());
+        }
         if !warnings.is_empty() {
             add("warnings", json!(warnings));
         }

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use anyhow::Result;
 use pontoon_api::ControlPlane;
 use pontoon_api::ping::{Draining, Readiness};
+use pontoon_backup::Backups;
 use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
 use pontoon_control as control;
 use pontoon_control::admission::Admission;
 use pontoon_control::documents::Store;
+use pontoon_control::files::Files;
 use pontoon_control::follow::View;
 use pontoon_control::peer_problems::PeerProblems;
 use pontoon_control::requests::Requests;
@@ -64,25 +66,41 @@ pub(super) async fn start(
     if let Some(path) = startup_file.clone() {
         tasks.spawn(startup_changes::follow(path, startup.clone(), changes, tasks.stop_token()));
     }
+    let files = startup.providers.file.as_ref().and_then(|file| {
+        Files::new(
+            store,
+            if file.directory.is_empty() { &file.filename } else { &file.directory }.into(),
+        )
+    });
+    let plugins = extensions.start(startup, store, tasks).await?;
+    let schedule = startup.cluster.as_ref().and_then(|cluster| cluster.backups.clone());
     Ok(ControlPlane {
+        backups: cluster
+            .map(|cluster| Backups::start(cluster.clone(), plugins.clone(), schedule, tasks)),
         store: store.clone(),
         providers: Providers::default(),
         readiness,
         traffic,
-        plugins: extensions.start(startup, store, tasks).await?,
+        plugins,
         gateway: extensions.gateway.clone(),
         requests: Requests::new(services::own_name(store), cluster.cloned()),
-        peer_problems: cluster.map(|cluster| peer_problems(startup, cluster, tasks)),
+        peer_problems: cluster.map(|cluster| peer_problems(startup, cluster, files.clone(), tasks)),
+        files,
         admission: admission(startup, startup_file, cluster)?,
         pending_restart,
         presence,
     })
 }
 
-fn peer_problems(startup: &Startup, cluster: &Cluster, tasks: &Group) -> Arc<PeerProblems> {
+fn peer_problems(
+    startup: &Startup,
+    cluster: &Cluster,
+    files: Option<Arc<Files>>,
+    tasks: &Group,
+) -> Arc<PeerProblems> {
     control::failing::share(cluster);
     let entry_points = startup.entry_points.keys().cloned().collect();
-    let problems = Arc::new(PeerProblems::new(cluster.clone(), entry_points));
+    let problems = Arc::new(PeerProblems::new(cluster.clone(), entry_points, files));
     tasks.spawn(problems.clone().run(tasks.stop_token()));
     problems
 }
@@ -100,6 +118,8 @@ fn admission(
         cluster: cluster.clone(),
         secrets: control::cluster::secrets(options)?,
         startup_file,
+        startup: startup.clone(),
+        attempts: Default::default(),
         token_file: token_file.map(Into::into),
     };
     Ok(Some(admission.open()))

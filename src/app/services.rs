@@ -163,6 +163,8 @@ pub(super) fn calls(
         peer_problems: plane.peer_problems.clone(),
         presence: plane.presence.clone(),
         admission: plane.admission.clone(),
+        files: plane.files.clone(),
+        backups: plane.backups.clone(),
         pending_restart: plane.pending_restart.clone(),
         plugins: plane.plugins.clone(),
         gateway: plane.gateway.clone(),

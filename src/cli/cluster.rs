@@ -3,15 +3,13 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use pontoon_acme::storage;
 use serde_json::Value;
 
 use super::client::{Api, escape, print};
 use super::http::Call;
 use super::recover::Recover;
-use super::{members, output, recover, secret, setup};
+use super::{backup, members, output, recover, secret, setup};
 
 const EXAMPLES: &str = "Examples:
   pontoon cluster init --advertise 10.0.0.1  once; prints `pontoon join TOKEN`
@@ -56,16 +54,19 @@ enum Command {
         api: Api,
     },
     /// Write a backup to FILE, encrypted with the cluster secret
-    Backup {
-        file: PathBuf,
-        #[command(flatten)]
-        api: Api,
+    Backup(backup::Backup),
+    /// Verify a backup and show what it holds; needs no running peer
+    Inspect(backup::Inspect),
+    /// Restore a backup, without undoing any revocation; needs --force if the cluster already has data
+    Restore(backup::Restore),
+    /// Let this machine's peer, whose data directory is empty, found a new cluster after all peers have lost their data
+    Found {
+        /// Startup configuration of the peer; default: the standard locations
+        #[arg(long = "configFile", value_name = "FILE")]
+        config_file: Option<PathBuf>,
     },
-    /// Restore a backup; needs --force if the cluster already has data
-    Restore {
-        file: PathBuf,
-        #[arg(long)]
-        force: bool,
+    /// Make the files of the called peer the active configuration of `providers.file`
+    PublishFiles {
         #[command(flatten)]
         api: Api,
     },
@@ -133,20 +134,18 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             let has_quorum = status["quorum"].as_bool().unwrap_or(status["leader"].is_string());
             Ok(if has_quorum { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
-        Command::Backup { file, api } => {
-            let backup = api.call(&Call::new("GET", "/api/cluster/backup"))?.reader();
-            let bytes = storage::replace_from(file, backup)
-                .with_context(|| format!("writing {}", file.display()))?;
-            output::line(&format!("{bytes} bytes in {}", file.display()));
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Restore { file, force, api } => {
-            let mut call = Call::new("POST", format!("/api/cluster/restore?force={force}"));
-            call.body =
-                std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
-            call.headers.push(("Content-Type", "application/octet-stream".to_owned()));
-            let answer = &api.json(&call)?;
-            output::line(&format!("restored at revision {}", answer["revision"]));
+        Command::Backup(backup) => backup.run(),
+        Command::Inspect(inspect) => inspect.run(),
+        Command::Restore(restore) => restore.run(),
+        Command::Found { config_file } => setup::init::found(config_file.as_deref()),
+        Command::PublishFiles { api } => {
+            let response = &api.json(&Call::new("POST", "/api/cluster/publish-files?wait=all"))?;
+            output::line(&output::one_line(&format!(
+                "the files of {} are active at revision {}",
+                text(response, "peer"),
+                response["revision"]
+            )));
+            output::caveats(response);
             Ok(ExitCode::SUCCESS)
         }
         Command::Join { addresses, api } => members::join(api, addresses),
@@ -174,13 +173,13 @@ fn table(status: &Value) -> Vec<String> {
         status["term"],
         text(status, "name")
     ));
+    lines.extend(margins(status));
     lines.extend(timings(status));
     lines.extend(presence(status));
     lines.extend(status["problems"].as_array().into_iter().flatten().map(|problem| {
         format!("{}. {} {}", text(problem, "title"), text(problem, "detail"), text(problem, "hint"))
     }));
     lines.extend(troubles(status));
-    lines.extend(other_files(status));
     lines
 }
 
@@ -231,17 +230,13 @@ fn troubles(status: &Value) -> Vec<String> {
     status["peers"].as_array().into_iter().flatten().flat_map(of_peer).collect()
 }
 
-/// Says which peers have other files than the leader, whose content is in force: it would change with the lead.
-fn other_files(status: &Value) -> Option<String> {
-    let peers = status["peers"].as_array()?;
-    let leader = peers.iter().find(|peer| peer["leader"] == true)?;
-    let read = |peer: &Value| Some(peer.pointer("/files/file")?.as_str()?.to_owned());
-    let current = read(leader)?;
-    let differs = |peer: &&Value| read(peer).is_some_and(|digest| digest != current);
-    let names: Vec<String> = peers.iter().filter(differs).map(|peer| text(peer, "name")).collect();
-    (!names.is_empty()).then(|| {
-        format!("files of the file provider differ from the leader's: {}", names.join(", "))
-    })
+/// How many failures are tolerated, and the feature level. Earlier releases do not report the former.
+fn margins(status: &Value) -> Option<String> {
+    let failures = output::plural(status["faultTolerance"].as_u64()?, "more failure");
+    let holds = status["levelHolds"].as_object().into_iter().flatten();
+    let holds: Vec<String> =
+        holds.map(|(peer, level)| format!(", held at {level} by {peer}")).collect();
+    Some(format!("tolerates {failures}; feature level {}{}", status["level"], holds.concat()))
 }
 
 fn text(value: &Value, name: &str) -> String {
@@ -318,10 +313,8 @@ mod tests {
             "b: it receives no updates until there is free space on its disk"
         );
         status["peers"][1]["trouble"] = Value::Null;
-        for (peer, digest) in ["other", "1", "1"].into_iter().enumerate() {
-            status["peers"][peer]["files"] = json!({"file": digest});
-        }
-        let lines = table(&status);
-        assert_eq!(lines[5], "files of the file provider differ from the leader's: a");
+        (status["faultTolerance"], status["level"], status["levelHolds"]) =
+            (json!(1), json!(4), json!({"a": 4}));
+        assert_eq!(table(&status)[5], "tolerates 1 more failure; feature level 4, held at 4 by a");
     }
 }

@@ -235,6 +235,11 @@ fn watch(from: Option<u64>, api: &Api) -> anyhow::Result<ExitCode> {
         if line == "event: compacted" {
             anyhow::bail!("changes were missed: they have already been compacted");
         }
+        if line == "event: isolated" {
+            anyhow::bail!(
+                "the peer receives no updates: continue at another one, with --api and --from"
+            );
+        }
         if let Some(data) = line.strip_prefix("data: ") {
             output::line(data);
         }

@@ -74,6 +74,8 @@ pub(super) struct Answer {
     pub(super) status: u16,
     /// Its `ETag`, where that is a revision.
     pub(super) revision: Option<u64>,
+    /// Its `Pontoon-Backup`.
+    pub(super) backup: Option<String>,
     body: BodyReader,
 }
 
@@ -116,9 +118,9 @@ impl Client {
         let sent = stream.write_all(&call.body).and_then(|()| stream.flush());
         let mut reader = BufReader::new(stream);
         match read_head(&mut reader) {
-            Ok(Head { status, revision, framing }) => {
+            Ok(Head { status, revision, backup, framing }) => {
                 let framing = if call.method == "HEAD" { Framing::Length(0) } else { framing };
-                Ok(Answer { status, revision, body: BodyReader { reader, framing } })
+                Ok(Answer { status, revision, backup, body: BodyReader { reader, framing } })
             }
             Err(error) => {
                 sent.context("sending the request")?;
@@ -210,6 +212,7 @@ fn line(reader: &mut impl BufRead) -> anyhow::Result<String> {
 struct Head {
     status: u16,
     revision: Option<u64>,
+    backup: Option<String>,
     framing: Framing,
 }
 
@@ -221,7 +224,7 @@ fn read_head(reader: &mut impl BufRead) -> anyhow::Result<Head> {
             .and_then(|rest| rest.split(' ').nth(1))
             .and_then(|status| status.parse().ok())
             .context("the response is not HTTP")?;
-        let (mut framing, mut revision) = (Framing::Close, None);
+        let (mut framing, mut revision, mut backup) = (Framing::Close, None, None);
         for number in 0.. {
             ensure!(number < LINES_MAX, "the response headers are too large");
             let line = line(reader)?;
@@ -234,14 +237,16 @@ fn read_head(reader: &mut impl BufRead) -> anyhow::Result<Head> {
                 && matches!(framing, Framing::Close)
             {
                 framing = Framing::Length(value.parse().context("the response has no length")?);
+            } else if name.eq_ignore_ascii_case("pontoon-backup") {
+                backup = Some(value.to_owned());
             } else if name.eq_ignore_ascii_case("etag") {
                 revision = value.trim_matches('"').parse().ok();
             }
         }
         match status {
             100..=199 => {}
-            204 | 304 => return Ok(Head { status, revision, framing: Framing::Length(0) }),
-            _ => return Ok(Head { status, revision, framing }),
+            204 | 304 => return Ok(Head { status, revision, backup, framing: Framing::Length(0) }),
+            _ => return Ok(Head { status, revision, backup, framing }),
         }
     }
 }
@@ -323,8 +328,9 @@ mod tests {
     fn read(answer: &str) -> anyhow::Result<(u16, String)> {
         let stream: Box<dyn Stream> = Box::new(Cursor::new(answer.as_bytes().to_vec()));
         let mut reader = BufReader::new(stream);
-        let Head { status, revision, framing } = read_head(&mut reader)?;
-        let body = Answer { status, revision, body: BodyReader { reader, framing } }.bytes()?;
+        let Head { status, revision, backup, framing } = read_head(&mut reader)?;
+        let body =
+            Answer { status, revision, backup, body: BodyReader { reader, framing } }.bytes()?;
         Ok((status, String::from_utf8(body)?))
     }
 

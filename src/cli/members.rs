@@ -14,6 +14,11 @@ pub(super) fn change(api: &Api, call: &str, name: Option<&str>) -> anyhow::Resul
     let answer = api.json(&Call::new("POST", format!("/api/cluster/{call}{query}")))?;
     let leader = text(&answer, "leader").unwrap_or("not known yet");
     output::line(&format!("done; the leader is {leader}"));
+    if call == "remove" {
+        output::note(
+            "That machine still knows the cluster secret. If it is no longer trusted, rotate the secret: see docs/guides/CLUSTER.md.",
+        );
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -23,7 +28,11 @@ pub(super) fn join(api: &Api, addresses: &[String]) -> anyhow::Result<ExitCode> 
         addresses.iter().map(|address| format!("address={}", escape(address))).collect();
     let call = format!("/api/cluster/join?{}", addresses.join("&"));
     let answer = api.json(&Call::new("POST", call))?;
-    output::line(&format!("{} is a voter", text(&answer, "joined").unwrap_or_default()));
+    output::line(&format!(
+        "{} is a {}",
+        text(&answer, "joined").unwrap_or_default(),
+        text(&answer, "role").unwrap_or("voter")
+    ));
     Ok(ExitCode::SUCCESS)
 }
 

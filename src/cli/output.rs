@@ -90,6 +90,12 @@ pub(super) fn caveats(answer: &serde_json::Value) {
     for warning in list("warnings").filter_map(serde_json::Value::as_str) {
         note(&format!("warning: {}", one_line(warning)));
     }
+    for peer in list("earlierReleases").filter_map(serde_json::Value::as_str) {
+        note(&format!(
+            "warning: {} runs an earlier release, which does not serve objects with newer options",
+            one_line(peer)
+        ));
+    }
     for peer in list("peers").filter(|peer| peer["applied"] == false) {
         note(&format!(
             "warning: {} has not applied it yet, and will when it returns",

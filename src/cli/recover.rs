@@ -4,53 +4,29 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use clap::Args;
 use pontoon_cluster::Survivor;
-use pontoon_control as control;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::output;
+use super::secret::SecretSource;
 
 #[derive(Args)]
 pub(super) struct Recover {
     /// `cluster.dataDir` of the peer, which must be stopped
     #[arg(long = "dataDir", value_name = "DIR")]
     data_dir: PathBuf,
-    /// File with the cluster secret; default: from the startup configuration
-    #[arg(long = "secretFile", value_name = "FILE")]
-    secret_file: Option<PathBuf>,
-    /// Startup configuration that specifies the secret; default: the standard locations
-    #[arg(long = "configFile", value_name = "FILE", conflicts_with = "secret_file")]
-    config_file: Option<PathBuf>,
+    #[command(flatten)]
+    secret: SecretSource,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
 
-impl Recover {
-    fn secrets(&self) -> anyhow::Result<Vec<String>> {
-        if let Some(file) = &self.secret_file {
-            let text = pontoon_config::value::read_text(file);
-            return Ok(vec![text.with_context(|| format!("reading {}", file.display()))?]);
-        }
-        let file = self.config_file.as_ref();
-        let arguments: Vec<String> =
-            file.map(|file| format!("--configFile={}", file.display())).into_iter().collect();
-        let loaded = super::load(&arguments)?;
-        let Some(cluster) = &loaded.startup.cluster else {
-            bail!(
-                "no startup configuration with `cluster` was found: pass the secret with \
-                 --secretFile"
-            );
-        };
-        Ok(control::cluster::secrets(cluster)?)
-    }
-}
-
 pub(super) fn run(arguments: &Recover) -> anyhow::Result<ExitCode> {
-    let survivor = Survivor::open(&arguments.data_dir, &arguments.secrets()?)?;
+    let survivor = Survivor::open(&arguments.data_dir, &arguments.secret.read()?)?;
     for line in told(&survivor) {
         output::line(&line);
     }
@@ -61,7 +37,7 @@ pub(super) fn run(arguments: &Recover) -> anyhow::Result<ExitCode> {
     let name = survivor.name().to_owned();
     survivor.recover()?;
     output::line(&format!(
-        "`{name}` is a cluster of one: start it, then start the others with empty data directories"
+        "`{name}` is a cluster of one: start it, then start the others with empty data directories, and run `pontoon cluster join HOST:PORT` with its address on those that do not find it"
     ));
     Ok(ExitCode::SUCCESS)
 }

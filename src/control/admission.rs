@@ -1,16 +1,23 @@
 //! Issues join tokens, and gives a machine that shows one the cluster's setup. The document `.joins` counts their uses.
 
+mod dependencies;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pontoon_base::clock;
 use pontoon_cluster::{
     Cluster, Command, Document, Expected, Invitation, PatchDocument, Reply, Terms, TlsError, Visit,
 };
 use pontoon_config::value::read_text;
+use pontoon_startup::Startup;
 use serde::{Deserialize, Serialize};
-use tracing::info;
+use tracing::{info, warn};
+
+pub use self::dependencies::{Dependencies, Dependency};
 
 const DOCUMENT: &str = Invitation::USES_DOCUMENT;
 /// Longest validity of a token.
@@ -21,6 +28,8 @@ pub const USES_MAX: u32 = 100;
 /// Peers that a token names.
 const ADDRESSES_MAX: usize = 3;
 const TRIES_MAX: usize = 8;
+/// Most joins that can still be cancelled.
+const ATTEMPTS_MAX: usize = 128;
 /// A use is remembered this long after its token has expired, since the clocks of peers differ.
 const MARGIN_SECONDS: u64 = 3600;
 
@@ -33,6 +42,16 @@ pub struct Application {
     pub may_rename: bool,
     /// The address at which it wants to be reached.
     pub advertise: String,
+    /// Random, and known only to that machine: see [`Cancellation`].
+    #[serde(default)]
+    pub attempt: Option<u64>,
+}
+
+/// Gives back the use of a token, after the machine has failed to set itself up.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Cancellation {
+    /// [`Application::attempt`]
+    pub cancel: u64,
 }
 
 /// What it gets.
@@ -48,6 +67,11 @@ pub struct Setup {
     pub secrets: Vec<String>,
     pub startup: SharedFile,
     pub tokens: Option<SharedFile>,
+    #[serde(default)]
+    pub dependencies: Dependencies,
+    /// The machine takes the place of the unreachable member of its name.
+    #[serde(default)]
+    pub replaces: bool,
 }
 
 /// A file of the peer that has responded.
@@ -63,6 +87,9 @@ struct Uses {
     expires: u64,
     /// Of the machines that have joined with it.
     names: Vec<String>,
+    /// Their peer ports, by name.
+    #[serde(default)]
+    addresses: BTreeMap<String, String>,
 }
 
 /// Lets machines join through this peer.
@@ -72,6 +99,9 @@ pub struct Admission {
     /// Absent where flags or variables configure this peer.
     pub startup_file: Option<PathBuf>,
     pub token_file: Option<PathBuf>,
+    pub startup: Startup,
+    /// Recent joins through this peer: [`Application::attempt`], and the name that was given.
+    pub attempts: Mutex<VecDeque<(u64, String)>>,
 }
 
 /// A token for `uses` machines, which is valid for `ttl`.
@@ -123,17 +153,26 @@ impl Admission {
     }
 
     async fn admit(&self, Visit { terms, from, request }: Visit) -> Result<Vec<u8>, String> {
+        if let Ok(Cancellation { cancel }) = serde_json::from_slice(&request) {
+            return self.cancel(&terms, cancel).await.map(|()| Vec::new());
+        }
         let application: Application =
             serde_json::from_slice(&request).map_err(|error| error.to_string())?;
         let (startup, tokens) = (self.startup_file()?, self.token_file.clone());
-        let read = move || Ok::<_, String>((shared(startup)?, tokens.map(shared).transpose()?));
-        let (startup, tokens) =
+        let options = self.startup.clone();
+        let read = move || {
+            let dependencies = Dependencies::read(&options, &startup);
+            Ok::<_, String>((shared(startup)?, tokens.map(shared).transpose()?, dependencies))
+        };
+        let (startup, tokens, dependencies) =
             tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())??;
         let name = self.use_token(&terms, &application).await?;
         info!(name, %from, "a machine has received the setup for a join token");
         let status = self.cluster.status();
         let own = status.peers.iter().find(|peer| peer.name == status.name);
         let setup = Setup {
+            replaces: status.peers.iter().any(|peer| peer.name == name),
+            dependencies,
             name,
             advertise: application.advertise,
             advertised_there: own.map(|peer| peer.address.clone()).unwrap_or_default(),
@@ -147,6 +186,54 @@ impl Admission {
 
     /// Counts one use, and returns the name that the machine gets.
     async fn use_token(&self, terms: &Terms, application: &Application) -> Result<String, String> {
+        let count = |uses: &mut Uses, document: &Document| {
+            check(terms, uses, clock::now().as_secs())?;
+            let name = self.free_name(application, document)?;
+            uses.names.push(name.clone());
+            uses.addresses.insert(name.clone(), application.advertise.clone());
+            Ok(name)
+        };
+        let name = self.change_uses(terms, count).await?;
+        if let Some(attempt) = application.attempt {
+            let mut attempts = self.attempts.lock();
+            attempts.push_front((attempt, name.clone()));
+            attempts.truncate(ATTEMPTS_MAX);
+        }
+        if self.cluster.was_removed(&name) {
+            self.cluster.readmit(name.clone()).await.map_err(|error| error.to_string())?;
+        }
+        Ok(name)
+    }
+
+    async fn cancel(&self, terms: &Terms, attempt: u64) -> Result<(), String> {
+        let found = {
+            let mut attempts = self.attempts.lock();
+            attempts
+                .iter()
+                .position(|(known, _)| *known == attempt)
+                .and_then(|index| attempts.remove(index))
+        };
+        let (_, name) = found.ok_or("this peer knows of no such join")?;
+        let give_back = |uses: &mut Uses, _: &Document| {
+            let index =
+                uses.names.iter().position(|used| *used == name).ok_or("the token was not used")?;
+            uses.addresses.remove(&name);
+            Ok(uses.names.remove(index))
+        };
+        self.change_uses(terms, give_back).await?;
+        warn!(
+            name,
+            "a machine has received the secret but failed to join; its token is valid again"
+        );
+        Ok(())
+    }
+
+    /// Stores what `change` makes of the uses of a token. It returns the name of the machine.
+    async fn change_uses(
+        &self,
+        terms: &Terms,
+        change: impl Fn(&mut Uses, &Document) -> Result<String, String>,
+    ) -> Result<String, String> {
         let key = format!("{:016x}", terms.id);
         for _ in 0..TRIES_MAX {
             self.cluster
@@ -159,10 +246,8 @@ impl Admission {
                 .map(|(_, uses)| uses)
                 .unwrap_or_default();
             let now = clock::now().as_secs();
-            check(terms, &uses, now)?;
-            let name = self.free_name(application, &document)?;
+            let name = change(&mut uses, &document)?;
             uses.expires = terms.expires;
-            uses.names.push(name.clone());
             let over = all_uses(&document)
                 .filter(|(_, uses)| uses.expires.saturating_add(MARGIN_SECONDS) < now);
             let patch = PatchDocument {
@@ -192,7 +277,7 @@ impl Admission {
     }
 
     fn free_name(&self, application: &Application, document: &Document) -> Result<String, String> {
-        let Application { name, may_rename, advertise } = application;
+        let Application { name, may_rename, advertise, .. } = application;
         let peers = self.cluster.status().peers;
         if let Some(peer) = peers.iter().find(|peer| peer.reachable && peer.address == *advertise) {
             return Err(format!(
@@ -200,17 +285,33 @@ impl Admission {
                 peer.name
             ));
         }
-        if !may_rename {
-            // The name of a lost peer makes the newcomer its replacement.
-            let is_taken = peers.iter().any(|peer| peer.reachable && peer.name == *name);
-            return if is_taken {
-                Err(format!("a running peer is called {name}: choose another --name"))
+        // The name of a lost peer makes the newcomer its replacement.
+        if let Some(lost) =
+            peers.iter().find(|peer| peer.address == *advertise).map(|peer| &peer.name)
+        {
+            return if *may_rename || lost == name {
+                Ok(lost.clone())
             } else {
-                Ok(name.clone())
+                Err(format!(
+                    "the unreachable peer {lost} has the address {advertise}: replace it with `--name {lost}`, or run `pontoon cluster remove {lost}` first"
+                ))
             };
         }
+        let namesake_runs =
+            peers.iter().filter(|peer| peer.name == *name).map(|peer| peer.reachable).max();
+        match (namesake_runs, may_rename) {
+            (Some(true), false) => {
+                return Err(format!("a running peer is called {name}: choose another --name"));
+            }
+            (Some(false), _) | (None, false) => return Ok(name.clone()),
+            (Some(true) | None, true) => {}
+        }
         let mut taken: Vec<String> = peers.into_iter().map(|peer| peer.name).collect();
-        taken.extend(all_uses(document).flat_map(|(_, uses)| uses.names));
+        // Another machine may have been given the name, and not have started yet.
+        let given = all_uses(document).flat_map(|(_, Uses { names, addresses, .. })| {
+            names.into_iter().filter(move |name| addresses.get(name) != Some(advertise))
+        });
+        taken.extend(given.filter(|name| !self.cluster.was_removed(name)));
         let numbered = (2..=taken.len() + 1).map(|number| format!("{name}-{number}"));
         let free = std::iter::once(name.clone()).chain(numbered).find(|name| !taken.contains(name));
         free.ok_or_else(|| "choose a --name".to_owned())

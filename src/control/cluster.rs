@@ -4,26 +4,21 @@ use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, join3};
+use futures_util::future::join3;
 use pontoon_base::clock;
 use pontoon_base::task::Group;
 use pontoon_cluster::{ChangeError, ClockVerdict, Cluster, MemberChange, Options};
 use pontoon_config::value::read_text;
-use pontoon_provider::Provider;
 use pontoon_startup as startup;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 use super::follow::View;
-use super::stale_files::FileVersions;
 
-/// How often readiness and the digests of files are looked at without news of them.
+/// How often readiness is checked without news of it.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
-/// Between a change of files and their digest: putting them in force comes first.
-const DIGEST_PAUSE: Duration = Duration::from_millis(200);
 /// How long a peer that leaves the cluster goes on asking to.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 const LEAVE_PAUSE: Duration = Duration::from_millis(500);
@@ -116,6 +111,9 @@ fn translated(options: &startup::Cluster) -> Result<Options, Error> {
         secrets: secrets(options)?,
         initial_peers: options.initial_peers.clone(),
         join: joined(options),
+        learner: options.learner,
+        is_orchestrated: !options.stateful_set.is_empty(),
+        hold_level: options.hold_level,
         heartbeat_interval: options.heartbeat_interval.into(),
         election_timeout: options.election_timeout.map(Into::into),
         request_timeout: options.request_timeout.into(),
@@ -233,26 +231,18 @@ pub async fn leave(cluster: &Cluster) -> Result<(), ChangeError> {
     left
 }
 
-/// The providers that may read files on this peer, and what it has seen of them.
-pub struct Files {
-    pub providers: Vec<Arc<dyn Provider>>,
-    pub versions: Arc<FileVersions>,
-}
-
-/// Keeps telling the others whether this peer is ready and what its files hold. The plan is told by who follows it.
+/// Keeps telling the others whether this peer is ready. The plan is reported by its follower.
 pub async fn report(
     cluster: Cluster,
     view: View,
     ready: impl Fn() -> bool + Send + 'static,
-    Files { providers, versions }: Files,
     tasks: Group,
 ) {
-    for provider in &providers {
-        report_files(&cluster, &**provider, &versions).await;
-    }
-    let files =
-        join_all(providers.iter().map(|provider| follow_files(&cluster, &**provider, &versions)));
-    let all = join3(files, report_readiness(&cluster, view, ready), follow_clock(&cluster));
+    let all = join3(
+        report_readiness(&cluster, view, ready),
+        follow_clock(&cluster),
+        crate::data_size::measure(cluster.data_dir()),
+    );
     tasks.stop_token().run_until_cancelled(all).await;
 }
 
@@ -268,27 +258,6 @@ async fn follow_clock(cluster: &Cluster) {
         if condition.changed().await.is_err() {
             return;
         }
-    }
-}
-
-async fn follow_files(cluster: &Cluster, provider: &dyn Provider, versions: &FileVersions) {
-    loop {
-        if tokio::time::timeout(REPORT_EVERY, provider.changed()).await.is_ok() {
-            tokio::time::sleep(DIGEST_PAUSE).await;
-        }
-        report_files(cluster, provider, versions).await;
-    }
-}
-
-async fn report_files(cluster: &Cluster, provider: &dyn Provider, versions: &FileVersions) {
-    let active = || cluster.replica().document(provider.name());
-    if let Some(digest) = versions.look(provider, active()).await {
-        cluster.report(|report| {
-            report.files.insert(provider.name().to_owned(), digest);
-        });
-    }
-    if let Some(document) = active() {
-        provider.share(&document).await;
     }
 }
 

@@ -24,6 +24,8 @@ pub enum PublishError {
     Propose(#[from] ProposeError),
     #[error("rejected: {0}")]
     Refused(String),
+    #[error("rejected: the document is at revision {0}")]
+    Conflict(Revision),
 }
 
 impl From<Cluster> for Store {
@@ -85,8 +87,30 @@ impl Store {
         term: u64,
     ) -> Result<(), PublishError> {
         let Some(edits) = edits else {
-            return self.put(provider, entries, Some(term)).await.map(|_revision| ());
+            return self.put(provider, entries, Expected::Any, Some(term)).await.map(drop);
         };
+        self.apply(provider, edits, Some(term)).await.map(drop)
+    }
+
+    /// As [`Self::publish`], for a peer that need not lead: it fails if the document has changed since `edits` were made.
+    pub(crate) async fn edit(
+        &self,
+        provider: &str,
+        entries: &Entries,
+        edits: Option<Edits>,
+    ) -> Result<Revision, PublishError> {
+        match edits {
+            Some(edits) => self.apply(provider, edits, None).await,
+            None => self.put(provider, entries, Expected::Absent, None).await,
+        }
+    }
+
+    async fn apply(
+        &self,
+        provider: &str,
+        edits: Edits,
+        fence: Option<u64>,
+    ) -> Result<Revision, PublishError> {
         let any = Expected::Any;
         let set = edits.set.into_iter().map(|(key, value)| (key.to_string(), value, any));
         let deleted = edits.deleted.iter().map(|key| (key.to_string(), any));
@@ -99,9 +123,9 @@ impl Store {
             } else {
                 Expected::still(edits.expected)
             },
-            fence: Some(term),
+            fence,
         };
-        stored(self.0.propose(Command::patch(patch, provider)).await?).map(|_revision| ())
+        stored(self.0.propose(Command::patch(patch, provider)).await?)
     }
 
     /// Replaces a document for somebody who need not lead; the revision that holds it.
@@ -110,20 +134,21 @@ impl Store {
         provider: &str,
         entries: &Entries,
     ) -> Result<Revision, PublishError> {
-        self.put(provider, entries, None).await
+        self.put(provider, entries, Expected::Any, None).await
     }
 
     async fn put(
         &self,
         provider: &str,
         entries: &Entries,
+        expected: Expected,
         fence: Option<u64>,
     ) -> Result<Revision, PublishError> {
         let entries = entries.iter().map(|(key, value)| (key.to_string(), value.clone()));
         let put = PutDocument {
             provider: provider.to_owned(),
             entries: entries.collect(),
-            expected: Expected::Any,
+            expected,
             fence,
         };
         stored(self.0.propose(Command::put(put, provider)).await?)
@@ -135,9 +160,7 @@ fn stored(applied: Applied) -> Result<Revision, PublishError> {
     match applied.reply {
         Reply::Stored { .. } | Reply::Unchanged => Ok(applied.revision),
         Reply::Refused { reason, .. } => Err(PublishError::Refused(reason)),
-        Reply::Conflict { current, .. } => {
-            Err(PublishError::Refused(format!("the document is at revision {current}")))
-        }
+        Reply::Conflict { current, .. } => Err(PublishError::Conflict(current)),
     }
 }
 

@@ -263,8 +263,24 @@ fn of_problems(problems: &PeerProblems, numbers: &mut Vec<Number>) {
     }
 }
 
+fn capacity(status: &Status) -> [Number; 2] {
+    [
+        gauge(
+            "pontoon_cluster_fault_tolerance",
+            "Further voters that can fail before writes stop; -1 without a quorum.",
+            status.fault_tolerance().map_or(-1.0, |voters| voters as f64),
+        ),
+        gauge(
+            "pontoon_cluster_data_bytes",
+            "Disk space that the data directory uses.",
+            crate::data_size::last_measured() as f64,
+        ),
+    ]
+}
+
 fn of_cluster(cluster: &Cluster, numbers: &mut Vec<Number>) {
     let status = cluster.status();
+    numbers.extend(capacity(&status));
     let metrics = cluster.metrics();
     let leads = status.leader.as_deref() == Some(status.name.as_str());
     numbers.extend([

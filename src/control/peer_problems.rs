@@ -11,6 +11,8 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
+use crate::files::{self, Files};
+
 const TOPIC: &str = "setup";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Between two questions for the setup of the other peers.
@@ -35,10 +37,11 @@ pub enum Kind {
     EntryPoints,
     Plan,
     Tokens,
+    Files,
 }
 
 impl Kind {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::NotMember,
         Self::NoQuorum,
         Self::NoLeader,
@@ -46,6 +49,7 @@ impl Kind {
         Self::EntryPoints,
         Self::Plan,
         Self::Tokens,
+        Self::Files,
     ];
 
     /// The name in metrics and the API.
@@ -58,6 +62,7 @@ impl Kind {
             Self::EntryPoints => "entry_points",
             Self::Plan => "plan",
             Self::Tokens => "tokens",
+            Self::Files => "files",
         }
     }
 
@@ -70,7 +75,7 @@ impl Kind {
     pub fn grace(self) -> Duration {
         Duration::from_secs(match self {
             Self::NoQuorum | Self::Secret | Self::EntryPoints => 0,
-            Self::NotMember | Self::NoLeader | Self::Plan | Self::Tokens => 3,
+            Self::NotMember | Self::NoLeader | Self::Plan | Self::Tokens | Self::Files => 3,
         })
     }
 }
@@ -89,17 +94,22 @@ pub struct PeerProblem {
 /// Finds the problems of a cluster.
 pub struct PeerProblems {
     cluster: Cluster,
+    files: Option<Arc<Files>>,
     own: Arc<Mutex<Setup>>,
     others: Mutex<BTreeMap<String, Setup>>,
 }
 
 impl PeerProblems {
     /// From now on the other peers can compare their setup with this one's.
-    pub fn new(cluster: Cluster, entry_points: BTreeSet<String>) -> Self {
+    pub fn new(
+        cluster: Cluster,
+        entry_points: BTreeSet<String>,
+        files: Option<Arc<Files>>,
+    ) -> Self {
         let own = Arc::new(Mutex::new(Setup { entry_points, tokens: None }));
         let shared = own.clone();
         cluster.answer_others(TOPIC, Arc::new(move |_| serde_json::to_vec(&*shared.lock()).ok()));
-        Self { cluster, own, others: Mutex::default() }
+        Self { cluster, own, files, others: Mutex::default() }
     }
 
     pub fn set_token_digest(&self, digest: String) {
@@ -110,7 +120,10 @@ impl PeerProblems {
     pub fn current(&self) -> Vec<PeerProblem> {
         let (status, standing) = (self.cluster.status(), self.cluster.standing().borrow().clone());
         let own = self.own.lock().clone();
-        find(&status, &standing, &own, &self.others.lock())
+        let mut found = find(&status, &standing, &own, &self.others.lock());
+        let active = self.files.as_ref().and_then(|files| files.active_digest());
+        found.extend(active.iter().flat_map(|active| other_files(&status, active)));
+        found
     }
 
     /// Keeps the setups of the others current, and logs each problem once, until `stop`.
@@ -225,6 +238,26 @@ fn quorum(status: &Status) -> Option<PeerProblem> {
         format!("{reachable} of {all} voters are reachable, {needed} are needed. {EFFECT}");
     let hint = format!("Bring {} back.", gone.join(" or "));
     Some(problem(Kind::NoQuorum, &status.name, "The cluster has lost its quorum", detail, hint))
+}
+
+/// The peers whose files do not have the digest `active`.
+fn other_files(status: &Status, active: &str) -> Vec<PeerProblem> {
+    let readers = status
+        .peers
+        .iter()
+        .filter(|peer| peer.reachable && peer.files.contains_key(files::PROVIDER));
+    let (equal, different): (Vec<_>, Vec<_>) =
+        readers.partition(|peer| peer.files.values().any(|digest| digest == active));
+    let source = equal.first().map_or("your deployment", |peer| &peer.name);
+    let describe = |PeerStatus { name, .. }: &PeerStatus| {
+        let title = format!("The files of {name} differ from the active configuration");
+        let detail = "The active routes stay, and edits on that peer alone do not apply.";
+        let hint = format!(
+            "Copy the files of `providers.file` from {source} to {name}, or run `pontoon cluster publish-files` on {name} to activate its files."
+        );
+        problem(Kind::Files, name, title, detail, hint)
+    };
+    different.into_iter().map(describe).collect()
 }
 
 fn secret(peer: &PeerStatus) -> Option<PeerProblem> {

@@ -208,15 +208,18 @@ impl Artifacts {
         }
     }
 
+    pub(super) fn held(&self, digest: &Digest) -> Option<Bytes> {
+        self.shelf.lock().get(digest)?.bytes.clone()
+    }
+
     fn copy_of(&self, digest: &Digest) -> Option<PathBuf> {
         self.folder.as_ref().map(|folder| folder.join(&digest.0))
     }
 
     /// From the nearest place that has it. A copy that a crash has torn is passed over like one that is missing.
-    async fn obtain(&self, wanted: &Wanted) -> Result<Bytes, Error> {
+    pub(super) async fn obtain(&self, wanted: &Wanted) -> Result<Bytes, Error> {
         let Wanted { digest, path, url } = wanted;
-        let held = self.shelf.lock().get(digest).and_then(|entry| entry.bytes.clone());
-        if let Some(bytes) = held {
+        if let Some(bytes) = self.held(digest) {
             return Ok(bytes);
         }
         let mut failure = Error::Nowhere;
@@ -290,6 +293,11 @@ impl Artifacts {
             .ask_others(TOPIC, serde_json::to_vec(question).unwrap_or_default(), ANSWER_TIMEOUT)
             .await
     }
+}
+
+/// Where a peer keeps its copies.
+pub(super) fn directory(data_dir: &Path) -> PathBuf {
+    data_dir.join("artifacts")
 }
 
 /// A file of at most [`BYTES_MAX`].

@@ -25,11 +25,11 @@ pub(crate) enum Slot {
 }
 
 impl Slot {
-    const ALL: [Self; 3] =
+    pub(crate) const ALL: [Self; 3] =
         [Self::RuleSet, Self::Database(geo::Part::Countries), Self::Database(geo::Part::Networks)];
 
     /// Its document and key.
-    fn place(self) -> [&'static str; 2] {
+    pub(crate) fn place(self) -> [&'static str; 2] {
         match self {
             Self::RuleSet => [".waf", "rules"],
             Self::Database(part) => [".geoip", part.name()],
@@ -39,10 +39,10 @@ impl Slot {
 
 /// What the log says of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Installed {
-    sha256: Digest,
+pub(crate) struct Installed {
+    pub(crate) sha256: Digest,
     /// For a peer that finds no other with the file.
-    url: Option<String>,
+    pub(crate) url: Option<String>,
 }
 
 /// Accepts a file, and names its slots, which share a document.

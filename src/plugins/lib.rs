@@ -3,6 +3,7 @@
 
 mod archive;
 pub mod artifacts;
+pub mod backup;
 mod error;
 pub mod firewall;
 pub mod geo;
@@ -142,8 +143,10 @@ impl Loader {
         store: &Store,
         tasks: &Group,
     ) -> Result<Arc<Self>, Error> {
-        let folder =
-            startup.cluster.as_ref().map(|cluster| Path::new(&cluster.data_dir).join("artifacts"));
+        let folder = startup
+            .cluster
+            .as_ref()
+            .map(|cluster| artifacts::directory(Path::new(&cluster.data_dir)));
         let loader = Arc::new(Self {
             loaded,
             store: store.clone(),
@@ -219,7 +222,7 @@ impl Loader {
 
     async fn retry(self: Arc<Self>, plugin: Declared) {
         for pause in backoff() {
-            sleep(pause).await;
+            drop(tokio::time::timeout(pause, self.restored()).await);
             if !self.load(&plugin).await.is_err_and(|error| error.may_pass()) {
                 return;
             }

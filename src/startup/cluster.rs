@@ -35,9 +35,15 @@ pub struct Cluster {
     /// Names and addresses of the peers that form a new cluster once all of them are up. Must be equal on all of them. A
     /// peer that starts without data joins the cluster if it already exists.
     pub initial_peers: BTreeMap<String, String>,
-    /// Addresses of members of a running cluster to join. If it is set, `initialPeers` forms no new
-    /// cluster. Default: none.
+    /// Addresses of members of a running cluster to join. With it, a peer founds a cluster only after
+    /// `pontoon cluster init` or `pontoon cluster found`. Default: none.
     pub join: Vec<String>,
+    /// Join as a learner, which serves but does not vote. `pontoon cluster promote` overrides it. Default: false.
+    pub learner: bool,
+    /// Keep the cluster's feature level from rising above this, so that the previous release can still be started on its data.
+    /// It never lowers the level. Default: none.
+    pub hold_level: Option<u32>,
+    pub backups: Option<Backups>,
     /// On Kubernetes: the `StatefulSet` of this peer, as `NAMESPACE/NAME`; `name` must be the pod's name. Pods that are not
     /// in `initialPeers` join the cluster, and a pod that is scaled away leaves it on shutdown. Needs permission to `get`
     /// the set. Default: none.
@@ -71,7 +77,47 @@ pub struct Cluster {
     pub floating_addresses: Vec<FloatingAddress>,
 }
 
+/// Scheduled backups, which this peer writes. Default: none.
+#[options]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Backups {
+    /// Directory for the backups; created with mode 0700. Several peers may share it. Required.
+    pub directory: String,
+    /// Time between two backups, at least 1 s. Default: 24 h.
+    #[default(Duration::from_secs(86_400))]
+    pub interval: Duration,
+    /// How many backups of this peer are kept, at least 1. Those with an earlier cluster id are never deleted, and possibly
+    /// stale ones are counted separately. Default: 7.
+    #[default(7)]
+    pub keep: u32,
+}
+
 impl Cluster {
+    /// Checks the options for backups and upgrades.
+    pub(crate) fn check_operations(&self, problems: &mut Vec<String>) {
+        let backups = |is_wrong: fn(&Backups) -> bool| self.backups.as_ref().is_some_and(is_wrong);
+        let checks = [
+            (
+                self.hold_level == Some(0),
+                "holdLevel: must be the level that `pontoon cluster status` shows",
+            ),
+            (
+                self.learner && self.join.is_empty() && self.stateful_set.is_empty(),
+                "learner: needs `join`",
+            ),
+            (backups(|it| it.directory.is_empty()), "backups.directory: is required"),
+            (
+                backups(|it| it.interval < Duration::from_secs(1)),
+                "backups.interval: must be at least 1s",
+            ),
+            (backups(|it| it.keep == 0), "backups.keep: must be at least 1"),
+        ];
+        problems.extend(
+            checks.iter().filter(|(fails, _)| *fails).map(|(_, text)| format!("cluster.{text}")),
+        );
+    }
+
     /// Nothing is said of other peers: this one needs no port for them.
     pub fn is_alone(&self) -> bool {
         let texts = [&self.address, &self.advertise, &self.stateful_set, &self.secret_file];

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub use check::{misplaced, unknown};
 
-pub use cluster::Cluster;
+pub use cluster::{Backups, Cluster};
 pub use presence::{Dns, FloatingAddress};
 
 pub use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
@@ -32,7 +32,7 @@ pub use load::{Inputs, LoadError, Loaded, Origin, folders, load, load_document};
 pub use not_built::not_built;
 
 pub use options::{
-    Api, ApiLogin, Core, Experimental, GeoIp, Global, HttpCache, Hub, Ocsp, Ping, Plugin,
+    Api, ApiLogin, Core, Experimental, GeoIp, Global, HttpCache, Hub, Ocsp, Ping, Plan, Plugin,
     PluginSettings, ServersTransport, Spiffe, TcpServersTransport, Waf,
 };
 
@@ -102,6 +102,8 @@ pub struct Startup {
     pub http_cache: Option<HttpCache>,
     /// Pontoon extension. Limits of the AI gateway, under Traefik Hub's keys. The gateway does not need to be enabled.
     pub hub: Option<Hub>,
+    /// Pontoon extension. Limits of the compiled dynamic configuration.
+    pub plan: Option<Plan>,
     /// High availability with other peers. Default: standalone.
     pub cluster: Option<Cluster>,
 }

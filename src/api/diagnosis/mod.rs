@@ -132,6 +132,7 @@ impl Inner {
             newest = peers::newest(&status);
         }
         all.extend(providers::look(troubles));
+        all.extend(peers::of_backups(&self.parts));
         all.extend(process::look(&self.parts));
         all.extend(plugins::look(&self.parts));
         servers::look(&compiled.report, &mut found);

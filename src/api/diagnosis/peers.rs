@@ -7,6 +7,7 @@ use pontoon_presence::status::Problem;
 
 use super::finding::{Finding, Severity};
 use crate::certificates::now;
+use crate::parts::Parts;
 
 /// Seconds for which a peer may start or drain before that is a problem.
 const START: i64 = 6;
@@ -21,7 +22,6 @@ pub(super) fn newest(status: &Status) -> Revision {
 /// and not just about to hear of the last change.
 pub(super) fn look(status: &Status, before: Revision) -> Vec<Finding> {
     let mut found = Vec::new();
-    let leader = status.peers.iter().find(|peer| peer.leader);
     for peer in &status.peers {
         if !peer.reachable {
             found.extend((!peer.untrusted).then(|| away(peer)));
@@ -45,9 +45,6 @@ pub(super) fn look(status: &Status, before: Revision) -> Vec<Finding> {
                 format!("It serves revision {}; the latest is {}.", peer.revision, newest(status));
             let hint = "Check its disk and network before it becomes the leader.".to_owned();
             found.push(of(peer, Severity::Warn, "behind").saying(title, detail, hint));
-        }
-        if let Some(leader) = leader.filter(|leader| leader.name != peer.name) {
-            found.extend(files(peer, leader));
         }
     }
     found
@@ -75,6 +72,17 @@ pub(super) fn of_presence(presence: &Presence) -> Vec<Finding> {
         Finding { settles: i64::try_from(grace.as_secs()).unwrap_or(0), ..finding }
     };
     presence.problems().into_iter().map(finding).collect()
+}
+
+pub(super) fn of_backups(parts: &Parts) -> Option<Finding> {
+    let failure = parts.backups.as_ref()?.schedule_failure()?;
+    let title = format!("The scheduled backup of {} has failed", parts.name);
+    let hint = "Check `cluster.backups.directory`. Earlier backups are kept, and it is retried within a minute.";
+    Some(Finding::new(Severity::Warn, "peers", &parts.name, "backup").saying(
+        title,
+        failure,
+        hint.to_owned(),
+    ))
 }
 
 fn clock(peer: &PeerStatus) -> Option<Finding> {
@@ -110,23 +118,6 @@ fn away(peer: &PeerStatus) -> Finding {
     );
     let since = seconds.map(|seconds| now() - seconds);
     Finding { since, ..of(peer, Severity::Warn, "away").saying(title, detail, hint) }
-}
-
-/// A peer that would publish something else if it led.
-fn files(peer: &PeerStatus, leader: &PeerStatus) -> Option<Finding> {
-    let differs = |(provider, digest): (&String, &String)| {
-        let other = leader.files.get(provider).is_some_and(|other| other != digest);
-        other.then(|| provider.clone())
-    };
-    let provider = peer.files.iter().find_map(differs)?;
-    let title = format!("{} has different files than the leader", peer.name);
-    let detail = format!(
-        "The files of the provider {provider} differ there. Those of {} apply, unless they are older than the active ones.",
-        leader.name
-    );
-    let hint =
-        "Deploy the same files to all peers. During a rollout, this resolves itself.".to_owned();
-    Some(of(peer, Severity::Warn, "files").saying(title, detail, hint))
 }
 
 #[cfg(test)]
@@ -197,9 +188,8 @@ mod tests {
         assert_eq!(lost, [of("away", "b"), of("away", "c")]);
         let behind = told(|status| {
             status.peers[1].revision = Revision(6);
-            status.peers[2].files.insert("file".to_owned(), "2".to_owned());
         });
-        assert_eq!(behind, [of("behind", "b"), of("files", "c")]);
+        assert_eq!(behind, [of("behind", "b")]);
         let sick = told(|status| {
             status.peers[1].trouble = Some("no room on its disk".to_owned());
             status.peers[2].ready = false;

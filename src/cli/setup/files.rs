@@ -1,7 +1,7 @@
 //! Where a peer's files go, and how they are written: readable by the service's user alone.
 
 use std::fs::{self, DirBuilder};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
@@ -36,7 +36,7 @@ pub(super) struct Options {
 /// The directories of a machine that is in no cluster yet.
 pub(super) struct Place {
     directory: PathBuf,
-    data: PathBuf,
+    pub(super) data: PathBuf,
     /// User and group id of the service.
     owner: Option<(u32, u32)>,
     /// The startup configuration that is there.
@@ -139,10 +139,8 @@ impl Place {
 
     /// Writes files in their order. What was there is kept as `NAME.old`.
     pub(super) fn write(&self, files: &[(PathBuf, String)]) -> anyhow::Result<()> {
-        for (path, mode) in [(&self.directory, 0o755), (&self.data, 0o700)] {
-            let made = DirBuilder::new().recursive(true).mode(mode).create(path);
-            made.with_context(|| format!("creating {}", path.display()))?;
-        }
+        self.create_directory(&self.directory)?;
+        self.create_directory(&self.data)?;
         self.hand_over(&self.data)?;
         for (path, text) in files {
             keep_old(path)?;
@@ -154,6 +152,47 @@ impl Place {
             }
             output::line(&format!("wrote {}", path.display()));
         }
+        Ok(())
+    }
+
+    /// Creates the directories of `path` that are missing.
+    pub(super) fn create_directory(&self, path: &Path) -> anyhow::Result<()> {
+        let missing: Vec<&Path> = path.ancestors().take_while(|path| !path.exists()).collect();
+        for path in missing.into_iter().rev() {
+            let is_data = path == self.data;
+            let made = DirBuilder::new()
+                .recursive(true)
+                .mode(if is_data { 0o700 } else { 0o755 })
+                .create(path);
+            made.with_context(|| format!("creating {}", path.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Writes a file of another peer, unless this machine has its own.
+    pub(super) fn copy(
+        &self,
+        path: &Path,
+        content: &[u8],
+        is_executable: bool,
+    ) -> anyhow::Result<()> {
+        let shown = output::one_line(&path.display().to_string());
+        if path.symlink_metadata().is_ok() {
+            if !path.is_file() || !fs::read(path).is_ok_and(|own| own == content) {
+                output::line(&format!("kept {shown}, which differs from the other peer's"));
+            }
+            return Ok(());
+        }
+        self.create_directory(path.parent().unwrap_or(path))?;
+        storage::replace(path, content).with_context(|| format!("writing {shown}"))?;
+        // The service may read these files, but not change them: a hook runs with more privileges than it has.
+        let mode = if is_executable { 0o750 } else { 0o640 }
+            & if self.owner.is_some() { 0o777 } else { 0o700 };
+        let shared = chown(path, None, self.owner.map(|(_, group)| group));
+        shared
+            .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode)))
+            .with_context(|| format!("setting the permissions of {shown}"))?;
+        output::line(&format!("wrote {shown}"));
         Ok(())
     }
 

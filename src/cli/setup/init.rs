@@ -74,11 +74,13 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         )?;
     }
     let mut cluster = place.cluster(&name, &advertise);
-    cluster.insert("initialPeers".to_owned(), json!({ name.as_str(): advertise }));
+    // With `initialPeers` it would found another cluster whenever its data is lost.
+    cluster.insert("join".to_owned(), json!([advertise]));
     files.push((path.clone(), with_cluster(&text, format, &cluster)?.0));
     let tokens = (0..arguments.tokens).map(|_| invite(&secrets, vec![advertise.clone()], ttl, 1));
     let tokens = tokens.collect::<Result<Vec<_>, _>>()?;
     place.write(&files)?;
+    pontoon_cluster::permit_founding(&place.data)?;
     print_next_steps(&place.start_command(&path), &tokens, arguments.ttl);
     if adds_api {
         let file = output::quoted(&place.path("admin.token").display().to_string());
@@ -90,6 +92,17 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             "To change routes through the API, set `api.writable: true` before the start, and run `pontoon token create NAME` after it.",
         );
     }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// `pontoon cluster found`
+pub(crate) fn found(config_file: Option<&Path>) -> anyhow::Result<ExitCode> {
+    let missing = "no startup configuration with `cluster` was found: use --configFile, or `pontoon cluster init`";
+    let cluster = crate::cli::secret::cluster_options(config_file)?.context(missing)?;
+    pontoon_cluster::permit_founding(Path::new(&cluster.data_dir))?;
+    output::line(
+        "This peer founds a new cluster as soon as it runs, unless it finds a member of its former one. Do this on no other peer.",
+    );
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,6 +1,6 @@
-//! `pontoon join TOKEN`: fetches the secret, the startup configuration and the API tokens from a peer, and writes them.
+//! `pontoon join TOKEN`: fetches the secret, the startup configuration, the API tokens and the route files from a peer, and writes them.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use clap::Args;
 use pontoon_cluster::{AdmissionError, Invitation};
 use pontoon_config::node::Format;
-use pontoon_control::admission::{Application, Setup};
+use pontoon_control::admission::{Application, Cancellation, Setup};
 use pontoon_startup::Startup;
 use serde_json::{Map, Value, json};
 
@@ -23,6 +23,12 @@ pub(crate) struct Arguments {
     /// Address at which the other peers reach this one; default: the one that this machine calls them from, with their port
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: Option<String>,
+    /// IP address at which clients reach this peer, for `cluster.dns`; repeatable. Default: this machine's address on its route to the other peer's
+    #[arg(long, value_name = "IP")]
+    public_address: Vec<IpAddr>,
+    /// Serve traffic, but do not vote
+    #[arg(long)]
+    learner: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -34,66 +40,129 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     };
     let invitation = Invitation::from_token(&token)?;
     let place = arguments.options.place()?;
-    let setup = fetch(&invitation, arguments)
-        .map_err(|error| anyhow::anyhow!(output::one_line(&output::with_causes(&error))))?;
-    let (files, path, startup) =
-        files(&setup, &place).context("the token has been used, but nothing was written")?;
-    if let Some(existing) = place.existing.as_ref().filter(|existing| existing.path != path) {
-        keep_old(&existing.path)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut attempt = Attempt { runtime, invitation, id: rand::random(), peer: None };
+    let installed =
+        attempt.fetch(arguments).and_then(|setup| Ok((install(&setup, &place, arguments)?, setup)));
+    let (path, Setup { name, advertise, replaces, .. }) = &installed.map_err(|error| {
+        anyhow::anyhow!("{}{}", output::one_line(&output::with_causes(&error)), attempt.cancel())
+    })?;
+    if *replaces {
+        output::line(&format!("It replaces the unreachable peer {}.", output::one_line(name)));
     }
-    place.write(&files)?;
-    let routes = startup.providers.file.iter().flat_map(|file| [&file.directory, &file.filename]);
-    for routes in routes.filter(|routes| !routes.is_empty() && !Path::new(routes).exists()) {
-        output::line(&output::one_line(&format!(
-            "Copy {routes} from another peer: `providers.file` reads it."
-        )));
-    }
-    let Setup { name, advertise, .. } = &setup;
     output::line(&format!(
         "\nStart this peer. It joins as {}, at {}:",
         output::one_line(name),
         output::one_line(advertise)
     ));
-    output::line(&format!("  {}", place.start_command(&path)));
+    output::line(&format!("  {}", place.start_command(path)));
     Ok(ExitCode::SUCCESS)
 }
 
-/// Tries the peers of the token until one responds.
-fn fetch(invitation: &Invitation, arguments: &Arguments) -> anyhow::Result<Setup> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (name, may_rename) = (arguments.options.name()?, arguments.options.name.is_none());
-    let mut first_error = None;
-    for peer in &invitation.addresses {
-        let port = peer
-            .rsplit_once(':')
-            .and_then(|(_, port)| port.parse().ok())
-            .context("the token names no port")?;
-        let chosen = arguments.advertise.as_deref().map(|text| address(text, port)).transpose()?;
-        let apply = |local: SocketAddr| {
-            let advertise = chosen.unwrap_or_else(|| SocketAddr::new(local.ip(), port).to_string());
-            serde_json::to_vec(&Application { name: name.clone(), may_rename, advertise })
-                .unwrap_or_default()
-        };
-        match runtime.block_on(invitation.redeem(peer, apply)) {
-            Ok(setup) => {
-                return serde_json::from_slice(&setup)
-                    .context("the peer's response cannot be read: use the same release");
-            }
-            Err(error @ (AdmissionError::Unreachable { .. } | AdmissionError::Impostor { .. })) => {
-                first_error.get_or_insert(error);
-            }
-            Err(error @ (AdmissionError::Refused(_) | AdmissionError::Interrupted(_))) => {
-                return Err(error.into());
+/// Writes all files, and returns the path of the startup configuration. That comes last, so a failed join can be repeated.
+fn install(setup: &Setup, place: &Place, arguments: &Arguments) -> anyhow::Result<PathBuf> {
+    let (files, path, startup) = files(setup, place, arguments)?;
+    let dependencies = &setup.dependencies;
+    let base = if dependencies.runs_in_data_dir { place.data.clone() } else { place.path("") };
+    let routes = startup.providers.file.unwrap_or_default();
+    if !routes.directory.is_empty() {
+        place.create_directory(&base.join(&routes.directory))?;
+    }
+    for file in &dependencies.files {
+        let content = file.content().context("the peer's response cannot be read")?;
+        place.copy(&base.join(&file.path), &content, file.is_executable)?;
+    }
+    if let Some(existing) = place.existing.as_ref().filter(|existing| existing.path != path) {
+        keep_old(&existing.path)?;
+    }
+    place.write(&files)?;
+    let needed =
+        dependencies.omitted.iter().map(PathBuf::as_path).chain([Path::new(&routes.filename)]);
+    for missing in needed.filter(|needed| !base.join(needed).exists()) {
+        output::line(&output::one_line(&format!(
+            "Copy {} from another peer: the configuration names it.",
+            missing.display()
+        )));
+    }
+    Ok(path)
+}
+
+/// One use of a token.
+struct Attempt {
+    runtime: tokio::runtime::Runtime,
+    invitation: Invitation,
+    id: u64,
+    /// The peer that may have counted it.
+    peer: Option<String>,
+}
+
+impl Attempt {
+    /// Gives the use back. Returns what to tell the operator about the token.
+    fn cancel(&self) -> &'static str {
+        let Some(peer) = &self.peer else { return "" };
+        let request = |_| serde_json::to_vec(&Cancellation { cancel: self.id }).unwrap_or_default();
+        match self.runtime.block_on(self.invitation.redeem(peer, request)) {
+            Ok(_) => "; the token is still valid",
+            Err(_) => {
+                "; the token may be used up: `pontoon cluster token` on a peer prints a new one"
             }
         }
     }
-    Err(first_error.context("the token names no peer")?.into())
+
+    /// Tries the peers of the token until one responds.
+    fn fetch(&mut self, arguments: &Arguments) -> anyhow::Result<Setup> {
+        let (runtime, invitation, attempt) = (&self.runtime, &self.invitation, Some(self.id));
+        let (name, may_rename) = (arguments.options.name()?, arguments.options.name.is_none());
+        let mut first_error = None;
+        for peer in &invitation.addresses {
+            let port = peer
+                .rsplit_once(':')
+                .and_then(|(_, port)| port.parse().ok())
+                .context("the token names no port")?;
+            let chosen =
+                arguments.advertise.as_deref().map(|text| address(text, port)).transpose()?;
+            let apply = |local: SocketAddr| {
+                let advertise =
+                    chosen.unwrap_or_else(|| SocketAddr::new(local.ip(), port).to_string());
+                serde_json::to_vec(&Application {
+                    name: name.clone(),
+                    may_rename,
+                    advertise,
+                    attempt,
+                })
+                .unwrap_or_default()
+            };
+            let result = runtime.block_on(invitation.redeem(peer, apply));
+            if matches!(result, Ok(_) | Err(AdmissionError::Interrupted(_))) {
+                self.peer = Some(peer.clone());
+            }
+            match result {
+                Ok(setup) => {
+                    return serde_json::from_slice(&setup)
+                        .context("the peer's response cannot be read: use the same release");
+                }
+                Err(
+                    error @ (AdmissionError::Unreachable { .. } | AdmissionError::Impostor { .. }),
+                ) => {
+                    first_error.get_or_insert(error);
+                }
+                Err(error @ (AdmissionError::Refused(_) | AdmissionError::Interrupted(_))) => {
+                    return Err(error.into());
+                }
+            }
+        }
+        Err(first_error.context("the token names no peer")?.into())
+    }
 }
 
 type Files = Vec<(PathBuf, String)>;
 
 /// The files to write, the path of the startup configuration among them, and what that says.
-fn files(setup: &Setup, place: &Place) -> anyhow::Result<(Files, PathBuf, Startup)> {
+fn files(
+    setup: &Setup,
+    place: &Place,
+    arguments: &Arguments,
+) -> anyhow::Result<(Files, PathBuf, Startup)> {
     let format = Format::of(&setup.startup.path)
         .context("the format of the peer's configuration is unknown")?;
     let path = place.path(if format == Format::Toml { "pontoon.toml" } else { "pontoon.yml" });
@@ -108,7 +177,13 @@ fn files(setup: &Setup, place: &Place) -> anyhow::Result<(Files, PathBuf, Startu
     let text = moved
         .iter()
         .fold(setup.startup.text.clone(), |text, (old, new)| replace_value(&text, old, new));
-    let mut cluster = timings(&theirs);
+    let mut cluster = shared_options(&theirs);
+    let public = public_addresses(&theirs, arguments)?;
+    cluster.extend((!public.is_empty()).then(|| ("publicAddresses".to_owned(), json!(public))));
+    cluster.extend(arguments.learner.then(|| ("learner".to_owned(), json!(true))));
+    if let Some(address) = cluster.get_mut("dns").and_then(|dns| dns.get_mut("address")) {
+        move_dns_address(address, &public);
+    }
     cluster.extend(place.cluster(&setup.name, &setup.advertise));
     cluster.insert("join".to_owned(), json!(setup.members));
     let (text, startup) = with_cluster(&text, format, &cluster)?;
@@ -128,8 +203,56 @@ fn own_addresses(theirs: &Startup, setup: &Setup) -> Vec<(String, String)> {
         .collect()
 }
 
+/// Those that were given; otherwise, for the DNS responder, this machine's addresses on the networks of the other peer's.
+fn public_addresses(theirs: &Startup, arguments: &Arguments) -> anyhow::Result<Vec<IpAddr>> {
+    let cluster = theirs
+        .cluster
+        .as_ref()
+        .filter(|it| it.dns.is_some() && arguments.public_address.is_empty());
+    let Some(cluster) = cluster else { return Ok(arguments.public_address.clone()) };
+    let mut found: Vec<IpAddr> =
+        cluster.public_addresses.iter().filter_map(|text| source_for(text.parse().ok()?)).collect();
+    found.sort_unstable();
+    found.dedup();
+    anyhow::ensure!(
+        !found.is_empty(),
+        "`cluster.dns` needs the address at which clients reach this machine: pass --public-address"
+    );
+    output::line(&format!(
+        "DNS will name this peer by {found:?}; correct `cluster.publicAddresses` if clients reach it elsewhere."
+    ));
+    Ok(found)
+}
+
+/// The address from which this machine reaches `other`, unless that is private while `other` is not, as behind NAT.
+fn source_for(other: IpAddr) -> Option<IpAddr> {
+    let is_private = |address| match address {
+        IpAddr::V4(address) => address.is_private() || address.is_link_local(),
+        IpAddr::V6(address) => address.is_unique_local() || address.is_unicast_link_local(),
+    };
+    // Connecting a UDP socket chooses the route, and sends nothing.
+    let socket = UdpSocket::bind(if other.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect((other, 53)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+        .filter(|own| *own != other && is_private(*own) == is_private(other))
+}
+
+/// Replaces an address of the other machine, on which its DNS responder listens, by the matching one of this machine.
+fn move_dns_address(address: &mut Value, public: &[IpAddr]) {
+    let theirs = address.as_str().and_then(|text| text.parse::<SocketAddr>().ok());
+    if let Some(theirs) = theirs.filter(|theirs| !theirs.ip().is_unspecified()) {
+        let given = public
+            .iter()
+            .copied()
+            .find(|own| own.is_ipv4() == theirs.is_ipv4() && UdpSocket::bind((*own, 0)).is_ok());
+        if let Some(own) = given.or_else(|| source_for(theirs.ip())) {
+            *address = SocketAddr::new(own, theirs.port()).to_string().into();
+        }
+    }
+}
+
 /// The options of `cluster` that all peers share, where they are not the default.
-fn timings(theirs: &Startup) -> Map<String, Value> {
+fn shared_options(theirs: &Startup) -> Map<String, Value> {
     let [theirs, default] =
         [theirs.cluster.clone().unwrap_or_default(), pontoon_startup::Cluster::default()]
             .map(|it| json!(it));
@@ -139,6 +262,10 @@ fn timings(theirs: &Startup) -> Map<String, Value> {
         "requestTimeout",
         "snapshotThreshold",
         "syncInterval",
+        "holdLevel",
+        "backups",
+        "dns",
+        "floatingAddresses",
     ];
     let set = names.into_iter().filter(|name| theirs.get(name) != default.get(name));
     set.filter_map(|name| Some((name.to_owned(), theirs.get(name)?.clone()))).collect()

@@ -63,11 +63,19 @@ fn toml_table(line: &str) -> Option<&str> {
     line.trim_start().strip_prefix('[')?.trim_start_matches('[').split(['.', ']']).next()
 }
 
-/// Texts, numbers and lists are written as in JSON.
+/// Texts and numbers are written as in JSON.
 fn toml(value: &Value) -> String {
-    let Value::Object(members) = value else { return value.to_string() };
-    let members =
-        members.iter().map(|(name, value)| format!("{} = {value}", Value::from(name.as_str())));
+    let members = match value {
+        Value::Object(members) => members,
+        Value::Array(items) => {
+            return format!("[{}]", items.iter().map(toml).collect::<Vec<_>>().join(","));
+        }
+        _ => return value.to_string(),
+    };
+    let members = members
+        .iter()
+        .filter(|(_, value)| !value.is_null())
+        .map(|(name, value)| format!("{} = {}", Value::from(name.as_str()), toml(value)));
     format!("{{ {} }}", members.collect::<Vec<_>>().join(", "))
 }
 

@@ -40,7 +40,7 @@ pub(super) struct Known {
     digest: Option<(Entries, String)>,
     /// What was in force when what is known shared it last.
     in_force: Map<Arc<str>, Entry>,
-    /// While this peer leads and its files do not say everything.
+    /// While this peer's files have not said everything since it started.
     stand_in: Option<StandIn>,
     /// `debugLogGeneratedTemplate`
     renderings: Option<Renderings>,
@@ -181,7 +181,7 @@ impl Known {
         }
     }
 
-    /// This peer begins to lead: what it cannot read stays as it is in force.
+    /// This peer starts: what it cannot read stays as it is in force.
     pub(super) fn resume(&mut self, in_force: &Document) {
         // What such a file said before is older than what is in force.
         let unclear = self.files.iter().filter(|(_, file)| !file.problems.is_empty());
@@ -191,7 +191,7 @@ impl Known {
         self.stand_in = (!in_force.entries.is_empty()).then(|| StandIn::new(in_force));
     }
 
-    /// All objects; what is in force stands in for what could not be read since this peer leads.
+    /// All objects; what is in force stands in for what could not be read since this peer started.
     fn complete(&mut self, partly: bool, problems: &mut Vec<String>) -> Entries {
         if let Some(stand_in) = &mut self.stand_in {
             let unread = self.files.values().flat_map(|file| file.unread.iter().cloned());

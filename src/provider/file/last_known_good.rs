@@ -1,4 +1,4 @@
-//! What is in force when this peer begins to lead: it stands in for what the peer's own files cannot say.
+//! What is in force when this peer starts: it stands in for what the peer's own files cannot say.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use pontoon_state::{Document, Entry, Map, Value};
 use super::known::{CERTIFICATES, certificate_key, is_usable};
 use crate::Entries;
 
-/// Objects of the document that earlier leaders have published.
+/// Objects of the document that was active then.
 pub(super) struct StandIn {
     /// Without those that this peer's files have held and hold no more.
     in_force: Map<Arc<str>, Entry>,

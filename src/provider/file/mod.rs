@@ -9,7 +9,7 @@
 //! counts, as there. Contents of certificate files are looked at again every 5 s, not only when the
 //! configuration file changes; while they are missing or do not fit, what names them stays as it was. A file that has
 //! become empty counts as empty after a second: whoever writes a file in its place empties it first, and may be read
-//! just then. A peer that begins to lead a cluster leaves in force what may stand in files that it cannot read.
+//! just then. A peer that starts in a cluster leaves in force what may stand in files that it cannot read.
 
 mod credentials;
 pub(super) mod inline;
@@ -47,8 +47,6 @@ pub struct FileProvider {
     known: Arc<Mutex<Known>>,
     /// What is known is the same, in other memory.
     moved: Notify,
-    /// The watch of [`Provider::changed`], from its first call on.
-    changes: tokio::sync::Mutex<Option<watch::Watch>>,
 }
 
 /// What is read.
@@ -75,19 +73,25 @@ impl FileProvider {
         };
         let known =
             Arc::new(Mutex::new(Known::new(options.debug_log_generated_template, unknown_keys)));
-        Ok(Self {
-            source,
-            watch: options.watch,
-            known,
-            moved: Notify::new(),
-            changes: tokio::sync::Mutex::default(),
-        })
+        Ok(Self { source, watch: options.watch, known, moved: Notify::new() })
     }
 
     /// The files that are read, in the order in which they count, and why folders below are not. Blocks.
     pub fn files(&self) -> Result<(Vec<PathBuf>, Vec<String>), ProviderError> {
         let files = read::files(&self.source).map_err(ProviderError::Source)?;
         Ok((files.paths, files.unread.into_iter().map(|(_, problem)| problem).collect()))
+    }
+
+    /// The files that are read, those whose contents they take in, and all objects as JSON. Blocks.
+    pub fn dependencies(&self) -> Result<(Vec<PathBuf>, Entries), ProviderError> {
+        let mut paths = self.files()?.0;
+        for path in paths.clone() {
+            let text = read::Text::of_file(&path, |_| pontoon_base::clock::now());
+            if let Ok(read) = text.and_then(|text| read::understand(&text)) {
+                paths.extend(read.named.paths());
+            }
+        }
+        Ok((paths, self.known.lock().look(&self.source).map_err(ProviderError::Source)?.entries))
     }
 
     fn start_watch(&self) -> watch::Watch {
@@ -168,18 +172,6 @@ impl Provider for FileProvider {
         self.look().await.ok()?;
         let known = self.known.clone();
         tokio::task::spawn_blocking(move || known.lock().digest()).await.ok()
-    }
-
-    async fn changed(&self) {
-        if !self.watch {
-            return std::future::pending().await;
-        }
-        let mut changes = self.changes.lock().await;
-        match &mut *changes {
-            Some(watch) => watch.due().await,
-            // Files may have changed before the watch began.
-            None => *changes = Some(self.start_watch()),
-        }
     }
 
     async fn share(&self, document: &Arc<Document>) {

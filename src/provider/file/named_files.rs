@@ -29,6 +29,11 @@ impl NamedFiles {
         self.patterns.entry(pattern.to_owned()).or_insert_with(matches);
     }
 
+    /// Those that could be read.
+    pub(super) fn paths(&self) -> impl Iterator<Item = PathBuf> {
+        self.contents.iter().filter(|(_, digest)| digest.is_some()).map(|(name, _)| name.into())
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.contents.is_empty() && self.patterns.is_empty()
     }

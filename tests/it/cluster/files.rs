@@ -1,4 +1,4 @@
-//! The provider `file` on a cluster: the leader reads, all follow, and a file that differs is shown.
+//! The provider `file` on a cluster: only an edit changes the routes, and a file that differs is shown.
 
 use std::fs;
 
@@ -39,7 +39,7 @@ async fn digests(peers: &Peers, asked: usize) -> Option<Vec<String>> {
 }
 
 #[tokio::test]
-async fn the_leaders_file_is_in_force_everywhere_and_one_that_differs_is_shown() {
+async fn an_edit_is_active_everywhere_and_one_that_differs_is_shown() {
     let mut peers = Peers::start(FILES).await;
     for peer in ALL {
         write(&peers, peer, "/first");
@@ -70,17 +70,16 @@ async fn the_leaders_file_is_in_force_everywhere_and_one_that_differs_is_shown()
         })
         .await;
     }
-    assert_eq!(peers.proxied(other, "/differs").await, 404, "who does not lead publishes nothing");
+    assert_eq!(peers.proxied(other, "/differs").await, 404, "it did not have the active version");
     assert_eq!(peers.proxied(other, "/second").await, 200);
 
-    // It asks the leader to read again. The others, who watched for no such signal, ended by it.
+    // It asks each peer to read again, and must end none.
     peers.signal("HUP", &ALL);
 
-    // The file of the one that leads next counts.
+    // An edit during an election applies once there is a leader.
+    peers.kill(&[leader]).await;
     write(&peers, one, "/third");
     write(&peers, other, "/third");
-    assert_eq!(peers.proxied(one, "/third").await, 404);
-    peers.kill(&[leader]).await;
     for peer in [one, other] {
         peers.wait_proxied(peer, "/third").await;
     }
@@ -113,18 +112,97 @@ async fn an_election_does_not_bring_back_a_replaced_file() {
     write(&peers, 3 - leader - stale, "/new");
     peers.wait_proxied(stale, "/new").await;
     text(&peers.cli(stale, &["cluster", "transfer", &peers.all[stale].name]).await);
-    eventually("the problem", || async {
-        let problems = peers.call(stale, "GET", "/api/problems").await.text();
-        problems.contains("are older than the active configuration").then_some(())
-    })
-    .await;
+    wait_reported(&peers, stale).await;
     assert_eq!(peers.proxied(leader, "/new").await, 200);
     write(&peers, stale, "/newest");
-    peers.wait_proxied(leader, "/newest").await;
+    eventually("the settled difference", || async {
+        text(&peers.cli(stale, &["cluster", "publish-files"]).await);
+        (peers.proxied(leader, "/newest").await == 200).then_some(())
+    })
+    .await;
+}
+
+/// Waits for the problem, which is listed once the difference has lasted for some seconds.
+async fn wait_reported(peers: &Peers, peer: usize) {
+    let title = format!("The files of {} differ", peers.all[peer].name);
+    eventually("the problem", || async {
+        peers.call(peer, "GET", "/api/problems").await.text().contains(&title).then_some(())
+    })
+    .await;
+}
+
+/// Waits until a peer has recorded that its files are the active version.
+async fn wait_current(peers: &Peers, peer: usize, path: &str) {
+    peers.wait_proxied(peer, path).await;
+    eventually("the recorded version", || async {
+        let status = peers.status(peer).await;
+        let history: Value =
+            serde_json::from_slice(&fs::read(peers.home(peer).join("data/files.json")).ok()?)
+                .ok()?;
+        let differs = status["problems"].as_array()?.iter().any(|it| it["peer"] == status["name"]);
+        let base = &history["base"][0];
+        (!differs
+            && base["isEmpty"] == false
+            && base["digest"] == status["peers"][peer]["files"]["file"])
+            .then_some(())
+    })
+    .await;
+}
+
+async fn deployed(path: &str) -> Peers {
+    let peers = Peers::start(FILES).await;
+    for peer in ALL {
+        write(&peers, peer, path);
+    }
+    for peer in ALL {
+        wait_current(&peers, peer, path).await;
+    }
+    peers
+}
+
+#[tokio::test]
+async fn an_edit_on_a_stopped_peer_counts_and_a_lagging_deploy_does_not() {
+    let mut peers = deployed("/one").await;
+    peers.kill(&[0]).await;
+    write(&peers, 0, "/two");
+    peers.spawn(&[0]).await;
+    peers.wait_proxied(1, "/two").await;
+    write(&peers, 0, "/three");
+    peers.wait_proxied(1, "/three").await;
+
+    write(&peers, 1, "/two");
+    peers.kill(&[0, 1]).await;
+    peers.spawn(&[1]).await;
+    wait_reported(&peers, 1).await;
+    assert_eq!(peers.proxied(1, "/three").await, 200);
+
+    // The only peer with the active version is down, and a deploy still applies.
+    write(&peers, 1, "/four");
+    write(&peers, 2, "/four");
+    peers.wait_proxied(1, "/four").await;
+}
+
+#[tokio::test]
+async fn an_emptied_directory_deletes_routes_only_if_all_peers_agree() {
+    let peers = deployed("/one").await;
+    let leader = peers.wait_leader(&ALL).await;
+    let empty =
+        |peer: usize| fs::remove_file(peers.home(peer % 3).join("dynamic/app.yml")).unwrap();
+    empty(leader);
+    wait_reported(&peers, leader).await;
+    assert_eq!(peers.proxied(leader, "/one").await, 200);
+    empty(leader + 1);
+    empty(leader + 2);
+    eventually("the deletion", || async {
+        (peers.proxied(leader, "/one").await == 404).then_some(())
+    })
+    .await;
 }
 
 /// A host with a mistake in its file, or without it, took the routes of all peers away once it led.
 async fn what_a_new_leader_cannot_read_stays(peers: &mut Peers, bad: usize) {
+    write(peers, bad, "/third");
+    wait_current(peers, bad, "/third").await;
     peers.kill(&[bad]).await;
     let folder = peers.home(bad).join("dynamic");
     fs::write(folder.join("app.yml"), "http: [").unwrap();
@@ -136,7 +214,7 @@ async fn what_a_new_leader_cannot_read_stays(peers: &mut Peers, bad: usize) {
     })
     .await;
     eventually("the leader's message", || async {
-        peers.log(bad).contains("are older than the active configuration").then_some(())
+        peers.log(bad).contains("objects that keep their active version").then_some(())
     })
     .await;
     let other = "http: {routers: {other: {rule: 'PathPrefix(`/other`)', service: app@file}}}";

@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::process::Command;
 
-use super::peers::{Peers, peer_addresses, run, text};
+use super::peers::{ALL, Peers, peer_addresses, run, text};
+use crate::support::running::eventually;
 
 async fn token(peers: &Peers, options: &[&str]) -> String {
     let printed = text(&peers.cli(0, &[&["cluster", "token"], options].concat()).await);
@@ -94,4 +95,53 @@ async fn a_restore_makes_no_used_token_valid_again() {
         text(&peers.cli(0, &["cluster", "restore", "--force", &backup(name)]).await);
         assert_rejected(&peers, &token, "already been used, by a, b").await;
     }
+}
+
+#[tokio::test]
+async fn a_join_brings_the_route_files_and_a_failed_one_keeps_its_token() {
+    let mut peers = Peers::prepare("providers: {file: {directory: dynamic}}").await;
+    let routes = "http: {middlewares: {staff: {basicAuth: {usersFile: users}}}}";
+    for peer in ALL {
+        std::fs::write(peers.home(peer).join("dynamic/site.yml"), routes).unwrap();
+        std::fs::write(peers.home(peer).join("users"), "ann:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=\n")
+            .unwrap();
+    }
+    peers.spawn(&ALL).await;
+    peers.put_service(0).await;
+    let token = token(&peers, &[]).await;
+
+    let blocked = peers.folder.path().join("blocked");
+    std::fs::create_dir(&blocked).unwrap();
+    std::fs::write(blocked.join("dynamic"), "not a directory").unwrap();
+    let (_, failed) = join(&peers, "blocked", &token).await;
+    assert!(
+        String::from_utf8_lossy(&failed.stderr).contains("the token is still valid"),
+        "{failed:?}"
+    );
+
+    let (directory, output) = join(&peers, "edge-4", &token).await;
+    text(&output);
+    for name in ["dynamic/site.yml", "users"] {
+        assert_eq!(
+            std::fs::read(directory.join(name)).unwrap(),
+            std::fs::read(peers.home(0).join(name)).unwrap()
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_machine_with_the_address_of_a_lost_peer_replaces_it() {
+    let mut peers = Peers::serving("").await;
+    let token = token(&peers, &[]).await;
+    peers.kill(&[2]).await;
+    peers.wait_leader(&[0, 1]).await;
+    eventually("the loss", || async {
+        (peers.status(0).await["faultTolerance"] == 0).then_some(())
+    })
+    .await;
+    let directory = peers.folder.path().join("rebuilt").display().to_string();
+    let command = ["join", &token, "--advertise", &peers.all[2].address, "--dir", &directory];
+    let renamed = run(&[&command[..], &["--name", "edge-4"]].concat()).await;
+    assert!(String::from_utf8_lossy(&renamed.stderr).contains("--name edge-3"), "{renamed:?}");
+    assert!(text(&run(&command).await).contains("It joins as edge-3,"));
 }

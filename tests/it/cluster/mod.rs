@@ -1,12 +1,14 @@
 //! Three real peers with real stores: what CLUSTER.md promises, seen from outside.
 
 mod alone;
+mod backups;
 mod calls;
 mod certificates;
 mod commands;
 mod console;
 mod dns;
 mod files;
+mod founding;
 mod identity;
 mod joining;
 mod limits;
@@ -15,6 +17,7 @@ mod members;
 pub(crate) mod news;
 pub(crate) mod peers;
 #[cfg(feature = "wasm")]
+mod plan_limits;
 mod plugins;
 mod quotas;
 mod readme;

@@ -118,3 +118,11 @@ async fn a_watch_ends_with_its_peer_while_others_write() {
     peers.wait_end(ends).await;
     assert!(!peers.log(ends).contains("still open"), "{}", peers.log(ends));
 }
+
+#[tokio::test]
+async fn a_watch_ends_when_its_peer_is_isolated() {
+    let mut peers = Peers::start("").await;
+    peers.kill(&[1, 2]).await;
+    let ended = peers.cli(0, &["config", "watch"]).await;
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("receives no updates"), "{ended:?}");
+}

@@ -1,5 +1,6 @@
 """Countries and autonomous systems, from files that another library writes."""
 
+import shutil
 import tarfile
 import tempfile
 import unittest
@@ -108,6 +109,24 @@ class Installed(Case):
             [self.get("/", DE).status, self.get("/", FR).status, self.get("/", DE, source="127.0.0.9").status],
             [202, 200, 200],
         )
+
+
+class Restored(Case):
+    PEERS = 3
+
+    def test_a_backup_brings_its_database_into_a_new_cluster(self):
+        backup = str(self.root / "backup")
+        self.command("geoip", "install", countries(self.root / "countries.mmdb"))
+        self.command("cluster", "backup", backup, peer=1)
+        for peer in self.peers:
+            peer.kill()
+            shutil.rmtree(peer.home / "data")
+        self.start(*self.peers)
+        self.route({"geoIP": {"denyCountries": ["DE"]}})
+        self.everywhere(503, "/", FR)
+        self.assertIn("installed files: 1", self.command("cluster", "restore", backup))
+        self.everywhere(200, "/", FR)
+        self.everywhere(403, "/", DE)
 
 
 class Local(Case):

@@ -45,11 +45,8 @@ const row = (peer, {revision}) => h('tr', {},
     : [!peer.leader && peer.reachable && button('transfer', 'Transfer leadership', peer), !peer.leader && button('demote', 'Demote to learner', peer)],
   !peer.leader && button('remove', 'Remove', peer)));
 
-/** Files are the leader's: where a peer has others, it would change them once it leads. */
-const differing = ({peers}) => {
-  const leader = peers.find(one => one.leader);
-  return leader ? peers.filter(one => one.reachable && Object.entries(one.files ?? {}).some(([provider, digest]) => (leader.files?.[provider] ?? digest) !== digest)) : [];
-};
+/** The peers whose files are not the active version. */
+const differing = ({problems = []}) => problems.filter(one => one.kind === 'files');
 
 const holder = ({holder, quorum}) => !holder ? badge('bad', 'no holder')
   : badge(quorum ? 'ok' : 'warn', h('span', {}, 'held by ', isolate(holder), !quorum && ' without a quorum'));
@@ -73,7 +70,7 @@ export const view = (cluster, {summary}) => {
     ...cluster ? [h('table', {class: 'server-table peer-table'}, tableHead({Peer: '', State: '', Address: '', Vote: 'number', Revision: 'number', Release: 'number'}, h('td')),
       h('tbody', {}, cluster.peers.map(one => row(one, cluster)))),
     ...presence(cluster),
-    ...differing(cluster).map(one => h('p', {class: 'notice warn'}, icon('warn', ''), h('span', {}, 'The files of ', isolate(one.name), ' differ from the leader’s, which apply. Deploy the same files to all peers.'))),
+    ...differing(cluster).map(one => h('p', {class: 'notice warn'}, icon('warn', ''), h('span', {}, 'The files of ', isolate(one.peer), ' differ from the active configuration. Deploy the same files to all peers, or run ', h('code', {}, 'pontoon cluster publish-files'), ' there.'))),
     level === 'bad' && summary.member && h('p', {class: 'hint'}, 'If most peers are permanently lost, recover the cluster from a survivor: ', h('code', {}, 'pontoon cluster recover'))] : []),
   h('div', {}, more(cluster, summary))];
 };

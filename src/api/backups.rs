@@ -1,0 +1,90 @@
+//! `GET /cluster/backup`, and what `POST /cluster/restore` does.
+
+use std::fs::File;
+
+use http::{HeaderValue, StatusCode};
+use pontoon_backup::{Backups, Error, Summary};
+use pontoon_cluster::{Applied, RestoreAuthor, RestoreError, is_internal};
+use pontoon_control::orphaned_documents;
+use pontoon_http::Response;
+use serde_json::{Value, json};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::large_bodies;
+use super::parts::{Inner, broken};
+use super::problem::{Problem, with_causes};
+
+impl Inner {
+    fn backups(&self) -> Result<&Backups, Problem> {
+        self.cluster()?;
+        self.parts.backups.as_deref().ok_or_else(broken)
+    }
+
+    pub(super) async fn backup(&self, permit: OwnedSemaphorePermit) -> Result<Response, Problem> {
+        let snapshot = self.backups()?.take().await?;
+        let summary = HeaderValue::try_from(json!(Summary::from(&snapshot)).to_string());
+        let pieces = snapshot.encrypt().map(|piece| piece.map_err(Into::into));
+        let mut response = large_bodies::stream("application/octet-stream", pieces, permit);
+        if let Ok(summary) = summary {
+            response.headers_mut().insert("pontoon-backup", summary);
+        }
+        Ok(response)
+    }
+
+    /// The body of the response to a dry run.
+    pub(super) async fn preview_restore(&self, file: &File) -> Result<Value, Problem> {
+        let preview = self.backups()?.prepare(file).await?.preview;
+        Ok(
+            json!({ "dryRun": true, "needsForce": !self.has_only_provided().await?, "restore": preview }),
+        )
+    }
+
+    /// Returns the outcome, and what has changed.
+    pub(super) async fn restore_backup(
+        &self,
+        file: &File,
+        force: bool,
+        author: RestoreAuthor<'_>,
+    ) -> Result<(Applied, Value), Problem> {
+        let restoration = self.backups()?.prepare(file).await?;
+        let force = force || self.has_only_provided().await?;
+        let applied = self.backups()?.restore(file, &restoration, force, author).await?;
+        let preview = restoration.preview;
+        tracing::info!(restored = ?preview.restored_credentials, still_revoked = ?preview.revoked_credentials, "backup restored");
+        Ok((applied, json!(preview)))
+    }
+
+    /// Whether providers write all documents that there are, so that a restore replaces nothing.
+    async fn has_only_provided(&self) -> Result<bool, Problem> {
+        self.newest().await?;
+        let documents = self.replica().documents();
+        let mut filled =
+            documents.documents.iter().filter(|(_, document)| !document.entries.is_empty());
+        Ok(self.parts.store.inventory().certificates().is_empty()
+            && filled.all(|(name, _)| {
+                is_internal(name) || orphaned_documents::provider_of(name).is_some()
+            }))
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        let detail = with_causes(&error);
+        let status = match error {
+            Error::Restore(RestoreError::Read(error)) => return error.into(),
+            Error::Restore(RestoreError::Propose(error)) => return error.into(),
+            Error::Format(_) | Error::Restore(RestoreError::Backup(_)) => {
+                StatusCode::UNPROCESSABLE_ENTITY
+            }
+            Error::Snapshot(_)
+            | Error::Incomplete(..)
+            | Error::Restore(RestoreError::Refused(_)) => StatusCode::CONFLICT,
+            Error::Data(_)
+            | Error::Write(..)
+            | Error::Files(_)
+            | Error::Interrupted(_)
+            | Error::Restore(RestoreError::Interrupted(_)) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, detail)
+    }
+}

@@ -1,0 +1,146 @@
+//! `pontoon cluster backup`, `inspect` and `restore`.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use clap::Args;
+use pontoon_acme::storage;
+use pontoon_backup::{Preview, Summary};
+use serde::Deserialize as _;
+use serde_json::json;
+
+use super::client::{Api, print};
+use super::http::Call;
+use super::output;
+use super::secret::SecretSource;
+
+/// Changed objects that are printed after a restore; a dry run prints all.
+const OBJECTS_MAX: usize = 50;
+
+#[derive(Args)]
+pub(super) struct Backup {
+    /// It is replaced only by a complete backup
+    file: PathBuf,
+    /// Read the data directory of a stopped peer, instead of calling a running one
+    #[arg(long = "dataDir", value_name = "DIR", conflicts_with_all = ["address", "pid"])]
+    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    secret: SecretSource,
+    #[command(flatten)]
+    api: Api,
+}
+
+#[derive(Args)]
+pub(super) struct Inspect {
+    /// A file from `pontoon cluster backup`
+    file: PathBuf,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    secret: SecretSource,
+}
+
+#[derive(Args)]
+pub(super) struct Restore {
+    /// A file from `pontoon cluster backup`
+    file: PathBuf,
+    /// Replace the configuration that was written through the API
+    #[arg(long)]
+    force: bool,
+    /// Only show what would change
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    api: Api,
+}
+
+impl Backup {
+    pub(super) fn run(&self) -> anyhow::Result<ExitCode> {
+        let (summary, bytes) = if let Some(data_dir) = &self.data_dir {
+            let snapshot = pontoon_backup::take_offline(data_dir, &self.secret.read()?)?;
+            (Some(Summary::from(&snapshot)), pontoon_backup::save(snapshot, &self.file)?)
+        } else {
+            let response = self.api.call(&Call::new("GET", "/api/cluster/backup"))?;
+            // Earlier releases send none.
+            let summary =
+                response.backup.as_deref().and_then(|text| serde_json::from_str(text).ok());
+            let written = storage::replace_from(&self.file, response.reader());
+            (summary, written.with_context(|| format!("writing {}", self.file.display()))?)
+        };
+        output::line(&format!("{bytes} bytes in {}", self.file.display()));
+        summary.iter().for_each(print_summary);
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl Inspect {
+    pub(super) fn run(&self) -> anyhow::Result<ExitCode> {
+        let file =
+            File::open(&self.file).with_context(|| format!("reading {}", self.file.display()))?;
+        let summary = Summary::read(&self.secret.read()?, file)?;
+        if self.json {
+            print(&json!(summary))
+        } else {
+            print_summary(&summary)
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl Restore {
+    pub(super) fn run(&self) -> anyhow::Result<ExitCode> {
+        let Self { file, force, dry_run, api } = self;
+        let mut call =
+            Call::new("POST", format!("/api/cluster/restore?force={force}&dryRun={dry_run}"));
+        call.body = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
+        call.headers.push(("Content-Type", "application/octet-stream".to_owned()));
+        let response = &api.json(&call)?;
+        output::line(&match (dry_run, response["needsForce"] == true && !force) {
+            (false, _) => format!("restored at revision {}", response["revision"]),
+            (true, false) => "dry run: nothing was changed".to_owned(),
+            (true, true) => "dry run: nothing was changed; the restore needs --force".to_owned(),
+        });
+        // Earlier releases send none.
+        if let Ok(preview) = Preview::deserialize(&response["restore"]) {
+            print_preview(&preview, if *dry_run { usize::MAX } else { OBJECTS_MAX });
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn print_summary(summary: &Summary) {
+    output::line(&output::plain(&summary.to_string()));
+}
+
+fn print_preview(preview: &Preview, objects_max: usize) {
+    print_summary(&preview.backup);
+    let mut lines: Vec<String> = preview.objects.iter().take(objects_max).cloned().collect();
+    let more = preview.objects.len() - lines.len() + preview.unlisted_objects;
+    lines.extend((more > 0).then(|| format!("and {more} more objects")));
+    lines.extend(preview.objects.is_empty().then(|| "the configuration is the same".to_owned()));
+    lines.extend(preview.restored_records.iter().map(|(kind, count)| format!("+ {kind}: {count}")));
+    lines.extend(
+        preview
+            .restored_credentials
+            .iter()
+            .map(|name| format!("+ {name}: revoke it if it was revoked after the backup")),
+    );
+    lines.extend(preview.revoked_credentials.iter().map(|name| format!("stays revoked: {name}")));
+    lines.extend(
+        preview
+            .revoked_records
+            .iter()
+            .map(|(kind, count)| format!("stays revoked: {kind}: {count}")),
+    );
+    for line in lines {
+        output::line(&output::one_line(&line));
+    }
+    for command in &preview.missing_files {
+        output::note(&output::one_line(&format!(
+            "warning: this backup of an earlier release lacks an installed file: unless the cluster has it, run `{command}`"
+        )));
+    }
+}

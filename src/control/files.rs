@@ -1,0 +1,138 @@
+//! The file provider in a cluster. Every peer watches its own files, and only an edit changes the active version.
+//!
+//! A change counts if the peer had the active version before it, also if the peer was stopped meanwhile, or if all reachable
+//! peers then have the same new files. Any other difference is a problem, which `pontoon cluster publish-files` settles.
+
+mod history;
+mod watcher;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pontoon_base::task::Group;
+use pontoon_cluster::{Cluster, Revision, Role, level};
+use pontoon_provider::{Entries, Provider, Updates, source_errors};
+use tracing::{error, info};
+
+use self::watcher::Watcher;
+use crate::documents::{PublishError, Store};
+
+/// The name of the provider and of its document.
+pub const PROVIDER: &str = "file";
+/// A peer responds with [`State::candidate`].
+const TOPIC: &str = "file-version";
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Why this peer's files were not made the active ones.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("this peer cannot read its files, or has no leader yet: see its log")]
+    Unread,
+    #[error("the leader runs an earlier release, which applies only its own files: upgrade it")]
+    EarlierLeader,
+    #[error(transparent)]
+    Publish(#[from] PublishError),
+}
+
+#[derive(Default)]
+struct State {
+    own: Option<Entries>,
+    /// The digest of this peer's files if they may replace the active version, and otherwise empty.
+    candidate: Option<String>,
+    active_digest: Option<String>,
+}
+
+/// Whether the other peers have the same new files as this one.
+enum Agreement {
+    Unanimous,
+    Contradicted,
+    Unknown,
+}
+
+/// This peer's files, and how they relate to the active version.
+pub struct Files {
+    store: Store,
+    cluster: Cluster,
+    /// The file or directory that is read.
+    path: PathBuf,
+    state: Arc<Mutex<State>>,
+}
+
+impl Files {
+    /// `None` without a cluster.
+    pub fn new(store: &Store, path: PathBuf) -> Option<Arc<Self>> {
+        let (cluster, state) = (store.cluster()?.clone(), Arc::<Mutex<State>>::default());
+        let shared = state.clone();
+        cluster.answer_others(
+            TOPIC,
+            Arc::new(move |_| serde_json::to_vec(shared.lock().candidate.as_ref()?).ok()),
+        );
+        Some(Arc::new(Self { store: store.clone(), cluster, path, state }))
+    }
+
+    /// Runs `provider`, and publishes the changes that count, at most one each `throttle`.
+    pub fn start(self: Arc<Self>, provider: Arc<dyn Provider>, throttle: Duration, tasks: &Group) {
+        info!(provider = PROVIDER, "Starting provider");
+        let stop = tasks.stop_token();
+        tasks.spawn_until_stopped(async move {
+            while self.cluster.linearizable().await.is_err() {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            source_errors::start(PROVIDER);
+            if let Some(active) = self.store.document(PROVIDER) {
+                provider.resume(&active).await;
+            }
+            let (updates, intake) = Updates::channel();
+            let read = async {
+                if let Err(error) = provider.run(updates, stop).await {
+                    error!(%error, provider = PROVIDER, "provider stopped");
+                    source_errors::note(PROVIDER, &[error.to_string()]);
+                }
+            };
+            let watcher = Watcher::new(&self, &*provider, throttle).await;
+            tokio::join!(read, watcher.run(intake));
+        });
+    }
+
+    /// Makes this peer's files the active version, whatever they were before.
+    pub async fn publish(&self) -> Result<Revision, Error> {
+        if self.has_earlier_leader() {
+            return Err(Error::EarlierLeader);
+        }
+        let own = self.state.lock().own.clone().ok_or(Error::Unread)?;
+        Ok(self.store.replace(PROVIDER, &own).await?)
+    }
+
+    pub(crate) fn active_digest(&self) -> Option<String> {
+        self.state.lock().active_digest.clone()
+    }
+
+    /// Such a leader would at once put its own files back.
+    fn has_earlier_leader(&self) -> bool {
+        self.cluster.status().peers.iter().any(|peer| peer.leader && peer.level < level::FILE_EDITS)
+    }
+
+    /// `needs_all`: also the peers that are down must agree.
+    async fn agreement(&self, digest: &str, needs_all: bool) -> Agreement {
+        let responses = self.cluster.ask_others(TOPIC, Vec::new(), PEER_TIMEOUT).await;
+        let agrees = |bytes: &[u8]| {
+            serde_json::from_slice::<&str>(bytes).is_ok_and(|theirs| theirs == digest)
+        };
+        if !responses.iter().all(|(_, bytes)| agrees(bytes)) {
+            return Agreement::Contradicted;
+        }
+        let status = self.cluster.status();
+        let mut required = status.peers.iter().filter(|peer| {
+            peer.name != status.name && (peer.reachable || needs_all && peer.role == Role::Voter)
+        });
+        let is_complete = required.all(|peer| responses.iter().any(|(name, _)| *name == peer.name));
+        if is_complete && status.reaches_majority() {
+            Agreement::Unanimous
+        } else {
+            Agreement::Unknown
+        }
+    }
+}

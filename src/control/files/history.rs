@@ -1,0 +1,152 @@
+//! What a peer remembers of its files across restarts, and what follows from it for a change.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use pontoon_cluster::Revision;
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+const FILE: &str = "files.json";
+
+/// One version of a peer's files.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Version {
+    pub(super) digest: String,
+    pub(super) is_empty: bool,
+    /// The mount points above and below the files.
+    pub(super) mounts: BTreeSet<PathBuf>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct History {
+    /// The digest of the last version that was published or set aside.
+    pub(super) settled: Option<String>,
+    /// The last version that was active too, and the revision of the document then.
+    pub(super) base: Option<(Version, Revision)>,
+}
+
+/// What to do with files that differ from the active version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Publish,
+    /// Publish them if the other peers have them too.
+    AskPeers,
+    Ignore,
+}
+
+impl History {
+    /// A peer without a readable history is treated as one that is new. Blocks.
+    pub(super) fn load(data_dir: &Path) -> Self {
+        let bytes = fs::read(data_dir.join(FILE)).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    /// It is not synced: with an older history, fewer changes count. Blocks.
+    pub(super) fn save(&self, data_dir: &Path) {
+        let temporary = data_dir.join(FILE).with_extension("new");
+        let written = fs::write(&temporary, serde_json::to_vec(self).unwrap_or_default());
+        if let Err(error) = written.and_then(|()| fs::rename(&temporary, data_dir.join(FILE))) {
+            warn!(%error, "cannot record the version of the files, so an edit while this peer is stopped may not apply");
+        }
+    }
+
+    /// Whether `own` is neither a version that has been replaced, nor the lack of files that were never deployed or mounted.
+    pub(super) fn is_candidate(&self, own: &Version) -> bool {
+        match &self.base {
+            Some((base, _)) => {
+                base.digest != own.digest && (!own.is_empty || base.mounts.is_subset(&own.mounts))
+            }
+            None => !own.is_empty,
+        }
+    }
+
+    /// `active` is the revision of the document, and 0 if there is none.
+    pub(super) fn judge(&self, own: &Version, active: Revision, is_active_empty: bool) -> Verdict {
+        let is_changed = self.settled.as_ref() != Some(&own.digest);
+        let is_edit = match &self.base {
+            Some((base, revision)) => {
+                *revision == active && !own.is_empty && base.mounts.is_subset(&own.mounts)
+            }
+            None => is_active_empty && is_changed,
+        };
+        if is_edit || active == Revision(0) {
+            Verdict::Publish
+        } else if is_changed && self.is_candidate(own) {
+            Verdict::AskPeers
+        } else {
+            Verdict::Ignore
+        }
+    }
+}
+
+/// The mount points above and below `path`. Blocks.
+pub(super) fn mounts(path: &Path) -> BTreeSet<PathBuf> {
+    let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    mounts_in(&String::from_utf8_lossy(&table), &path)
+}
+
+fn mounts_in(table: &str, path: &Path) -> BTreeSet<PathBuf> {
+    let points = table.lines().filter_map(|line| line.split(' ').nth(4));
+    let points = points.map(|point| PathBuf::from(point.replace(r"\040", " ")));
+    points.filter(|point| point.starts_with(path) || path.starts_with(point)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Verdict::{AskPeers, Ignore, Publish};
+    use super::*;
+
+    fn version(digest: &str) -> Version {
+        Version {
+            digest: digest.to_owned(),
+            is_empty: digest.is_empty(),
+            mounts: ["/etc".into()].into(),
+        }
+    }
+
+    fn unmounted(digest: &str) -> Version {
+        Version { mounts: BTreeSet::new(), ..version(digest) }
+    }
+
+    #[test]
+    fn only_a_change_from_the_active_version_is_published_unasked() {
+        let history =
+            History { settled: Some("a".to_owned()), base: Some((version("a"), Revision(5))) };
+        for (case, own, active, verdict) in [
+            ("an edit", version("b"), 5, Publish),
+            ("replaced files", version("a"), 6, Ignore),
+            ("a lagging deploy", version("b"), 7, AskPeers),
+            ("an emptied directory", version(""), 5, AskPeers),
+            ("a vanished mount", unmounted(""), 5, Ignore),
+            ("other files below a vanished mount", unmounted("b"), 5, AskPeers),
+        ] {
+            assert_eq!(history.judge(&own, Revision(active), false), verdict, "{case}");
+        }
+        let restarted = History { settled: Some("b".to_owned()), ..history };
+        assert_eq!(restarted.judge(&version("b"), Revision(7), false), Ignore);
+    }
+
+    #[test]
+    fn a_new_peer_replaces_no_routes_by_itself() {
+        let new = History::default();
+        assert_eq!(new.judge(&version(""), Revision(0), true), Publish);
+        assert_eq!(new.judge(&version("a"), Revision(5), true), Publish);
+        assert_eq!(new.judge(&version("a"), Revision(5), false), AskPeers);
+        assert_eq!(new.judge(&version(""), Revision(5), false), Ignore);
+    }
+
+    #[test]
+    fn only_mounts_above_and_below_the_files_count() {
+        let table = ["/", "/proc", r"/my\040sites/shop", r"/my\040sites2"]
+            .map(|point| format!("1 2 0:3 / {point} rw"));
+        assert_eq!(
+            mounts_in(&table.join("\n"), Path::new("/my sites")),
+            ["/".into(), "/my sites/shop".into()].into()
+        );
+    }
+}

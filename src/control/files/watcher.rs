@@ -1,0 +1,200 @@
+//! Compares this peer's files with the active version whenever either changes, and publishes the changes that count.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_cluster::{Document, Revision};
+use pontoon_provider::{Entries, Intake, Provider, digest_of, source_errors};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep_until};
+use tracing::{debug, info, warn};
+
+use super::history::{self, History, Verdict, Version};
+use super::{Agreement, Files, PROVIDER, RETRY_DELAY};
+use crate::documents::PublishError;
+use crate::publish::edits;
+
+/// A deploy reaches all peers at about the same time. This head start for the leader keeps the change from entering the log
+/// once for each of them.
+const FOLLOWER_DELAY: Duration = Duration::from_millis(300);
+const FAILURE_DELAY: Duration = Duration::from_secs(1);
+/// How often peers that do not respond are asked for their files.
+const QUESTIONS_MAX: u32 = 40;
+
+/// This peer's files.
+struct Own {
+    entries: Entries,
+    version: Version,
+}
+
+pub(super) struct Watcher<'a> {
+    files: &'a Files,
+    provider: &'a dyn Provider,
+    throttle: Duration,
+    history: History,
+    active: Option<Arc<Document>>,
+    /// When the files last changed.
+    changed: Instant,
+    /// How often the peers have been asked about that change.
+    questions: u32,
+    throttled_until: Instant,
+}
+
+impl<'a> Watcher<'a> {
+    pub(super) async fn new(
+        files: &'a Files,
+        provider: &'a dyn Provider,
+        throttle: Duration,
+    ) -> Self {
+        let (data_dir, now) = (files.cluster.data_dir().to_owned(), Instant::now());
+        let history = spawn_blocking(move || History::load(&data_dir)).await.unwrap_or_default();
+        Self {
+            files,
+            provider,
+            throttle,
+            history,
+            active: None,
+            changed: now,
+            questions: 0,
+            throttled_until: now,
+        }
+    }
+
+    pub(super) async fn run(mut self, mut intake: Intake) {
+        let (mut own, mut retry_at) = (None::<Own>, None);
+        let mut applied = self.files.store.watch();
+        applied.mark_changed();
+        loop {
+            let is_due = tokio::select! {
+                // The document comes first: files that equal it are the base of their next change.
+                biased;
+                Ok(()) = applied.changed() => false,
+                Ok(()) = intake.newest.changed() => {
+                    let entries = intake.newest.borrow_and_update().clone().map(|update| update.entries);
+                    own = self.read(entries).await;
+                    true
+                }
+                () = sleep_until(retry_at.unwrap_or(self.changed)), if retry_at.is_some() => true,
+                else => return,
+            };
+            let has_news = self.follow_active().await || is_due;
+            if let Some(own) = own.as_ref().filter(|_| has_news) {
+                retry_at = self.reconcile(own).await;
+            }
+        }
+    }
+
+    async fn read(&mut self, entries: Option<Entries>) -> Option<Own> {
+        let (entries, path) = (entries?, self.files.path.clone());
+        source_errors::spoke(PROVIDER);
+        let describe = move || {
+            let digest = digest_of(entries.iter().map(|(key, value)| (&**key, &**value)));
+            let version =
+                Version { digest, is_empty: entries.is_empty(), mounts: history::mounts(&path) };
+            Own { entries, version }
+        };
+        let own = spawn_blocking(describe).await.ok()?;
+        (self.changed, self.questions) = (Instant::now(), 0);
+        self.files.state.lock().own = Some(own.entries.clone());
+        self.offer(own.version.clone());
+        self.files.cluster.report(|report| {
+            report.files.insert(PROVIDER.to_owned(), own.version.digest.clone());
+        });
+        Some(own)
+    }
+
+    fn offer(&self, own: Version) {
+        let is_candidate = self.history.is_candidate(&own);
+        self.files.state.lock().candidate =
+            Some(if is_candidate { own.digest } else { String::new() });
+    }
+
+    /// Returns whether the active version has changed.
+    async fn follow_active(&mut self) -> bool {
+        let known = self.active.as_ref().map(|active| active.revision);
+        let document = self.files.store.document(PROVIDER);
+        let Some(active) = document.filter(|active| Some(active.revision) != known) else {
+            return false;
+        };
+        self.provider.share(&active).await;
+        self.active = Some(active.clone());
+        let digest =
+            move || digest_of(active.entries.iter().map(|(key, entry)| (&**key, &*entry.bytes)));
+        let digest = spawn_blocking(digest).await.ok();
+        self.files.state.lock().active_digest = digest;
+        true
+    }
+
+    /// Returns when to try again, unless the files are settled.
+    async fn reconcile(&mut self, own: &Own) -> Option<Instant> {
+        let active = self.active.clone().unwrap_or_default();
+        if self.files.active_digest().as_ref() == Some(&own.version.digest) {
+            // The active version stands in for unreadable files, which may turn out to be outdated.
+            let is_complete = !source_errors::now().contains_key(PROVIDER)
+                || self.provider.digest().await.as_ref() == Some(&own.version.digest);
+            self.settle(own, is_complete.then_some(active.revision)).await;
+            return None;
+        }
+        let verdict = self.history.judge(&own.version, active.revision, active.entries.is_empty());
+        let leads = self.files.cluster.leadership().borrow().me;
+        let due = self
+            .throttled_until
+            .max(self.changed + if leads { Duration::ZERO } else { FOLLOWER_DELAY });
+        match verdict {
+            Verdict::Ignore => {}
+            _ if Instant::now() < due => return Some(due),
+            _ if self.files.has_earlier_leader() => return Some(Instant::now() + RETRY_DELAY),
+            Verdict::Publish => return self.publish(own).await,
+            Verdict::AskPeers if self.files.cluster.linearizable().await.is_err() => {
+                return Some(Instant::now() + RETRY_DELAY);
+            }
+            // Files that a peer has come with are no edit, so they do not replace those of a peer that is down.
+            Verdict::AskPeers => match self
+                .files
+                .agreement(&own.version.digest, self.history.settled.is_none())
+                .await
+            {
+                Agreement::Unanimous => return self.publish(own).await,
+                Agreement::Unknown if self.questions < QUESTIONS_MAX => {
+                    self.questions += 1;
+                    return Some(Instant::now() + RETRY_DELAY);
+                }
+                Agreement::Unknown | Agreement::Contradicted => {}
+            },
+        }
+        self.settle(own, None).await;
+        None
+    }
+
+    async fn publish(&mut self, own: &Own) -> Option<Instant> {
+        let edits = edits(self.active.as_ref(), None, &own.entries);
+        match self.files.store.edit(PROVIDER, &own.entries, edits).await {
+            Ok(revision) => {
+                info!(provider = PROVIDER, "configuration published");
+                self.throttled_until = Instant::now() + self.throttle;
+                self.settle(own, Some(revision)).await;
+                return None;
+            }
+            Err(PublishError::Conflict(_)) => debug!("another peer has published its files first"),
+            Err(error) => {
+                warn!(%error, provider = PROVIDER, "configuration not published; retrying");
+            }
+        }
+        Some(Instant::now() + FAILURE_DELAY)
+    }
+
+    /// `active_at` is the revision of the document, if it equals the files.
+    async fn settle(&mut self, own: &Own, active_at: Option<Revision>) {
+        let base = active_at.map(|revision| (own.version.clone(), revision));
+        let history = History {
+            settled: Some(own.version.digest.clone()),
+            base: base.or_else(|| self.history.base.clone()),
+        };
+        if history != self.history {
+            self.history = history.clone();
+            self.offer(own.version.clone());
+            let data_dir = self.files.cluster.data_dir().to_owned();
+            drop(spawn_blocking(move || history.save(&data_dir)).await);
+        }
+    }
+}
