@@ -34,7 +34,7 @@ import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from . import linters, python, rust, setup
+from . import drills, linters, python, rust, setup
 from .model import DEFAULT_STAGES, REMAINING_STAGES, ROOT, STAGES, Selection, SetupError, Test
 from .pool import CORES, TIMEOUT_SECONDS, Pool
 from .report import Report
@@ -78,7 +78,8 @@ def select(options: argparse.Namespace, workspace: rust.Workspace) -> Selection:
 
 def build(selection: Selection, workspace: rust.Workspace) -> list[Test]:
     is_needed = {"unit", *BLACK_BOX}.intersection(selection.stages)
-    return [rust.simulation(), *linters.tests(), *(workspace.build(selection) if is_needed else [])]
+    checks = [rust.simulation(), *linters.tests(), *drills.tests(workspace.binary)]
+    return checks + list(workspace.build(selection) if is_needed else [])
 
 
 def list_tests(selection: Selection, workspace: rust.Workspace) -> None:

@@ -22,9 +22,9 @@ from pathlib import Path
 from .model import Scheduling, Test
 
 CORES = len(os.sched_getaffinity(0))
-SAMPLE_SECONDS = 0.3
+SAMPLE_SECONDS = 0.5
 # Another test starts if at least this share of the CPU time was unused.
-SPARE_SHARE = 0.35
+SPARE_SHARE = 0.4
 TIMEOUT_SECONDS = 20 * 60
 # A background test may get no CPU time until all others have ended.
 BACKGROUND_TIMEOUT_SECONDS = 120 * 60
@@ -42,21 +42,28 @@ class Result:
 
 class Load:
     def __init__(self) -> None:
-        self.sampled, self.ticks = time.monotonic(), self.read_ticks()
+        self.sampled, self.ticks = time.monotonic(), self.read_ticks(set())
 
     @staticmethod
-    def read_ticks() -> tuple[int, int]:
-        """Spare and total time of this process's cores. Time at low priority counts as spare."""
+    def read_ticks(background: set[int]) -> tuple[int, int]:
+        """Spare and total time of this process's cores. What the process groups `background` use counts as spare."""
         cores = {f"cpu{core}" for core in os.sched_getaffinity(0)}
         lines = (line.split() for line in Path("/proc/stat").read_text().splitlines())
         rows = [[int(ticks) for ticks in line[1:9]] for line in lines if line[0] in cores]
-        return sum(nice + idle for _, nice, _, idle, *_ in rows), sum(map(sum, rows))
+        spare = sum(idle for _, _, _, idle, *_ in rows)
+        for process in filter(str.isdigit, os.listdir("/proc") if background else []):
+            with suppress(OSError):
+                if os.getpgid(int(process)) in background:
+                    # utime, stime, cutime and cstime of proc_pid_stat(5).
+                    fields = Path("/proc", process, "stat").read_bytes().rpartition(b")")[2].split()
+                    spare += sum(map(int, fields[11:15]))
+        return spare, sum(map(sum, rows))
 
-    def admits_another(self) -> bool:
+    def admits_another(self, background: set[int]) -> bool:
         """True at most once for each sample, so that the next one shows the effect."""
         if time.monotonic() - self.sampled < SAMPLE_SECONDS:
             return False
-        before, self.ticks, self.sampled = self.ticks, self.read_ticks(), time.monotonic()
+        before, self.ticks, self.sampled = self.ticks, self.read_ticks(background), time.monotonic()
         return self.ticks[0] - before[0] > SPARE_SHARE * (self.ticks[1] - before[1])
 
 
@@ -66,7 +73,7 @@ class Process:
     def __init__(self, test: Test, results: queue.Queue[Result], timeout: float) -> None:
         self.test, self.started, self.timeout = test, time.monotonic(), timeout
         self.log = tempfile.TemporaryFile("a+b")  # noqa: SIM115 - `wait` closes it
-        priority = ["nice", "-n", "19", "chrt", "--idle", "0"] if test.scheduling is Scheduling.BACKGROUND else []
+        priority = ["chrt", "--idle", "0"] if test.scheduling is Scheduling.BACKGROUND else []
         self.child = subprocess.Popen(
             [*priority, *test.command],
             cwd=test.directory,
@@ -139,7 +146,8 @@ class Pool:
         shared = self.count(Scheduling.SHARED)
         if scheduling is Scheduling.EXCLUSIVE:
             return shared == 0
-        return shared < self.jobs and (shared < CORES or self.load.admits_another())
+        background = {it.child.pid for it in self.running.values() if it.test.scheduling is Scheduling.BACKGROUND}
+        return shared < self.jobs and (shared < CORES or self.load.admits_another(background))
 
     def start_tests(self, scheduling: Scheduling) -> None:
         pending = self.pending[scheduling]

@@ -21,7 +21,11 @@ DOWNLOADS = {"lint": "linters", "it": "libraries", "peers": "programs"}
 # Debian packages, each with the command or file that shows that it is installed.
 MODULES = "/usr/lib/python3/dist-packages"
 PACKAGES = {
-    "faults": {"e2fsprogs": "mkfs.ext4", "iproute2": "ip"},
+    "faults": {
+        "e2fsprogs": "mkfs.ext4",
+        "iproute2": "ip",
+        **{name: name for name in ["faketime", "openssl", "pebble", "redis-server", "strace"]},
+    },
     "peers": {
         "binutils": "strip",
         "bind9-dnsutils": "dig",
