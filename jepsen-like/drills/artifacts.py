@@ -10,11 +10,13 @@ RULE = 'SecRule REQUEST_HEADERS:X-Probe "@streq forbidden" "id:942100,phase:1,de
 
 
 def encode(value: object) -> bytes:
-    """A short value in the MaxMind DB format."""
+    """A short value in the MaxMind DB format. Numbers have 16 bits, and bytes are already encoded."""
     if isinstance(value, dict):
         return bytes([0xE0 + len(value)]) + b"".join(encode(key) + encode(member) for key, member in value.items())
     if isinstance(value, str):
         return bytes([0x40 + len(value)]) + value.encode()
+    if isinstance(value, bytes):
+        return value
     assert isinstance(value, int)
     return bytes([0xA1, value])
 
@@ -23,8 +25,11 @@ def country_database(country: str) -> bytes:
     """One tree node, both of whose branches lead to the only record."""
     nodes, separator = 1, bytes(16)
     tree = 2 * (nodes + len(separator)).to_bytes(3, "big")
-    layout = {"node_count": nodes, "record_size": 24, "ip_version": 4, "binary_format_major_version": 2}
-    metadata = encode({**layout, "database_type": "GeoLite2-Country", "build_epoch": 1})
+    one_u32, one_u64, empty_list = b"\xc1\x01", b"\x01\x02\x01", b"\x00\x04"
+    layout = {"node_count": one_u32, "record_size": 24, "ip_version": 4}
+    version = {"binary_format_major_version": 2, "binary_format_minor_version": 0, "build_epoch": one_u64}
+    about = {"database_type": "GeoLite2-Country", "languages": empty_list, "description": {}}
+    metadata = encode({**layout, **version, **about})
     return tree + separator + encode({"country": {"iso_code": country}}) + b"\xab\xcd\xefMaxMind.com" + metadata
 
 

@@ -77,6 +77,9 @@ class Machine:
             check=False,
         )
 
+    def succeeds(self, script: str) -> bool:
+        return self.attempt(script).returncode == 0
+
     def prepare(self, script: str) -> str:
         """Like `run`, but not worth a line in the transcript."""
         result = self.attempt(script)

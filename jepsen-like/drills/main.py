@@ -38,7 +38,7 @@ def parse_options() -> argparse.Namespace:
     add("--check", action="store_true", help="only check that the drills cover the manual")
     add("--all", action="store_true", help="run all drills")
     add("--victim", choices=registry.VICTIMS, action="append", help="default: each")
-    add("--chain", action="store_true", help="run drills in random order, in one cluster")
+    add("--chain", action="store_true", help="run the named drills, or all, in random order in one cluster")
     add("--seed", type=int, default=1, help="chooses a chain's drills, victims and leaders (default: %(default)s)")
     add("--minutes", type=float, default=30, help="length of a chain (default: %(default)s)")
     add("--traefik", type=executable, metavar="PATH", help="compare the provider drills with this Traefik")
@@ -66,8 +66,12 @@ def select(options: argparse.Namespace, drills: dict[str, registry.Drill]) -> li
             sys.exit(f"unknown drill `{name}`; --list prints the names")
         if drills[name].needs_previous and not previous:
             sys.exit(f"{name} needs PONTOON_TEST_PREVIOUS; tests/previous builds that release")
-    chain = [Job(CHAIN, f"seed-{options.seed}", binaries, options.seed, options.minutes)] if options.chain else []
-    return chain + [Job(name, victim, binaries) for victim in options.victim or registry.VICTIMS for name in names]
+    if options.chain:
+        links = [name for name in names or drills if drills[name].chain]
+        if not links:
+            sys.exit("none of these drills can be chained")
+        return [Job(CHAIN, f"seed-{options.seed}", binaries, options.seed, options.minutes, links)]
+    return [Job(name, victim, binaries) for victim in options.victim or registry.VICTIMS for name in names]
 
 
 def describe(outcome: sandbox.Outcome) -> str:

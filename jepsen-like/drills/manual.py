@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 
-from .common import ROOT, require
+from .common import ROOT, require, wait
 from .host import Host
 from .world import join_commands
 
@@ -56,7 +57,7 @@ def follow(heading: str, cast: dict[str, Host], block: int = 0, **placeholders: 
             command = command.replace("pontoon join TOKEN", join_commands(output)[-1])
         if command == "pontoon cluster status":
             # An operator repeats this one until the peer has arrived.
-            host.wait_ready()
+            wait(f"`{command}` succeeds on {host.name}", partial(host.succeeds, command))
         if unit := re.fullmatch(r"systemctl (stop|start|restart) pontoon", command):
             host.systemctl(unit[1])
         else:

@@ -29,6 +29,8 @@ class Job:
     binaries: dict[str, str]
     seed: int = 0
     minutes: float = 0
+    # What a chain chooses from.
+    links: list[str] = field(default_factory=list)
 
 
 @dataclass
@@ -76,7 +78,7 @@ def execute(job: Job, world: World, outcome: Outcome) -> None:
         return
     setups.tutorial(world)
     chance, end = random.Random(job.seed), time.monotonic() + 60 * job.minutes
-    chainable = [drill for drill in drills.values() if drill.chain]
+    chainable = [drills[name] for name in job.links]
     remaining: list[registry.Drill] = []
     while time.monotonic() < end:
         remaining = remaining or chance.sample(chainable, len(chainable))

@@ -14,7 +14,8 @@ PROVIDERS = {
     "http": {"endpoint": f"http://{ENDPOINT}/", "pollInterval": "1s"},
     "redis": {"endpoints": [f"{REDIS}:6379"]},
 }
-RESOLVER = {"email": "you@example.com", "tlsChallenge": {}, "caServer": f"https://{AUTHORITY}/dir"}
+# A debug build on a busy machine takes minutes for the default RSA key.
+RESOLVER = {"email": "you@example.com", "keyType": "EC256", "tlsChallenge": {}, "caServer": f"https://{AUTHORITY}/dir"}
 BOUNCER = {"moduleName": "github.com/maxlerebourg/crowdsec-bouncer-traefik-plugin", "version": "v1.7.1"}
 
 

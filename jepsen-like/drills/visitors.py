@@ -14,7 +14,8 @@ from .host import Host
 from .sites import NOT_FOUND, Site
 from .web import Request, Response
 
-PAUSE_SECONDS = 1.0
+PAUSE_SECONDS = 2.0
+SESSIONS_UNAVAILABLE = "503 the session store is unavailable; try again shortly\n"
 
 
 class Visitors:
@@ -23,6 +24,8 @@ class Visitors:
         self._lock = threading.Lock()
         self._complaints: Counter[str] = Counter()
         self.visits = 0
+        # See `World.tolerating`.
+        self.tolerated: dict[tuple[Host, str], str] = {}
 
     def follow(self, host: Host) -> None:
         def loop() -> None:
@@ -49,6 +52,8 @@ class Visitors:
             accepted = site.accepted
             if not must_serve or not accepted:
                 continue
+            if rejection := self.tolerated.get((host, site.name)):
+                accepted |= {rejection}
             seen = self.visit(host, site)
             if host.process is process and site.accepted:
                 self.visits += 1

@@ -15,7 +15,7 @@ from .host import ROUTES, Host
 from .machine import create_networks
 from .services import Authority, Endpoint, Redis, start_services
 from .sites import CERTIFICATE, KEY, Site, Source, document, named_files, portable_sites
-from .visitors import Visitors
+from .visitors import SESSIONS_UNAVAILABLE, Visitors
 
 CURRENT, PREVIOUS, TRAEFIK = (WORK / name / "pontoon" for name in ["current", "previous", "traefik"])
 # Long enough for a poll, the providers' throttle and a tour of the visitors.
@@ -78,7 +78,7 @@ class World:
     def elect(self, host: Host) -> None:
         if self.is_cluster and self.leader() is not host:
             say(f"{host.name} is made the leader")
-            wait(f"{host.name} leads", lambda: host.attempt(f"pontoon cluster transfer {host.name}").returncode == 0)
+            wait(f"{host.name} leads", lambda: host.succeeds(f"pontoon cluster transfer {host.name}"))
 
     def wait_members(self, voters: Sequence[Host] = (), learners: Sequence[Host] = ()) -> None:
         voters = voters or self.hosts
@@ -144,7 +144,7 @@ class World:
         else:
             hosts[0].write("routes.json", json.dumps(routes))
             command = "pontoon config put routes.json"
-            wait(f"{hosts[0].name} accepts `{command}`", lambda: hosts[0].attempt(command).returncode == 0)
+            wait(f"{hosts[0].name} accepts `{command}`", lambda: hosts[0].succeeds(command))
 
     def expect(self, name: str, version: int | None = None) -> None:
         """From now on, visitors also accept this version of a site; by default the next one."""
@@ -198,6 +198,23 @@ class World:
             self.sites[name].accepted = frozenset()
         yield
         self.wait_served(*names)
+
+    @contextmanager
+    def behind(self, *hosts: Host) -> Iterator[None]:
+        """These peers know that they miss writes, perhaps a logout, so they may reject sessions."""
+        with self.tolerating("login", SESSIONS_UNAVAILABLE, *hosts):
+            yield
+            for host in hosts:
+                host.wait_ready()
+            self.wait_served()
+
+    @contextmanager
+    def tolerating(self, name: str, rejection: str, *hosts: Host) -> Iterator[None]:
+        """The manual says that the guard of this site fails closed on these machines during the block."""
+        self.visitors.tolerated = {(host, name): rejection for host in hosts}
+        yield
+        self.wait_served(name)
+        self.visitors.tolerated = {}
 
     # Verdicts
 

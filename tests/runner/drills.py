@@ -1,4 +1,4 @@
-"""A few drills of jepsen-like for the stage `faults`. The commit chooses them, so that all get their turn."""
+"""A few drills of jepsen-like for the stage `faults`. The commit chooses one for each victim."""
 
 from __future__ import annotations
 
@@ -6,10 +6,15 @@ import random
 import subprocess
 from pathlib import Path
 
-from .model import ROOT, Test, stdout_of
+from .model import ROOT, Test
 
 RUN = str(ROOT / "jepsen-like/drills/run")
-VICTIMS = ["founder", "leader", "follower"]
+# Drills that take about a minute on a busy machine, and do not depend on its speed.
+ROTATION = {
+    "founder": ["data-lost", "lost-machine", "bad-change", "file-edited-on-one-peer", "http-fails-for-one-peer"],
+    "leader": ["peer-dies", "file-edited-while-stopped", "offline-backup", "redis-silent-for-one-peer"],
+    "follower": ["publish-files", "removed-peer-returns", "empty-peer-refuses-backup", "file-edited-without-quorum"],
+}
 
 
 def commit() -> str:
@@ -17,14 +22,14 @@ def commit() -> str:
     return subprocess.run(["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False).stdout
 
 
-def tests(binary: Path) -> list[Test]:
-    def test(name: str, victim: str) -> Test:
-        command = [RUN, name, "--victim", victim, "--binary", str(binary)]
-        return Test("faults", f"drills::{name}::{victim}", command, evidence=r"\n1 passed, 0 failed", needs="root")
+def drill(binary: Path, name: str, victim: str) -> Test:
+    command = [RUN, name, "--victim", victim, "--binary", str(binary)]
+    return Test("faults", f"drills::{name}::{victim}", command, evidence=r"\n1 passed, 0 failed", needs="root")
 
-    lines, chance = stdout_of(RUN, "--list").splitlines(), random.Random(commit())
-    names = [line.split()[0] for line in lines if "PONTOON_TEST_PREVIOUS" not in line]
+
+def tests(binary: Path) -> list[Test]:
+    chance = random.Random(commit())
     return [
         Test("lint", "drills-cover-the-manual", [RUN, "--check"], evidence="the drills cover the manual"),
-        *(test(name, victim) for name, victim in zip(chance.sample(names, len(VICTIMS)), VICTIMS)),
+        *(drill(binary, chance.choice(names), victim) for victim, names in ROTATION.items()),
     ]

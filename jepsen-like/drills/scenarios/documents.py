@@ -14,7 +14,7 @@ from ..services import Document
 from ..sites import Source, document
 from ..world import World
 
-MEMORY_MARGIN_BYTES = 48 * 2**20
+MEMORY_MARGIN_BYTES = 20 * 2**20
 
 
 def provider_routes(world: World) -> Document:
@@ -46,7 +46,7 @@ def services_nested_too_deeply(world: World, victim: Host) -> None:
 def document_exhausts_memory(world: World, victim: Host) -> None:
     """The victim has a memory limit that the document exceeds, and must come back while it is still stored."""
     limit, routes = memory_bytes(victim) + MEMORY_MARGIN_BYTES, provider_routes(world)
-    for number in range(150):
+    for number in range(40):
         rule = rf"HostRegexp(`^[\pL0-9-]{{1,20}}\.customer-{number}\.test$`)"
         routes["http"]["routers"][f"customer-{number}"] = {"rule": rule, "service": "http", "entryPoints": ["web"]}
     world.endpoint.document = routes

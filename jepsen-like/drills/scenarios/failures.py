@@ -46,14 +46,14 @@ def cut_off(world: World, victim: Host) -> None:
 @drill()
 def one_link_cut(world: World, victim: Host) -> None:
     far, middle = world.others(victim)
-    with victim.cut_from(far.private):
+    with world.behind(victim, far), victim.cut_from(far.private):
         world.edit("api", "http", at=[middle])
         world.watch()
 
 
 @drill("Most voters cannot reach the leader")
 def disk_hangs(world: World, victim: Host) -> None:
-    with victim.hung_disk():
+    with world.behind(victim), victim.hung_disk():
         world.edit("api", "http", at=world.others(victim))
         victim.wait_unready()
 
@@ -124,7 +124,7 @@ def write_until_full(world: World, host: Host) -> None:
 
 @drill("The disk is full")
 def disk_full(world: World, victim: Host) -> None:
-    with victim.full_disk():
+    with world.behind(victim), victim.full_disk():
         write_until_full(world, victim)
         world.edit("api", at=world.others(victim))
         victim.kill()
@@ -135,22 +135,24 @@ def disk_full(world: World, victim: Host) -> None:
 @drill("The disk is full")
 def disk_read_only(world: World, victim: Host) -> None:
     victim.stop()
-    victim.run("mount -o remount,ro /var")
-    victim.launch()
-    world.wait_served("files", "password", "api", "http", "redis", at=[victim])
-    world.edit("api", at=world.others(victim))
-    victim.run("mount -o remount,rw /var")
+    with world.behind(victim):
+        victim.run("mount -o remount,ro /var")
+        victim.launch()
+        world.wait_served("files", "password", "api", "http", "redis", at=[victim])
+        world.edit("api", at=world.others(victim))
+        victim.run("mount -o remount,rw /var")
 
 
 @drill("The disk is full")
 def all_disks_full(world: World, victim: Host) -> None:
-    with ExitStack() as disks:
+    with world.behind(*world.hosts), ExitStack() as disks:
         for host in world.starting_with(victim):
             disks.enter_context(host.full_disk())
         write_until_full(world, world.leader())
         for _ in range(10):
             require(any(host.is_ready() for host in world.hosts), "a load balancer would find no ready peer")
             world.watch(1)
+        world.wait_served("login")
 
 
 @drill("A clock is more than")
@@ -175,15 +177,16 @@ def majority_restored_from_copies(world: World, victim: Host) -> None:
         host.run(f"cp -a {DATA} copy")
         host.start()
     world.edit("api")
-    with world.isolated(victim):
-        for host in others:
-            host.lose_data()
-            host.run(f"mv copy {DATA}")
-        world.expect("api", version)
-        world.start(others)
-        world.edit("http", at=others)
-    victim.wait_message("config get --local.*empty data directory")
-    victim.run("pontoon config get --local > saved.json")
-    data_lost(world, victim)
+    with world.behind(victim):
+        with world.isolated(victim):
+            for host in others:
+                host.lose_data()
+                host.run(f"mv copy {DATA}")
+            world.expect("api", version)
+            world.start(others)
+            world.edit("http", at=others)
+        victim.wait_message("config get --local.*empty data directory")
+        victim.run("pontoon config get --local > saved.json")
+        data_lost(world, victim)
     world.expect("api", version + 1)
     victim.run("pontoon config put saved.json")

@@ -39,6 +39,19 @@ def secret_differs(world: World, victim: Host) -> None:
     victim.restart()
 
 
+@drill()
+def secret_replaced_in_one_step(world: World, victim: Host) -> None:
+    old, new = victim.read(SECRET), victim.prepare("pontoon cluster secret")
+    victim.stop()
+    victim.write(SECRET, new)
+    victim.launch()
+    victim.wait_message("add that secret as another line")
+    victim.write(SECRET, old + new)
+    victim.restart()
+    victim.write(SECRET, old)
+    victim.restart()
+
+
 @drill("A running peer is cloned")
 def peer_cloned(world: World, victim: Host) -> None:
     clone, leader = world.spare, world.leader()
@@ -51,6 +64,7 @@ def peer_cloned(world: World, victim: Host) -> None:
     clone.launch()
     clone.wait_message("empty data directory and a unique name")
     world.edit("api")
+    world.watch(10)
     require(not clone.is_ready(), "the clone is ready")
     clone.lose_data()
     clone.configure("cluster", name=world.name_spare())
@@ -86,6 +100,19 @@ def initial_peer_missing(world: World, victim: Host) -> None:
         host.wait_message(victim.name)
         host.wait_unready()
     victim.start()
+    setups.open_sites(world)
+
+
+@drill(setup=setups.write_by_hand)
+def initial_peers_differ(world: World, victim: Host) -> None:
+    peers = {peer.name: f"{peer.private}:7300" for peer in world.hosts}
+    for host in world.hosts:
+        extra = {world.spare.name: f"{world.spare.private}:7300"} if host is victim else {}
+        host.configure("cluster", initialPeers={**peers, **extra})
+        host.launch()
+    victim.wait_message("use the same list on all peers")
+    victim.configure("cluster", initialPeers=peers)
+    victim.restart()
     setups.open_sites(world)
 
 
@@ -137,3 +164,13 @@ def second_cluster_joins_the_first(world: World, victim: Host) -> None:
     spare.start()
     world.wait_members(world.machines)
     world.retire_spare()
+
+
+@drill()
+def advertised_address_is_wrong(world: World, victim: Host) -> None:
+    victim.stop()
+    victim.configure("cluster", advertise=f"{victim.private}:7301", address=f"{victim.private}:7300")
+    victim.launch()
+    victim.wait_message("Check `cluster.advertise`")
+    victim.configure("cluster", advertise=f"{victim.private}:7300", address=None)
+    victim.restart()

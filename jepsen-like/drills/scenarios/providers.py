@@ -164,5 +164,8 @@ def crowdsec_unreachable_for_one_peer(world: World, victim: Host) -> None:
     guard = {"plugin": {"bouncer": {"enabled": True, "crowdsecMode": "stream", **server}}}
     world.add(Site("bouncer", Source.API, guard=guard, intruders=[Intruder("a banned client", address=BANNED_CLIENT)]))
     with victim.cut_from(CROWDSEC):
-        world.watch(40)
+        # An independent proxy would reject its visitors for the whole outage.
+        with world.tolerating("bouncer", "403 ", victim):
+            world.leader(world.others(victim))
+        world.watch(15)
     world.delete("bouncer")

@@ -62,7 +62,8 @@ def old_data_after_recovery(world: World, victim: Host) -> None:
     world.expect("api", version)
     follow("A lost majority", {"edge-1": victim})
     ahead.launch()
-    ahead.wait_message("empty data directory")
+    ahead.wait_message("pontoon cluster join")
+    ahead.fails("pontoon cluster join", "empty data directory")
     follow("A lost majority", {"edge-1": victim, "edge-2": ahead}, block=1)
     follow("A lost machine", {"edge-1": victim, "edge-3": rebuilt})
 
@@ -122,7 +123,7 @@ def bad_change(world: World, victim: Host) -> None:
 
 @drill("Damaged", setup=setups.write_by_hand)
 def only_peer_damaged(world: World, victim: Host) -> None:
-    victim.configure("cluster", advertise=f"{victim.private}:7300")
+    victim.configure("cluster", initialPeers={victim.name: f"{victim.private}:7300"})
     victim.start()
     setups.open_sites(world)
     victim.stop()
