@@ -38,7 +38,7 @@ pub(crate) async fn run(guest: Guest, setting: Setting) {
     let mut random = Random::of(setting.seed, 6000);
     let client = Client::of_guest(guest.address.clone(), &setting.client);
     let own = Setting { client, ..setting.clone() };
-    let mut host = Host { guest, setting, own, child: None, settled: None };
+    let mut host = Host { guest, setting, own, child: None, settled: None, was_removed: false };
     while let Some(churn) = host.setting.churn().await {
         let way = match random.below(3) {
             0 => Way::Leaves,
@@ -73,6 +73,8 @@ struct Host {
     child: Option<Child>,
     /// As [`Stay::settled`], of the stay that goes on.
     settled: Option<(Moment, Moment)>,
+    /// A removal outlasts the disk, so the guest returns only if it is told to join.
+    was_removed: bool,
 }
 
 impl Host {
@@ -93,11 +95,13 @@ impl Host {
             }
         }
         self.removed().await?;
+        self.was_removed = true;
         self.guest.wipe()
     }
 
     /// Starts it, waits until it votes, and reads all that was acknowledged through it.
     async fn arrive(&mut self) -> anyhow::Result<()> {
+        let asks_to_join = std::mem::take(&mut self.was_removed);
         self.child = Some(self.guest.spawn()?);
         let deadline = Instant::now() + CHANGE_MAX;
         while !self.votes().await {
@@ -107,6 +111,11 @@ impl Host {
                 bail!("the guest exited unexpectedly: {status}");
             }
             ensure!(Instant::now() < deadline, "the guest is not a voter after {CHANGE_MAX:?}");
+            if asks_to_join {
+                // It fails until the guest listens and finds a quorum.
+                let call = Call::new("POST", "/api/cluster/join", "");
+                let _response = self.own.client.call(0, call).await;
+            }
             sleep(LOOK).await;
         }
         let mut user = documents::User::new(USER, self.own.clone());
