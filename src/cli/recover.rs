@@ -78,26 +78,3 @@ fn agreed() -> anyhow::Result<bool> {
     std::io::stdin().read_line(&mut answer).context("reading the response")?;
     Ok(answer.trim() == "yes")
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_byte_order_mark_is_not_part_of_the_secret() {
-        let text = format!("{}\r\n", pontoon_cluster::new_secret().unwrap());
-        let marked = format!("\u{feff}{text}");
-        let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let arguments = Recover {
-            data_dir: PathBuf::new(),
-            secret_file: Some(file.path().to_owned()),
-            config_file: None,
-            yes: false,
-        };
-        for bytes in [marked.into_bytes(), wide] {
-            std::fs::write(file.path(), bytes).unwrap();
-            assert_eq!(arguments.secrets().unwrap(), [text.as_str()]);
-        }
-    }
-}

@@ -43,3 +43,22 @@ pub(super) fn cluster_options(
     let arguments = Vec::from_iter(file.map(|file| format!("--configFile={}", file.display())));
     Ok(super::load(&arguments)?.startup.cluster)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_byte_order_mark_is_not_part_of_the_secret() {
+        let text = format!("{}\r\n", pontoon_cluster::new_secret().unwrap());
+        let marked = format!("\u{feff}{text}");
+        let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let arguments =
+            SecretSource { secret_file: Some(file.path().to_owned()), config_file: None };
+        for bytes in [marked.into_bytes(), wide] {
+            std::fs::write(file.path(), bytes).unwrap();
+            assert_eq!(arguments.read().unwrap(), [text.as_str()]);
+        }
+    }
+}
