@@ -136,12 +136,12 @@ def handwritten_founder_loses_data(world: World, victim: Host) -> None:
     victim.lose_data()
     victim.is_visited = False
     victim.launch()
-    victim.wait_message("replace `cluster.initialPeers` by `join.*empty its data directory")
+    victim.wait_message("replace `cluster.initialPeers` by `join.*`cluster.advertise`.*empty its data directory")
     victim.wait_unready()
     victim.lose_data()
     victim.is_visited = True
     member = f"{world.other(victim).private}:7300"
-    victim.configure("cluster", initialPeers=None, join=[member])
+    victim.configure("cluster", initialPeers=None, join=[member], advertise=f"{victim.private}:7300")
     victim.start()
 
 
