@@ -78,12 +78,23 @@ fn skews_ms(ahead: Vec<i64>, own_counts: bool, majority: usize) -> (i64, i64) {
     (verdict.skew_ms(), of_stamp)
 }
 
+/// Whether a majority of the voters agrees on some time.
+fn is_agreed(mut ahead: Vec<i64>, own_counts: bool, majority: usize) -> bool {
+    ahead.extend(own_counts.then_some(0));
+    let agreeing = |with: i64| {
+        ahead.iter().filter(move |other| other.abs_diff(with) <= TOLERANCE_MS.unsigned_abs())
+    };
+    ahead.iter().any(|with| agreeing(*with).count() >= majority)
+}
+
 /// In milliseconds since 1970.
 pub(crate) struct Times {
     /// The time that the cluster goes by.
     pub(crate) wall_ms: u64,
     /// The time for a stamp, which can never be taken back.
     pub(crate) stamp_ms: u64,
+    /// A majority of the voters agrees on `wall_ms`.
+    pub(crate) is_agreed: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -198,7 +209,8 @@ impl PeerClocks {
         let own_ms = self.host.wall_clock_ms();
         let (skew_ms, stamp_skew_ms) = self.compare(own_ms, skews_ms);
         let corrected = |skew_ms: i64| own_ms.saturating_add_signed(skew_ms.saturating_neg());
-        Times { wall_ms: corrected(skew_ms), stamp_ms: corrected(stamp_skew_ms) }
+        let is_agreed = self.compare(own_ms, is_agreed);
+        Times { wall_ms: corrected(skew_ms), stamp_ms: corrected(stamp_skew_ms), is_agreed }
     }
 }
 

@@ -274,7 +274,9 @@ impl Proposals {
         let stamp = self.stamps.lock().next(times.stamp_ms, Instant::now(), applied_ms);
         message.stamp_ms = stamp.ms;
         message.passed_ms = Some(stamp.passed_ms);
-        message.wall_ms = Some(times.wall_ms);
+        // Only a majority may turn the time back: records that a slow clock has dated would expire too soon.
+        message.wall_ms =
+            Some(if times.is_agreed { times.wall_ms } else { times.wall_ms.max(stamp.ms) });
         message.nonce = self.host.random();
         message.skip_id = self.skip_id();
         let proposal = Encoded(Bytes::from(message.encode_to_vec()));
