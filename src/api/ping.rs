@@ -87,7 +87,10 @@ impl Readiness {
     fn check_standing(&self, cluster: &Cluster, now: &InForce) -> Result<(), Cow<'static, str>> {
         match &*cluster.standing().borrow() {
             Standing::Removed => Err("removed from the cluster: it receives no updates".into()),
-            Standing::Outside(reason) if now.sources.is_empty() => {
+            // The copy of a running peer has routes, but no leader ever brings them up to date.
+            Standing::Outside(reason)
+                if now.sources.is_empty() || cluster.start_state() == Start::Alone =>
+            {
                 Err(format!("not in a cluster yet: {reason}").into())
             }
             Standing::Returning(reason) => {

@@ -355,7 +355,7 @@ mod tests {
         let terms = Terms { id: 1, expires: 100, uses: 2 };
         let after = |names: &[&str], now| {
             let names = names.iter().map(|name| (*name).to_owned()).collect();
-            check(&terms, &Uses { expires: 100, names }, now)
+            check(&terms, &Uses { expires: 100, names, ..Uses::default() }, now)
         };
         assert_eq!(after(&["a"], 99), Ok(()));
         assert!(after(&["a"], 100).unwrap_err().contains("has expired"));
