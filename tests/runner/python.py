@@ -41,6 +41,7 @@ WITH_PROGRAMS = {
     "edge::logins::Logins::a_peer_with_a_wrong_clock": Requirements(),  # faketime
     "edge::purges::Three::a_peer_with_a_wrong_clock": Requirements(),  # faketime
     "edge::real_logins::": Requirements(),
+    "providers::authority::": Requirements(),  # pebble
 }
 
 
