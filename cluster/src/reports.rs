@@ -259,6 +259,7 @@ impl Reports {
         if peer == self.identity.id {
             return;
         }
+        self.links.note_return(peer, &report.address);
         let at = Instant::now();
         let mut seen = self.seen.lock();
         let before = seen.remove(&peer);

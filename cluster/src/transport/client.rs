@@ -207,6 +207,11 @@ impl Links {
         self.noted.lock().insert(id, (member.address.clone(), address.to_owned()));
     }
 
+    /// Forgets the new address of a member that is at `address` again, where the membership has it.
+    pub(crate) fn note_return(&self, id: u64, address: &str) {
+        self.noted.lock().retain(|member, (stored, _)| *member != id || stored != address);
+    }
+
     /// Lets go of the ways to peers that are no members any more.
     pub(crate) fn keep(&self, member: impl Fn(u64) -> bool) {
         self.kept.lock().retain(|(_, id), _| member(*id));

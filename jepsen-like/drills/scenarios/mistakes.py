@@ -174,3 +174,7 @@ def advertised_address_is_wrong(world: World, victim: Host) -> None:
     victim.wait_message("Check `cluster.advertise`")
     victim.configure("cluster", advertise=f"{victim.private}:7300", address=None)
     victim.restart()
+    # The followers have noted the wrong address too, and must call the right one again.
+    world.elect(victim)
+    for host in world.hosts:
+        world.edit("api", at=[host])
