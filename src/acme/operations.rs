@@ -1,6 +1,6 @@
 //! Revocations and account key rollovers. Any peer records one; the leader carries it out and records the result.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use instant_acme::RevocationReason;
 use pontoon_base::clock;
+use pontoon_state::Revision;
 use pontoon_state::records::{Kind, Records, Write};
 use serde::{Deserialize, Serialize};
 use tracing::{error, info};
@@ -79,16 +80,18 @@ impl Operation {
     }
 }
 
-/// The keys of the certificates whose revocation was requested.
-pub fn revoked(records: &Records) -> BTreeSet<String> {
-    let values = records.of(Kind::AcmeOperations).records().values();
-    let operations =
-        values.filter_map(|record| serde_json::from_slice::<Operation>(&record.value).ok());
-    let key = |Operation { resolver, action, .. }| match action {
-        Action::Revoke { id, .. } => Some(state::key_of(&resolver, &id)),
-        Action::RollKey => None,
-    };
-    operations.filter_map(key).collect()
+/// The keys of the certificates whose revocation was requested, each with the revision of the latest request or result.
+pub fn revoked(records: &Records) -> BTreeMap<String, Revision> {
+    let mut revoked = BTreeMap::new();
+    for record in records.of(Kind::AcmeOperations).records().values() {
+        if let Ok(Operation { resolver, action: Action::Revoke { id, .. }, .. }) =
+            serde_json::from_slice(&record.value)
+        {
+            let latest = revoked.entry(state::key_of(&resolver, &id)).or_default();
+            *latest = record.revision.max(*latest);
+        }
+    }
+    revoked
 }
 
 /// Those without a result.

@@ -10,7 +10,7 @@ use pontoon_acme::{operations, state as acme};
 use pontoon_cluster::records::{Kind, Records};
 use pontoon_cluster::{
     API_TOKENS, CLIENT_KEYS, Document, Documents, Expected, Invitation, MEMBERS, RETIRED, Restore,
-    RestorePolicy, SERVER_STATES, Value, is_internal,
+    RestorePolicy, Revision, SERVER_STATES, Value, is_internal,
 };
 use pontoon_control::{maintenance, orphaned_documents};
 
@@ -30,12 +30,19 @@ pub(crate) struct Merge {
     /// The cluster may descend from the backup.
     is_descendant: bool,
     records: Arc<Records>,
-    revoked_certificates: BTreeSet<String>,
+    revoked_certificates: BTreeMap<String, Revision>,
 }
 
 impl Merge {
     pub(crate) fn new(is_descendant: bool, records: Arc<Records>) -> Self {
         Self { is_descendant, revoked_certificates: operations::revoked(&records), records }
+    }
+
+    /// A certificate of the backup that was stored after a revocation is the successor of the revoked one.
+    pub(crate) fn note_certificate(&mut self, key: &str, stored: Revision) {
+        if self.revoked_certificates.get(key).is_some_and(|revoked| *revoked < stored) {
+            self.revoked_certificates.remove(key);
+        }
     }
 
     fn source(&self, name: &str, current: Option<&Arc<Document>>, is_saved: bool) -> Source {
@@ -75,7 +82,7 @@ impl Merge {
 impl RestorePolicy for Merge {
     fn admits(&self, kind: Kind, key: &str) -> bool {
         match kind {
-            Kind::Certificates | Kind::Orders => !self.revoked_certificates.contains(key),
+            Kind::Certificates | Kind::Orders => !self.revoked_certificates.contains_key(key),
             Kind::Chains | Kind::AiUsage | Kind::Bans => true,
             Kind::AllowedNames | Kind::RequestedNames | Kind::AcmeOperations | Kind::Decisions => {
                 !self.is_descendant
@@ -141,8 +148,8 @@ fn union(
 #[cfg(test)]
 mod tests {
     use pontoon_acme::operations::{Action, Operation};
+    use pontoon_cluster::Entry;
     use pontoon_cluster::records::Record;
-    use pontoon_cluster::{Entry, Revision};
 
     use super::*;
 

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Seek as _};
 
 use pontoon_cluster::backup::{self, Backup};
+use pontoon_cluster::records::Kind;
 use pontoon_cluster::{
     Applied, Cluster, Documents, RestoreAuthor, RestorePolicy as _, SERVER_STATES, is_internal,
 };
@@ -74,12 +75,15 @@ fn reopen(file: &File) -> io::Result<File> {
 
 fn compare(cluster: &Cluster, source: File) -> Result<Restoration, Error> {
     let (backup, batches) = cluster.open_backup(source)?;
-    let merge =
+    let mut merge =
         Merge::new(cluster.may_descend_from(backup.state.revision), cluster.replica().records());
     let mut preview = Preview { backup: Summary::new(&backup), ..Preview::default() };
     for batch in batches {
         let (kind, records) = batch?;
         count(&mut preview.backup.records, kind, records.len());
+        for (key, record) in records.iter().filter(|_| kind == Kind::Certificates) {
+            merge.note_certificate(key, record.revision);
+        }
         let missing = cluster.missing_records(kind, records);
         let admitted = missing.iter().filter(|write| merge.admits(kind, &write.key)).count();
         count(&mut preview.restored_records, kind, admitted);

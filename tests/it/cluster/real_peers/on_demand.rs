@@ -175,15 +175,22 @@ async fn an_allowed_name_has_a_state_and_its_certificate_can_be_revoked_and_dele
     assert!(pebble.log().contains("POST /rollover-account-key"));
     run(&["revoke", "a.test", "--reason", "superseded"]).await;
     assert_eq!(pebble.status_of(&first).await, "Revoked");
-    eventually("its successor", || async { leaf("a.test").await.filter(|it| *it != first) }).await;
+    let successor =
+        eventually("its successor", || async { leaf("a.test").await.filter(|it| *it != first) })
+            .await;
     assert_eq!(pebble.accounts(), 1, "the account continues with its new key");
 
+    let later = format!("{backup}-later");
+    text(&peers.cli(0, &["cluster", "backup", &later]).await);
     run(&["disallow", "le", "a.test"]).await;
     assert!(leaf("a.test").await.is_some(), "a stored certificate is served without asking");
     run(&["delete", "a.test"]).await;
     eventually("no certificate", || async { leaf("a.test").await.is_none().then_some(()) }).await;
-    text(&peers.cli(0, &["cluster", "restore", "--force", &backup]).await);
-    eventually("the restored one", || async { leaf("a.test").await.filter(|it| *it == first) })
+    let restored = text(&peers.cli(0, &["cluster", "restore", "--force", &backup]).await);
+    assert!(restored.contains("stays revoked: certificates: 1"), "{restored}");
+    assert!(leaf("a.test").await.is_none());
+    text(&peers.cli(0, &["cluster", "restore", "--force", &later]).await);
+    eventually("the restored one", || async { leaf("a.test").await.filter(|it| *it == successor) })
         .await;
-    assert_eq!(state(&peers, 1, "a.test").await["listed"], true);
+    assert_eq!(state(&peers, 1, "a.test").await["listed"], false);
 }
