@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::peers::{exchange, token};
-use crate::support::running::{Answer, Running, eventually, get, within};
+use crate::support::running::{Answer, Running, eventually, free_address, get, within};
 
 /// For compiling large expressions in a debug build, and for a retry.
 const LONG: Duration = Duration::from_mins(3);
@@ -26,7 +26,8 @@ entryPoints: {{web: {{address: '127.0.0.1:0'}}, traefik: {{address: '127.0.0.1:0
 api: {{insecure: true, writable: true, tokenFile: tokens}}
 ping: {{}}
 providers: {{providersThrottleDuration: 20ms, file: {{directory: dynamic}}, rest: {{insecure: true}}}}
-cluster: {{dataDir: data}}
+cluster:
+  dataDir: data
 {plan}
 "
         );
@@ -204,7 +205,13 @@ async fn after_an_unrelated_kill_the_change_applies_by_itself() {
 
 #[tokio::test]
 async fn a_slow_compilation_does_not_block_the_start() {
-    let peer = Peer::start("plan: {startupTimeout: 1ms}", &routes("/first", 20)).await;
+    // Without a peer port, it would wait two seconds for its plan before it accepts connections.
+    let (secret, address) = (pontoon_cluster::new_secret().unwrap(), free_address());
+    let cluster =
+        format!("  name: one\n  secret: '{secret}'\n  initialPeers: {{one: '{address}'}}");
+    let peer =
+        Peer::start(&format!("{cluster}\nplan: {{startupTimeout: 1ms}}"), &routes("/first", 60))
+            .await;
     // A commit is marked on disk with the next write at the latest.
     assert_eq!(peer.put("/api/config", &routes("/next", 0)).await.status, 200);
     let peer = peer.crash().await;

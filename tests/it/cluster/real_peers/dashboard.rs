@@ -302,7 +302,7 @@ async fn what_other_peers_see_is_shown() {
         std::fs::write(peers.home(peer).join("dynamic/tls.yml"), options).unwrap();
     };
     write(1);
-    page.shows(".problems", "has different files than the leader").await;
+    page.shows(".problems", "differ from the active configuration").await;
     write(0);
     write(2);
     page.shows("main", "Nothing is wrong").await;
