@@ -82,9 +82,9 @@ impl Inspect {
             File::open(&self.file).with_context(|| format!("reading {}", self.file.display()))?;
         let summary = Summary::read(&self.secret.read()?, file)?;
         if self.json {
-            print(&json!(summary))
+            print(&json!(summary));
         } else {
-            print_summary(&summary)
+            print_summary(&summary);
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Args;
+use pontoon_acme::options::Acme;
 use pontoon_cluster::{AdmissionError, Invitation};
 use pontoon_config::node::Format;
 use pontoon_control::admission::{Application, Cancellation, Setup};
@@ -179,7 +180,11 @@ fn files(
         .fold(setup.startup.text.clone(), |text, (old, new)| replace_value(&text, old, new));
     let mut cluster = shared_options(&theirs);
     let public = public_addresses(&theirs, arguments)?;
-    cluster.extend((!public.is_empty()).then(|| ("publicAddresses".to_owned(), json!(public))));
+    if public.is_empty() {
+        cluster.remove("dns");
+    } else {
+        cluster.insert("publicAddresses".to_owned(), json!(public));
+    }
     cluster.extend(arguments.learner.then(|| ("learner".to_owned(), json!(true))));
     if let Some(address) = cluster.get_mut("dns").and_then(|dns| dns.get_mut("address")) {
         move_dns_address(address, &public);
@@ -214,13 +219,18 @@ fn public_addresses(theirs: &Startup, arguments: &Arguments) -> anyhow::Result<V
         cluster.public_addresses.iter().filter_map(|text| source_for(text.parse().ok()?)).collect();
     found.sort_unstable();
     found.dedup();
+    let mut resolvers = theirs.certificates_resolvers.values().flat_map(|resolver| &resolver.acme);
     anyhow::ensure!(
-        !found.is_empty(),
+        !found.is_empty() || !resolvers.any(Acme::uses_own_dns),
         "`cluster.dns` needs the address at which clients reach this machine: pass --public-address"
     );
-    output::line(&format!(
-        "DNS will name this peer by {found:?}; correct `cluster.publicAddresses` if clients reach it elsewhere."
-    ));
+    output::line(&if found.is_empty() {
+        "This machine's public address is unknown: add `cluster.publicAddresses` and `cluster.dns` yourself.".to_owned()
+    } else {
+        format!(
+            "DNS will name this peer by {found:?}; correct `cluster.publicAddresses` if clients reach it elsewhere."
+        )
+    });
     Ok(found)
 }
 
