@@ -33,7 +33,7 @@ pub(crate) struct Brake {
 struct Hold {
     missing: Missing,
     deadline: Instant,
-    /// The same time, since 1970.
+    /// The deadline as a time since 1970.
     until: Duration,
 }
 

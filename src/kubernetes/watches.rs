@@ -135,7 +135,7 @@ impl Watches {
             return std::future::pending().await;
         };
         let (has_failed, is_listed) = (seen.is_err(), matches!(seen, Ok(Event::InitDone)));
-        let changed = self.take((number, seen), objects);
+        let changed = self.take(number, seen, objects);
         let Some(watch) = self.kinds.get_mut(number) else { return changed };
         watch.is_open &= !has_failed;
         if has_failed && !watch.works() {
@@ -146,7 +146,12 @@ impl Watches {
         changed
     }
 
-    fn take(&mut self, (number, seen): Seen, objects: &mut Objects) -> bool {
+    fn take(
+        &mut self,
+        number: usize,
+        seen: Result<Event, watcher::Error>,
+        objects: &mut Objects,
+    ) -> bool {
         let Some(kind) = self.kinds.get(number).map(|watch| watch.watched.kind) else {
             return false;
         };

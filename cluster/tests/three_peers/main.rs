@@ -477,8 +477,10 @@ async fn copies_that_elect_their_leader_of_that_term_again_are_told_from_the_ori
     for cluster in clusters.into_iter().rev() {
         cluster.shutdown().await;
     }
+    // A restarted follower grants no vote for one election timeout, and campaigns only after half of another.
     let patient = async |name| {
-        started(Options { election_timeout: Some(2 * LIMIT), ..peers.options(name) }).await
+        let timeout = if name == "two" { Duration::from_secs(4) } else { 2 * LIMIT };
+        started(Options { election_timeout: Some(timeout), ..peers.options(name) }).await
     };
     let old = |name| peers.data_dir(&format!("old-{name}"));
     for name in ["one", "two"] {
