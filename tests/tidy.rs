@@ -76,37 +76,60 @@ const HOMES: &[(&str, &[&str])] = &[
     ),
     ("sled", &["cluster/src/store"]),
     ("tonic", &["cluster/src/transport", "cluster/src/codec.rs"]),
-    ("hyper", &["src/http", "src/upstream", "src/entrypoint"]),
-    ("hyper_util", &["src/http", "src/upstream", "src/entrypoint", "cluster/src/transport"]),
-    ("quinn", &["src/http/h3", "src/entrypoint"]),
-    ("quinn_proto", &["src/tls/quic.rs"]),
-    ("prometheus", &["src/observe"]),
-    ("hickory_resolver", &["src/entrypoint/host_resolver.rs", "src/acme/dns", "src/tls/proof.rs"]),
-    ("hickory_proto", &["src/presence/dns"]),
-    ("dns_update", &["src/acme/dns"]),
-    ("instant_acme", &["src/acme"]),
-    ("x509_ocsp", &["src/tls/ocsp.rs", "src/tls/ocsp"]),
+    ("hyper", &["src/protocols/http", "src/protocols/upstream", "src/data-plane/entrypoint"]),
+    (
+        "hyper_util",
+        &[
+            "src/protocols/http",
+            "src/protocols/upstream",
+            "src/data-plane/entrypoint",
+            "cluster/src/transport",
+        ],
+    ),
+    ("quinn", &["src/protocols/http/h3", "src/data-plane/entrypoint"]),
+    ("quinn_proto", &["src/protocols/tls/quic.rs"]),
+    ("prometheus", &["src/protocols/observe"]),
+    (
+        "hickory_resolver",
+        &[
+            "src/data-plane/entrypoint/host_resolver.rs",
+            "src/configuration/acme/dns",
+            "src/protocols/tls/proof.rs",
+        ],
+    ),
+    ("hickory_proto", &["src/features/presence/dns"]),
+    ("dns_update", &["src/configuration/acme/dns"]),
+    ("instant_acme", &["src/configuration/acme"]),
+    ("x509_ocsp", &["src/protocols/tls/ocsp.rs", "src/protocols/tls/ocsp"]),
     ("clap", &["src/cli", "jepsen-like/src/main.rs"]),
-    ("opentelemetry_proto", &["src/observe"]),
-    ("prost", &["src/observe", "src/upstream/spiffe", "src/provider/kv", "cluster"]),
+    ("opentelemetry_proto", &["src/protocols/observe"]),
+    (
+        "prost",
+        &[
+            "src/protocols/observe",
+            "src/protocols/upstream/spiffe",
+            "src/configuration/provider/kv",
+            "cluster",
+        ],
+    ),
     (
         "flate2",
         &[
-            "src/ai/encoding.rs",
-            "src/plugins/archive.rs",
-            "src/middleware/compress",
+            "src/features/ai/encoding.rs",
+            "src/features/plugins/archive.rs",
+            "src/routing/middleware/compress",
             "src/api/support.rs",
-            "src/observe",
-            "src/upstream",
+            "src/protocols/observe",
+            "src/protocols/upstream",
         ],
     ),
     ("tikv_jemalloc_sys", &["src/app/allocator.rs"]),
-    ("ldap3", &["src/login/ldap"]),
-    ("quick_cache", &["src/cache/store.rs"]),
-    ("maxminddb", &["src/plugins/geo.rs"]),
-    ("wasmtime", &["src/plugins/host"]),
-    ("brotli", &["src/middleware/compress"]),
-    ("zstd", &["src/ai/encoding.rs", "src/middleware/compress"]),
+    ("ldap3", &["src/features/login/ldap"]),
+    ("quick_cache", &["src/features/cache/store.rs"]),
+    ("maxminddb", &["src/features/plugins/geo.rs"]),
+    ("wasmtime", &["src/features/plugins/host"]),
+    ("brotli", &["src/routing/middleware/compress"]),
+    ("zstd", &["src/features/ai/encoding.rs", "src/routing/middleware/compress"]),
 ];
 
 fn root() -> PathBuf {
@@ -256,8 +279,8 @@ fn no_comment_begins_with_the_same() {
 #[test]
 fn every_middleware_and_matcher_is_registered() {
     for (folder, registry) in [
-        ("src/middleware", "src/middleware/lib.rs"),
-        ("src/router/matcher", "src/router/matcher/mod.rs"),
+        ("src/routing/middleware", "src/routing/middleware/lib.rs"),
+        ("src/routing/router/matcher", "src/routing/router/matcher/mod.rs"),
     ] {
         let listed = fs::read_to_string(root().join(registry)).unwrap();
         for entry in fs::read_dir(root().join(folder)).unwrap() {

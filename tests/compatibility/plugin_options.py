@@ -108,7 +108,7 @@ SAMPLES: dict[str, list[object]] = {
     r"default_cache_control": ["max-age=60"],
     r"maxDistance": [0.1],
 }
-# The struct that a function of src/adapters reads, where that is not `Options`.
+# The struct that a function of src/features/adapters reads, where that is not `Options`.
 STRUCTS = {
     "cloudflare_warp": "Warp",
     "cloudflare_only": "CloudflareOnly",
@@ -126,11 +126,11 @@ def schemas(read: Read) -> Iterator[tuple[list[str], Schema]]:
         section = reference.split(f"\n## plugin {names.split()[0]}\n")[1].split("\n## ")[0]
         yield names.split(), table_schema(section)
     modules: dict[tuple[str, str], list[str]] = {}
-    for module, file, function in re.findall(r'\("(\S+/\S+)", \w+, (\w+)::(\w+)\)', read("src/adapters/lib.rs")):
+    for module, file, function in re.findall(r'\("(\S+/\S+)", \w+, (\w+)::(\w+)\)', read("src/features/adapters/lib.rs")):
         modules.setdefault((file, function), []).append(module)
     for (file, function), names in modules.items():
-        source = read(f"src/adapters/{'crowdsec/options' if file == 'crowdsec' else file}.rs")
-        yield names, rust_schema(source + read("src/middleware/rewrite_body.rs"), STRUCTS.get(function, "Options"))
+        source = read(f"src/features/adapters/{'crowdsec/options' if file == 'crowdsec' else file}.rs")
+        yield names, rust_schema(source + read("src/routing/middleware/rewrite_body.rs"), STRUCTS.get(function, "Options"))
 
 
 def table_schema(section: str) -> Schema:

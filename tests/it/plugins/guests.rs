@@ -1,6 +1,6 @@
 //! Guests from a few lines of WebAssembly text, installed as local plugins.
 
-#[path = "../../../src/plugins/host/tests/host/text.rs"]
+#[path = "../../../src/features/plugins/host/tests/host/text.rs"]
 mod text;
 
 use std::path::Path;

@@ -400,8 +400,8 @@ fn definitions() -> String {
 
 #[test]
 fn definitions_are_those_of_the_types() {
-    let path =
-        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/kubernetes/crds.yaml");
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../../deploy/kubernetes/crds.yaml");
     let text = definitions();
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &text).unwrap();

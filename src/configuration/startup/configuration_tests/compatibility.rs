@@ -108,7 +108,7 @@ fn states() -> Vec<(String, &'static str)> {
 #[test]
 fn the_list_of_options_is_current() {
     let mut text = String::from(
-        "# All options and what becomes of them, made by src/startup/configuration_tests/compatibility.rs.\n",
+        "# All options and what becomes of them, made by src/configuration/startup/configuration_tests/compatibility.rs.\n",
     );
     for (key, state) in states() {
         writeln!(text, "{key}\t{state}").unwrap();

@@ -589,7 +589,7 @@ proptest! {
 
 #[test]
 fn the_flags_of_the_kubernetes_manifest_are_understood() {
-    let manifest = include_str!("../../deploy/kubernetes/pontoon.yaml");
+    let manifest = include_str!("../../../deploy/kubernetes/pontoon.yaml");
     let flags = manifest.lines().filter_map(|line| line.trim().strip_prefix("- --"));
     let flags: Vec<String> =
         flags.map(|flag| format!("--{}", flag.replace("$(POD_NAME)", "pontoon-1"))).collect();

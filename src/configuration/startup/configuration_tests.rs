@@ -14,7 +14,7 @@ use super::{Inputs, Startup};
 use crate as startup;
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).unwrap()
 }
 
 fn read(path: &Path) -> String {

@@ -502,7 +502,7 @@ mod tests {
     /// With `UPDATE=1` the page is made anew.
     #[test]
     fn the_page_has_the_table_that_the_program_makes() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/DNS01.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/DNS01.md");
         let page = std::fs::read_to_string(path).unwrap();
         let (start, rest) = page.split_once("| code | needs |\n").expect("a table");
         let end =
