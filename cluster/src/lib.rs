@@ -63,6 +63,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub use pontoon_state::command::{
@@ -176,6 +177,8 @@ struct Inner {
     keyring: Arc<Keyring>,
     door: Arc<transport::admission::Door>,
     runtime: Mutex<Option<Runtime>>,
+    /// The task that holds the peer port.
+    acceptor: Mutex<Option<JoinHandle<()>>>,
     handle: Handle,
     stop: CancellationToken,
 }
@@ -482,7 +485,11 @@ impl Cluster {
             self.0.stop.cancel();
             let core = Arc::clone(&self.0.core);
             let close = move || inner.backend.close();
+            let acceptor = self.0.acceptor.lock().take();
             let stop = async move {
+                if let Some(acceptor) = acceptor {
+                    drop(acceptor.await);
+                }
                 if core.base.log.has_trouble() {
                     // What waits for room would wait for ever.
                     drop(core.base.host.run(Work::Compute, close.clone()).await);

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy};
-use parking_lot::Mutex;
 use pontoon_state::known_fault::{self, KnownFault};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
@@ -206,14 +205,18 @@ async fn run_on_system(options: Options, stop: CancellationToken) -> Result<Inne
     }
     let counters = Arc::new(Counters::default());
     let refusals = Arc::new(Refusals::new(Arc::clone(&counters)));
+    let (incoming, acceptor) =
+        sockets::incoming(listener, tls.clone(), Arc::clone(&refusals), stop.clone());
     let platform = Platform {
         host: Arc::new(System),
         backend: Arc::new(disk),
-        incoming: sockets::incoming(listener, tls.clone(), Arc::clone(&refusals), stop.clone()),
+        incoming,
         dialer: Arc::new(tls),
     };
-    run(options, platform, Opened { identity, keyring, counters, refusals, read_only, door, stop })
-        .await
+    let opened = Opened { identity, keyring, counters, refusals, read_only, door, stop };
+    let inner = run(options, platform, opened).await?;
+    *inner.acceptor.lock() = Some(acceptor);
+    Ok(inner)
 }
 
 fn timing(options: &Options) -> Timing {
@@ -277,7 +280,8 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     for task in tasks(&core, clock, &stop).into_iter().chain([serving]) {
         handle.spawn(stop.clone().run_until_cancelled_owned(task));
     }
-    Ok(Inner { core, backend, keyring, door, runtime: Mutex::default(), handle, stop })
+    let (runtime, acceptor) = Default::default();
+    Ok(Inner { core, backend, keyring, door, runtime, acceptor, handle, stop })
 }
 
 /// What runs until the peer stops.

@@ -15,7 +15,7 @@ use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
@@ -163,16 +163,17 @@ async fn accept(
     }
 }
 
-/// The connections that have passed the handshake, until `stop`.
+/// The connections that have passed the handshake, until `stop`, and the task that holds the port.
 pub(crate) fn incoming(
     listener: TcpListener,
     tls: Tls,
     refusals: Arc<Refusals>,
     stop: CancellationToken,
-) -> BoxStream<'static, Box<dyn Connection>> {
+) -> (BoxStream<'static, Box<dyn Connection>>, JoinHandle<()>) {
     let (secured, mut waiting) = mpsc::channel(HANDSHAKES_MAX);
-    tokio::runtime::Handle::current().spawn(accept(listener, tls, secured, refusals, stop));
-    futures_util::stream::poll_fn(move |context| waiting.poll_recv(context)).boxed()
+    let acceptor =
+        tokio::runtime::Handle::current().spawn(accept(listener, tls, secured, refusals, stop));
+    (futures_util::stream::poll_fn(move |context| waiting.poll_recv(context)).boxed(), acceptor)
 }
 
 impl Dialer for Tls {

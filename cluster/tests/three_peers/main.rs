@@ -361,7 +361,8 @@ async fn who_has_another_secret_is_refused_and_counted() {
     let peers = Peers::new();
     let clusters = peers.start_all().await;
     clusters[0].report(|report| report.ready = true);
-    stored(&clusters[0], "a", "b").await;
+    // A write through another peer could return before this one has stored anything that is encrypted.
+    stored(&clusters[2], "a", "b").await;
     clusters[2].shutdown().await;
 
     let mut options = peers.options("three");
@@ -378,7 +379,8 @@ async fn who_has_another_secret_is_refused_and_counted() {
 
     let mut options = peers.options("three");
     options.secrets = vec![new_secret().unwrap()];
-    assert!(matches!(Cluster::start(options).await, Err(Error::Store(_))));
+    let error = Cluster::start(options).await.err();
+    assert!(matches!(error, Some(Error::Store(_))), "{error:?}");
 
     let status = clusters[1].status();
     assert_eq!(status.peers.len(), 3);
