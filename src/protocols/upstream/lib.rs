@@ -1,6 +1,5 @@
 //! The client side of the proxy: connector, pool, transport options, exchange, tunnel.
 
-pub mod aws;
 mod connector;
 mod empty_body;
 mod exchange;
@@ -17,7 +16,6 @@ mod outgoing;
 mod outlet;
 mod pinned;
 mod pool;
-pub mod redis;
 pub mod relay;
 mod short_rsa_keys;
 mod spiffe;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use dns_update::DnsUpdater;
 use dns_update::providers::lightsail::LightsailConfig;
 use http::{HeaderMap, Method};
+use pontoon_aws::{Call, Credentials, Keys, Role, Service};
 use pontoon_config::value::Secret;
-use pontoon_upstream::aws::{Call, Credentials, Keys, Role, Service};
 use quick_xml::escape::escape;
 
 use super::api::{escaped, form};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use pontoon_upstream::aws::{self, Credentials, Keys, Service};
+use pontoon_aws::{self as aws, Credentials, Keys, Service};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

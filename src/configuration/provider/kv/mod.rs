@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
-use pontoon_upstream::redis::Error as RedisError;
+use pontoon_redis::Error as RedisError;
 use tokio_util::sync::CancellationToken;
 
 use super::follow::{Feed, Pace, Source, follow};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::select_ok;
 use pontoon_config::value::ClientTls;
-use pontoon_upstream::redis::{Line, RedisOptions, Reply};
+use pontoon_redis::{Line, RedisOptions, Reply};
 use pontoon_upstream::{Certificate, Options, host_and_port};
 use tokio::time::{Instant, timeout_at};
 use tracing::info;

@@ -8,10 +8,10 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use pontoon_ai_formats::json::Members;
 use pontoon_ai_formats::{AmazonEvents, Failure, Format, sse};
+use pontoon_aws::{self as aws, Credentials};
 use pontoon_base::log_throttle;
 use pontoon_http::{Body, Response};
 use pontoon_service::ai;
-use pontoon_upstream::aws::{self, Credentials};
 use serde_json::{Value, json};
 use tracing::error;
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use pontoon_base::hex;
 use pontoon_config::value;
+use pontoon_redis::{Redis, RedisOptions, Reply, Script};
 use pontoon_replica::limits::Rate;
 use pontoon_upstream as upstream;
-use pontoon_upstream::redis::{Redis, RedisOptions, Reply, Script};
 use sha2::{Digest, Sha256};
 use tracing::{info, warn};
 

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_upstream::{BuildError, Options, StreamTransport};
 
 pub use self::line::Line;
 
@@ -27,7 +28,6 @@ use pontoon_base::{cores, hex};
 
 use self::reply::put_command;
 use self::slot::Redirect;
-use super::{BuildError, Options, StreamTransport};
 
 /// Redirects that one command follows.
 const REDIRECTS_MAX: usize = 4;

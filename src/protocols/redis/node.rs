@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::cores;
+use pontoon_upstream::{ServerStream, StreamServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
 use super::reply::{self, REPLY_BYTES_MAX, Reply};
 use super::{Error, Settings};
-use crate::{ServerStream, StreamServer};
 
 /// A connection that was idle for longer is closed, as the client that Traefik uses does.
 const IDLE_MAX: Duration = Duration::from_mins(30);
@@ -110,7 +110,8 @@ impl Node {
         if self.is_short(&state) && !state.filling {
             state.filling = true;
             let (node, cell) = (self.clone(), cell.clone());
-            crate::spawn(async move { node.fill(&cell).await });
+            // The task ends with the core's runtime: shutdown does not wait for it.
+            drop(tokio::runtime::Handle::current().spawn(async move { node.fill(&cell).await }));
         }
         found
     }

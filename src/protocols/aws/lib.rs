@@ -12,9 +12,8 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use pontoon_base::backoff::{Backoff, Jitter};
 use pontoon_base::clock;
 use pontoon_config::value::ClientTls;
+use pontoon_upstream::{FetchError, Server, Transport};
 use time::OffsetDateTime;
-
-use super::{FetchError, Server, Transport};
 
 pub use credentials::{Credentials, region};
 

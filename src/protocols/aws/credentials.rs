@@ -16,6 +16,7 @@ use pontoon_base::clock;
 use pontoon_base::hex;
 use pontoon_config::encoding::{lines_of, read_text};
 use pontoon_config::value::{ClientTls, Secret};
+use pontoon_upstream::{Server, Transport};
 use serde::Deserialize;
 use sha1::{Digest as _, Sha1};
 use time::OffsetDateTime;
@@ -26,7 +27,6 @@ use tokio::sync::Mutex;
 
 use super::profile::{Origin, Profiles, Role, Sso};
 use super::{Error, Keys, Service, endpoint, patiently, variable};
-use crate::{Server, Transport};
 
 /// Longest wait for the machine's own answer: where there is none, nobody answers.
 const MACHINE_TIMEOUT: Duration = Duration::from_secs(2);

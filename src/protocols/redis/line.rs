@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use pontoon_upstream::{BuildError, ServerStream, StreamServer, StreamTransport};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::reply::{self, Reply, put_command};
 use super::{Error, KEEP_ALIVE, RedisOptions, introduction};
-use crate::{BuildError, ServerStream, StreamServer, StreamTransport};
 
 /// Bytes of an answer.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
