@@ -29,16 +29,16 @@ use pontoon_base::cores::Cores;
 use pontoon_base::task::Group;
 use pontoon_compile::{Compiled, Settings};
 use pontoon_control as control;
-use pontoon_control::acme::{Answers, Resolvers};
+use pontoon_control::tls::acme::{Answers, Resolvers};
 use pontoon_control::documents::Store;
-use pontoon_control::follow::{self, Follower};
-use pontoon_control::handover::Dependencies;
-use pontoon_control::leader::{self, Duty};
-use pontoon_control::members::Members;
-use pontoon_control::metrics::Numbers;
-use pontoon_control::ocsp::Stapler;
-use pontoon_control::orphaned_documents::{self, Leftovers};
-use pontoon_control::tickets;
+use pontoon_control::plan::follow::{self, Follower};
+use pontoon_control::leadership::handover::Dependencies;
+use pontoon_control::leadership::leader::{self, Duty};
+use pontoon_control::membership::members::Members;
+use pontoon_control::monitoring::metrics::Numbers;
+use pontoon_control::tls::ocsp::Stapler;
+use pontoon_control::providers::orphaned_documents::{self, Leftovers};
+use pontoon_control::tls::tickets;
 use pontoon_entrypoint::host_resolver::HostResolver;
 use pontoon_entrypoint::{self as entrypoint, Bound};
 use pontoon_http::SharedHandler;
@@ -170,7 +170,7 @@ async fn serve(
     services.extend(rest(&startup, &store, &view).map(|it| ("rest@internal".to_owned(), it)));
     let challenges = challenges(&startup, &mut services);
     let settings = settings::settings_with(&startup, services, &extensions)?;
-    let issued = Some(control::acme::served(&store, resolvers.as_deref()));
+    let issued = Some(control::tls::acme::served(&store, resolvers.as_deref()));
     let settings = Arc::new(Settings { limits, issued, ..settings });
     connect(&observers, &plane, &settings, resolvers.as_ref());
     start_observers(&observers, log, &view, &tasks);
@@ -188,7 +188,7 @@ async fn serve(
     let addresses = addresses(&bound);
     let outputs = follow::Outputs { plan, shown, answers: Answers::new(challenges) };
     share_sessions(&startup, &store, &settings.sessions, &tasks).await;
-    tasks.spawn(control::advice::log(view.clone(), settings.clone(), tasks.stop_token()));
+    tasks.spawn(control::plan::advice::log(view.clone(), settings.clone(), tasks.stop_token()));
     let mut follower = Follower::new(store.clone(), settings, outputs, tasks.clone());
     // What the store holds is served before a leader is known.
     follower.first().await;
@@ -226,7 +226,7 @@ fn start_observers(
 /// Where documents are kept: with `routes`, where those came with the command.
 async fn store(startup: &Startup, routes: Option<&Entries>) -> Result<Store> {
     let store = match &startup.cluster {
-        Some(options) => control::cluster::start(options).await?.into(),
+        Some(options) => control::membership::cluster::start(options).await?.into(),
         None => Store::alone(),
     };
     if let Some(routes) = routes {
@@ -323,7 +323,7 @@ fn start_providers(
     tasks: &Group,
 ) -> Vec<&'static str> {
     let ControlPlane { store, providers: sources, readiness, files, plugins, .. } = plane;
-    let migration = control::acme::Migration(store.clone(), readiness.view.clone());
+    let migration = control::tls::acme::Migration(store.clone(), readiness.view.clone());
     let (mut providers, problems) = providers(startup);
     sources.set(&providers);
     let all_built = problems.is_empty();
@@ -340,10 +340,10 @@ fn start_providers(
         if all_built {
             cluster.report(|report| report.providers = orphaned_documents::told(&providers));
         }
-        tasks.spawn(control::cluster::report(cluster, view, ready, tasks.clone()));
+        tasks.spawn(control::membership::cluster::report(cluster, view, ready, tasks.clone()));
     }
     if let Some(files) = files
-        && let Some(index) = providers.iter().position(|it| it.name() == control::files::PROVIDER)
+        && let Some(index) = providers.iter().position(|it| it.name() == control::providers::files::PROVIDER)
     {
         files.start(providers.remove(index), throttle, tasks);
     }
@@ -481,7 +481,7 @@ pub(crate) fn refusals(startup: &Startup) -> Vec<String> {
         found.push(format!("{:#}", anyhow::Error::from(error)));
     }
     if let Some(cluster) = &startup.cluster
-        && let Err(error) = control::cluster::secrets(cluster)
+        && let Err(error) = control::membership::cluster::secrets(cluster)
     {
         found.push(error.to_string());
     }

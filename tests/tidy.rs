@@ -116,7 +116,7 @@ const HOMES: &[(&str, &[&str])] = &[
         "flate2",
         &[
             "src/features/ai/encoding.rs",
-            "src/features/plugins/archive.rs",
+            "src/control-plane/artifacts/archive.rs",
             "src/routing/middleware/compress",
             "src/api/support.rs",
             "src/protocols/observe",
@@ -126,7 +126,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("tikv_jemalloc_sys", &["src/app/allocator.rs"]),
     ("ldap3", &["src/features/login/ldap"]),
     ("quick_cache", &["src/features/cache/store.rs"]),
-    ("maxminddb", &["src/features/plugins/geo.rs"]),
+    ("maxminddb", &["src/features/geoip/lib.rs"]),
     ("wasmtime", &["src/features/plugins/host"]),
     ("brotli", &["src/routing/middleware/compress"]),
     ("zstd", &["src/features/ai/encoding.rs", "src/routing/middleware/compress"]),

@@ -5,7 +5,7 @@ use std::fs::File;
 use http::{HeaderValue, StatusCode};
 use pontoon_backup::{Backups, Error, Summary};
 use pontoon_cluster::{Applied, RestoreAuthor, RestoreError, is_internal};
-use pontoon_control::orphaned_documents;
+use pontoon_control::providers::orphaned_documents;
 use pontoon_http::Response;
 use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;

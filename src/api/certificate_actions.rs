@@ -10,7 +10,7 @@ use pontoon_acme::state::{self, Place, key_of};
 use pontoon_ai_formats::json::set;
 use pontoon_base::clock;
 use pontoon_cluster::{Reply, Revision};
-use pontoon_control::acme::propose;
+use pontoon_control::tls::acme::propose;
 use pontoon_http::Response;
 use serde_json::{Value, json};
 

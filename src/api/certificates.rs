@@ -284,7 +284,7 @@ pub(super) mod tests {
             let packed = Packed::new(&issued).unwrap();
             batch.certificate(("le".to_owned(), id.to_owned()), issued, packed);
         }
-        pontoon_control::acme::propose(&store, batch.operations(&store.inventory(), None), "")
+        pontoon_control::tls::acme::propose(&store, batch.operations(&store.inventory(), None), "")
             .await
             .unwrap();
         store.inventory()

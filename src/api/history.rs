@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use pontoon_cluster::{Change, Compacted, MEMBERS, PEOPLE, Revision, SERVER_STATES};
-use pontoon_control::members::FIRST_COPY;
+use pontoon_control::membership::members::FIRST_COPY;
 use pontoon_http::Response;
 use serde_json::Value;
 

@@ -6,7 +6,7 @@ use http::{HeaderValue, StatusCode};
 use percent_encoding::percent_decode_str;
 use pontoon_acme::inventory::Inventory;
 use pontoon_compile::Report;
-use pontoon_control::traffic::Rates;
+use pontoon_control::monitoring::traffic::Rates;
 use pontoon_http::Response;
 use pontoon_tls::Pair;
 use serde_json::Value;

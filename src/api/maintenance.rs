@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use http::StatusCode;
 use pontoon_cluster::{Expected, PatchDocument, Reply};
 use pontoon_config::decode::nearest_of;
-use pontoon_control::maintenance::{DOCUMENT, notices};
+use pontoon_control::plan::maintenance::{DOCUMENT, notices};
 use pontoon_http::Response;
 use pontoon_middleware::maintenance::Notice;
 use serde::Deserialize;

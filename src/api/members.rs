@@ -3,7 +3,7 @@
 use http::StatusCode;
 use pontoon_cluster::MemberChange;
 use pontoon_control::documents::PublishError;
-use pontoon_control::files;
+use pontoon_control::providers::files;
 use pontoon_http::Response;
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use pontoon_acme::inventory::Inventory;
 use pontoon_compile::{Status, Streams};
-use pontoon_control::follow::InForce;
+use pontoon_control::plan::follow::InForce;
 use serde_json::{Value, json};
 
 use super::{Facts, certificates};

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use http::StatusCode;
 use pontoon_cluster::{Cluster, Standing, Start};
-use pontoon_control::follow::{InForce, View};
+use pontoon_control::plan::follow::{InForce, View};
 use pontoon_http::{Body, Handler, ProxyError, Request, Response, plain_text};
 
 /// Set once, when shutdown begins.

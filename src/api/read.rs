@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{StatusCode, header};
 use pontoon_ai_formats::json::set;
 use pontoon_cluster::{Cluster, Documents, Revision};
-use pontoon_control::peer_problems::PeerProblem;
+use pontoon_control::membership::peer_problems::PeerProblem;
 use pontoon_http::Response;
 use serde_json::{Value, json};
 

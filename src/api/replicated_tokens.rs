@@ -4,7 +4,7 @@ use http::StatusCode;
 use pontoon_base::clock;
 use pontoon_cluster::{Expected, PatchDocument, Reply, Revision, Standing};
 use pontoon_config::value::Duration;
-use pontoon_control::admission::{TTL_DEFAULT, TTL_MAX, USES_MAX};
+use pontoon_control::membership::admission::{TTL_DEFAULT, TTL_MAX, USES_MAX};
 use pontoon_control::documents::Store;
 use pontoon_http::Response;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use pontoon_control::requests::{Polled, Selection, Served, Watch};
+use pontoon_control::monitoring::requests::{Polled, Selection, Served, Watch};
 use pontoon_http::Response;
 use serde_json::{Value, json};
 use time::OffsetDateTime;

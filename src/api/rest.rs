@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 use pontoon_cluster::Revision;
 use pontoon_config::decode;
 use pontoon_control::documents::{PublishError, Store};
-use pontoon_control::follow::View;
+use pontoon_control::plan::follow::View;
 use pontoon_dynamic::Configuration;
 use pontoon_http::{Handler, ProxyError, Request, Response};
 use tokio::runtime;

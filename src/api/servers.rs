@@ -9,8 +9,8 @@ use pontoon_ai_formats::json::set;
 use pontoon_cluster::{Document, Expected, PatchDocument, Reply, Revision};
 use pontoon_compile::Report;
 use pontoon_control as control;
-use pontoon_control::failing::{Culprit, Report as Failure, Reports};
-use pontoon_control::servers::{DOCUMENT, Decision, decisions, key};
+use pontoon_control::monitoring::failing::{Culprit, Report as Failure, Reports};
+use pontoon_control::plan::servers::{DOCUMENT, Decision, decisions, key};
 use pontoon_http::Response;
 use pontoon_http::url::without_secrets;
 use pontoon_service::health::Checked;
@@ -252,7 +252,7 @@ impl Inner {
                 None => Unhealthy::new(),
             }
         };
-        let requests = control::failing::everywhere(&self.parts.name, self.parts.store.cluster());
+        let requests = control::monitoring::failing::everywhere(&self.parts.name, self.parts.store.cluster());
         let (failing, requests) = tokio::join!(checks, requests);
         let now = self.parts.readiness.view.load();
         let all = servers(&now.compiled.report, &self.decided(), head.query.get("service"));

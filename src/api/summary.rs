@@ -8,7 +8,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use pontoon_cluster::{Standing, Status};
 use pontoon_compile::Report;
-use pontoon_control::peer_problems::Kind;
+use pontoon_control::membership::peer_problems::Kind;
 use pontoon_http::Response;
 use pontoon_observe::traffic::Series;
 use serde_json::{Value, json};

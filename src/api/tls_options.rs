@@ -1,7 +1,7 @@
 //! `GET /api/tls/options`: the TLS options of all providers.
 
 use pontoon_config::entry_key::entry_key;
-use pontoon_control::follow::InForce;
+use pontoon_control::plan::follow::InForce;
 use pontoon_provider::Providers;
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_cluster::Question;
-use pontoon_control::follow::View;
+use pontoon_control::plan::follow::View;
 
 use super::items::Kind;
 use super::parts::Parts;

@@ -10,13 +10,13 @@ use pontoon_backup::Backups;
 use pontoon_base::task::Group;
 use pontoon_cluster::Cluster;
 use pontoon_control as control;
-use pontoon_control::admission::Admission;
+use pontoon_control::membership::admission::Admission;
 use pontoon_control::documents::Store;
-use pontoon_control::files::Files;
-use pontoon_control::follow::View;
-use pontoon_control::peer_problems::PeerProblems;
-use pontoon_control::requests::Requests;
-use pontoon_control::traffic::Everywhere;
+use pontoon_control::providers::files::Files;
+use pontoon_control::plan::follow::View;
+use pontoon_control::membership::peer_problems::PeerProblems;
+use pontoon_control::monitoring::requests::Requests;
+use pontoon_control::monitoring::traffic::Everywhere;
 use pontoon_observe::Observers;
 use pontoon_presence::Presence;
 use pontoon_provider::Providers;
@@ -98,7 +98,7 @@ fn peer_problems(
     files: Option<Arc<Files>>,
     tasks: &Group,
 ) -> Arc<PeerProblems> {
-    control::failing::share(cluster);
+    control::monitoring::failing::share(cluster);
     let entry_points = startup.entry_points.keys().cloned().collect();
     let problems = Arc::new(PeerProblems::new(cluster.clone(), entry_points, files));
     tasks.spawn(problems.clone().run(tasks.stop_token()));
@@ -116,7 +116,7 @@ fn admission(
         startup.api.as_ref().map(|api| &api.token_file).filter(|path| !path.is_empty());
     let admission = Admission {
         cluster: cluster.clone(),
-        secrets: control::cluster::secrets(options)?,
+        secrets: control::membership::cluster::secrets(options)?,
         startup_file,
         startup: startup.clone(),
         attempts: Default::default(),

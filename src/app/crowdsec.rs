@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use pontoon_control::handover::{Ability, Dependencies};
+use pontoon_control::leadership::handover::{Ability, Dependencies};
 use pontoon_plugins::Loader;
 
 pub(super) struct Streams(pub(super) Arc<Loader>);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use pontoon_base::cores::Cores;
 use pontoon_base::task::Group;
-use pontoon_control::follow::View;
+use pontoon_control::plan::follow::View;
 use pontoon_entrypoint::{self as entrypoint, Serving, ports};
 use tokio::time::Instant;
 use tracing::{error, info, warn};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use pontoon_api::ping::Readiness;
-use pontoon_control::acme::txt_records;
+use pontoon_control::tls::acme::txt_records;
 use pontoon_control::documents::Store;
 use pontoon_presence::helper::Helper;
 use pontoon_presence::{Inputs, Presence, Service, TxtSource};

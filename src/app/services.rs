@@ -14,7 +14,7 @@ use pontoon_api::ping::Ping;
 use pontoon_api::rest::Rest;
 use pontoon_api::{Api, ControlPlane, Facts, Reads, support};
 use pontoon_control::documents::Store;
-use pontoon_control::follow;
+use pontoon_control::plan::follow;
 use pontoon_http::{Handler, SharedHandler};
 use pontoon_observe as observe;
 use pontoon_startup::Startup;

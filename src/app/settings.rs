@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use pontoon_compile::Settings;
 use pontoon_compile::budget::Budget;
 use pontoon_config::value::FileOrContent;
-use pontoon_control::internal::{self, Wanted};
+use pontoon_control::providers::internal::{self, Wanted};
 use pontoon_http::SharedHandler;
 use pontoon_replica::limits::Limits;
 use pontoon_replica::sessions::Sessions;

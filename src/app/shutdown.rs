@@ -90,7 +90,7 @@ async fn end(
     grace: Duration,
 ) -> Result<()> {
     let left = match store.cluster().filter(|_| leaving.is_cancelled()) {
-        Some(cluster) => control::cluster::leave(cluster).await,
+        Some(cluster) => control::membership::cluster::leave(cluster).await,
         None => Ok(()),
     };
     if !tasks.end(grace).await {

@@ -46,7 +46,7 @@ pub(crate) fn providers(startup: &Startup) -> (Vec<Arc<dyn Provider>>, Vec<Provi
 #[cfg(feature = "docker")]
 fn add_docker(startup: &Startup, providers: &mut Built) {
     let options = &startup.providers;
-    let here = startup.cluster.as_ref().and_then(control::cluster::host);
+    let here = startup.cluster.as_ref().and_then(control::membership::cluster::host);
     providers.add(options.docker.as_ref().map(|it| DockerProvider::new(it, here.as_deref())));
     providers.add(options.swarm.as_ref().map(SwarmProvider::new));
 }

@@ -32,7 +32,7 @@ impl SecretSource {
         let missing =
             "no startup configuration with `cluster` was found: pass the secret with --secretFile";
         let cluster = cluster_options(self.config_file.as_deref())?.context(missing)?;
-        Ok(pontoon_control::cluster::secrets(&cluster)?)
+        Ok(pontoon_control::membership::cluster::secrets(&cluster)?)
     }
 }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
 use pontoon_cluster::Cluster;
-use pontoon_control::failing::{self, Reports};
+use pontoon_control::monitoring::failing::{self, Reports};
 use pontoon_http::Response;
 use pontoon_provider::source_errors::{self, Trouble};
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! The cluster: its quorum, peers that are away or behind, or whose files differ.
 
 use pontoon_cluster::{PeerStatus, Revision, Status};
-use pontoon_control::peer_problems::{Kind, PeerProblem};
+use pontoon_control::membership::peer_problems::{Kind, PeerProblem};
 use pontoon_presence::Presence;
 use pontoon_presence::status::Problem;
 

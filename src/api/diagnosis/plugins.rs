@@ -1,6 +1,6 @@
 //! Findings about what guards and caches depend on, and about routers in maintenance.
 
-use pontoon_control::maintenance::{DOCUMENT, notices};
+use pontoon_control::plan::maintenance::{DOCUMENT, notices};
 
 use super::finding::{Finding, Severity};
 use crate::parts::Parts;

@@ -1,7 +1,7 @@
 //! What a restart of this process would apply or lose, whether its plan is stale, and what its state has no room for.
 
 use pontoon_cluster::PEOPLE;
-use pontoon_control::record_limits;
+use pontoon_control::monitoring::record_limits;
 
 use super::finding::{Finding, Severity};
 use crate::parts::Parts;

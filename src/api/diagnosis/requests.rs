@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pontoon_control::failing::{Culprit, Report, Reports};
+use pontoon_control::monitoring::failing::{Culprit, Report, Reports};
 use pontoon_http::FailureKind;
 
 use super::finding::{Finding, Findings, Severity};

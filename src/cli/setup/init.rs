@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use pontoon_config::node::Format;
 use pontoon_config::value::Duration;
-use pontoon_control::admission::{TTL_MAX, USES_MAX, invite};
+use pontoon_control::membership::admission::{TTL_MAX, USES_MAX, invite};
 use serde_json::{Value, json};
 
 use super::files::{Options, address};

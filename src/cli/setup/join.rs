@@ -9,7 +9,7 @@ use clap::Args;
 use pontoon_acme::options::Acme;
 use pontoon_cluster::{AdmissionError, Invitation};
 use pontoon_config::node::Format;
-use pontoon_control::admission::{Application, Cancellation, Setup};
+use pontoon_control::membership::admission::{Application, Cancellation, Setup};
 use pontoon_startup::Startup;
 use serde_json::{Map, Value, json};
 

@@ -11,7 +11,7 @@ use pontoon_cluster::{
 use pontoon_provider::Entries;
 use tokio::sync::watch;
 
-use super::acme::index::Index;
+use crate::tls::acme::index::Index;
 
 /// Where documents are kept. Clones share it.
 #[derive(Clone)]

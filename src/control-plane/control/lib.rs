@@ -1,31 +1,10 @@
-//! The control loops: providers to the log, the log to the plan.
+//! The control loops, grouped by job.
 
-pub mod acme;
-pub mod admission;
-pub mod advice;
-mod brake;
-pub mod cluster;
-mod data_size;
 pub mod documents;
-pub mod failing;
-pub mod files;
-pub mod follow;
-pub mod handover;
-pub mod internal;
-pub mod lag;
-pub mod leader;
-pub mod maintenance;
-pub mod members;
-pub mod metrics;
-pub mod ocsp;
-pub mod orphaned_documents;
-pub mod peer_problems;
-mod provider_health;
-pub(crate) mod publish;
-pub mod record_limits;
-pub mod requests;
-pub mod ring;
-pub mod servers;
+pub mod leadership;
+pub mod membership;
+pub mod monitoring;
+pub mod plan;
+pub mod providers;
 pub mod sessions;
-pub mod tickets;
-pub mod traffic;
+pub mod tls;

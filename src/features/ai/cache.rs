@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_cluster::Cluster;
-use pontoon_control::ring::Ring;
+use pontoon_peers::ring::Ring;
 
 use super::cache_shard::{Question, Reply, Shard};
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use pontoon_base::task::run_blocking;
 use pontoon_base::{clock, log_throttle};
 use pontoon_cluster::Replica;
-use pontoon_control::lag::Monitored;
+use pontoon_peers::lag::Monitored;
 use pontoon_startup::Startup;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Once, OnceLock, Weak};
 
 use parking_lot::Mutex;
-use pontoon_control::lag::Monitored;
+use pontoon_peers::lag::Monitored;
 use pontoon_middleware::guard::Access;
 use pontoon_middleware::plugin::Builder;
 use pontoon_middleware::plugin::config::typed;

@@ -11,7 +11,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 use http_body::Body as _;
 use pontoon_base::clock;
-use pontoon_control::lag::Lag;
+use pontoon_peers::lag::Lag;
 use pontoon_http::{Body, Exchange, ProxyError, Request, Response, SilentInterim};
 use pontoon_middleware::{Middleware, Next, because, status_response};
 use tokio::time::{Instant, timeout};

@@ -12,7 +12,7 @@ use http::HeaderName;
 use parking_lot::Mutex;
 use pontoon_base::log_throttle;
 use pontoon_cluster::Cluster;
-use pontoon_control::ring::Ring;
+use pontoon_peers::ring::Ring;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};

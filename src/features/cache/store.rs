@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::HeaderMap;
 use parking_lot::Mutex;
 use pontoon_base::cores::PerCore;
-use pontoon_control::lag::Monitored;
+use pontoon_peers::lag::Monitored;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use tokio::time::Instant;

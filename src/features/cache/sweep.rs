@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_control::lag::Monitored;
+use pontoon_peers::lag::Monitored;
 use tokio::time::{Instant, sleep};
 
 use crate::Caches;

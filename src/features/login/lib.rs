@@ -13,7 +13,7 @@ pub mod sessions;
 use std::sync::{Arc, OnceLock};
 
 use pontoon_config::value::Secret;
-use pontoon_control::lag::Monitored;
+use pontoon_peers::lag::Monitored;
 use pontoon_middleware::plugin::config::{SECRET_URN, typed};
 use pontoon_middleware::plugin::{Builder, hub_names};
 use pontoon_middleware::{BuildContext, BuildError, Shared};

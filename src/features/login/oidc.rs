@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use http::header::{ACCEPT, CACHE_CONTROL};
 use http::{HeaderValue, Method, StatusCode};
 use pontoon_base::cores::PerCore;
-use pontoon_control::lag::Monitored;
+use pontoon_peers::lag::Monitored;
 use pontoon_http::{ProxyError, Request, Response, UntilEnd};
 use pontoon_middleware::claimed::claim;
 use pontoon_middleware::{BuildContext, Middleware, Next, Shared};

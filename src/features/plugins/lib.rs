@@ -25,7 +25,7 @@ use pontoon_base::backoff::Backoff;
 use pontoon_base::task::Group;
 use pontoon_cache::Caches;
 use pontoon_control::documents::Store;
-use pontoon_control::lag::Monitored;
+use pontoon_peers::lag::Monitored;
 use pontoon_http::networks::{self, Networks};
 use pontoon_login::Logins;
 use pontoon_middleware::plugin::{Builder, Registry};

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use pontoon_base::{clock, log_throttle};
 use pontoon_cluster::records::{Kind, Write};
 use pontoon_cluster::{Expected, WriteError};
-use pontoon_control::lag::Monitored;
+use pontoon_peers::lag::Monitored;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use pontoon_base::clock;
 use pontoon_cluster::Revision;
 use pontoon_cluster::records::{Kind, Record};
-use pontoon_control::lag::{Lag, Monitored};
+use pontoon_peers::lag::{Lag, Monitored};
 use pontoon_identity::claims;
 use pontoon_identity::predicate::Facts;
 use tokio::time::Instant;

@@ -9,7 +9,7 @@ use pontoon_cluster::records::Kind;
 use pontoon_cluster::{
     Applied, Cluster, Documents, RestoreAuthor, RestorePolicy as _, SERVER_STATES, is_internal,
 };
-use pontoon_control::maintenance;
+use pontoon_control::plan::maintenance;
 use pontoon_plugins::backup as installed;
 use serde::{Deserialize, Serialize};
 

@@ -26,10 +26,11 @@ use tracing::{error, info};
 
 use self::documents::{same, updated};
 use self::recovery::Recovery;
-use super::acme::Answers;
-use super::documents::Store;
+use crate::tls::acme::Answers;
+use crate::documents::Store;
 use super::servers::Obeyed;
-use super::{maintenance, record_limits};
+use super::maintenance;
+use crate::monitoring::record_limits;
 
 pub use stale::Stale;
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use crate::files::{self, Files};
+use crate::providers::files::{self, Files};
 
 const TOPIC: &str = "setup";
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use tracing::{debug, info, warn};
 use super::history::{self, History, Verdict, Version};
 use super::{Agreement, Files, PROVIDER, RETRY_DELAY};
 use crate::documents::PublishError;
-use crate::publish::edits;
+use crate::providers::publish::edits;
 
 /// A deploy reaches all peers at about the same time. This head start for the leader keeps the change from entering the log
 /// once for each of them.

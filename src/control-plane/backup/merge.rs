@@ -12,7 +12,8 @@ use pontoon_cluster::{
     API_TOKENS, CLIENT_KEYS, Document, Documents, Expected, Invitation, MEMBERS, RETIRED, Restore,
     RestorePolicy, Revision, SERVER_STATES, Value, is_internal,
 };
-use pontoon_control::{maintenance, orphaned_documents};
+use pontoon_control::plan::maintenance;
+use pontoon_control::providers::orphaned_documents;
 
 /// The documents of credentials, and what their entries are called.
 pub(crate) const CREDENTIALS: [(&str, &str); 2] =
@@ -115,7 +116,7 @@ impl RestorePolicy for Merge {
                 CLIENT_KEYS,
                 Invitation::USES_DOCUMENT,
                 RETIRED,
-                pontoon_control::files::PROVIDER,
+                pontoon_control::providers::files::PROVIDER,
             ]
             .contains(&&*name)
             {

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::documents::Store;
-use super::leader::Duty;
+use crate::documents::Store;
+use crate::leadership::leader::Duty;
 
 const DOCUMENT: &str = ".tickets";
 const ENTRY: &str = "keys";

@@ -11,10 +11,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
 
-use super::documents::Store;
+use crate::documents::Store;
 use super::handover::{Dependencies, Handover};
-use super::provider_health::ProviderHealth;
-use super::publish::{Publisher, publish};
+use crate::providers::provider_health::ProviderHealth;
+use crate::providers::publish::{Publisher, publish};
 
 /// Between two questions for what is in force.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ pub struct Timing {
 
 impl Timing {
     fn publisher(self, document: &'static str, term: u64) -> Publisher {
-        let grace = if document == super::files::PROVIDER { Duration::ZERO } else { self.grace };
+        let grace = if document == crate::providers::files::PROVIDER { Duration::ZERO } else { self.grace };
         Publisher { document, term, throttle: self.throttle, grace }
     }
 }

@@ -12,8 +12,8 @@ use pontoon_startup::PRECEDENCE;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::documents::Store;
-use super::leader::Duty;
+use crate::documents::Store;
+use crate::leadership::leader::Duty;
 
 /// Between two looks.
 const EVERY: Duration = Duration::from_mins(1);

@@ -9,8 +9,8 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::documents::Store;
-use super::leader::Duty;
+use crate::documents::Store;
+use crate::leadership::leader::Duty;
 
 /// The author of the first copy, which is no change of the membership.
 pub const FIRST_COPY: &str = "first copy";

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::brake::Brake;
-use super::documents::{Edits, PublishError, Store};
+use crate::documents::{Edits, PublishError, Store};
 
 /// Between two tries to publish while there is no quorum.
 const AGAIN: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use pontoon_startup as startup;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
-use super::follow::View;
+use crate::plan::follow::View;
 
 /// How often readiness is checked without news of it.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
@@ -241,7 +241,7 @@ pub async fn report(
     let all = join3(
         report_readiness(&cluster, view, ready),
         follow_clock(&cluster),
-        crate::data_size::measure(cluster.data_dir()),
+        crate::monitoring::data_size::measure(cluster.data_dir()),
     );
     tasks.stop_token().run_until_cancelled(all).await;
 }

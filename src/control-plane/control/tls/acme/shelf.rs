@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::documents::Store;
-use crate::follow::View;
+use crate::plan::follow::View;
 
 /// Longest wait for all peers to have the answer to a challenge.
 const EVERYWHERE_MAX: Duration = Duration::from_secs(10);

@@ -12,10 +12,10 @@ use pontoon_replica::sessions::Sessions;
 use pontoon_service::LoadBalancer;
 use pontoon_tls::Pair;
 
-use super::acme::Resolvers;
-use super::documents::Store;
-use super::follow::View;
-use super::peer_problems::{self, PeerProblems};
+use crate::tls::acme::Resolvers;
+use crate::documents::Store;
+use crate::plan::follow::View;
+use crate::membership::peer_problems::{self, PeerProblems};
 
 /// Stored certificates that have series of their own: those that expire first.
 const CERTIFICATES_MAX: usize = 15_000;
@@ -273,7 +273,7 @@ fn capacity(status: &Status) -> [Number; 2] {
         gauge(
             "pontoon_cluster_data_bytes",
             "Disk space that the data directory uses.",
-            crate::data_size::last_measured() as f64,
+            crate::monitoring::data_size::last_measured() as f64,
         ),
     ]
 }

@@ -29,10 +29,10 @@ use tracing::{error, info, warn};
 pub use self::answers::{Answers, txt_records};
 use self::shelf::Shelf;
 pub use self::shelf::propose;
-use super::documents::Store;
-use super::follow::View;
-use super::handover::{Ability, Dependencies};
-use super::leader::Duty;
+use crate::documents::Store;
+use crate::plan::follow::View;
+use crate::leadership::handover::{Ability, Dependencies};
+use crate::leadership::leader::Duty;
 
 /// Between two tries to write the file.
 const AGAIN: Duration = Duration::from_secs(10);

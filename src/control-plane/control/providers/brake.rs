@@ -13,7 +13,7 @@ use pontoon_provider::{Entries, Update};
 use tokio::time::{Instant, sleep_until};
 use tracing::{error, info, warn};
 
-use super::documents::Store;
+use crate::documents::Store;
 use super::publish::Publisher;
 
 /// The internal document with each provider's deadline, in milliseconds since 1970.

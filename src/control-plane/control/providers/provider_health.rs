@@ -11,8 +11,8 @@ use pontoon_provider::{Health, Provider, source_errors};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::documents::Store;
-use super::handover::{Ability, Dependencies};
+use crate::documents::Store;
+use crate::leadership::handover::{Ability, Dependencies};
 
 /// For this long, a new leader whose source has no routes checks whether the other peers see some.
 const EMPTY_IS_SUSPECT: Duration = Duration::from_secs(15);

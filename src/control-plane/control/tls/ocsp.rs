@@ -21,8 +21,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use super::documents::Store;
-use super::follow::View;
+use crate::documents::Store;
+use crate::plan::follow::View;
 
 /// Responders that are asked at the same time.
 const ASKED_AT_ONCE: usize = 8;

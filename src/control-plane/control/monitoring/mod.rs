@@ -1,0 +1,8 @@
+//! What operators see of all peers: metrics, traffic, requests and failures.
+
+mod data_size;
+pub mod failing;
+pub mod metrics;
+pub mod record_limits;
+pub mod requests;
+pub mod traffic;

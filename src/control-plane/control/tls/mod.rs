@@ -1,0 +1,5 @@
+//! Keeps certificates, OCSP responses and session ticket keys current.
+
+pub mod acme;
+pub mod ocsp;
+pub mod tickets;
