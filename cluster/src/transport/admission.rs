@@ -13,9 +13,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use super::invitation::{Doorman, Invitation, Ticket, Visit};
 use super::tls::{self, PEER_NAME};
-use crate::invitation::{Doorman, Invitation, Ticket, Visit};
-use crate::secret::Secret;
+use crate::common::secret::Secret;
 
 pub(super) const ALPN: &[u8] = b"pontoon-join/1";
 const REQUEST_BYTES_MAX: u32 = 4 << 10;

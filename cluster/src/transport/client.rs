@@ -15,12 +15,12 @@ use pontoon_state::level;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
+use super::connection::{Connection, Dialer};
 use super::{CONNECTION_WINDOW, MESSAGE_BYTES_MAX, STREAM_WINDOW, paced};
-use crate::codec::proto;
-use crate::codec::proto::peers_client::PeersClient;
-use crate::membership::{Acquaintances, Stranger};
-use crate::platform::{Connection, Dialer};
-use crate::raft::Peer;
+use crate::protocol::codec::proto;
+use crate::protocol::codec::proto::peers_client::PeersClient;
+use crate::protocol::types::Peer;
+use crate::storage::identity::{Acquaintances, Stranger};
 
 /// TCP and TLS take two round trips, and a lost SYN one second more.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

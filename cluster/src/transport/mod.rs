@@ -2,10 +2,10 @@
 
 pub(crate) mod admission;
 pub(crate) mod client;
-mod paced;
-pub(crate) mod receiver;
+pub(crate) mod connection;
+pub(crate) mod invitation;
+pub(crate) mod paced;
 pub(crate) mod refusals;
-pub(crate) mod server;
 pub(crate) mod sockets;
 pub(crate) mod tls;
 

@@ -17,8 +17,8 @@ use tonic::Status;
 
 use super::MESSAGE_BYTES_MAX;
 use super::client::Failure;
-use crate::codec::proto::receipt::Kind;
-use crate::codec::proto::{Fragment, Receipt};
+use crate::protocol::codec::proto::receipt::Kind;
+use crate::protocol::codec::proto::{Fragment, Receipt};
 
 /// The smallest window takes 130 ms at 2 Mbit/s.
 const WINDOW_MIN: u64 = 32 << 10;
@@ -167,7 +167,7 @@ fn stream_of<T: Send + 'static>(mut receiver: mpsc::Receiver<T>) -> BoxStream<'s
 }
 
 /// Sends `requests` through the call that `open` makes. The responses come in order, and end with the first failure.
-pub(super) fn call<Request: Message + 'static, Response: Message + Default + 'static>(
+pub(crate) fn call<Request: Message + 'static, Response: Message + Default + 'static>(
     requests: BoxStream<'static, Request>,
     open: impl FnOnce(BoxStream<'static, Fragment>) -> BoxStream<'static, Result<Receipt, Status>>,
 ) -> BoxStream<'static, Result<Response, Failure>> {
@@ -191,7 +191,7 @@ pub(super) fn call<Request: Message + 'static, Response: Message + Default + 'st
 }
 
 /// Serves a [`call`]: `respond` turns the requests into one response each.
-pub(super) fn serve<Request: Message + Default + 'static, Response: Message + 'static>(
+pub(crate) fn serve<Request: Message + Default + 'static, Response: Message + 'static>(
     fragments: impl Stream<Item = Result<Fragment, Status>> + Send + Unpin + 'static,
     respond: impl FnOnce(BoxStream<'static, Request>) -> BoxStream<'static, Result<Response, Status>>,
 ) -> BoxStream<'static, Result<Receipt, Status>> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::metrics::Counters;
+use crate::common::metrics::Counters;
 
 /// Somebody who goes on trying is named again after this time.
 const SILENCE: Duration = Duration::from_hours(1);

@@ -21,9 +21,9 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
 
 use super::admission;
+use super::connection::{Connection, Dialer};
 use super::refusals::Refusals;
 use super::tls::{PEER_NAME, Tls};
-use crate::platform::{Connection, Dialer};
 
 /// Handshakes at one time, and those of one address. The oldest makes room for another: strangers who say nothing can
 /// neither keep peers away nor use up memory.

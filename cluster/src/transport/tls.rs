@@ -15,7 +15,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, version::TLS13};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, TrustAnchor};
 
 use super::admission::{self, Door};
-use crate::secret::{self, Secret};
+use crate::common::secret::{self, Secret};
 
 /// The name in every peer's certificate: the secret is what counts, not the name.
 pub(crate) const PEER_NAME: &str = "peer.pontoon.internal";

@@ -6,8 +6,8 @@ use rustls::{AlertDescription, ClientConfig};
 use tokio::io::AsyncReadExt as _;
 
 use super::*;
-use crate::metrics::Counters;
-use crate::secret::{self, Secret};
+use crate::common::metrics::Counters;
+use crate::common::secret::{self, Secret};
 
 const LIMIT: Duration = Duration::from_secs(20);
 

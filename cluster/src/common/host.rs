@@ -1,0 +1,64 @@
+//! The wall clock, randomness and blocking work, behind a trait that the simulation also implements.
+
+use std::io;
+use std::time::UNIX_EPOCH;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+
+/// What a blocking job waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Work {
+    /// It writes to the disk, and syncs.
+    Sync,
+    /// It reads from the disk.
+    Read,
+    /// It only takes CPU time.
+    Compute,
+}
+
+/// A blocking job.
+pub type Job = Box<dyn FnOnce() + Send>;
+
+/// The machine that a peer runs on.
+pub trait Host: Send + Sync + 'static {
+    /// Milliseconds since 1970.
+    fn wall_clock_ms(&self) -> u64;
+    /// A random number.
+    fn random(&self) -> u64;
+    /// Runs `job` where it blocks no task.
+    fn offload(&self, work: Work, job: Job) -> BoxFuture<'static, ()>;
+}
+
+impl dyn Host {
+    /// Runs `job` through [`Host::offload`]. Fails if it panics, or if the peer stops first.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: Work,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let (done, result) = oneshot::channel();
+        self.offload(work, Box::new(move || drop(done.send(job())))).await;
+        result.await.map_err(|_dropped| io::Error::other("a blocking job did not finish"))
+    }
+}
+
+/// The real machine.
+pub(crate) struct System;
+
+impl Host for System {
+    #[expect(clippy::disallowed_methods, reason = "this is the clock")]
+    fn wall_clock_ms(&self) -> u64 {
+        let since = std::time::SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn random(&self) -> u64 {
+        rand::random()
+    }
+
+    fn offload(&self, _: Work, job: Job) -> BoxFuture<'static, ()> {
+        let running = tokio::task::spawn_blocking(job);
+        Box::pin(async { drop(running.await) })
+    }
+}

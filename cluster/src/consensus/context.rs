@@ -1,0 +1,34 @@
+//! What all parts of a peer stand on. `start` makes it, and each part takes what it needs.
+
+use std::sync::Arc;
+
+use super::contacts::Contacts;
+use super::leadership::Lead;
+use super::raft::Raft;
+use super::restarts::Restarts;
+use crate::common::host::Host;
+use crate::common::metrics::Counters;
+use crate::common::options::Options;
+use crate::common::peer_clocks::PeerClocks;
+use crate::common::timing::Timing;
+use crate::storage::identity::{Acquaintances, Identity};
+use crate::storage::log::LogStore;
+use crate::storage::replicated::Shared;
+use crate::transport::client::Links;
+
+pub(crate) struct Base {
+    pub(crate) options: Options,
+    pub(crate) identity: Identity,
+    pub(crate) timing: Arc<Timing>,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) clocks: Arc<PeerClocks>,
+    pub(crate) restarts: Arc<Restarts>,
+    pub(crate) raft: Raft,
+    pub(crate) log: LogStore,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) acquaintances: Arc<Acquaintances>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) contacts: Arc<Contacts>,
+    pub(crate) lead: Arc<Lead>,
+}

@@ -1,0 +1,14 @@
+//! Raft: replication, leadership, proposals and linearizable reads.
+
+pub(crate) mod coalescing;
+pub(crate) mod contacts;
+pub(crate) mod context;
+pub(crate) mod joint;
+pub(crate) mod leadership;
+pub(crate) mod network;
+pub(crate) mod proposals;
+pub(crate) mod raft;
+pub(crate) mod reads;
+pub(crate) mod restarts;
+pub(crate) mod sequence;
+pub(crate) mod snapshot_transfer;

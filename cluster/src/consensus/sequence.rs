@@ -1,0 +1,54 @@
+//! Numbers this peer's proposals, by which the state machine knows one that comes twice.
+//!
+//! A peer that was put back from a copy has forgotten numbers that it used, and its clock may be wrong. A number used again would
+//! get the answer of back then: the write would be acknowledged and never carried out. One below those would be ignored.
+
+use pontoon_state::Answers;
+use pontoon_state::command::Proposer;
+
+/// The last number that was given.
+pub(crate) struct Numbering(Proposer);
+
+impl Numbering {
+    /// Sequences begin at random, with room to rise: no two starts share one, even with the same `boot`.
+    pub(crate) fn new(peer: u64, boot: u64, random: u64) -> Self {
+        Self(Proposer { peer, boot, sequence: random >> 1 })
+    }
+
+    /// A number above all of this peer's that are among `answers`.
+    pub(crate) fn next(&mut self, answers: &Answers) -> Proposer {
+        let last = &mut self.0;
+        if let Some(known) = answers.peers.get(&last.peer) {
+            let sequence = known.answers.keys().next_back().unwrap_or(&known.forgotten);
+            if (known.boot, *sequence) > (last.boot, last.sequence) {
+                last.boot = known.boot.saturating_add(1);
+            }
+        }
+        last.sequence += 1;
+        *last
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_state::PeerAnswers;
+
+    use super::*;
+    use crate::common::host::{Host as _, System};
+
+    #[test]
+    fn two_starts_with_one_boot_share_no_number() {
+        let first = || Numbering::new(1, 7, System.random()).next(&Answers::default()).sequence;
+        assert!(first().abs_diff(first()) > 1 << 20);
+    }
+
+    #[test]
+    fn the_boot_rises_above_a_forgotten_start_and_for_nothing_else() {
+        for (boot, forgotten, expected) in [(6, 999, 7), (7, 100, 7), (7, 101, 8), (50, 1, 51)] {
+            let mut answers = Answers::default();
+            answers.peers.insert(1, PeerAnswers { boot, forgotten, ..PeerAnswers::default() });
+            let mut numbering = Numbering(Proposer { peer: 1, boot: 7, sequence: 100 });
+            assert_eq!(numbering.next(&answers).boot, expected, "{boot}, {forgotten}");
+        }
+    }
+}

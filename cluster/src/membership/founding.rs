@@ -1,0 +1,48 @@
+//! The permission to found a cluster: a file in the data directory, which the peer deletes once it is a member.
+//!
+//! It is lost with the disk, unlike an option, so a machine that loses its data never founds a second cluster.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::storage::identity::{self, Identity};
+
+const FILE: &str = "found";
+
+/// Why a peer may not found a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// It is in one.
+    #[error("{} holds the data of a cluster's member: `pontoon cluster recover` continues with that data", .0.display())]
+    Member(PathBuf),
+    /// Its identity cannot be read.
+    #[error(transparent)]
+    Identity(#[from] identity::Error),
+    /// The file cannot be written.
+    #[error("cannot write to {}", .0.display())]
+    Write(PathBuf, #[source] io::Error),
+}
+
+/// Lets the peer with this data directory found a cluster, unless it finds its existing one. It may be running already.
+pub fn permit(directory: &Path) -> Result<(), Error> {
+    if Identity::read(directory)?.is_some_and(|identity| identity.arrived) {
+        return Err(Error::Member(directory.to_owned()));
+    }
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    let written = created.and_then(|()| fs::write(directory.join(FILE), ""));
+    written.map_err(|error| Error::Write(directory.to_owned(), error))
+}
+
+pub(crate) fn is_permitted(directory: &Path) -> bool {
+    directory.join(FILE).exists()
+}
+
+pub(crate) fn withdraw(directory: &Path) {
+    if let Err(error) = fs::remove_file(directory.join(FILE))
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "cannot delete the file `found` in the data directory");
+    }
+}

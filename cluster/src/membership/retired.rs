@@ -1,0 +1,76 @@
+//! Whom an operator has removed or demoted. The cluster records it by name, because the peer forgets it with its disk.
+
+use std::sync::Arc;
+
+use pontoon_state::command::{Command, Expected, PatchDocument, Reply};
+use pontoon_state::{Document, RETIRED, level};
+
+use crate::consensus::proposals::{Proposals, ProposeError};
+use crate::storage::replicated::Shared;
+
+/// Beyond this number of names, the oldest is forgotten.
+const NAMES_MAX: usize = 1000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Retirement {
+    Removed,
+    Demoted,
+}
+
+impl Retirement {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Removed => "removed",
+            Self::Demoted => "demoted",
+        }
+    }
+}
+
+pub(crate) struct Retired {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) proposals: Arc<Proposals>,
+}
+
+impl Retired {
+    fn document(&self) -> Arc<Document> {
+        self.shared.read().state.store.documents.get(RETIRED).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<Retirement> {
+        let stored = self.document().entries.get(name)?.bytes.clone();
+        [Retirement::Removed, Retirement::Demoted]
+            .into_iter()
+            .find(|kind| *kind.as_str().as_bytes() == *stored)
+    }
+
+    pub(crate) async fn set(
+        &self,
+        name: &str,
+        retirement: Option<Retirement>,
+    ) -> Result<(), ProposeError> {
+        if self.shared.level() < level::RETIREMENTS || self.get(name) == retirement {
+            return Ok(());
+        }
+        let mut patch = PatchDocument { provider: RETIRED.to_owned(), ..PatchDocument::default() };
+        match retirement {
+            Some(kind) => patch.set.push((name.to_owned(), kind.as_str().into(), Expected::Any)),
+            None => patch.delete.push((name.to_owned(), Expected::Any)),
+        }
+        let document = self.document();
+        if document.entries.len() >= NAMES_MAX && !document.entries.contains_key(name) {
+            let oldest = document.entries.iter().min_by_key(|(_, entry)| entry.revision);
+            patch.delete.extend(oldest.map(|(name, _)| (name.to_string(), Expected::Any)));
+        }
+        // A cluster whose documents are full must still be able to remove a dead peer.
+        if let Reply::Refused { reason, .. } =
+            self.proposals.carry(Command::patch(patch, "cluster")).await?.reply
+        {
+            tracing::error!(
+                peer = name,
+                reason,
+                "cannot record a removal or demotion, so it will not outlast that peer's disk"
+            );
+        }
+        Ok(())
+    }
+}

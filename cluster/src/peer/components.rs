@@ -1,0 +1,99 @@
+//! One running peer, put together of its parts. Each of them knows those that it is made of, and none knows the whole.
+
+use std::sync::Arc;
+
+use super::ask::Questions;
+use super::maintenance::Upkeep;
+use super::receiver::Receiver;
+use crate::common::metrics::Metrics;
+use crate::consensus::context::Base;
+use crate::consensus::proposals::Proposals;
+use crate::consensus::raft::observe;
+use crate::consensus::reads::Reads;
+use crate::health::catch_up::CatchUp;
+use crate::health::condition::Health;
+use crate::health::divergence::Histories;
+use crate::health::monitor::Monitor;
+use crate::health::reports::Reports;
+use crate::health::transfer::Transfer;
+use crate::membership::address_check::Places;
+use crate::membership::changes::Changes;
+use crate::membership::joining::Arrival;
+
+pub(crate) struct Core {
+    pub(crate) base: Base,
+    pub(crate) receiver: Arc<Receiver>,
+    pub(crate) transfer: Arc<Transfer>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) reports: Arc<Reports>,
+    pub(crate) reads: Arc<Reads>,
+    pub(crate) catch_up: Arc<CatchUp>,
+    pub(crate) proposals: Arc<Proposals>,
+    pub(crate) questions: Questions,
+    pub(crate) changes: Arc<Changes>,
+    pub(crate) arrival: Arc<Arrival>,
+}
+
+impl Core {
+    pub(crate) fn new(base: Base) -> Self {
+        let histories = Arc::new(Histories::new(&base));
+        let health = Arc::new(Health::new(&base, Arc::clone(&histories)));
+        let reports = Reports::new(&base, histories, Arc::clone(&health));
+        let reports = Arc::new(reports);
+        let reads = Arc::new(Reads::new(&base));
+        let catch_up = Arc::new(CatchUp::new(&base, Arc::clone(&health), Arc::clone(&reads)));
+        let receiver = Arc::new(Receiver::new(&base, Arc::clone(&health), Arc::clone(&catch_up)));
+        let transfer = Arc::new(Transfer::new(&base, Arc::clone(&reports)));
+        let proposals = Arc::new(Proposals::new(&base));
+        let changes = Changes::new(
+            &base,
+            Arc::clone(&reports),
+            Arc::clone(&transfer),
+            Arc::clone(&proposals),
+        );
+        let changes = Arc::new(changes);
+        let places = Places::new(&base, Arc::clone(&reports));
+        let arrival = Arrival::new(&base, Arc::clone(&health), Arc::clone(&changes), places);
+        Self {
+            receiver,
+            transfer,
+            health,
+            reads,
+            catch_up,
+            proposals,
+            questions: Questions::new(&base, Arc::clone(&reports)),
+            reports,
+            changes,
+            arrival: Arc::new(arrival),
+            base,
+        }
+    }
+
+    pub(crate) fn upkeep(&self) -> Upkeep {
+        let (reports, proposals) = (Arc::clone(&self.reports), Arc::clone(&self.proposals));
+        Upkeep::new(&self.base, reports, proposals, Arc::clone(&self.changes))
+    }
+
+    pub(crate) fn monitor(&self) -> Monitor {
+        let (health, reports) = (Arc::clone(&self.health), Arc::clone(&self.reports));
+        Monitor::new(&self.base, health, reports, Arc::clone(&self.transfer))
+    }
+
+    pub(crate) fn metrics(&self) -> Metrics {
+        let Base { raft, shared, log, lead, counters, .. } = &self.base;
+        let raft = observe(raft, Clone::clone);
+        let progress = shared.progress();
+        let mut metrics = Metrics {
+            leader: lead.leads(),
+            term: raft.current_term,
+            peers: raft.membership_config.nodes().count(),
+            commit_index: progress.revision_at(log.committed()).0,
+            applied_index: progress.revision.0,
+            level: shared.level(),
+            failed: self.health.trouble().is_some(),
+            ..Metrics::default()
+        };
+        counters.fill(&mut metrics);
+        metrics
+    }
+}

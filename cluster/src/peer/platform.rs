@@ -1,0 +1,25 @@
+//! What a peer takes from its machine: the wall clock, randomness, blocking work, a store and a network.
+//!
+//! [`Cluster::start`](crate::Cluster::start) uses the real ones. A simulation passes its own to
+//! [`Cluster::start_on`](crate::Cluster::start_on), and so runs all other code unchanged.
+
+use std::sync::Arc;
+
+use futures_util::stream::BoxStream;
+
+pub use crate::common::host::{Host, Job, Work};
+pub use crate::storage::memory::Memory;
+pub use crate::storage::{Backend, Batches, Record, Step};
+pub use crate::transport::connection::{Connection, Dialer};
+
+/// Everything that a peer takes from its machine, except its identity file, which stays in `data_dir`.
+pub struct Platform {
+    /// Clock, randomness and blocking work.
+    pub host: Arc<dyn Host>,
+    /// The log, the vote and the snapshot.
+    pub backend: Arc<dyn Backend>,
+    /// Outgoing connections.
+    pub dialer: Arc<dyn Dialer>,
+    /// Incoming connections.
+    pub incoming: BoxStream<'static, Box<dyn Connection>>,
+}

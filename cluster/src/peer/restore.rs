@@ -1,0 +1,191 @@
+//! Restores a backup. Its records are too many for one command, so those that the cluster lacks are written first, in batches.
+//! One last command replaces the documents. No record is deleted or replaced, because the cluster's own are newer.
+
+use std::io::Read;
+use std::sync::Arc;
+
+use pontoon_state::Documents;
+use pontoon_state::command::{
+    Command, Idempotency, Operation, Reply, Restore, Revision, WriteRecords,
+};
+use pontoon_state::records::{Kind, Record, Write};
+
+use super::handle::Cluster;
+use crate::common::host::Work;
+use crate::consensus::proposals::{Applied, ProposeError};
+use crate::consensus::reads::ReadError;
+use crate::recovery::backup::{self, Backup, Batches, Error as BackupError};
+
+/// Decides how much of a backup is restored. This crate does not know what documents and records mean.
+pub trait Policy: Sync {
+    /// Whether a record that the cluster lacks is restored.
+    fn admits(&self, kind: Kind, key: &str) -> bool;
+
+    /// The documents after the restore.
+    fn merge(&self, saved: Restore, current: &Documents) -> Restore;
+}
+
+/// Restores everything.
+impl Policy for () {
+    fn admits(&self, _: Kind, _: &str) -> bool {
+        true
+    }
+
+    fn merge(&self, saved: Restore, _: &Documents) -> Restore {
+        saved
+    }
+}
+
+/// Who asks for a restore.
+pub struct Author<'a> {
+    /// For the history.
+    pub name: &'a str,
+    /// See [`Command::idempotency`].
+    pub idempotency: Option<Idempotency>,
+}
+
+/// Why a backup was not restored.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// It cannot be read.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    /// The newest state is not known.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The cluster did not take it.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    /// The state machine refused it.
+    #[error("not restored: {0}")]
+    Refused(String),
+    /// It failed after the first records were written.
+    #[error("only some records were restored: repeat the restore with force")]
+    Interrupted(#[source] Box<Self>),
+}
+
+impl Cluster {
+    /// Opens a backup with this peer's secrets. Blocks.
+    pub fn open_backup(
+        &self,
+        source: impl Read + Send + 'static,
+    ) -> Result<(Backup, Batches), BackupError> {
+        backup::read(Arc::clone(&self.0.keyring), source)
+    }
+
+    /// Whether this cluster's state may descend from the one at `revision`. After a restore or a recovery that cannot be ruled
+    /// out, nor for a backup from before feature level 4, whose revision is 0.
+    pub fn may_descend_from(&self, revision: Revision) -> bool {
+        let replicated = self.0.core.base.shared.read();
+        let lineage = &replicated.state.lineage;
+        lineage.was_renewed()
+            || revision <= replicated.revision() && lineage.check(revision).is_ok()
+    }
+
+    /// The records of a batch that this cluster lacks, and that have not expired.
+    pub fn missing_records(&self, kind: Kind, batch: Vec<(String, Record)>) -> Vec<Write> {
+        let (current, now_ms) =
+            (self.replica().records(), self.0.core.base.clocks.times().stamp_ms);
+        let missing = batch.into_iter().filter(|(key, record)| {
+            kind.is_restored() && record.is_live(now_ms) && current.of(kind).get(key).is_none()
+        });
+        let write = |(key, record): (String, Record)| Write {
+            ttl_ms: record.expires_ms.saturating_sub(now_ms),
+            ..Write::put(kind, key, record.value)
+        };
+        missing.map(write).collect()
+    }
+
+    /// Restores a backup; without `force` only if there is no configuration and no
+    /// certificate. `open` is called several times: all of the backup is verified before anything changes.
+    pub async fn restore<R: Read + Send + 'static>(
+        &self,
+        open: impl Fn() -> std::io::Result<R>,
+        policy: &dyn Policy,
+        force: bool,
+        author: Author<'_>,
+    ) -> Result<Applied, Error> {
+        let open = || open().map_err(|error| BackupError::Read(error.kind()));
+        let (keyring, source) = (Arc::clone(&self.0.keyring), open()?);
+        let verify = move || backup::read(keyring, source)?.1.try_for_each(|batch| batch.map(drop));
+        self.compute(verify).await??;
+        self.linearizable().await?;
+        if !force && self.has_data() {
+            let reason = "the cluster holds documents or certificates; restore with force replaces its configuration";
+            return Err(Error::Refused(reason.to_owned()));
+        }
+        let read = || {
+            let (keyring, source) = (Arc::clone(&self.0.keyring), open());
+            self.compute(move || backup::read(keyring, source?))
+        };
+        let mut written = Revision(0);
+        let restored = async {
+            // The leader would postpone the renewal of a certificate whose name is not allowed yet.
+            let allowed = |kind, key: &str| kind == Kind::AllowedNames && policy.admits(kind, key);
+            self.restore_records(read().await??.1, &allowed, &mut written).await?;
+            let (saved, batches) = read().await??;
+            self.restore_records(batches, &|kind, key| policy.admits(kind, key), &mut written)
+                .await?;
+            // Something may have been revoked while the records were written.
+            self.linearizable().await?;
+            let merged = policy.merge(saved.state, &self.replica().documents());
+            let operation = Operation::Restore(Restore { force, ..merged });
+            let command = Command {
+                operation,
+                author: author.name.to_owned(),
+                idempotency: author.idempotency,
+            };
+            accepted(self.propose(command).await?)
+        };
+        match restored.await {
+            Err(error) if written > Revision(0) => Err(Error::Interrupted(Box::new(error))),
+            restored => restored,
+        }
+    }
+
+    fn has_data(&self) -> bool {
+        let replicated = self.0.core.base.shared.read();
+        let certificates = replicated.state.records.of(Kind::Certificates).records();
+        replicated.state.has_configuration() || !certificates.is_empty()
+    }
+
+    /// `written` follows the revision of the last batch.
+    async fn restore_records(
+        &self,
+        mut batches: Batches,
+        admits: &(dyn Fn(Kind, &str) -> bool + Sync),
+        written: &mut Revision,
+    ) -> Result<(), Error> {
+        loop {
+            let (batch, rest) = self.compute(move || (batches.next(), batches)).await?;
+            let Some((kind, records)) = batch.transpose()? else { return Ok(()) };
+            batches = rest;
+            let mut writes = self.missing_records(kind, records);
+            writes.retain(|write| admits(kind, &write.key));
+            if writes.is_empty() {
+                continue;
+            }
+            let command = WriteRecords { writes, fence: None };
+            *written = accepted(self.propose(command.into()).await?)?.revision;
+        }
+    }
+
+    async fn compute<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ProposeError> {
+        let host = Arc::clone(&self.0.core.base.host);
+        let done = self.run(async move { host.run(Work::Compute, job).await }).await;
+        done.and_then(Result::ok).ok_or(ProposeError::Shutdown)
+    }
+}
+
+fn accepted(applied: Applied) -> Result<Applied, Error> {
+    match applied.reply {
+        Reply::Stored { .. } | Reply::Unchanged => Ok(applied),
+        Reply::Refused { reason, .. } => Err(Error::Refused(reason)),
+        Reply::Conflict { current, .. } => Err(Error::Refused(format!(
+            "credentials were changed meanwhile, at revision {current}: try again"
+        ))),
+    }
+}

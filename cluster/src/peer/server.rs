@@ -1,0 +1,329 @@
+//! What other peers call.
+
+use std::future::Future;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::BoxStream;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tonic::transport::Server;
+use tonic::transport::server::Connected;
+use tonic::{Request, Response, Status, Streaming, async_trait};
+
+use super::components::Core;
+use crate::consensus::proposals::Attempt;
+use crate::membership::changes::{change_of, tried_to};
+use crate::protocol::codec::proto::peers_server::{Peers, PeersServer};
+use crate::protocol::codec::{self, proto};
+use crate::storage::identity::Stranger;
+use crate::transport::connection::Connection;
+use crate::transport::refusals::Refusals;
+use crate::transport::{CONNECTION_WINDOW, MESSAGE_BYTES_MAX, STREAM_WINDOW, paced};
+
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// After a short partition, all calls that have timed out meanwhile arrive at once. h2 closes the connection above 20.
+const ABANDONED_CALLS_MAX: usize = 1024;
+
+/// A connection as tonic takes it.
+struct Accepted(Box<dyn Connection>);
+
+impl Connected for Accepted {
+    type ConnectInfo = ();
+
+    fn connect_info(&self) {}
+}
+
+impl AsyncRead for Accepted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Accepted {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}
+
+/// Serves until the connections end.
+pub(crate) async fn serve(
+    core: Arc<Core>,
+    incoming: BoxStream<'static, Box<dyn Connection>>,
+    refusals: Arc<Refusals>,
+) {
+    let service = PeersServer::new(Service(core, refusals))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let served = Server::builder()
+        .http2_keepalive_interval(Some(KEEP_ALIVE))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE))
+        .http2_max_pending_accept_reset_streams(Some(ABANDONED_CALLS_MAX))
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .serve_with_incoming(service, incoming.map(|stream| io::Result::Ok(Accepted(stream))));
+    if let Err(error) = served.await {
+        tracing::error!(%error, "the peer port has failed");
+    }
+}
+
+#[derive(Clone)]
+struct Service(Arc<Core>, Arc<Refusals>);
+
+/// Goes on when the caller does not wait any more: half a change of members would be left otherwise.
+async fn to_the_end<T: Send + 'static>(
+    call: impl Future<Output = T> + Send + 'static,
+) -> Result<T, Status> {
+    let call = tokio::runtime::Handle::current().spawn(call);
+    call.await.map_err(|error| Status::internal(error.to_string()))
+}
+
+impl Service {
+    /// Checks who calls, and returns the `caller` of the response: its `target` is that peer.
+    async fn check(&self, caller: Option<proto::Caller>) -> Result<proto::Caller, Status> {
+        let acquaintances = &self.0.base.acquaintances;
+        match acquaintances.check(caller.as_ref(), None).await {
+            Ok(peer) => Ok(acquaintances.caller(peer)),
+            Err(stranger @ (Stranger::Replaced(peer) | Stranger::OtherCluster(peer))) => {
+                self.1.note(&format!("peer {peer:x}"), &stranger);
+                // A member gets another cluster id only where it was put back from a copy that had none yet.
+                if matches!(stranger, Stranger::OtherCluster(_))
+                    && self.0.base.contacts.members().contains_key(&peer)
+                {
+                    self.0.health.note_history(peer, true);
+                }
+                Err(Status::failed_precondition(stranger.to_string()))
+            }
+            Err(stranger) => Err(Status::permission_denied(stranger.to_string())),
+        }
+    }
+
+    async fn vote(
+        &self,
+        message: proto::ElectRequest,
+        is_pre_vote: bool,
+    ) -> Answer<proto::ElectResponse> {
+        let caller = self.check(message.caller).await?;
+        let response = self.0.receiver.vote(caller.target, message, is_pre_vote).await?;
+        Ok(Response::new(proto::ElectResponse { caller: Some(caller), ..response }))
+    }
+
+    async fn install_chunk(
+        self,
+        chunk: proto::InstallRequest,
+    ) -> Result<proto::InstallResponse, Status> {
+        let caller = self.check(chunk.caller).await?;
+        let response = self.0.receiver.install(caller.target, chunk).await?;
+        Ok(proto::InstallResponse { caller: Some(caller), ..response })
+    }
+
+    async fn append_proposal(
+        self,
+        message: proto::ProposeRequest,
+    ) -> Result<proto::ProposeResponse, Status> {
+        let caller = Some(self.check(message.caller).await?);
+        let missing = || malformed(&codec::Error::Missing("proposal"));
+        let proposal = message.proposal.ok_or_else(missing)?;
+        let timeout = Duration::from_millis(message.timeout_ms);
+        let mut answer = proto::ProposeResponse { caller, ..Default::default() };
+        let result = match self.0.proposals.append(proposal, timeout).await {
+            Attempt::Done(outcome) => {
+                answer.outcome = Some(codec::outcome_to(&outcome));
+                proto::propose_response::Result::Done
+            }
+            Attempt::NotLeader => proto::propose_response::Result::NotLeader,
+            Attempt::NoQuorum => proto::propose_response::Result::NoQuorum,
+            Attempt::Unknown => proto::propose_response::Result::Unknown,
+        };
+        answer.set_result(result);
+        Ok(answer)
+    }
+}
+
+fn malformed(error: &codec::Error) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+type Answer<T> = Result<Response<T>, Status>;
+type Fragments = Request<Streaming<proto::Fragment>>;
+type Receipts = BoxStream<'static, Result<proto::Receipt, Status>>;
+
+#[async_trait]
+impl Peers for Service {
+    type AppendStreamStream = Receipts;
+    type InstallStreamStream = Receipts;
+    type ProposeStreamStream = Receipts;
+
+    async fn append(
+        &self,
+        request: Request<proto::AppendRequest>,
+    ) -> Answer<proto::AppendResponse> {
+        let message = request.into_inner();
+        let caller = self.check(message.caller).await?;
+        let response = self.0.receiver.append(caller.target, message).await?;
+        Ok(Response::new(proto::AppendResponse { caller: Some(caller), ..response }))
+    }
+
+    async fn append_stream(&self, request: Fragments) -> Answer<Receipts> {
+        let service = self.clone();
+        let respond = move |requests: BoxStream<'static, proto::AppendRequest>| {
+            let (core, leader) = (Arc::clone(&service.0), Arc::new(std::sync::OnceLock::new()));
+            let noted = Arc::clone(&leader);
+            let checked = requests.then(move |message| {
+                let (service, noted) = (service.clone(), Arc::clone(&noted));
+                async move {
+                    let peer = service.check(message.caller).await?.target;
+                    Ok((*noted.get_or_init(|| peer), message))
+                }
+            });
+            let responses = Arc::clone(&core.receiver).append_all(checked.boxed());
+            let addressed = responses.map(move |response| {
+                let caller = leader.get().map(|leader| core.base.acquaintances.caller(*leader));
+                Ok(proto::AppendResponse { caller, ..response? })
+            });
+            addressed.boxed()
+        };
+        Ok(Response::new(paced::serve(request.into_inner(), respond)))
+    }
+
+    async fn elect(&self, request: Request<proto::ElectRequest>) -> Answer<proto::ElectResponse> {
+        self.vote(request.into_inner(), false).await
+    }
+
+    async fn pre_vote(
+        &self,
+        request: Request<proto::ElectRequest>,
+    ) -> Answer<proto::ElectResponse> {
+        self.vote(request.into_inner(), true).await
+    }
+
+    async fn install(
+        &self,
+        request: Request<proto::InstallRequest>,
+    ) -> Answer<proto::InstallResponse> {
+        self.clone().install_chunk(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn install_stream(&self, request: Fragments) -> Answer<Receipts> {
+        let service = self.clone();
+        Ok(Response::new(paced::serve(request.into_inner(), |chunks| {
+            chunks.then(move |chunk| service.clone().install_chunk(chunk)).boxed()
+        })))
+    }
+
+    async fn propose(
+        &self,
+        request: Request<proto::ProposeRequest>,
+    ) -> Answer<proto::ProposeResponse> {
+        self.clone().append_proposal(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn propose_stream(&self, request: Fragments) -> Answer<Receipts> {
+        let service = self.clone();
+        Ok(Response::new(paced::serve(request.into_inner(), |messages| {
+            messages.then(move |message| service.clone().append_proposal(message)).boxed()
+        })))
+    }
+
+    async fn read_index(
+        &self,
+        request: Request<proto::ReadIndexRequest>,
+    ) -> Answer<proto::ReadIndexResponse> {
+        let caller = Some(self.check(request.into_inner().caller).await?);
+        let index = self.0.reads.confirm().await;
+        Ok(Response::new(proto::ReadIndexResponse { caller, index }))
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<proto::ExchangeRequest>,
+    ) -> Answer<proto::ExchangeResponse> {
+        let message = request.into_inner();
+        self.0.arrival.note_caller(&message);
+        let caller = self.check(message.caller).await?;
+        if message.removed {
+            self.0.arrival.doubt();
+        }
+        let contradicts =
+            message.report.is_some_and(|report| self.0.reports.receive(caller.target, report));
+        let (caller, report) = (Some(caller), Some(self.0.reports.own_report()));
+        Ok(Response::new(proto::ExchangeResponse { caller, report, contradicts }))
+    }
+
+    async fn ask(&self, request: Request<proto::AskRequest>) -> Answer<proto::AskResponse> {
+        let message = request.into_inner();
+        let caller = Some(self.check(message.caller).await?);
+        let peer = message.caller.map_or(0, |caller| caller.peer);
+        if message.of_each {
+            let told = self.0.questions.tell(peer, &message.topic, &message.question);
+            let of_each = told.is_some();
+            let answer = told.unwrap_or_default().into();
+            return Ok(Response::new(proto::AskResponse { caller, term: 0, answer, of_each }));
+        }
+        let answered = self.0.questions.answer(peer, &message.topic, &message.question);
+        let (term, answer) = answered.unwrap_or_default();
+        let answer = answer.into();
+        Ok(Response::new(proto::AskResponse { caller, term, answer, of_each: false }))
+    }
+
+    async fn arrive(
+        &self,
+        request: Request<proto::ArriveRequest>,
+    ) -> Answer<proto::ArriveResponse> {
+        let core = Arc::clone(&self.0);
+        let call = async move { core.arrival.receive(request.into_inner()).await };
+        to_the_end(call).await.map(Response::new)
+    }
+
+    async fn change(
+        &self,
+        request: Request<proto::ChangeRequest>,
+    ) -> Answer<proto::ChangeResponse> {
+        let message = request.into_inner();
+        let caller = Some(self.check(message.caller).await?);
+        let change = change_of(&message);
+        let change = change.ok_or_else(|| malformed(&codec::Error::Missing("kind")))?;
+        let core = Arc::clone(&self.0);
+        let call = async move { core.changes.lead_change(&change, message.dry).await };
+        let answer = tried_to(to_the_end(call).await?);
+        Ok(Response::new(proto::ChangeResponse { caller, ..answer }))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<proto::TransferLeaderRequest>,
+    ) -> Answer<proto::TransferLeaderResponse> {
+        let message = request.into_inner();
+        let caller = self.check(message.caller).await?;
+        self.0.receiver.transfer_leader(caller.target, message).await?;
+        Ok(Response::new(proto::TransferLeaderResponse { caller: Some(caller) }))
+    }
+
+    async fn campaign(
+        &self,
+        request: Request<proto::CampaignRequest>,
+    ) -> Answer<proto::CampaignResponse> {
+        let caller = Some(self.check(request.into_inner().caller).await?);
+        self.0.receiver.campaign().await?;
+        Ok(Response::new(proto::CampaignResponse { caller }))
+    }
+}

@@ -1,0 +1,345 @@
+//! Puts a peer together and starts it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use openraft::{Config, SnapshotPolicy};
+use parking_lot::Mutex;
+use pontoon_state::known_fault::{self, KnownFault};
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use super::compaction;
+use super::components::Core;
+use super::platform::Platform;
+use super::server::serve;
+use crate::common::host::{Host, System};
+use crate::common::metrics::Counters;
+use crate::common::options::Options;
+use crate::common::peer_clocks::PeerClocks;
+use crate::common::secret::{self, Keyring};
+use crate::common::timing::Timing;
+use crate::consensus::contacts::Contacts;
+use crate::consensus::context::Base;
+use crate::consensus::leadership::Lead;
+use crate::consensus::network::Network;
+use crate::consensus::raft::Raft;
+use crate::consensus::restarts::Restarts;
+use crate::protocol::runtime::RaftClock;
+use crate::storage;
+use crate::storage::Backend;
+use crate::storage::disk::{Disk, Owed};
+use crate::storage::identity::{self, Acquaintances, Identity};
+use crate::storage::log::LogStore;
+use crate::storage::state_machine::StateMachine;
+use crate::storage::writer::{Storage, Writer};
+use crate::transport::admission::Door;
+use crate::transport::client::Links;
+use crate::transport::refusals::Refusals;
+use crate::transport::sockets;
+use crate::transport::tls::{self, Tls};
+
+const THREADS: usize = 2;
+/// Entries kept in the log after a state snapshot, for followers that are a little behind.
+const KEPT_ENTRIES_MAX: u64 = 1000;
+/// For this many election timeouts at a time, a leader without a quorum sends no heartbeats. The followers that it still
+/// reaches need two before they campaign, and some time for the election.
+const QUIET_ELECTIONS: u64 = 3;
+
+/// Why a peer did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A secret cannot be used.
+    #[error(transparent)]
+    Secret(#[from] secret::Error),
+    /// This peer cannot be what it is configured to be.
+    #[error(transparent)]
+    Membership(#[from] identity::Error),
+    /// The store cannot be opened.
+    #[error(transparent)]
+    Store(#[from] storage::Error),
+    /// The certificates cannot be made.
+    #[error(transparent)]
+    Tls(#[from] tls::Error),
+    /// The peer port is not free.
+    #[error("cannot listen on the peer port {address}")]
+    Listen {
+        /// As configured.
+        address: SocketAddr,
+        /// Why not.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The system gave no threads.
+    #[error("cannot start the threads of the cluster")]
+    Threads(#[source] std::io::Error),
+    /// The options do not go together.
+    #[error("heartbeat interval and election timeout are incompatible: {0}")]
+    Timing(String),
+    /// Raft failed, most likely because of the store.
+    #[error("raft did not start: {0}")]
+    Raft(String),
+}
+
+/// The components and threads of a started peer.
+pub(crate) struct Inner {
+    pub(super) core: Arc<Core>,
+    pub(super) backend: Arc<dyn Backend>,
+    pub(super) keyring: Arc<Keyring>,
+    pub(super) door: Arc<Door>,
+    pub(super) runtime: Mutex<Option<Runtime>>,
+    /// The task that holds the peer port.
+    pub(super) acceptor: Mutex<Option<JoinHandle<()>>>,
+    pub(super) handle: Handle,
+    pub(super) stop: CancellationToken,
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.stop.cancel();
+        if let Some(runtime) = self.runtime.lock().take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+fn config(options: &Options, timing: &Timing) -> Result<Config, Error> {
+    let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let (heartbeat, election) = (ms(timing.heartbeat), ms(timing.base_election()));
+    if heartbeat == 0 || heartbeat.saturating_add(2) > election {
+        return Err(Error::Timing(
+            "the election timeout must be longer than the heartbeat interval".to_owned(),
+        ));
+    }
+    // A follower waits for the leader's lease, which is as long as the longest timeout, and then for a timeout of its own.
+    let shortest = election.div_ceil(2);
+    let checks_quorum = !known_fault::has(KnownFault::NoCheckQuorum);
+    let config = Config {
+        cluster_name: "pontoon".to_owned(),
+        // `Lead::beat` sends the heartbeats. This only sets how often timeouts are checked: about five times as often.
+        heartbeat_interval: shortest - 1,
+        enable_heartbeat: false,
+        election_timeout_min: shortest,
+        election_timeout_max: election,
+        // `Health` turns them on.
+        enable_elect: false,
+        enable_pre_vote: Some(!known_fault::has(KnownFault::NoPreVote)),
+        quorum_loss_probe_interval: checks_quorum.then(|| election.saturating_mul(QUIET_ELECTIONS)),
+        // A restarted leader may have forgotten what is committed, and only an entry of a new term tells it.
+        enable_leader_restore: Some(false),
+        // A follower whose data is put back to an old copy must not stop its leader.
+        allow_log_reversion: Some(true),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_threshold),
+        max_in_snapshot_log_to_keep: options.snapshot_threshold.min(KEPT_ENTRIES_MAX),
+        ..Config::default()
+    };
+    config.validate().map_err(|error| Error::Timing(error.to_string()))
+}
+
+/// The threads of a peer that is about to start. Whoever stops waiting for it drops them where nothing may block.
+struct Threads(Option<Runtime>);
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Starts a peer on threads of its own.
+pub(crate) async fn start(options: Options) -> Result<Inner, Error> {
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(THREADS)
+        .thread_name("cluster")
+        .enable_all()
+        .build()
+        .map_err(Error::Threads)?;
+    let handle = runtime.handle().clone();
+    let mut threads = Threads(Some(runtime));
+    let stop = CancellationToken::new();
+    let running = handle.spawn(run_on_system(options, stop.clone())).await;
+    match running.unwrap_or_else(|error| Err(Error::Raft(error.to_string()))) {
+        Ok(inner) => {
+            *inner.runtime.lock() = threads.0.take();
+            Ok(inner)
+        }
+        Err(error) => {
+            stop.cancel();
+            Err(error)
+        }
+    }
+}
+
+/// Starts a peer on the current runtime.
+pub(crate) async fn start_on(options: Options, platform: Platform) -> Result<Inner, Error> {
+    let keyring = Arc::new(Keyring::new(secret::parse(&options.secrets)?)?);
+    let (identity, _owed) = open_identity(&options, platform.host.as_ref())?;
+    let counters = Arc::new(Counters::default());
+    let refusals = Arc::new(Refusals::new(Arc::clone(&counters)));
+    let stop = CancellationToken::new();
+    run(
+        options,
+        platform,
+        Opened {
+            identity,
+            keyring,
+            counters,
+            refusals,
+            read_only: false,
+            door: Arc::default(),
+            stop,
+        },
+    )
+    .await
+}
+
+fn open_identity(options: &Options, host: &dyn Host) -> Result<(Identity, Option<Owed>), Error> {
+    let joins = !options.join.is_empty();
+    Ok(Identity::open(&options.data_dir, &options.name, &options.initial_peers, joins, host)?)
+}
+
+/// What exists before the platform is complete.
+struct Opened {
+    identity: Identity,
+    keyring: Arc<Keyring>,
+    counters: Arc<Counters>,
+    refusals: Arc<Refusals>,
+    /// The store could only be opened for reading.
+    read_only: bool,
+    door: Arc<Door>,
+    stop: CancellationToken,
+}
+
+async fn run_on_system(options: Options, stop: CancellationToken) -> Result<Inner, Error> {
+    let secrets = secret::parse(&options.secrets)?;
+    config(&options, &timing(&options))?;
+    let tls = Tls::new(&secrets)?;
+    let (keyring, door) = (Arc::new(Keyring::new(secrets)?), Arc::clone(&tls.door));
+    let address = options.address;
+    let listener =
+        TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
+    let (identity, owed) = open_identity(&options, &System)?;
+    let disk = Disk::open_in_any_case(&options.data_dir, Arc::clone(&keyring), owed)?;
+    let read_only = disk.is_stale();
+    if !read_only {
+        disk.reseal()?;
+    }
+    let counters = Arc::new(Counters::default());
+    let refusals = Arc::new(Refusals::new(Arc::clone(&counters)));
+    let (incoming, acceptor) =
+        sockets::incoming(listener, tls.clone(), Arc::clone(&refusals), stop.clone());
+    let platform = Platform {
+        host: Arc::new(System),
+        backend: Arc::new(disk),
+        incoming,
+        dialer: Arc::new(tls),
+    };
+    let opened = Opened { identity, keyring, counters, refusals, read_only, door, stop };
+    let inner = run(options, platform, opened).await?;
+    *inner.acceptor.lock() = Some(acceptor);
+    Ok(inner)
+}
+
+fn timing(options: &Options) -> Timing {
+    Timing::new(options.heartbeat_interval, options.election_timeout, options.request_timeout)
+}
+
+async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inner, Error> {
+    let Platform { host, backend, dialer, incoming } = platform;
+    let Opened { identity, keyring, counters, refusals, read_only, door, stop } = opened;
+    let timing = Arc::new(timing(&options));
+    let config = Arc::new(config(&options, &timing)?);
+    let storage = Storage { backend, host, counters };
+    let writer = Writer::start(storage.clone(), Arc::clone(&timing));
+    let log = LogStore::open(storage.clone(), writer.clone())?;
+    let (machine, shared) = StateMachine::open(storage.clone(), writer.durable())?;
+    let Storage { backend, host, counters } = storage;
+    let acquaintances =
+        Acquaintances::open(&identity, Arc::clone(&shared), backend.as_ref(), writer)?;
+    let acquaintances = Arc::new(acquaintances);
+    let links = Arc::new(Links::new(dialer, Arc::clone(&acquaintances)));
+    let restarts = Arc::new(Restarts::new(log.vote().is_some()));
+    let network = Network {
+        links: Arc::clone(&links),
+        shared: Arc::clone(&shared),
+        restarts: Arc::clone(&restarts),
+        host: Arc::clone(&host),
+    };
+    if read_only {
+        log.try_disk().await.map_err(|error| Error::Raft(error.to_string()))?;
+    }
+    let clock = RaftClock::new(Arc::clone(&timing), Arc::clone(&host));
+    let raft = Box::pin(Raft::new(identity.id, config, network, log.clone(), machine));
+    let raft =
+        Arc::clone(&clock).scope(raft).await.map_err(|error| Error::Raft(error.to_string()))?;
+    let contacts = Contacts::new(
+        raft.clone(),
+        Arc::clone(&links),
+        Arc::clone(&timing),
+        identity.initial.clone(),
+    );
+    let contacts = Arc::new(contacts);
+    let lead = Lead::new(raft.clone(), log.clone(), Arc::clone(&contacts), Arc::clone(&timing));
+    let core = Arc::new(Core::new(Base {
+        clocks: Arc::new(PeerClocks::new(identity.id, Arc::clone(&host))),
+        options,
+        identity,
+        timing,
+        host,
+        restarts,
+        raft,
+        log,
+        shared,
+        acquaintances,
+        links,
+        counters,
+        contacts,
+        lead: Arc::new(lead),
+    }));
+    let handle = Handle::current();
+    let serving = serve(Arc::clone(&core), incoming, refusals).boxed();
+    for task in tasks(&core, clock, &stop).into_iter().chain([serving]) {
+        handle.spawn(stop.clone().run_until_cancelled_owned(task));
+    }
+    let (runtime, acceptor) = Default::default();
+    Ok(Inner { core, backend, keyring, door, runtime, acceptor, handle, stop })
+}
+
+/// What runs until the peer stops.
+fn tasks(
+    core: &Arc<Core>,
+    clock: Arc<RaftClock>,
+    stop: &CancellationToken,
+) -> [BoxFuture<'static, ()>; 10] {
+    let (lead, compacting, stop) = (Arc::clone(&core.base.lead), Arc::clone(core), stop.clone());
+    let restarts = Arc::clone(&core.base.restarts);
+    let leadership = async move {
+        lead.run(&restarts).await;
+        // Raft also ends when this peer is stopped, and may be noticed first.
+        if !stop.is_cancelled() {
+            tracing::error!(
+                "raft has stopped: this peer receives no updates until it is restarted"
+            );
+        }
+    };
+    [
+        leadership.boxed(),
+        Arc::clone(&core.base.lead).beat(clock).boxed(),
+        Arc::clone(&core.reports).run().boxed(),
+        Arc::clone(&core.base.contacts).keep_connected().boxed(),
+        core.monitor().run().boxed(),
+        Arc::clone(&core.catch_up).run().boxed(),
+        Arc::clone(&core.base.restarts)
+            .run(Arc::clone(&core.reads), Arc::clone(&core.base.shared))
+            .boxed(),
+        core.upkeep().run().boxed(),
+        Arc::clone(&core.arrival).run().boxed(),
+        async move { compaction::run(&compacting).await }.boxed(),
+    ]
+}

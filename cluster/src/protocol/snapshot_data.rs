@@ -1,0 +1,116 @@
+//! The content of a snapshot, and its bytes between peers. The records are shared with the state, and are encoded and decoded
+//! one batch at a time.
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use pontoon_state::records::Records;
+
+use super::codec;
+
+const SIZE_BYTES: usize = size_of::<u32>();
+/// Far above a batch with the largest record.
+const BATCH_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Debug, Clone)]
+pub(crate) struct SnapshotData {
+    /// An encoded `StateSnapshot`: all but the records.
+    pub(crate) head: Bytes,
+    pub(crate) records: Records,
+}
+
+impl SnapshotData {
+    /// The head, and then each batch of records behind its size.
+    pub(crate) fn pieces(&self) -> impl Iterator<Item = Bytes> + Send + use<> {
+        let batches = codec::records::batches(&self.records).map(|batch| {
+            let size = u32::try_from(batch.len()).unwrap_or(u32::MAX).to_be_bytes();
+            Bytes::from([&size[..], &batch].concat())
+        });
+        std::iter::once(self.head.clone()).chain(batches)
+    }
+
+    /// Its bytes from `start` on, in chunks of `size` but for the last one. What comes before `start` is encoded at once.
+    pub(crate) fn chunks(
+        &self,
+        start: usize,
+        size: usize,
+    ) -> impl Iterator<Item = Bytes> + Send + use<> {
+        let (mut pieces, mut piece, mut skipped) = (self.pieces(), Bytes::new(), 0);
+        while skipped + piece.len() < start {
+            skipped += piece.len();
+            let Some(next) = pieces.next() else { break };
+            piece = next;
+        }
+        piece.advance(start.saturating_sub(skipped).min(piece.len()));
+        std::iter::from_fn(move || {
+            let mut chunk = BytesMut::new();
+            while chunk.len() < size {
+                if piece.is_empty() {
+                    let Some(next) = pieces.next() else { break };
+                    piece = next;
+                }
+                chunk.extend_from_slice(&piece.split_to(piece.len().min(size - chunk.len())));
+            }
+            (!chunk.is_empty()).then(|| chunk.freeze())
+        })
+    }
+}
+
+/// Puts a snapshot together from its bytes.
+#[derive(Default)]
+pub(crate) struct Assembler {
+    head: Vec<u8>,
+    /// The start of a batch.
+    pending: BytesMut,
+    records: Records,
+}
+
+impl Assembler {
+    /// `head_bytes` is the size of the whole head.
+    pub(crate) fn push(&mut self, bytes: &[u8], head_bytes: usize) -> Result<(), codec::Error> {
+        let missing = head_bytes.saturating_sub(self.head.len());
+        let (head, rest) = bytes.split_at(missing.min(bytes.len()));
+        self.head.extend_from_slice(head);
+        self.pending.extend_from_slice(rest);
+        while let Some(size) = self.pending.first_chunk() {
+            let size = u32::from_be_bytes(*size) as usize;
+            if size > BATCH_BYTES_MAX {
+                return Err(codec::Error::Missing("the size of a batch"));
+            }
+            if self.pending.len() < SIZE_BYTES + size {
+                break;
+            }
+            self.pending.advance(SIZE_BYTES);
+            codec::records::load(&mut self.records, self.pending.split_to(size).freeze())?;
+        }
+        Ok(())
+    }
+
+    /// `None` if it ends within a batch.
+    pub(crate) fn finish(self) -> Option<SnapshotData> {
+        let Self { head, pending, records } = self;
+        pending.is_empty().then(|| SnapshotData { head: head.into(), records })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_arrives_whole_wherever_its_transfer_resumes() {
+        let data = SnapshotData { head: "the head".into(), records: codec::records::sample(700) };
+        let whole: Vec<u8> = data.pieces().flatten().collect();
+        assert!(data.pieces().count() > 4);
+        for start in [0, 3, 8, 9, 300_000, whole.len() - 1] {
+            let mut assembler = Assembler::default();
+            assembler.push(&whole[..start], 8).unwrap();
+            for chunk in data.chunks(start, 100_000) {
+                assembler.push(&chunk, 8).unwrap();
+            }
+            let received = assembler.finish().unwrap();
+            assert!(received.head == data.head && received.records == data.records, "{start}");
+        }
+        let mut cut = Assembler::default();
+        cut.push(&whole[..whole.len() - 1], 8).unwrap();
+        assert!(cut.finish().is_none());
+    }
+}

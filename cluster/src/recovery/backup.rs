@@ -1,0 +1,228 @@
+//! The file of a backup. Without records and files it is one encrypted piece, which all releases read; with them it is a
+//! stream of frames: the documents and files, and then each batch of records.
+
+mod snapshot;
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pontoon_state::Value;
+use pontoon_state::command::Restore;
+use pontoon_state::records::{Kind, Record, Records};
+use prost::Message as _;
+
+pub use self::snapshot::{Error as SnapshotError, Snapshot};
+use crate::common::frames;
+use crate::common::secret::{self, Keyring};
+use crate::protocol::codec::{self, proto};
+
+const MAGIC: &[u8; 17] = b"pontoon backup 1\n";
+const FRAMED: &[u8; 17] = b"pontoon backup 2\n";
+/// Above all documents together.
+const WHOLE_BYTES_MAX: u64 = 96 << 20;
+const CHECKSUM: usize = 32;
+
+/// Why a backup cannot be made or read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// Not made by `pontoon cluster backup`.
+    #[error("this is not a pontoon backup, or it is from a newer release")]
+    Foreign,
+    /// The end is missing, or there is something after it.
+    #[error("the backup has {found} bytes instead of {expected}: the copy is incomplete")]
+    Length {
+        /// As the backup says.
+        expected: u64,
+        /// As it is.
+        found: u64,
+    },
+    /// The end of a stream is missing.
+    #[error("the end of the backup is missing: the copy is incomplete")]
+    Incomplete,
+    /// The file cannot be read.
+    #[error("cannot read the backup: {0}")]
+    Read(io::ErrorKind),
+    /// The checksum does not match.
+    #[error("the backup is corrupt: its checksum does not match")]
+    Damaged,
+    /// Sealed under another secret, or it cannot be sealed.
+    #[error("cannot open the backup")]
+    Sealed(#[from] secret::Error),
+}
+
+impl From<frames::Error> for Error {
+    fn from(error: frames::Error) -> Self {
+        match error {
+            frames::Error::Read(error) => Self::Read(error.kind()),
+            frames::Error::Incomplete => Self::Incomplete,
+            frames::Error::Corrupt => Self::Damaged,
+            frames::Error::Sealed(error) => Self::Sealed(error),
+        }
+    }
+}
+
+/// The bytes of a backup, a piece at a time. Each step encrypts up to all documents.
+pub type Pieces = Box<dyn Iterator<Item = Result<Vec<u8>, Error>> + Send>;
+
+/// The batches of records in a backup.
+pub type Batches = Box<dyn Iterator<Item = Result<(Kind, Vec<(String, Record)>), Error>> + Send>;
+
+/// Where and when a backup was taken. It is empty in backups of releases before 0.3.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Origin {
+    /// Empty before feature level 4.
+    #[prost(string, tag = "1")]
+    pub cluster_id: String,
+    /// The name of the peer.
+    #[prost(string, tag = "2")]
+    pub peer: String,
+    /// Milliseconds since 1970.
+    #[prost(uint64, tag = "3")]
+    pub taken_ms: u64,
+    /// No quorum has confirmed that it has the latest writes.
+    #[prost(bool, tag = "4")]
+    pub is_possibly_stale: bool,
+}
+
+/// Follows the fields of `proto::Restore`. Earlier releases skip it, and so can restore the rest.
+#[derive(prost::Message)]
+struct Extension {
+    #[prost(message, required, tag = "100")]
+    origin: Origin,
+    #[prost(bytes = "bytes", repeated, tag = "101")]
+    files: Vec<Bytes>,
+}
+
+/// All of a backup but its records.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Backup {
+    /// Where and when it was taken.
+    pub origin: Origin,
+    /// The documents and their revision.
+    pub state: Restore,
+    /// Contents that are kept outside the log, and named by their digests.
+    pub files: Vec<Bytes>,
+}
+
+impl Backup {
+    /// Opens a backup without a running peer. The records are read and verified as they are asked for. Blocks.
+    pub fn open(
+        secrets: &[String],
+        source: impl Read + Send + 'static,
+    ) -> Result<(Self, Batches), Error> {
+        read(Arc::new(Keyring::new(secret::parse(secrets)?)?), source)
+    }
+
+    /// The entries of a document; none if there is no such document.
+    pub fn entries(&self, document: &str) -> &[(String, Value)] {
+        let found = self.state.documents.iter().find(|(name, _)| name == document);
+        found.map_or(&[], |(_, entries)| entries)
+    }
+
+    fn to_bytes(&self) -> Vec<u8> {
+        let extension = Extension { origin: self.origin.clone(), files: self.files.clone() };
+        let mut bytes = codec::restore_to(&self.state).encode_to_vec();
+        extension.encode(&mut bytes).expect("a vector grows");
+        bytes
+    }
+
+    fn from_bytes(plain: Vec<u8>) -> Result<Self, Error> {
+        let (plain, foreign) = (Bytes::from(plain), |_undecodable| Error::Foreign);
+        let Extension { origin, files } = Extension::decode(plain.clone()).map_err(foreign)?;
+        let state = codec::restore_of(proto::Restore::decode(plain).map_err(foreign)?);
+        Ok(Self { origin, state, files })
+    }
+}
+
+fn write(keyring: Arc<Keyring>, backup: Backup, records: &Records) -> Pieces {
+    if records.is_empty() && backup.files.is_empty() {
+        return Box::new(std::iter::once_with(move || encode(&keyring, &backup)));
+    }
+    let all =
+        std::iter::once_with(move || backup.to_bytes()).chain(codec::records::batches(records));
+    Box::new(frames::seal(keyring, FRAMED, all.map(Ok), Error::Sealed))
+}
+
+/// The documents, and the records, which are read and verified as they are asked for.
+pub(crate) fn read(
+    keyring: Arc<Keyring>,
+    mut source: impl Read + Send + 'static,
+) -> Result<(Backup, Batches), Error> {
+    let magic: [u8; MAGIC.len()] =
+        frames::read_array(&mut source).map_err(|_short| Error::Foreign)?;
+    if magic != *FRAMED {
+        let mut bytes = magic.to_vec();
+        let rest = source.take(WHOLE_BYTES_MAX).read_to_end(&mut bytes);
+        rest.map_err(|error| Error::Read(error.kind()))?;
+        return Ok((decode(&keyring, &bytes)?, Box::new(std::iter::empty())));
+    }
+    let mut frames = frames::Reader::new(keyring, FRAMED, source)?;
+    let documents = Backup::from_bytes(frames.next().ok_or(Error::Foreign)??)?;
+    let batch = |frame: Result<Vec<u8>, frames::Error>| {
+        codec::records::batch_of(frame?.into()).map_err(|_undecodable| Error::Foreign)
+    };
+    Ok((documents, Box::new(frames.map(batch))))
+}
+
+fn digest(bytes: &[u8]) -> aws_lc_rs::digest::Digest {
+    aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes)
+}
+
+fn encode(keyring: &Keyring, backup: &Backup) -> Result<Vec<u8>, Error> {
+    let sealed = keyring.seal(MAGIC, &backup.to_bytes())?;
+    let length = (sealed.len() as u64).to_be_bytes();
+    let mut bytes = [MAGIC.as_slice(), &length, &sealed].concat();
+    let checksum = digest(&bytes);
+    bytes.extend_from_slice(checksum.as_ref());
+    Ok(bytes)
+}
+
+fn decode(keyring: &Keyring, bytes: &[u8]) -> Result<Backup, Error> {
+    let rest = bytes.strip_prefix(MAGIC).ok_or(Error::Foreign)?;
+    let (length, rest) = rest.split_first_chunk().ok_or(Error::Foreign)?;
+    let whole = (MAGIC.len() + length.len() + CHECKSUM) as u64;
+    let expected = u64::from_be_bytes(*length).saturating_add(whole);
+    let found = bytes.len() as u64;
+    let (sealed, checksum) = rest
+        .split_last_chunk::<CHECKSUM>()
+        .filter(|_| expected == found)
+        .ok_or(Error::Length { expected, found })?;
+    let covered = bytes.len() - CHECKSUM;
+    let computed = bytes.get(..covered).map(digest);
+    if computed.is_none_or(|computed| computed.as_ref() != checksum) {
+        return Err(Error::Damaged);
+    }
+    Backup::from_bytes(keyring.open(MAGIC, sealed)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keyring() -> Keyring {
+        Keyring::new(secret::parse(&[secret::new_secret().unwrap()]).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn says_what_is_wrong_with_a_backup() {
+        let (ours, theirs) = (keyring(), keyring());
+        let entries = vec![("http/routers/api".to_owned(), "{}".into())];
+        let documents = vec![("cluster".to_owned(), entries)];
+        let restore =
+            Restore { documents, revision: pontoon_state::Revision(7), ..Restore::default() };
+        let origin = Origin { peer: "edge-1".to_owned(), taken_ms: 5, ..Origin::default() };
+        let restore = Backup { origin, state: restore, files: vec![Bytes::from_static(b"rules")] };
+        let bytes = encode(&ours, &restore).unwrap();
+        assert_eq!(decode(&ours, &bytes).unwrap(), restore);
+        assert_eq!(decode(&theirs, &bytes), Err(Error::Sealed(secret::Error::Unknown)));
+        assert_eq!(decode(&ours, b"PK"), Err(Error::Foreign));
+        let cut = decode(&ours, &bytes[..bytes.len() - 1]);
+        assert!(matches!(cut, Err(Error::Length { .. })));
+        for place in MAGIC.len() + 8..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[place] ^= 1;
+            assert_eq!(decode(&ours, &damaged), Err(Error::Damaged));
+        }
+    }
+}

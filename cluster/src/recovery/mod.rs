@@ -1,0 +1,4 @@
+//! Backup files, and recovery from the loss of a majority.
+
+pub mod backup;
+pub(crate) mod survivor;

@@ -1,0 +1,112 @@
+//! Opening sled's database, and finding out whether it is whole.
+
+use std::fs::{File, TryLockError};
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::keys::{check, meta_key};
+use crate::storage::memory_copy::StandIn;
+use crate::storage::watermark::{self, Witness};
+use crate::storage::{Error, LOG_FOLDER, file_error};
+
+const SEGMENT_BYTES: usize = 8 << 20;
+/// Nothing is read twice but at the start: openraft gets the newest entries from memory.
+const CACHE_BYTES: u64 = 8 << 20;
+/// The number of the newest batch, among what is not of the log.
+pub(super) const BATCHES: &str = "batches";
+
+pub(super) struct Open {
+    pub(super) database: sled::Db,
+    pub(super) file: File,
+    pub(super) batches: AtomicU64,
+    /// None where only a copy is read.
+    pub(super) witness: Option<Witness>,
+    _stand_in: Option<StandIn>,
+}
+
+/// Opens the database in `folder`, and says how many batches it has.
+pub(super) fn open_database(folder: &Path) -> Result<(sled::Db, u64), Error> {
+    let config = sled::Config::new()
+        .path(folder)
+        .segment_size(SEGMENT_BYTES)
+        .cache_capacity(CACHE_BYTES)
+        .flush_every_ms(None)
+        .use_compression(false);
+    let damaged = || Error::Damaged { path: folder.to_owned() };
+    // Probed before and after sled tries: the holder may let go, or arrive, in between.
+    let was_locked = is_locked(folder);
+    let database = catch_unwind(AssertUnwindSafe(|| config.open()))
+        .map_err(|_panic| damaged())?
+        .map_err(|source| match source {
+            sled::Error::Corruption { .. } => damaged(),
+            sled::Error::Io(error) if was_locked || is_locked(folder) => {
+                let source = io::Error::new(io::ErrorKind::WouldBlock, error).into();
+                Error::Database { action: "open", path: folder.to_owned(), source }
+            }
+            source => Error::Database { action: "open", path: folder.to_owned(), source },
+        })?;
+    let batches = catch_unwind(AssertUnwindSafe(|| newest_batch(&database)))
+        .map_err(|_panic| damaged())?
+        .ok_or_else(damaged)?;
+    Ok((database, batches))
+}
+
+/// Whether the database in `folder` is open elsewhere. sled reports that only in the text of an error.
+fn is_locked(folder: &Path) -> bool {
+    let Ok(file) = File::open(folder.join("db")) else { return false };
+    match file.try_lock_shared() {
+        Ok(()) => {
+            // Closing is not enough while a child process that is being started shares the descriptor.
+            drop(file.unlock());
+            false
+        }
+        Err(TryLockError::WouldBlock) => true,
+        Err(TryLockError::Error(_)) => false,
+    }
+}
+
+impl Open {
+    pub(super) fn new(directory: &Path) -> Result<Self, Error> {
+        let path = directory.join(LOG_FOLDER);
+        let (database, batches) = open_database(&path)?;
+        let file = path.join("db");
+        let file = File::open(&file).map_err(file_error("open", &file))?;
+        let sync = || {
+            file.sync_all()?;
+            // Where it is missing or cut short sled rewrites it, and leaves it to the kernel.
+            File::open(path.join("conf"))?.sync_all()?;
+            File::open(&path)?.sync_all()?;
+            File::open(directory)?.sync_all()
+        };
+        sync().map_err(file_error("sync", &path))?;
+        let witness = Some(Witness::open(directory.join(watermark::FILE), batches, &path)?);
+        let batches = AtomicU64::new(batches);
+        Ok(Self { database, file, batches, witness, _stand_in: None })
+    }
+
+    /// A copy that can only be read.
+    pub(super) fn copy(directory: &Path) -> Result<Self, Error> {
+        static COPIES: AtomicU64 = AtomicU64::new(0);
+        let path = directory.join(LOG_FOLDER);
+        let stand_in = StandIn::new(&path, COPIES.fetch_add(1, Ordering::Relaxed));
+        let stand_in = stand_in.map_err(file_error("copy to memory", &path))?;
+        let (database, batches) = open_database(&stand_in.folder)?;
+        Witness::compare(&directory.join(watermark::FILE), batches, &path)?;
+        let file = stand_in.folder.join("db");
+        let file = File::open(&file).map_err(file_error("open", &file))?;
+        // What is open stays readable, and a peer that is killed leaves nothing behind.
+        stand_in.remove();
+        let batches = AtomicU64::new(batches);
+        Ok(Self { database, file, batches, witness: None, _stand_in: Some(stand_in) })
+    }
+}
+
+/// The number of the newest batch; 0 where none has one, `None` where it cannot be read.
+fn newest_batch(database: &sled::Db) -> Option<u64> {
+    let key = meta_key(BATCHES);
+    let Some(value) = database.get(&key).ok()? else { return Some(0) };
+    let (_, number) = check(&key, &value).ok()?;
+    Some(u64::from_be_bytes(number.try_into().ok()?))
+}

@@ -1,0 +1,480 @@
+//! Who this peer is, and whom it knows.
+//!
+//! The identity lives in the data directory. A peer whose data directory is recreated has forgotten what it voted and
+//! acknowledged, so it must not speak as the one that it was: it gets a new id, and is added again.
+//!
+//! Ids of release 0.1 were made of the name alone. Therefore every message also carries the incarnation of the data
+//! directory, and each peer remembers, on disk, the first incarnation that it has met of every member.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use pontoon_state::level;
+use serde::{Deserialize, Serialize};
+
+use super::disk::Owed;
+use super::replicated::{ClusterIds, Shared};
+use super::writer::Writer;
+use crate::common::host::Host;
+use crate::protocol::codec::proto;
+use crate::protocol::types::Peer;
+use crate::storage::{self, Backend, DAMAGE_REMEDY, Error as StoreError, Step, replace_file};
+
+/// Most peers of a cluster.
+pub(crate) const PEERS_MAX: usize = 64;
+const NAME_BYTES_MAX: usize = 253;
+const FILE: &str = "identity.json";
+/// Beside the members of an [`Identity`] in its file; not there in those of release 0.1.
+const CHECKSUM: &str = "checksum";
+
+/// Why this peer cannot be what it is configured to be.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The directory cannot be made.
+    #[error("cannot create the data directory `{path}`")]
+    Directory {
+        /// Which.
+        path: String,
+        /// Why not.
+        #[source]
+        source: io::Error,
+    },
+    /// The identity cannot be read or written.
+    #[error("cannot use the identity in `{path}`: {reason}")]
+    Identity {
+        /// Which file.
+        path: String,
+        /// Why not.
+        reason: String,
+    },
+    /// The data directory is of another peer.
+    #[error(
+        "the data directory belongs to peer `{found}`, not to `{name}`: restore the previous \
+         name, or use another data directory"
+    )]
+    OtherName {
+        /// As configured.
+        name: String,
+        /// As stored.
+        found: String,
+    },
+    /// A name is empty or too long.
+    #[error("peer name `{0}` must be 1 to {NAME_BYTES_MAX} bytes long")]
+    Name(String),
+    /// `initialPeers` is needed.
+    #[error(
+        "peer `{0}` has no data yet, and `initialPeers` does not list it: add it there, or list \
+         peers of a running cluster under `join`"
+    )]
+    NotInitial(String),
+    /// Too many.
+    #[error("more than {PEERS_MAX} peers")]
+    TooMany,
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// As stored in the data directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    pub(crate) name: String,
+    pub(crate) id: u64,
+    /// Random, made with the data directory.
+    pub(crate) incarnation: u64,
+    /// Rises with each start.
+    pub(crate) boot: u64,
+    /// The peers with which a cluster of release 0.1 formed; empty since.
+    #[serde(default)]
+    pub(crate) initial: BTreeMap<u64, Peer>,
+    /// It has been a voter: it is not added again by itself, since somebody may have removed it.
+    #[serde(default = "yes")]
+    pub(crate) arrived: bool,
+}
+
+fn yes() -> bool {
+    true
+}
+
+type Members = serde_json::Map<String, serde_json::Value>;
+
+/// Of all members, also of those that a newer release has added. Their order does not count: `serde_json` keeps that of
+/// the file only as long as another crate asks for it.
+fn checksum(members: &Members) -> String {
+    let mut members = serde_json::Value::from(members.clone());
+    members.sort_all_objects();
+    let text = members.to_string();
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, text.as_bytes());
+    let first = digest.as_ref().first_chunk().copied().unwrap_or_default();
+    format!("{:016x}", u64::from_be_bytes(first))
+}
+
+/// The id of a peer as long as it has this data.
+fn peer_id(name: &str, incarnation: u64) -> u64 {
+    let bytes = [incarnation.to_be_bytes().as_slice(), name.as_bytes()].concat();
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &bytes);
+    let first = digest.as_ref().first_chunk().copied().unwrap_or_default();
+    // 0 is openraft's default; the top bit is left out for whoever stores it signed.
+    (u64::from_be_bytes(first) >> 1).max(1)
+}
+
+fn check_name(name: &str) -> Result<(), Error> {
+    let fits = (1..=NAME_BYTES_MAX).contains(&name.len());
+    if fits { Ok(()) } else { Err(Error::Name(name.to_owned())) }
+}
+
+impl Identity {
+    /// Takes the identity of the data directory, or makes both; numbers this start. Where there is no room for that number, it
+    /// has to be written before this peer says anything that is remembered.
+    pub(crate) fn open(
+        directory: &Path,
+        name: &str,
+        peers: &BTreeMap<String, String>,
+        joins: bool,
+        host: &dyn Host,
+    ) -> Result<(Self, Option<Owed>), Error> {
+        check_name(name)?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)
+            .map_err(|source| Error::Directory { path: directory.display().to_string(), source })?;
+        let known = Self::read(directory)?;
+        let is_known = known.is_some();
+        let mut identity = match known {
+            Some(identity) => identity,
+            // With another id it would pass for somebody else, and its vote would be missing for good.
+            None if directory.join(storage::LOG_FOLDER).exists() => {
+                let path = directory.join(FILE).display().to_string();
+                return Err(Error::Identity {
+                    path,
+                    reason: format!("it is missing, so the directory is corrupt: {DAMAGE_REMEDY}"),
+                });
+            }
+            None if joins || peers.contains_key(name) => {
+                peers.keys().try_for_each(|name| check_name(name))?;
+                if peers.len() > PEERS_MAX {
+                    return Err(Error::TooMany);
+                }
+                Self::new(name, host.random())
+            }
+            None => return Err(Error::NotInitial(name.to_owned())),
+        };
+        if identity.name != name {
+            let (name, found) = (name.to_owned(), identity.name);
+            return Err(Error::OtherName { name, found });
+        }
+        // Two starts from copies of the same data must differ: by the clock, or by chance where that is behind the last start.
+        let (now, step) = (host.wall_clock_ms(), 1 + host.random() % (1 << 16));
+        identity.boot = if now > identity.boot { now } else { identity.boot + step };
+        match identity.save(directory) {
+            Ok(()) => Ok((identity, None)),
+            Err(Error::Store(error)) if is_known && error.is_for_want_of_room() => {
+                let owed = (directory.join(FILE), identity.encoded(directory)?);
+                Ok((identity, Some(owed)))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// What a data directory holds; none in a new one.
+    pub(crate) fn read(directory: &Path) -> Result<Option<Self>, Error> {
+        let path = directory.join(FILE);
+        let fail = |reason: String| Error::Identity { path: path.display().to_string(), reason };
+        match fs::read(&path) {
+            Ok(bytes) => match Self::parse(&bytes) {
+                Ok(Some(identity)) => Ok(Some(identity)),
+                Ok(None) => Err(fail(format!("it is corrupt: {DAMAGE_REMEDY}"))),
+                Err(error) => Err(fail(format!("{error}; it is corrupt: {DAMAGE_REMEDY}"))),
+            },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(fail(error.to_string())),
+        }
+    }
+
+    /// `None` if the checksum does not fit: one digit that has changed makes another peer.
+    fn parse(bytes: &[u8]) -> serde_json::Result<Option<Self>> {
+        let mut members: Members = serde_json::from_slice(bytes)?;
+        let found = members.remove(CHECKSUM);
+        if found.is_some_and(|found| found != checksum(&members)) {
+            return Ok(None);
+        }
+        serde_json::from_value(members.into()).map(Some)
+    }
+
+    pub(crate) fn save(&self, directory: &Path) -> Result<(), Error> {
+        Ok(replace_file(&directory.join(FILE), &[&self.encoded(directory)?])?)
+    }
+
+    fn encoded(&self, directory: &Path) -> Result<Vec<u8>, Error> {
+        let members = serde_json::to_value(self).and_then(serde_json::from_value::<Members>);
+        let bytes = members.and_then(|mut members| {
+            members.insert(CHECKSUM.to_owned(), checksum(&members).into());
+            serde_json::to_vec(&members)
+        });
+        bytes.map_err(|error| Error::Identity {
+            path: directory.join(FILE).display().to_string(),
+            reason: error.to_string(),
+        })
+    }
+
+    /// Somebody that nobody has met.
+    pub(crate) fn new(name: &str, incarnation: u64) -> Self {
+        let id = peer_id(name, incarnation);
+        let (initial, arrived) = (BTreeMap::new(), false);
+        Self { name: name.to_owned(), id, incarnation, boot: 0, initial, arrived }
+    }
+}
+
+/// Why a message is not heard.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum Stranger {
+    #[error("the message does not identify its sender")]
+    Nobody,
+    #[error("the message is for another peer: two peers' addresses are mixed up")]
+    WrongTarget,
+    #[error("peer {0:x} has a different data directory than the one on record")]
+    Replaced(u64),
+    #[error("peer {0:x} has the same secret, but belongs to another cluster")]
+    OtherCluster(u64),
+    #[error("cannot record peer {peer:x}: {reason}")]
+    Store { peer: u64, reason: String },
+}
+
+/// Which peers this one has met, and in which incarnation.
+pub(crate) struct Acquaintances {
+    id: u64,
+    incarnation: u64,
+    shared: Arc<Shared>,
+    met: Mutex<BTreeMap<u64, u64>>,
+    /// The level that each peer's release understands, by its last message.
+    levels: Mutex<BTreeMap<u64, u32>>,
+    meeting: tokio::sync::Mutex<()>,
+    writer: Writer,
+}
+
+const MET: &str = "met";
+
+impl Acquaintances {
+    pub(crate) fn open(
+        identity: &Identity,
+        shared: Arc<Shared>,
+        backend: &dyn Backend,
+        writer: Writer,
+    ) -> Result<Self, Error> {
+        let stored = backend.meta(MET)?.unwrap_or_default();
+        let (pairs, _) = stored.as_chunks::<16>();
+        let pair = |bytes: &[u8; 16]| {
+            let number = u128::from_be_bytes(*bytes);
+            let halves =
+                (u64::try_from(number >> 64), u64::try_from(number & u128::from(u64::MAX)));
+            Some((halves.0.ok()?, halves.1.ok()?))
+        };
+        Ok(Self {
+            id: identity.id,
+            incarnation: identity.incarnation,
+            shared,
+            met: Mutex::new(pairs.iter().filter_map(pair).collect()),
+            levels: Mutex::default(),
+            meeting: tokio::sync::Mutex::default(),
+            writer,
+        })
+    }
+
+    pub(crate) fn caller(&self, target: u64) -> proto::Caller {
+        let ClusterIds { current: cluster, former: former_cluster } =
+            self.shared.progress().cluster;
+        let (peer, incarnation) = (self.id, self.incarnation);
+        proto::Caller { peer, incarnation, target, level: level::OWN, cluster, former_cluster }
+    }
+
+    /// The level that a peer's release understands; 0 if it has not said so.
+    pub(crate) fn level_of(&self, peer: u64) -> u32 {
+        self.levels.lock().get(&peer).copied().unwrap_or(0)
+    }
+
+    fn note_level(&self, caller: &proto::Caller) {
+        let mut levels = self.levels.lock();
+        if levels.len() > 4 * PEERS_MAX {
+            levels.clear();
+        }
+        levels.insert(caller.peer, caller.level);
+    }
+
+    /// Who sent a message. `from`: who should have.
+    pub(crate) async fn check(
+        &self,
+        caller: Option<&proto::Caller>,
+        from: Option<u64>,
+    ) -> Result<u64, Stranger> {
+        let caller = caller.ok_or(Stranger::Nobody)?;
+        let theirs = ClusterIds { current: caller.cluster, former: caller.former_cluster };
+        if self.shared.progress().cluster.exclude(theirs) {
+            return Err(Stranger::OtherCluster(caller.peer));
+        }
+        if caller.target != self.id || from.is_some_and(|from| from != caller.peer) {
+            return Err(Stranger::WrongTarget);
+        }
+        self.note_level(caller);
+        if let Some(known) = self.known(caller)? {
+            return Ok(known);
+        }
+        // One that is no member, as far as this peer knows: it may be far behind, and the new leader may be calling.
+        // Whoever calls has the secret, and knows the id of this peer.
+        if !self.belongs(caller.peer) {
+            return Ok(caller.peer);
+        }
+        // A disk that takes nothing must not stop this peer from reporting just that, or from forwarding writes. It cannot vote or
+        // acknowledge an entry meanwhile, and the caller is recorded with its first message afterwards.
+        let mut trouble = self.writer.trouble();
+        tokio::select! {
+            biased;
+            true = async { trouble.wait_for(Option::is_some).await.is_ok() } => Ok(caller.peer),
+            met = self.meet(caller) => met,
+        }
+    }
+
+    fn known(&self, caller: &proto::Caller) -> Result<Option<u64>, Stranger> {
+        match self.met.lock().get(&caller.peer) {
+            None => Ok(None),
+            Some(incarnation) if *incarnation == caller.incarnation => Ok(Some(caller.peer)),
+            Some(_) => Err(Stranger::Replaced(caller.peer)),
+        }
+    }
+
+    fn belongs(&self, peer: u64) -> bool {
+        let replicated = self.shared.read();
+        peer != self.id && replicated.membership.membership().get_node(&peer).is_some()
+    }
+
+    /// Remembers a peer before its first message is heard.
+    async fn meet(&self, caller: &proto::Caller) -> Result<u64, Stranger> {
+        let _one_at_a_time = self.meeting.lock().await;
+        if let Some(known) = self.known(caller)? {
+            return Ok(known);
+        }
+        let mut all = self.met.lock().clone();
+        all.insert(caller.peer, caller.incarnation);
+        let pair = |(id, incarnation): (&u64, &u64)| [id.to_be_bytes(), incarnation.to_be_bytes()];
+        let value = all.iter().flat_map(pair).flatten().collect();
+        let step = Step::Meta { name: MET.to_owned(), value };
+        let peer = caller.peer;
+        let failed = |error: io::Error| Stranger::Store { peer, reason: error.to_string() };
+        self.writer.write(vec![step]).await.map_err(failed)?;
+        *self.met.lock() = all;
+        Ok(peer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::host::System;
+    use crate::protocol::types::{Membership, StoredMembership};
+    use crate::storage::full::Full;
+    use crate::storage::replicated::Replicated;
+    use crate::storage::writer::Storage;
+
+    fn peers(names: &[&str]) -> BTreeMap<String, String> {
+        names.iter().map(|name| ((*name).to_owned(), format!("{name}:7300"))).collect()
+    }
+
+    #[test]
+    fn identity_stays_with_the_data_and_numbers_the_starts() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("data");
+        let first = Identity::open(&path, "a", &peers(&["a", "b"]), false, &System).unwrap().0;
+        let second = Identity::open(&path, "a", &BTreeMap::new(), false, &System).unwrap().0;
+        assert!(first.boot < second.boot);
+        assert_eq!((first.id, first.incarnation), (second.id, second.incarnation));
+        let error = Identity::open(&path, "b", &peers(&["a", "b"]), false, &System).unwrap_err();
+        assert!(matches!(error, Error::OtherName { .. }));
+        fs::remove_dir_all(&path).unwrap();
+        let wiped = Identity::open(&path, "a", &peers(&["a", "b"]), false, &System).unwrap().0;
+        assert_ne!(wiped.id, first.id, "it has forgotten what it voted");
+    }
+
+    /// The others would reject a peer with a flipped bit in its incarnation, as if it had lost its disk.
+    #[test]
+    fn a_damaged_identity_is_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || Identity::open(directory.path(), "a", &peers(&["a", "b"]), false, &System);
+        open().unwrap();
+        let file = directory.path().join(FILE);
+        let whole = fs::read(&file).unwrap();
+        for place in 0..whole.len() {
+            let mut damaged = whole.clone();
+            damaged[place] ^= 1;
+            fs::write(&file, &damaged).unwrap();
+            let known =
+                open().map(|(identity, _)| (identity.id, identity.incarnation, identity.boot));
+            fs::write(&file, &whole).unwrap();
+            let was = Identity::read(directory.path()).unwrap().unwrap();
+            match known {
+                Ok((id, incarnation, boot)) => {
+                    assert_eq!((id, incarnation), (was.id, was.incarnation));
+                    assert!(boot > was.boot);
+                }
+                Err(error) => assert!(error.to_string().contains("corrupt"), "{error}"),
+            }
+        }
+        // The order of JSON members must not count: a build that sorts them would refuse all files.
+        let sorted: BTreeMap<String, serde_json::Value> = serde_json::from_slice(&whole).unwrap();
+        fs::write(&file, serde_json::to_vec(&sorted).unwrap()).unwrap();
+        open().unwrap();
+        fs::remove_file(&file).unwrap();
+        fs::create_dir(directory.path().join(storage::LOG_FOLDER)).unwrap();
+        assert!(open().unwrap_err().to_string().contains("it is missing"));
+    }
+
+    #[test]
+    fn a_new_peer_must_be_among_the_initial_ones_or_join() {
+        let directory = tempfile::tempdir().unwrap();
+        let error =
+            Identity::open(directory.path(), "c", &peers(&["a", "b"]), false, &System).unwrap_err();
+        assert!(matches!(error, Error::NotInitial(_)));
+        Identity::open(directory.path(), "c", &BTreeMap::new(), true, &System).unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_member_is_heard_while_the_disk_is_full_and_recorded_afterwards() {
+        let peer = Peer { name: "b".to_owned(), address: "b:7300".to_owned() };
+        let members = Membership::new(vec![[2].into()], BTreeMap::from([(2, peer)])).unwrap();
+        let membership = StoredMembership::new(None, members);
+        let shared = Arc::new(Shared::new(Replicated { membership, ..Default::default() }));
+        let (identity, backend) = (Identity::new("a", 1), Arc::new(Full::for_writes(30)));
+        let writer = Writer::start(Storage::of(backend.clone()), Arc::default());
+        let open = || Acquaintances::open(&identity, shared.clone(), &*backend, writer.clone());
+        let caller =
+            proto::Caller { peer: 2, incarnation: 7, target: identity.id, ..Default::default() };
+
+        let acquaintances = open().unwrap();
+        for _ in 0..2 {
+            assert_eq!(acquaintances.check(Some(&caller), None).await.unwrap(), 2);
+            assert_eq!(backend.meta(MET).unwrap(), None, "it did not wait for the disk");
+        }
+        backend.make_room();
+        writer.trouble().wait_for(Option::is_none).await.unwrap();
+        acquaintances.check(Some(&caller), None).await.unwrap();
+
+        let replaced = proto::Caller { incarnation: 8, ..caller };
+        for acquaintances in [acquaintances, open().unwrap()] {
+            let checked = acquaintances.check(Some(&replaced), None).await;
+            assert!(matches!(checked, Err(Stranger::Replaced(2))), "{checked:?}");
+        }
+    }
+
+    /// As release 0.1 wrote it.
+    #[test]
+    fn an_identity_of_the_first_release_is_one_of_a_member() {
+        let old = r#"{"name":"a","id":7,"incarnation":8,"boot":2,"initial":{"7":{"name":"a","address":"a:1"}}}"#;
+        let identity: Identity = serde_json::from_str(old).unwrap();
+        assert!(identity.arrived);
+        assert_eq!((identity.id, identity.initial.len()), (7, 1));
+    }
+}

@@ -1,0 +1,527 @@
+//! The Raft log: the newest entries in memory, all of them in the store.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::sync::watch;
+
+use super::writer::{DiskTrouble, Storage, Writer};
+use super::{Backend, Error, Step};
+use crate::common::host::Work;
+use crate::protocol::codec::{self, proto};
+use crate::protocol::types::{LogId, RaftEntry, Types, Vote};
+
+/// Entries kept in memory, by size; older ones are read from the store. What is not committed stays, whatever its size.
+const CACHE_BYTES: usize = 4 << 20;
+/// Entries sent or read in one go, by size; one entry may be larger.
+const READ_BYTES: usize = 8 << 20;
+const ENTRY_OVERHEAD: usize = 128;
+/// What of the log stays after a state snapshot, by size; their number is bounded by Raft's options.
+const KEPT_BYTES: usize = 32 << 20;
+/// How long the mark of what is committed may wait for a write that takes it along, plus two syncs. After that time what
+/// was committed has been applied and sent, too, so that a large entry need not stay in memory.
+const COMMITTED_DELAY: Duration = Duration::from_millis(20);
+
+#[derive(Default)]
+struct Cache {
+    entries: BTreeMap<u64, RaftEntry>,
+    bytes: usize,
+    /// Of each entry of the log, also of those that are in the store only.
+    sizes: VecDeque<usize>,
+    last: Option<LogId>,
+    purged: Option<LogId>,
+    vote: Option<Vote>,
+    committed: Option<LogId>,
+    /// `committed` is not on its way to the store yet.
+    dirty: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct LogStore {
+    cache: Arc<Mutex<Cache>>,
+    storage: Storage,
+    writer: Writer,
+}
+
+fn size(entry: &RaftEntry) -> usize {
+    let payload = match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.0.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    };
+    payload + ENTRY_OVERHEAD
+}
+
+impl Cache {
+    fn push(&mut self, entry: RaftEntry, durable: u64) {
+        self.bytes += size(&entry);
+        self.sizes.push_back(size(&entry));
+        self.last = Some(entry.log_id);
+        self.entries.insert(entry.log_id.index, entry);
+        self.shrink(durable);
+    }
+
+    /// Lets go of the oldest entries while there are too many, as far as `last`.
+    fn shrink(&mut self, last: u64) {
+        while self.bytes > CACHE_BYTES {
+            match self.entries.first_key_value() {
+                Some((index, _)) if *index <= last => {}
+                _ => return,
+            }
+            if let Some((_, entry)) = self.entries.pop_first() {
+                self.bytes -= size(&entry);
+            }
+        }
+    }
+
+    fn recount(&mut self) {
+        self.bytes = self.entries.values().map(size).sum();
+    }
+
+    /// Up to which entry the log must go so that the rest of it has at most `bytes`, if it has more.
+    fn excess(&self, bytes: usize) -> Option<u64> {
+        let last = self.last?.index;
+        let mut sum = 0;
+        let fitting = self.sizes.iter().rev().take_while(|size| {
+            sum += **size;
+            sum <= bytes
+        });
+        let kept = fitting.count();
+        (kept < self.sizes.len()).then(|| last.saturating_sub(kept as u64))
+    }
+
+    fn take_committed(&mut self) -> Option<Step> {
+        if !std::mem::take(&mut self.dirty) {
+            return None;
+        }
+        self.committed.as_ref().map(|id| meta("committed", &codec::log_id_to(id)))
+    }
+}
+
+fn meta(name: &str, message: &impl prost::Message) -> Step {
+    Step::Meta { name: name.to_owned(), value: message.encode_to_vec() }
+}
+
+fn read_meta<M: prost::Message + Default>(
+    backend: &dyn Backend,
+    name: &str,
+) -> Result<Option<M>, Error> {
+    let value = backend.meta(name)?;
+    let decode = |bytes: Vec<u8>| M::decode(bytes.as_slice());
+    value
+        .map(decode)
+        .transpose()
+        .map_err(|_undecodable| Error::Corrupt { what: format!("`{name}`") })
+}
+
+fn decode(index: u64, record: Vec<u8>) -> Result<RaftEntry, Error> {
+    let message = proto::LogEntry::decode(bytes::Bytes::from(record));
+    let entry = message.map_err(codec::Error::from).and_then(codec::entry_of);
+    let entry = entry.ok().filter(|entry| entry.log_id.index == index);
+    entry.ok_or_else(|| Error::Corrupt { what: format!("log record {index}") })
+}
+
+/// What is stored of a log.
+pub(super) struct Stored {
+    pub(super) vote: Option<Vote>,
+    pub(super) committed: u64,
+    pub(super) entries: Vec<RaftEntry>,
+}
+
+/// Reads all of a log at once.
+pub(super) fn stored(store: &dyn Backend) -> Result<Stored, Error> {
+    let records = store.read(0, u64::MAX, usize::MAX)?.into_iter();
+    let committed = read_meta(store, "committed")?.as_ref().map(codec::log_id_of);
+    Ok(Stored {
+        vote: read_meta(store, "vote")?.as_ref().map(codec::vote_of),
+        committed: committed.map_or(0, |id| id.index),
+        entries: records.map(|(index, record)| decode(index, record)).collect::<Result<_, _>>()?,
+    })
+}
+
+/// The last entry that was deleted because a state snapshot holds it.
+pub(super) fn purged(store: &dyn Backend) -> Result<Option<LogId>, Error> {
+    Ok(read_meta(store, "purged")?.as_ref().map(codec::log_id_of))
+}
+
+/// Deletes a log up to its last entry, which a state snapshot holds.
+pub(super) fn forget(store: &dyn Backend, last: &LogId, vote: &Vote) -> Result<(), Error> {
+    let id = codec::log_id_to(last);
+    store.write(&[
+        meta("vote", &codec::vote_to(vote)),
+        meta("committed", &id),
+        meta("purged", &id),
+        Step::PurgeTo(last.index),
+    ])
+}
+
+impl LogStore {
+    /// Reads all that is stored, so that damage is found at the start.
+    pub(crate) fn open(storage: Storage, writer: Writer) -> Result<Self, Error> {
+        let store = storage.backend.as_ref();
+        let mut cache = Cache {
+            vote: read_meta(store, "vote")?.as_ref().map(codec::vote_of),
+            purged: purged(store)?,
+            committed: read_meta(store, "committed")?.as_ref().map(codec::log_id_of),
+            ..Cache::default()
+        };
+        let mut next = cache.purged.map_or(0, |id| id.index + 1);
+        let last = store.last()?;
+        while last.is_some_and(|last| next <= last) {
+            let records = store.read(next, u64::MAX, READ_BYTES)?;
+            if records.is_empty() {
+                break;
+            }
+            for (index, record) in records {
+                if index != next {
+                    return Err(Error::Corrupt { what: format!("log record {next}") });
+                }
+                cache.push(decode(index, record)?, index);
+                next += 1;
+            }
+        }
+        writer.set_durable(next.saturating_sub(1));
+        Ok(Self { cache: Arc::new(Mutex::new(cache)), storage, writer })
+    }
+
+    /// The newest entry known to be committed.
+    pub(crate) fn committed(&self) -> u64 {
+        self.cache.lock().committed.map_or(0, |id| id.index)
+    }
+
+    /// Up to which entry the log is to go so that it stays small: what state snapshots hold need not stay, but for followers
+    /// that are a little behind.
+    pub(crate) fn excess(&self) -> Option<u64> {
+        self.cache.lock().excess(KEPT_BYTES)
+    }
+
+    /// For whom this peer has voted last, or whom it follows.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.cache.lock().vote
+    }
+
+    /// Whether this log holds the entry `id`, as far as it goes back.
+    pub(crate) async fn has(&self, id: LogId) -> bool {
+        let purged = self.cache.lock().purged;
+        if purged.is_some_and(|purged| id.index < purged.index || id == purged) {
+            return true;
+        }
+        let found = self.entries(id.index, id.index.saturating_add(1), READ_BYTES).await;
+        found.is_ok_and(|found| found.iter().any(|entry| entry.log_id == id))
+    }
+
+    /// Writes the mark of what is committed, if it is not on disk.
+    pub(crate) async fn flush(&self) -> io::Result<()> {
+        let step = self.cache.lock().take_committed();
+        match step {
+            Some(step) => self.writer.write(vec![step]).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Flushes, and lets go of what is committed and need not stay in memory.
+    async fn settle(&self) {
+        if let Err(error) = self.flush().await {
+            tracing::debug!(%error, "cannot store the commit index");
+        }
+        let durable = *self.writer.durable().borrow();
+        let mut cache = self.cache.lock();
+        let committed = cache.committed.map_or(0, |id| id.index);
+        cache.shrink(durable.min(committed));
+    }
+
+    /// Entries that are in the store only, up to the first in memory.
+    async fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
+        let backend = Arc::clone(&self.storage.backend);
+        let read = move || {
+            let records = backend.read(from, to, bytes_max)?;
+            records.into_iter().map(|(index, record)| decode(index, record)).collect()
+        };
+        let entries: Result<Vec<_>, Error> = self.storage.host.run(Work::Read, read).await?;
+        entries.map_err(io::Error::other)
+    }
+
+    async fn entries(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
+        let purged = self.cache.lock().purged;
+        let mut next = purged.map_or(from, |purged| from.max(purged.index + 1));
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        while next < to && bytes < bytes_max {
+            // Looked up after each read of the store: entries may have left memory meanwhile, and none may be missing.
+            let first = {
+                let cache = self.cache.lock();
+                let first = cache.entries.first_key_value().map_or(u64::MAX, |(index, _)| *index);
+                if first <= next {
+                    for (_, entry) in cache.entries.range(next..to) {
+                        bytes += size(entry);
+                        entries.push(entry.clone());
+                        if bytes >= bytes_max {
+                            break;
+                        }
+                    }
+                    return Ok(entries);
+                }
+                first.min(to)
+            };
+            let older = self.read(next, first, bytes_max - bytes).await?;
+            next = older.last().map_or(first, |entry| entry.log_id.index + 1);
+            bytes += older.iter().map(size).sum::<usize>();
+            entries.extend(older);
+        }
+        Ok(entries)
+    }
+}
+
+impl RaftLogReader<Types> for LogStore {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> io::Result<Vec<RaftEntry>> {
+        let from = match range.start_bound() {
+            Bound::Included(index) => *index,
+            Bound::Excluded(index) => index.saturating_add(1),
+            Bound::Unbounded => 0,
+        };
+        let to = match range.end_bound() {
+            Bound::Included(index) => index.saturating_add(1),
+            Bound::Excluded(index) => *index,
+            Bound::Unbounded => u64::MAX,
+        };
+        self.entries(from, to, usize::MAX).await
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.cache.lock().vote)
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> io::Result<Vec<RaftEntry>> {
+        self.entries(start, end, READ_BYTES).await
+    }
+}
+
+impl LogStore {
+    /// Has steps written without waiting for it.
+    async fn submit(&self, steps: Vec<Step>) -> io::Result<()> {
+        let submitted = self.writer.submit(steps, None, |result| {
+            if let Err(error) = result {
+                tracing::debug!(%error, "not written");
+            }
+        });
+        submitted.await
+    }
+
+    /// Finds out whether the disk takes anything, without waiting for it: see [`Self::trouble`].
+    pub(crate) async fn try_disk(&self) -> io::Result<()> {
+        self.submit(Vec::new()).await
+    }
+
+    /// Why the disk takes nothing, as long as that is so.
+    pub(crate) fn trouble(&self) -> watch::Receiver<Option<DiskTrouble>> {
+        self.writer.trouble()
+    }
+
+    pub(crate) fn has_trouble(&self) -> bool {
+        self.writer.trouble().borrow().is_some()
+    }
+}
+
+impl RaftLogStorage<Types> for LogStore {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        let cache = self.cache.lock();
+        let last_log_id = cache.last.or(cache.purged);
+        Ok(LogState { last_purged_log_id: cache.purged, last_log_id })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let steps = vec![meta("vote", &codec::vote_to(vote))];
+        // A peer that forgets that its candidate has won is still bound by its vote, and any entry of that leader is written
+        // after this step. Not waiting saves a new leader and its voters one sync each.
+        if self.vote().is_some_and(|stored| stored.leader_id == vote.leader_id) {
+            self.submit(steps).await?;
+        } else {
+            self.writer.write(steps).await?;
+        }
+        self.cache.lock().vote = Some(*vote);
+        Ok(())
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        let waiting = {
+            let mut cache = self.cache.lock();
+            cache.committed = committed;
+            std::mem::replace(&mut cache.dirty, committed.is_some())
+        };
+        if !waiting {
+            // Appended entries take the mark along; this is for the time when there are none. On a slow disk, a batch of its
+            // own would delay the next append.
+            let (store, delay) = (self.clone(), COMMITTED_DELAY + 2 * self.writer.sync_time());
+            tokio::runtime::Handle::current().spawn(async move {
+                tokio::time::sleep(delay).await;
+                store.settle().await;
+            });
+        }
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        Ok(self.cache.lock().committed)
+    }
+
+    async fn append<I>(&mut self, entries: I, done: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut steps = Vec::new();
+        let last = {
+            let durable = *self.writer.durable().borrow();
+            let mut cache = self.cache.lock();
+            for entry in entries {
+                let record = codec::entry_to(&entry).encode_to_vec();
+                steps.push(Step::Append { index: entry.log_id.index, record });
+                cache.push(entry, durable);
+            }
+            steps.extend(cache.take_committed());
+            cache.last.map(|id| id.index)
+        };
+        let submitted = self.writer.submit(steps, last, |result| done.io_completed(result));
+        submitted.await
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let first_gone = last.map_or(0, |last| last.index + 1);
+        self.writer.write(vec![Step::TruncateFrom(first_gone)]).await?;
+        self.writer.set_durable(first_gone.saturating_sub(1));
+        let mut cache = self.cache.lock();
+        drop(cache.entries.split_off(&first_gone));
+        let gone = cache.last.map_or(0, |known| (known.index + 1).saturating_sub(first_gone));
+        let kept = cache.sizes.len().saturating_sub(usize::try_from(gone).unwrap_or(usize::MAX));
+        cache.sizes.truncate(kept);
+        cache.recount();
+        if gone > 0 {
+            cache.last = last.filter(|_| kept > 0);
+        }
+        Ok(())
+    }
+
+    async fn purge(&mut self, id: LogId) -> io::Result<()> {
+        {
+            let mut cache = self.cache.lock();
+            cache.purged = Some(id);
+            cache.entries = cache.entries.split_off(&(id.index + 1));
+            cache.recount();
+            let kept = cache.last.map_or(0, |last| last.index.saturating_sub(id.index));
+            let kept = usize::try_from(kept).unwrap_or(usize::MAX);
+            let gone = cache.sizes.len().saturating_sub(kept);
+            drop(cache.sizes.drain(..gone));
+            if cache.last.is_some_and(|last| last.index <= id.index) {
+                cache.last = None;
+            }
+        }
+        // Nobody reads them any more, and nobody waits until they are gone.
+        self.submit(vec![meta("purged", &codec::log_id_to(&id)), Step::PurgeTo(id.index)]).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::storage::RaftLogStorageExt as _;
+
+    use super::*;
+    use crate::protocol::types::{Encoded, log_id};
+    use crate::storage::memory::Memory;
+
+    fn entry(index: u64, bytes: usize) -> RaftEntry {
+        let log_id = log_id(1, 1, index);
+        RaftEntry { log_id, payload: EntryPayload::Normal(Encoded(vec![7; bytes].into())) }
+    }
+
+    /// A document of many routers stayed in memory a second time until enough was written after it.
+    #[tokio::test]
+    async fn a_large_entry_leaves_memory_when_it_is_committed() {
+        let storage = Storage::of(Arc::new(Memory::default()));
+        let writer = Writer::start(storage.clone(), Arc::default());
+        let mut log = LogStore::open(storage, writer).unwrap();
+        let entries = [entry(1, 1), entry(2, CACHE_BYTES), entry(3, 1)];
+        log.blocking_append(entries.clone()).await.unwrap();
+        let held = |log: &LogStore| log.cache.lock().entries.keys().copied().collect::<Vec<_>>();
+        log.settle().await;
+        assert_eq!(held(&log), [1, 2, 3], "it is not committed");
+        log.save_committed(Some(entries[2].log_id)).await.unwrap();
+        log.settle().await;
+        assert_eq!(held(&log), [3]);
+        assert_eq!(log.cache.lock().bytes, size(&entries[2]));
+        assert_eq!(log.try_get_log_entries(1..4).await.unwrap(), entries);
+    }
+
+    /// After a state snapshot the last thousand entries stayed, whatever their size: a gigabyte of large documents.
+    #[tokio::test]
+    async fn a_log_is_cut_by_size() {
+        let storage = Storage::of(Arc::new(Memory::default()));
+        let writer = Writer::start(storage.clone(), Arc::default());
+        let mut log = LogStore::open(storage.clone(), writer.clone()).unwrap();
+        let large = KEPT_BYTES / 2 - ENTRY_OVERHEAD;
+        let entries = [entry(1, 1), entry(2, large), entry(3, large), entry(4, 1), entry(5, 1)];
+        log.blocking_append(entries[..3].to_vec()).await.unwrap();
+        assert_eq!(log.excess(), Some(1));
+        log.blocking_append(entries[3..].to_vec()).await.unwrap();
+        assert_eq!(log.excess(), Some(2));
+        log.truncate_after(Some(entries[2].log_id)).await.unwrap();
+        assert_eq!(log.excess(), Some(1));
+        log.purge(entries[1].log_id).await.unwrap();
+        assert_eq!(log.excess(), None);
+        // What is deleted is gone when something is written after it.
+        log.blocking_append([entries[3].clone()]).await.unwrap();
+        let reopened = LogStore::open(storage, writer).unwrap();
+        assert_eq!(reopened.cache.lock().sizes, log.cache.lock().sizes);
+    }
+
+    /// What left memory while older entries were read from the store was missing between those and the rest: a follower
+    /// that came back was sent a log with a hole, and acknowledged it.
+    #[tokio::test]
+    async fn an_entry_that_leaves_memory_meanwhile_is_read_from_the_store() {
+        let storage = Storage::of(Arc::new(Memory::default()));
+        let writer = Writer::start(storage.clone(), Arc::default());
+        let mut log = LogStore::open(storage, writer).unwrap();
+        let entries: Vec<_> = (1..=8).map(|index| entry(index, CACHE_BYTES / 4)).collect();
+        let last = entries.last().map(|entry| entry.log_id);
+        log.blocking_append(entries).await.unwrap();
+        log.save_committed(last).await.unwrap();
+        log.settle().await;
+        let mut reader = log.clone();
+        let forget = async { drop(log.cache.lock().entries.pop_first()) };
+        let (read, ()) = tokio::join!(reader.try_get_log_entries(1..9), forget);
+        let read: Vec<u64> = read.unwrap().iter().map(|entry| entry.log_id.index).collect();
+        assert_eq!(read, [1, 2, 3, 4, 5, 6, 7, 8]);
+    }
+
+    #[tokio::test]
+    async fn an_entry_of_another_leader_is_another_entry() {
+        let storage = Storage::of(Arc::new(Memory::default()));
+        let writer = Writer::start(storage.clone(), Arc::default());
+        let mut log = LogStore::open(storage, writer).unwrap();
+        let entries = [entry(1, 1), entry(2, 1), entry(3, 1)];
+        log.blocking_append(entries.clone()).await.unwrap();
+        log.purge(entries[0].log_id).await.unwrap();
+        let of = |leader, index| log_id(1, leader, index);
+        assert!(log.has(of(1, 1)).await && log.has(of(1, 3)).await);
+        assert!(!log.has(of(2, 1)).await && !log.has(of(2, 3)).await);
+        assert!(!log.has(of(1, 4)).await && !log.has(of(1, u64::MAX)).await);
+    }
+}

@@ -1,0 +1,227 @@
+//! What the applied entries have made, and how the rest of the peer reads it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use arc_swap::ArcSwap;
+use openraft::EntryPayload;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use pontoon_state::command::{Outcome, Revision};
+use pontoon_state::records::Records;
+use pontoon_state::{Documents, Position, State, level};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::running_hash::{self, Checkpoint, RunningHash};
+use crate::protocol::codec;
+use crate::protocol::types::{LogId, RaftEntry, StoredMembership};
+
+/// What Raft has made so far.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Replicated {
+    pub(crate) applied: Option<LogId>,
+    pub(crate) membership: StoredMembership,
+    pub(crate) state: State,
+    pub(crate) hashes: RunningHash,
+}
+
+impl Replicated {
+    /// Applies an entry. One that cannot be read must stop this peer: others may read it.
+    pub(crate) fn take(&mut self, entry: &RaftEntry) -> Result<Option<Outcome>, codec::Error> {
+        let id = entry.log_id;
+        let outcome = match &entry.payload {
+            EntryPayload::Blank => {
+                self.state.lineage.pass();
+                None
+            }
+            EntryPayload::Normal(proposal) => {
+                let position = Position { index: id.index, term: id.leader_id.term };
+                self.state.apply(position, &codec::proposal_of(proposal.0.clone())?)
+            }
+            EntryPayload::Membership(membership) => {
+                self.membership = StoredMembership::new(Some(id), membership.clone());
+                None
+            }
+        };
+        // Older snapshots hold no hash, so all peers start it at the entry that raises the level.
+        let is_hashed = self.state.level() >= level::LINEAGE;
+        let hash = if is_hashed { running_hash::chain(self.hashes.current(), entry) } else { 0 };
+        self.hashes.push(Checkpoint { id, hash }, matches!(entry.payload, EntryPayload::Normal(_)));
+        self.applied = Some(id);
+        Ok(outcome)
+    }
+
+    pub(crate) fn index(&self) -> u64 {
+        self.applied.map_or(0, |id| id.index)
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        self.state.lineage.revision(self.index())
+    }
+
+    fn documents(&self) -> Documents {
+        Documents { revision: self.revision(), documents: self.state.store.documents.clone() }
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        let lineage = &self.state.lineage;
+        Progress {
+            applied: self.applied.map(|id| Checkpoint { id, hash: self.hashes.current() }),
+            checkpoint: self.hashes.newest_checkpoint(),
+            revision: self.revision(),
+            level: self.state.level(),
+            cluster: ClusterIds { current: lineage.cluster, former: lineage.former_cluster },
+            generation: lineage.generation,
+            skip_id: lineage.skip_id,
+        }
+    }
+}
+
+/// The id of a peer's cluster, and the one before its last `recover`; 0 for none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ClusterIds {
+    pub(crate) current: u64,
+    pub(crate) former: u64,
+}
+
+impl ClusterIds {
+    /// Whether two peers belong to different clusters. One without an id is new, or runs at an older level.
+    pub(crate) fn exclude(self, other: Self) -> bool {
+        let both_known = self.current != 0 && other.current != 0;
+        both_known
+            && ![self.current, self.former].contains(&other.current)
+            && self.current != other.former
+    }
+}
+
+/// What every message needs to know of the state. It can be read while a large entry is applied.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Progress {
+    pub(crate) applied: Option<Checkpoint>,
+    pub(crate) checkpoint: Option<Checkpoint>,
+    pub(crate) revision: Revision,
+    pub(crate) level: u32,
+    pub(crate) cluster: ClusterIds,
+    generation: u64,
+    pub(crate) skip_id: u64,
+}
+
+impl Progress {
+    pub(crate) fn index(&self) -> u64 {
+        self.applied.map_or(0, |applied| applied.id.index)
+    }
+
+    /// The revision that the entry at a later `index` will have, unless an election or a restore comes before it.
+    pub(crate) fn revision_at(&self, index: u64) -> Revision {
+        Revision(self.revision.0 + index.saturating_sub(self.index()))
+    }
+
+    /// The cluster id as operators see it; none before the cluster has one.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        let first = self.cluster.current;
+        (first != 0).then(|| format!("{first:016x}{:016x}", self.generation))
+    }
+}
+
+/// What others read of the state machine.
+pub(crate) struct Shared {
+    replicated: RwLock<Replicated>,
+    records: ArcSwap<Records>,
+    documents: ArcSwap<Documents>,
+    progress: ArcSwap<Progress>,
+    /// Changes after the three above.
+    applied: watch::Sender<Revision>,
+    /// Bytes of commands since the last snapshot.
+    pub(crate) unsaved_bytes: AtomicU64,
+    /// When a follower last asked for the snapshot, or took a chunk of it.
+    pub(crate) snapshot_sent: Mutex<Option<Instant>>,
+}
+
+impl Shared {
+    pub(crate) fn new(replicated: Replicated) -> Self {
+        Self {
+            records: ArcSwap::from_pointee(replicated.state.records.clone()),
+            documents: ArcSwap::from_pointee(replicated.documents()),
+            progress: ArcSwap::from_pointee(replicated.progress()),
+            applied: watch::Sender::new(replicated.revision()),
+            replicated: RwLock::new(replicated),
+            unsaved_bytes: AtomicU64::new(0),
+            snapshot_sent: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Replicated> {
+        self.replicated.read()
+    }
+
+    pub(crate) fn try_read(&self) -> Option<RwLockReadGuard<'_, Replicated>> {
+        self.replicated.try_read()
+    }
+
+    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Replicated> {
+        self.replicated.write()
+    }
+
+    pub(crate) fn documents(&self) -> Arc<Documents> {
+        self.documents.load_full()
+    }
+
+    pub(crate) fn records(&self) -> Arc<Records> {
+        self.records.load_full()
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        **self.progress.load()
+    }
+
+    pub(crate) fn applied(&self) -> watch::Receiver<Revision> {
+        self.applied.subscribe()
+    }
+
+    /// Waits until this peer has applied as much as `is_enough` asks; returns the revision then, or none at the deadline.
+    pub(crate) async fn wait_for(
+        &self,
+        deadline: Instant,
+        is_enough: impl Fn(&Progress) -> bool,
+    ) -> Option<Revision> {
+        let mut applied = self.applied();
+        let waited = timeout_at(deadline, applied.wait_for(|_| is_enough(&self.progress()))).await;
+        drop(waited.ok()?.ok()?);
+        Some(self.progress().revision)
+    }
+
+    /// What all members understand, and will for ever.
+    pub(crate) fn level(&self) -> u32 {
+        self.progress().level
+    }
+
+    pub(crate) fn publish(&self) {
+        let (records, documents, progress) = {
+            let replicated = self.read();
+            (replicated.state.records.clone(), replicated.documents(), replicated.progress())
+        };
+        self.records.store(Arc::new(records));
+        self.documents.store(Arc::new(documents));
+        self.progress.store(Arc::new(progress));
+        self.applied.send_replace(progress.revision);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_two_known_and_unrelated_ids_are_different_clusters() {
+        let ids = |current, former| ClusterIds { current, former };
+        for (one, other, excluded) in [
+            (ids(1, 0), ids(2, 0), true),
+            (ids(2, 1), ids(3, 1), true),
+            (ids(1, 0), ids(1, 0), false),
+            (ids(1, 0), ids(0, 0), false),
+            (ids(2, 1), ids(1, 0), false),
+        ] {
+            assert_eq!((one.exclude(other), other.exclude(one)), (excluded, excluded));
+        }
+    }
+}

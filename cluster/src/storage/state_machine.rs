@@ -1,0 +1,258 @@
+//! The state machine as openraft drives it: in memory, with its snapshot in the store.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::{Stream, TryStreamExt as _};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, RaftSnapshotBuilder};
+use parking_lot::Mutex;
+use pontoon_state::records::Records;
+use prost::Message as _;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::log;
+use super::replicated::{Replicated, Shared};
+use super::running_hash::RunningHash;
+use super::writer::{RETRY, Storage};
+use crate::common::host::Work;
+use crate::protocol::codec::{self, proto};
+use crate::protocol::snapshot_data::SnapshotData;
+use crate::protocol::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
+use crate::storage::{self, Backend};
+
+/// Entries that are applied before readers and other tasks get a turn.
+const APPLIED_AT_ONCE: usize = 256;
+/// A snapshot is taken when the commands since the last one have this size.
+pub(crate) const UNSAVED_BYTES_MAX: u64 = 64 << 20;
+/// A snapshot transfer without progress for this long no longer defers the next snapshot.
+const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Cloned as the builder of a snapshot.
+#[derive(Clone)]
+pub(crate) struct StateMachine {
+    shared: Arc<Shared>,
+    storage: Storage,
+    /// The newest index that is on this peer's disk.
+    durable: watch::Receiver<u64>,
+    /// Held by whoever reads or writes the snapshot in the store.
+    current: Arc<Mutex<Option<Saved>>>,
+}
+
+/// What is kept of the snapshot in the store.
+#[derive(Clone)]
+struct Saved {
+    meta: SnapshotMeta,
+    /// Most of them are shared with the state; reading them from the store would hold each twice.
+    records: Records,
+}
+
+fn meta_of(replicated: &Replicated) -> SnapshotMeta {
+    SnapshotMeta { last_log_id: replicated.applied, last_membership: replicated.membership.clone() }
+}
+
+fn encode(replicated: &Replicated) -> SnapshotData {
+    let message = proto::StateSnapshot {
+        applied: replicated.applied.as_ref().map(codec::log_id_to),
+        membership: Some(codec::stored_membership_to(&replicated.membership)),
+        state: Some(codec::state_to(&replicated.state)),
+        term_starts: Vec::new(),
+        checkpoints: replicated.hashes.checkpoints(),
+        hashes: replicated.hashes.saved(),
+    };
+    let records = replicated.state.records.clone();
+    SnapshotData { head: message.encode_to_vec().into(), records }
+}
+
+fn decode(data: SnapshotData) -> Result<Replicated, codec::Error> {
+    let message = proto::StateSnapshot::decode(data.head)?;
+    let hashes = RunningHash::load(&message);
+    let applied = message.applied.as_ref().map(codec::log_id_of);
+    let membership = message.membership.ok_or(codec::Error::Missing("membership"))?;
+    let membership = codec::stored_membership_of(membership);
+    let state =
+        codec::state_of(message.state.ok_or(codec::Error::Missing("state"))?, data.records)?;
+    Ok(Replicated { applied, membership, state, hashes })
+}
+
+/// The snapshot of a store, if there is one. The log must go on where it ends: it begins later only where a file was lost,
+/// or put back from an old copy.
+pub(super) fn load(backend: &dyn Backend) -> Result<Option<Replicated>, storage::Error> {
+    let unreadable = |error| match error {
+        codec::Error::Level(_) | codec::Error::Newer => storage::Error::Newer(error.to_string()),
+        _ => storage::Error::Corrupt { what: format!("the state snapshot ({error})") },
+    };
+    let mut parts = backend.load_state()?;
+    let (head, mut records) = (parts.next().transpose()?, Records::default());
+    for batch in parts {
+        codec::records::load(&mut records, batch?.into()).map_err(unreadable)?;
+    }
+    let decoded = head.map(|head| decode(SnapshotData { head: head.into(), records }));
+    let replicated = decoded.transpose().map_err(unreadable)?;
+    if log::purged(backend)? > replicated.as_ref().and_then(|replicated| replicated.applied) {
+        let what = "the state snapshot (it is missing, or older than the log)".to_owned();
+        return Err(storage::Error::Corrupt { what });
+    }
+    Ok(replicated)
+}
+
+/// Stores a snapshot.
+pub(super) fn save(backend: &dyn Backend, replicated: &Replicated) -> Result<(), storage::Error> {
+    write(backend, &encode(replicated))
+}
+
+fn write(backend: &dyn Backend, data: &SnapshotData) -> Result<(), storage::Error> {
+    backend.save_state(&data.head, Box::new(codec::records::batches(&data.records).map(Ok)))
+}
+
+impl StateMachine {
+    /// Starts from the snapshot in the store, if there is one.
+    pub(crate) fn open(
+        storage: Storage,
+        durable: watch::Receiver<u64>,
+    ) -> Result<(Self, Arc<Shared>), storage::Error> {
+        let replicated = load(storage.backend.as_ref())?;
+        let saved =
+            |it: &Replicated| Saved { meta: meta_of(it), records: it.state.records.clone() };
+        let current = Arc::new(Mutex::new(replicated.as_ref().map(saved)));
+        let shared = Arc::new(Shared::new(replicated.unwrap_or_default()));
+        Ok((Self { shared: Arc::clone(&shared), storage, durable, current }, shared))
+    }
+
+    /// openraft builds snapshots beside all else: one that the leader has sent meanwhile is newer, and stays. Where there is
+    /// no room it waits for some: a failure would end Raft.
+    pub(super) async fn save(&self, meta: &SnapshotMeta, data: &SnapshotData) -> io::Result<()> {
+        let mut told = false;
+        loop {
+            let (backend, current) = (Arc::clone(&self.storage.backend), Arc::clone(&self.current));
+            let (meta, data) = (meta.clone(), data.clone());
+            let save = move || {
+                let mut current = current.lock();
+                if current.as_ref().is_none_or(|known| known.meta.last_log_id <= meta.last_log_id) {
+                    write(backend.as_ref(), &data)?;
+                    *current = Some(Saved { meta, records: data.records });
+                }
+                Ok::<(), storage::Error>(())
+            };
+            match self.storage.host.run(Work::Sync, save).await? {
+                Err(error) if error.may_pass() => {
+                    if !std::mem::replace(&mut told, true) {
+                        let error = error.whole();
+                        tracing::error!(
+                            error,
+                            "no disk space for a state snapshot: the log keeps growing"
+                        );
+                    }
+                }
+                saved => return saved.map_err(io::Error::other),
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> io::Result<()> {
+        let mut responses = Vec::new();
+        let mut replicated = self.shared.write();
+        for (entry, responder) in batch {
+            if let EntryPayload::Normal(proposal) = &entry.payload {
+                self.shared.unsaved_bytes.fetch_add(proposal.0.len() as u64, Ordering::Relaxed);
+            }
+            let outcome = replicated.take(&entry).map_err(io::Error::other)?;
+            responses.extend(responder.map(|responder| (responder, outcome)));
+        }
+        drop(replicated);
+        self.shared.publish();
+        for (responder, outcome) in responses {
+            responder.send(outcome);
+        }
+        Ok(())
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for StateMachine {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let start = Instant::now();
+        let replicated = self.shared.read().clone();
+        self.shared.unsaved_bytes.store(0, Ordering::Relaxed);
+        let meta = meta_of(&replicated);
+        let snapshot = self.storage.host.run(Work::Compute, move || encode(&replicated)).await?;
+        self.save(&meta, &snapshot).await?;
+        self.storage.counters.state_snapshot.record(start.elapsed());
+        Ok(Snapshot { meta, snapshot })
+    }
+}
+
+impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        let replicated = self.shared.read();
+        Ok((replicated.applied, replicated.membership.clone()))
+    }
+
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        let mut batches = entries.try_ready_chunks(APPLIED_AT_ONCE);
+        while let Some(mut batch) = batches.try_next().await.map_err(|failed| failed.1)? {
+            // openraft applies what other peers have on disk. A restarted peer must serve no less than it did before.
+            while let Some(first) = batch.first().map(|(entry, _)| entry.log_id.index) {
+                let synced = self.durable.wait_for(|durable| *durable >= first).await;
+                let durable = synced.map(|durable| *durable).map_err(io::Error::other)?;
+                let count = batch.partition_point(|(entry, _)| entry.log_id.index <= durable);
+                let later = batch.split_off(count);
+                self.apply_batch(std::mem::replace(&mut batch, later))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A new snapshot would restart an interrupted transfer, and purge the entries that the follower needs next.
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
+        let is_sending =
+            self.shared.snapshot_sent.lock().is_some_and(|at| at.elapsed() < TRANSFER_PAUSE_MAX);
+        let is_urgent = self.shared.unsaved_bytes.load(Ordering::Relaxed) > UNSAVED_BYTES_MAX;
+        (force || is_urgent || !is_sending).then(|| self.clone())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: SnapshotData,
+    ) -> io::Result<()> {
+        // What cannot be read must not replace what can.
+        let encoded = data.clone();
+        let decoded = self.storage.host.run(Work::Compute, move || decode(encoded)).await?;
+        let replicated = decoded.map_err(io::Error::other)?;
+        self.save(meta, &data).await?;
+        *self.shared.write() = replicated;
+        self.shared.unsaved_bytes.store(0, Ordering::Relaxed);
+        self.shared.publish();
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        let (backend, current) = (Arc::clone(&self.storage.backend), Arc::clone(&self.current));
+        let load = move || {
+            let current = current.lock();
+            let Some(Saved { meta, records }) = current.clone() else { return Ok(None) };
+            let head = backend.load_state().and_then(|mut parts| parts.next().transpose());
+            let data = head
+                .map_err(io::Error::other)?
+                .map(|head| SnapshotData { head: head.into(), records });
+            Ok(data.map(|snapshot| Snapshot { meta, snapshot }))
+        };
+        self.storage.host.run(Work::Read, load).await?
+    }
+}
