@@ -4,16 +4,7 @@
 //! quorum before it has caught up. Such a leader skips a random range of revisions, so that an `ETag` or a watch position of the
 //! lost writes matches nothing.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use parking_lot::Mutex;
-use tokio::time::sleep;
-
-use super::reads::Reads;
-use crate::storage::replicated::Shared;
-
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct Known {
@@ -61,17 +52,9 @@ impl Restarts {
         id.unwrap_or(0)
     }
 
-    /// Waits for an entry that was appended after this peer's start. Its leader had all writes, or has skipped their revisions.
-    pub(crate) async fn run(self: Arc<Self>, reads: Arc<Reads>, shared: Arc<Shared>) {
-        while self.may_have_forgotten() {
-            let Ok(current) = reads.linearizable().await else {
-                sleep(RETRY_INTERVAL).await;
-                continue;
-            };
-            if shared.applied().wait_for(|applied| *applied > current).await.is_ok() {
-                self.0.lock().restarted = false;
-            }
-        }
+    /// This peer has applied an entry that was appended after its start.
+    pub(crate) fn note_new_entry(&self) {
+        self.0.lock().restarted = false;
     }
 }
 

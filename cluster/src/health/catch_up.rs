@@ -11,12 +11,14 @@ use crate::common::timing::{RETRY_PAUSE, Timing};
 use crate::consensus::context::Base;
 use crate::consensus::leadership::Lead;
 use crate::consensus::reads::Reads;
+use crate::consensus::restarts::Restarts;
 use crate::protocol::status::Start;
 use crate::protocol::types::LogId;
 use crate::storage::replicated::Shared;
 
 /// Longest wait of a peer that has found a leader.
 const CATCH_UP_MAX: Duration = Duration::from_mins(1);
+const READ_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct CatchUp {
     timing: Arc<Timing>,
@@ -106,5 +108,22 @@ impl CatchUp {
         }
         let applied = self.shared.wait_for(deadline, |applied| applied.index() >= newest).await;
         applied.map_or(Start::Alone, Start::Heard)
+    }
+}
+
+/// Waits for an entry that was appended after this peer's start. Its leader had all writes, or has skipped their revisions.
+pub(crate) async fn await_new_entry(
+    restarts: Arc<Restarts>,
+    reads: Arc<Reads>,
+    shared: Arc<Shared>,
+) {
+    while restarts.may_have_forgotten() {
+        let Ok(current) = reads.linearizable().await else {
+            sleep(READ_RETRY_INTERVAL).await;
+            continue;
+        };
+        if shared.applied().wait_for(|applied| *applied > current).await.is_ok() {
+            restarts.note_new_entry();
+        }
     }
 }

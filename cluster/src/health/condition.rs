@@ -49,7 +49,8 @@ pub(crate) struct Health {
     /// Bits of [`Hold`].
     holds: Mutex<u8>,
     /// The address of a peer that counts this machine as a member, although it has founded a cluster of its own.
-    former_cluster: OnceLock<String>,
+    /// Earlier releases send none.
+    former_cluster: OnceLock<Option<String>>,
     findings: watch::Sender<Findings>,
     /// What the user of this package tells of this peer.
     report: watch::Sender<PeerReport>,
@@ -143,8 +144,8 @@ impl Health {
         Some(format!("it has fallen behind `{ahead}`: check its link to the leader, and its disk"))
     }
 
-    pub(crate) fn note_former_cluster(&self, address: &str) {
-        if self.former_cluster.set(address.to_owned()).is_ok() {
+    pub(crate) fn note_former_cluster(&self, address: Option<String>) {
+        if self.former_cluster.set(address).is_ok() {
             tracing::error!(trouble = self.trouble(), "this peer is not ready");
             self.tell_news();
         }
@@ -152,7 +153,7 @@ impl Health {
 
     /// Why this peer's state is not that of its cluster.
     pub(crate) fn second_cluster(&self) -> Option<String> {
-        let address = self.former_cluster.get()?;
+        let address = self.former_cluster.get()?.as_deref().unwrap_or("MEMBER:7300");
         Some(format!(
             "it has founded a second cluster after losing its data, and members of the first still \
              call it. To rejoin, stop it, replace `cluster.initialPeers` by `join: [\"{address}\"]`, \

@@ -6,6 +6,8 @@
 //! needed, nobody can take a lost disk, or a cut network, for a cluster that does not exist yet.
 //! A peer that has `join` instead founds a cluster only with the permission of [`crate::membership::founding`].
 
+mod responder;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +23,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::address_check::Places;
 use super::changes::{ChangeError, Changes, Newcomer, Tried};
 use super::founding;
-use super::retired::Retirement;
 use crate::common::host::{Host, Work};
 use crate::common::options::Options;
 use crate::consensus::contacts::Contacts;
@@ -147,7 +148,7 @@ impl Arrival {
             && self.contacts.members().len() == 1
             && self.shared.progress().cluster.exclude(theirs)
         {
-            self.health.note_former_cluster(if is_named { &report.address } else { "MEMBER:7300" });
+            self.health.note_former_cluster(is_named.then(|| report.address.clone()));
         }
     }
 
@@ -486,90 +487,6 @@ impl Arrival {
             name: self.identity.name.clone(),
             address: self.options.advertise.clone(),
         }
-    }
-
-    /// What another peer is told that says where it is, or asks to be added.
-    pub(crate) async fn receive(&self, request: proto::ArriveRequest) -> proto::ArriveResponse {
-        let answer = |result: Answer, reason: String| proto::ArriveResponse {
-            peer: Some(self.own_address()),
-            result: result.into(),
-            reason,
-            initial: Vec::new(),
-        };
-        let Some(peer) = request.peer.clone() else {
-            return answer(Answer::Refused, "the request does not identify its sender".to_owned());
-        };
-        let theirs = ClusterIds { current: request.cluster, former: request.former_cluster };
-        if self.shared.progress().cluster.exclude(theirs) {
-            return answer(Answer::OtherCluster, String::new());
-        }
-        if self.is_new() {
-            self.contacts.note_name(&peer);
-            let initial = self.founders();
-            return proto::ArriveResponse { initial, ..answer(Answer::New, String::new()) };
-        }
-        if let Some((member, _)) = self.contacts.members().get(&peer.id) {
-            if let Some(reason) = self.places.misplaced(peer.id, member, &peer.address).await {
-                return answer(Answer::Refused, reason);
-            }
-            self.links.note(peer.id, member, &peer.address);
-        }
-        let leader = self.contacts.leader();
-        if let Some(leader) = leader.filter(|leader| *leader != self.identity.id) {
-            let link = self.contacts.link(leader).filter(|_| !request.forwarded);
-            let Some(link) = link else { return answer(Answer::Later, String::new()) };
-            let request = proto::ArriveRequest { forwarded: true, ..request };
-            return match link.forward(request, ARRIVE_TIMEOUT).await {
-                Ok(answer) => answer,
-                Err(error) if error.is_unimplemented() => answer(
-                    Answer::Refused,
-                    "the leader runs an older release: upgrade it".to_owned(),
-                ),
-                Err(_) => answer(Answer::Later, String::new()),
-            };
-        }
-        // Raft takes all that a peer has committed for entries that the leader has, too, and would leave them there.
-        if let Some(applied) = request.applied.as_ref().map(codec::log_id_of)
-            && self.lead.leads()
-            && !self.log.has(applied).await
-        {
-            let reason = format!(
-                "`{}` holds writes that this cluster lacks, because the cluster was recovered \
-                 without them. Start that peer with an empty data directory",
-                peer.name
-            );
-            return answer(Answer::Refused, reason);
-        }
-        match self.admit(peer, &request).await {
-            Tried::Done => answer(Answer::Member, String::new()),
-            Tried::Stepped => answer(Answer::Done, String::new()),
-            Tried::Stranger => answer(Answer::Stranger, String::new()),
-            Tried::Refused(reason) => answer(Answer::Refused, reason),
-            Tried::NotLeader | Tried::NoQuorum | Tried::Unknown => {
-                answer(Answer::Later, String::new())
-            }
-        }
-    }
-
-    /// Takes the next step of a peer's admission, if this peer leads.
-    async fn admit(&self, peer: proto::PeerAddress, request: &proto::ArriveRequest) -> Tried {
-        let retired = &self.changes.retired;
-        let is_overridden = retired.get(&peer.name).is_some_and(|retirement| match retirement {
-            Retirement::Removed => request.overrides_removal,
-            Retirement::Demoted => request.overrides_demotion,
-        });
-        if request.joins && is_overridden && retired.set(&peer.name, None).await.is_err() {
-            return Tried::NoQuorum;
-        }
-        let newcomer = Newcomer {
-            id: peer.id,
-            retirement: retired.get(&peer.name),
-            peer: Peer { name: peer.name, address: peer.address },
-            joins: request.joins,
-            learner: request.learner,
-            level: request.level.max(1),
-        };
-        self.changes.lead_admission(&newcomer).await
     }
 
     /// Asks these, beside those that are configured, to add this peer; waits until it is a member.

@@ -30,6 +30,7 @@ use crate::consensus::leadership::Lead;
 use crate::consensus::network::Network;
 use crate::consensus::raft::Raft;
 use crate::consensus::restarts::Restarts;
+use crate::health::catch_up;
 use crate::protocol::runtime::RaftClock;
 use crate::storage;
 use crate::storage::Backend;
@@ -335,9 +336,12 @@ fn tasks(
         Arc::clone(&core.base.contacts).keep_connected().boxed(),
         core.monitor().run().boxed(),
         Arc::clone(&core.catch_up).run().boxed(),
-        Arc::clone(&core.base.restarts)
-            .run(Arc::clone(&core.reads), Arc::clone(&core.base.shared))
-            .boxed(),
+        catch_up::await_new_entry(
+            Arc::clone(&core.base.restarts),
+            Arc::clone(&core.reads),
+            Arc::clone(&core.base.shared),
+        )
+        .boxed(),
         core.upkeep().run().boxed(),
         Arc::clone(&core.arrival).run().boxed(),
         async move { compaction::run(&compacting).await }.boxed(),

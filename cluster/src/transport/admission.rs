@@ -57,7 +57,7 @@ pub enum AdmissionError {
     },
     /// The token was not sent.
     #[error(
-        "the server at {address} is not a peer of this token's cluster, or runs an older release: {source}"
+        "the server at {address} is not a peer of this token's cluster, runs an older release, or is overloaded: {source}"
     )]
     Impostor {
         /// Of the peer.
