@@ -57,7 +57,9 @@ pub use self::recovery::survivor::{Error as RecoveryError, Survivor};
 pub use self::storage::Error as StoreError;
 pub use self::storage::identity::Error as MembershipError;
 pub use self::transport::admission::AdmissionError;
-pub use self::transport::invitation::{Doorman, Invitation, MalformedToken, Terms, Visit};
+pub use self::transport::invitation::{
+    Invitation, JoinHandler, JoinRequest, MalformedToken, Terms,
+};
 pub use self::transport::tls::Error as TlsError;
 
 /// The name of the peer whose data a directory holds, if there is one.

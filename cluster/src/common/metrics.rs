@@ -1,4 +1,4 @@
-//! Figures of one peer, for whoever exports them.
+//! Counters and histograms of one peer, for the metrics exporters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

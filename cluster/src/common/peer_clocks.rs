@@ -43,7 +43,7 @@ impl ClockVerdict {
 }
 
 /// Judges a clock by how far it is ahead of each other voter's. `majority` clocks decide.
-fn judge(mut ahead: Vec<i64>, own_counts: bool, majority: usize) -> ClockVerdict {
+fn classify(mut ahead: Vec<i64>, own_counts: bool, majority: usize) -> ClockVerdict {
     ahead.extend(own_counts.then_some(0));
     ahead.sort_unstable();
     let agreeing = |with: i64| {
@@ -69,7 +69,7 @@ fn judge(mut ahead: Vec<i64>, own_counts: bool, majority: usize) -> ClockVerdict
 fn skews_ms(ahead: Vec<i64>, own_counts: bool, majority: usize) -> (i64, i64) {
     let agreeing = ahead.iter().filter(|ms| ms.saturating_abs() <= TOLERANCE_MS).count();
     let of_earliest = ahead.iter().copied().fold(0, i64::max);
-    let verdict = judge(ahead, own_counts, majority);
+    let verdict = classify(ahead, own_counts, majority);
     let of_stamp = match verdict {
         ClockVerdict::Skewed(ms) => ms,
         _ if agreeing + usize::from(own_counts) >= majority => 0,
@@ -105,7 +105,7 @@ struct Reading {
 }
 
 #[derive(Default)]
-struct Known {
+struct State {
     /// What each member's clock showed at a moment. It is carried forward by the monotonic clock, so that a jump of this
     /// peer's own wall clock shows at once, and a peer that is down still bears witness.
     readings: BTreeMap<u64, Reading>,
@@ -119,7 +119,7 @@ struct Known {
 pub(crate) struct PeerClocks {
     own: u64,
     host: Arc<dyn Host>,
-    known: Mutex<Known>,
+    known: Mutex<State>,
 }
 
 fn ahead_ms(own_ms: u64, reading: Reading) -> i64 {
@@ -152,7 +152,7 @@ impl PeerClocks {
 
     /// Whether a majority of the voters has been asked for the time since this peer started.
     pub(crate) fn is_compared(&self) -> bool {
-        let Known { readings, unreported, voters, .. } = &*self.known.lock();
+        let State { readings, unreported, voters, .. } = &*self.known.lock();
         let is_known =
             |id: &&u64| **id == self.own || readings.contains_key(id) || unreported.contains(id);
         2 * voters.iter().filter(is_known).count() > voters.len()
@@ -175,7 +175,7 @@ impl PeerClocks {
     pub(crate) fn bounds(&self) -> Option<TimeBounds> {
         let asked = Instant::now();
         let own = TimeBounds::of(Duration::from_millis(self.host.wall_clock_ms()), asked);
-        let Known { readings, unreported, voters, agreed } = &mut *self.known.lock();
+        let State { readings, unreported, voters, agreed } = &mut *self.known.lock();
         let recent = |voter: &u64| match readings.get(voter) {
             _ if *voter == self.own => Some(own),
             reading => reading
@@ -195,13 +195,13 @@ impl PeerClocks {
         if known_fault::has(KnownFault::TrustedClock) {
             return T::default();
         }
-        let Known { readings, voters, .. } = &*self.known.lock();
+        let State { readings, voters, .. } = &*self.known.lock();
         let ahead = voters.iter().filter_map(|voter| Some(ahead_ms(own_ms, *readings.get(voter)?)));
         decide(ahead.collect(), voters.contains(&self.own), voters.len() / 2 + 1)
     }
 
     pub(crate) fn verdict(&self) -> ClockVerdict {
-        self.compare(self.host.wall_clock_ms(), judge)
+        self.compare(self.host.wall_clock_ms(), classify)
     }
 
     /// The times for a log entry, from one reading of the clock.
@@ -253,8 +253,8 @@ mod tests {
             (vec![0, DAY], 3, Disputed(DAY)),
             (vec![0, 0, DAY, -DAY], 3, Trusted),
         ] {
-            assert_eq!(judge(ahead.clone(), true, majority), verdict, "{ahead:?}");
+            assert_eq!(classify(ahead.clone(), true, majority), verdict, "{ahead:?}");
         }
-        assert_eq!(judge(vec![DAY], false, 1), Skewed(DAY), "a learner follows the only voter");
+        assert_eq!(classify(vec![DAY], false, 1), Skewed(DAY), "a learner follows the only voter");
     }
 }

@@ -1,9 +1,9 @@
-//! The time of commands.
+//! Timestamps of commands, which never decrease, even if the wall clock does.
 
 use tokio::time::Instant;
 
 /// While the wall clock is behind the stamps, they are slower than it by this share, so that it catches up.
-const SLOWER: u64 = 16;
+const SLEW_DIVISOR: u64 = 16;
 
 /// The time of a command.
 pub(crate) struct Stamp {
@@ -34,7 +34,7 @@ impl Stamps {
         let newest = wall_ms.max(applied);
         let running = self.from.map_or(0, |(stamp, at)| {
             let passed = since(at);
-            stamp.saturating_add(passed - passed / SLOWER)
+            stamp.saturating_add(passed - passed / SLEW_DIVISOR)
         });
         if newest > running {
             self.from = Some((newest, now));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 /// Wait before a proposal or a read is tried again.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The adaptive election timeout where round trips and syncs take no time.
 const ELECTION_MIN: Duration = Duration::from_millis(500);
 /// The most that measurements add to it.
@@ -113,7 +113,7 @@ impl Timing {
     }
 
     /// How long a peer looks for a leader before it says that there is none.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn leader_timeout(&self) -> Duration {
         (6 * self.election()).min(self.request)
     }
 

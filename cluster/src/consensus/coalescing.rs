@@ -1,17 +1,17 @@
-//! Coalesced questions to a quorum: asked once for all who want to know.
+//! Coalesces concurrent quorum checks, so that one round of messages serves all waiting callers.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Rounds of questions to a quorum: one at a time, and all who came before a round began share it.
 #[derive(Default)]
-pub(crate) struct Rounds {
+pub(crate) struct Coalescer {
     begun: AtomicU64,
     /// Number and result of the last one that ended.
     last: tokio::sync::Mutex<(u64, Option<u64>)>,
 }
 
-impl Rounds {
+impl Coalescer {
     /// The result of a round that began after this call did: this one, or that of somebody who waited, too.
     pub(crate) async fn join(&self, round: impl Future<Output = Option<u64>>) -> Option<u64> {
         let begun = self.begun.load(Ordering::SeqCst);
@@ -30,7 +30,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_waits_shares_a_round_that_began_after_him() {
-        let rounds = Rounds::default();
+        let rounds = Coalescer::default();
         let asked = AtomicU64::new(0);
         let ask = || async {
             let number = asked.fetch_add(1, Ordering::SeqCst);

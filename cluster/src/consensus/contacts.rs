@@ -1,4 +1,4 @@
-//! The members, by the newest membership that this peer knows: their names, and the ways to them.
+//! The names of the members in the latest known membership, and the connections to them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,13 +62,13 @@ impl Contacts {
     }
 
     pub(crate) fn link(&self, id: u64) -> Option<Link> {
-        self.way(Purpose::Calls, id)
+        self.link_for(Purpose::Calls, id)
     }
 
-    pub(crate) fn way(&self, purpose: Purpose, id: u64) -> Option<Link> {
+    pub(crate) fn link_for(&self, purpose: Purpose, id: u64) -> Option<Link> {
         let membership = membership(&self.raft);
         let peer = membership.membership().get_node(&id)?;
-        Some(self.links.kept(purpose, id, peer))
+        Some(self.links.cached(purpose, id, peer))
     }
 
     /// Keeps Raft's connections to the other voters open. A candidate and a new leader would otherwise spend four round trips
@@ -82,7 +82,7 @@ impl Contacts {
                 .into_iter()
                 .flat_map(|purpose| voters.iter().map(move |id| (purpose, *id)));
             let links: Vec<Link> =
-                links.filter_map(|(purpose, id)| self.way(purpose, id)).collect();
+                links.filter_map(|(purpose, id)| self.link_for(purpose, id)).collect();
             let calls = links
                 .iter()
                 .map(|link| link.exchange(proto::ExchangeRequest::default(), CONNECT_INTERVAL));

@@ -1,9 +1,9 @@
-//! What all parts of a peer stand on. `start` makes it, and each part takes what it needs.
+//! The dependencies that most components of a peer share. Each clones what it needs.
 
 use std::sync::Arc;
 
 use super::contacts::Contacts;
-use super::leadership::Lead;
+use super::leadership::LeaderState;
 use super::raft::Raft;
 use super::restarts::Restarts;
 use crate::common::host::Host;
@@ -11,12 +11,12 @@ use crate::common::metrics::Counters;
 use crate::common::options::Options;
 use crate::common::peer_clocks::PeerClocks;
 use crate::common::timing::Timing;
-use crate::storage::identity::{Acquaintances, Identity};
+use crate::storage::identity::{Identity, KnownPeers};
 use crate::storage::log::LogStore;
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 use crate::transport::client::Links;
 
-pub(crate) struct Base {
+pub(crate) struct PeerContext {
     pub(crate) options: Options,
     pub(crate) identity: Identity,
     pub(crate) timing: Arc<Timing>,
@@ -25,10 +25,10 @@ pub(crate) struct Base {
     pub(crate) restarts: Arc<Restarts>,
     pub(crate) raft: Raft,
     pub(crate) log: LogStore,
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) acquaintances: Arc<Acquaintances>,
+    pub(crate) shared: Arc<AppliedState>,
+    pub(crate) known_peers: Arc<KnownPeers>,
     pub(crate) links: Arc<Links>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) contacts: Arc<Contacts>,
-    pub(crate) lead: Arc<Lead>,
+    pub(crate) lead: Arc<LeaderState>,
 }

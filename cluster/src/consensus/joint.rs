@@ -21,7 +21,7 @@ pub(crate) enum Step {
 
 /// Why a change was not made, or not to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Missed {
+pub(crate) enum StepError {
     NotLeader,
     /// Another change is on its way.
     Busy,
@@ -31,7 +31,7 @@ pub(crate) enum Missed {
 impl Step {
     /// Makes the change. A change of voters takes two entries of the log: who stops between them leaves both sets in
     /// force, until [`finish`] is called.
-    pub(crate) async fn make(self, raft: &Raft) -> Result<(), Missed> {
+    pub(crate) async fn make(self, raft: &Raft) -> Result<(), StepError> {
         let (changes, retain) = match self {
             Self::Set(id, peer) => (ChangeMembers::SetNodes(BTreeMap::from([(id, peer)])), true),
             Self::Voters { ids, keep } => (ChangeMembers::ReplaceAllVoters(ids), keep),
@@ -40,12 +40,12 @@ impl Step {
         match raft.change_membership(changes, retain).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(Missed::NotLeader)
+                Err(StepError::NotLeader)
             }
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(_))) => {
-                Err(Missed::Busy)
+                Err(StepError::Busy)
             }
-            Err(_) => Err(Missed::Failed),
+            Err(_) => Err(StepError::Failed),
         }
     }
 }

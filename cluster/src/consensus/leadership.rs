@@ -1,4 +1,4 @@
-//! Who leads, and how certain this peer is that it does.
+//! Tracks the current leader, and whether a quorum has recently confirmed this peer as the leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,10 +24,10 @@ const ABANDONED_AFTER: u32 = 12;
 
 /// What decides where a write goes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct View {
+pub(crate) struct LeaderView {
     pub(crate) leader: Option<u64>,
     pub(crate) term: u64,
-    /// See [`Lead::leads`].
+    /// See [`LeaderState::leads`].
     pub(crate) confirmed: bool,
     /// The entry with the newest membership.
     pub(crate) membership: Option<LogId>,
@@ -42,7 +42,7 @@ pub(crate) enum Handover {
     Silent,
 }
 
-pub(crate) struct Lead {
+pub(crate) struct LeaderState {
     raft: Raft,
     log: LogStore,
     contacts: Arc<Contacts>,
@@ -52,11 +52,11 @@ pub(crate) struct Lead {
     /// Its wall clock is wrong, so that it runs no duties even while it leads.
     mistrusted: AtomicBool,
     ended: AtomicBool,
-    view: watch::Sender<View>,
+    view: watch::Sender<LeaderView>,
     leadership: watch::Sender<Leadership>,
 }
 
-impl Lead {
+impl LeaderState {
     pub(crate) fn new(
         raft: Raft,
         log: LogStore,
@@ -142,14 +142,15 @@ impl Lead {
         self.mistrusted.store(mistrusted, Ordering::Relaxed);
     }
 
-    pub(crate) fn view(&self) -> watch::Receiver<View> {
+    pub(crate) fn view(&self) -> watch::Receiver<LeaderView> {
         self.view.subscribe()
     }
 
     /// Resolves when a leader is known that `view` does not name.
-    pub(crate) async fn replaced(&self, view: View) {
-        let is_new =
-            |now: &View| now.leader.is_some() && (now.leader, now.term) != (view.leader, view.term);
+    pub(crate) async fn replaced(&self, view: LeaderView) {
+        let is_new = |now: &LeaderView| {
+            now.leader.is_some() && (now.leader, now.term) != (view.leader, view.term)
+        };
         // The sender lives as long as `self`.
         drop(self.view().wait_for(is_new).await);
     }
@@ -160,7 +161,7 @@ impl Lead {
     }
 
     /// Sends the heartbeats, whose interval is not to stretch with Raft's clock, and keeps that clock running.
-    pub(crate) async fn beat(self: Arc<Self>, clock: Arc<RaftClock>) {
+    pub(crate) async fn send_heartbeats(self: Arc<Self>, clock: Arc<RaftClock>) {
         loop {
             sleep(self.timing.heartbeat).await;
             clock.now();
@@ -182,8 +183,12 @@ impl Lead {
                 let metrics = changes.borrow_and_update();
                 (metrics.current_term, *metrics.membership_config.log_id())
             };
-            let view =
-                View { leader: self.contacts.leader(), term, confirmed: self.leads(), membership };
+            let view = LeaderView {
+                leader: self.contacts.leader(),
+                term,
+                confirmed: self.leads(),
+                membership,
+            };
             restarts.set_confirmed_term(view.confirmed.then_some(term));
             if view.confirmed {
                 confirmed = Some((term, Instant::now()));
@@ -203,7 +208,7 @@ impl Lead {
             }
             if let Ok(Err(_closed)) = timeout(self.timing.heartbeat, changes.changed()).await {
                 self.ended.store(true, Ordering::Relaxed);
-                self.view.send_replace(View { leader: None, confirmed: false, ..view });
+                self.view.send_replace(LeaderView { leader: None, confirmed: false, ..view });
                 self.publish(Leadership { leader: None, term, me: false });
                 return;
             }

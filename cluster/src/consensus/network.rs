@@ -21,7 +21,7 @@ use super::snapshot_transfer;
 use crate::common::host::Host;
 use crate::protocol::codec::{self, proto};
 use crate::protocol::types::{LogId, Peer, Snapshot, Types, Vote};
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 use crate::transport::client::{Failure, Link, Links, Purpose};
 
 /// Wait before a peer that could not be reached is tried again.
@@ -32,7 +32,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<AppliedState>,
     pub(crate) restarts: Arc<Restarts>,
     pub(crate) host: Arc<dyn Host>,
 }
@@ -108,7 +108,7 @@ fn unreachable(failure: &Failure) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::new(failure))
 }
 
-fn append_to(request: &AppendEntriesRequest<Types>, shared: &Shared) -> proto::AppendRequest {
+fn append_to(request: &AppendEntriesRequest<Types>, shared: &AppliedState) -> proto::AppendRequest {
     // A heartbeat does not wait while a large entry is applied.
     let replicated =
         if request.entries.is_empty() { shared.try_read() } else { Some(shared.read()) };

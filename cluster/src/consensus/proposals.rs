@@ -1,4 +1,4 @@
-//! Carrying commands to the leader, and putting them into the log as the leader.
+//! Forwards commands to the leader, which appends them to the log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,19 +14,19 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::contacts::Contacts;
-use super::context::Base;
-use super::leadership::{Lead, View};
+use super::context::PeerContext;
+use super::leadership::{LeaderState, LeaderView};
 use super::raft::{self, NotLeader, Raft};
 use super::restarts::Restarts;
-use super::sequence::Numbering;
+use super::sequence::Sequencer;
 use crate::common::host::Host;
 use crate::common::metrics::Counters;
 use crate::common::peer_clocks::PeerClocks;
 use crate::common::timestamps::Stamps;
-use crate::common::timing::{RETRY_PAUSE, Timing};
+use crate::common::timing::{RETRY_INTERVAL, Timing};
 use crate::protocol::codec::{self, proto};
 use crate::protocol::types::Encoded;
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 use crate::transport::client::{Failure, Link, Purpose};
 
 /// Memory that proposals on their way may hold, in units of [`UNIT`].
@@ -91,20 +91,20 @@ pub(crate) struct Proposals {
     own: u64,
     timing: Arc<Timing>,
     raft: Raft,
-    shared: Arc<Shared>,
+    shared: Arc<AppliedState>,
     contacts: Arc<Contacts>,
-    lead: Arc<Lead>,
+    lead: Arc<LeaderState>,
     clocks: Arc<PeerClocks>,
     restarts: Arc<Restarts>,
     host: Arc<dyn Host>,
     counters: Arc<Counters>,
-    numbering: Mutex<Numbering>,
+    sequencer: Mutex<Sequencer>,
     stamps: Mutex<Stamps>,
     units: Semaphore,
 }
 
 impl Proposals {
-    pub(crate) fn new(base: &Base) -> Self {
+    pub(crate) fn new(base: &PeerContext) -> Self {
         Self {
             own: base.identity.id,
             timing: Arc::clone(&base.timing),
@@ -116,7 +116,7 @@ impl Proposals {
             restarts: Arc::clone(&base.restarts),
             host: Arc::clone(&base.host),
             counters: Arc::clone(&base.counters),
-            numbering: Mutex::new(Numbering::new(
+            sequencer: Mutex::new(Sequencer::new(
                 base.identity.id,
                 base.identity.boot,
                 base.host.random(),
@@ -132,13 +132,16 @@ impl Proposals {
         if needed > level {
             return Err(ProposeError::Level { needed, level });
         }
-        self.carry(command).await
+        self.propose_unchecked(command).await
     }
 
     /// Proposes a command, whatever the level of the cluster.
-    pub(crate) async fn carry(&self, command: Command) -> Result<Applied, ProposeError> {
+    pub(crate) async fn propose_unchecked(
+        &self,
+        command: Command,
+    ) -> Result<Applied, ProposeError> {
         let start = Instant::now();
-        let proposer = self.numbering.lock().next(&self.shared.read().state.answers);
+        let proposer = self.sequencer.lock().next(&self.shared.read().state.answers);
         let message = codec::proposal_to(&Proposal {
             command,
             stamp_ms: 0,
@@ -176,7 +179,7 @@ impl Proposals {
         let mut leaderless = Instant::now();
         loop {
             let now = Instant::now();
-            let hopeless = !sent && now >= leaderless + self.timing.patience();
+            let hopeless = !sent && now >= leaderless + self.timing.leader_timeout();
             if now >= deadline || hopeless {
                 let retry_after = self.timing.retry_after();
                 let nothing_sent = ProposeError::NoQuorum { retry_after };
@@ -199,7 +202,7 @@ impl Proposals {
                     leaderless = Instant::now();
                 }
             }
-            let pause = (Instant::now() + RETRY_PAUSE).min(deadline);
+            let pause = (Instant::now() + RETRY_INTERVAL).min(deadline);
             // Either there is news of the leader, or it is time to try again.
             drop(timeout_at(pause, changes.changed()).await);
         }
@@ -218,7 +221,7 @@ impl Proposals {
         }
         let large = message.encoded_len() > LARGE_BYTES;
         let purpose = if large { Purpose::Bulk } else { Purpose::Calls };
-        let Some(link) = self.contacts.way(purpose, leader) else { return Attempt::NotLeader };
+        let Some(link) = self.contacts.link_for(purpose, leader) else { return Attempt::NotLeader };
         let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
         let request =
             proto::ProposeRequest { caller: None, proposal: Some(message.clone()), timeout_ms };
@@ -261,7 +264,7 @@ impl Proposals {
         if !self.lead.leads() {
             let mut view = self.lead.view();
             let settled =
-                view.wait_for(|view: &View| view.confirmed || view.leader != Some(self.own));
+                view.wait_for(|view: &LeaderView| view.confirmed || view.leader != Some(self.own));
             drop(timeout(limit.min(self.timing.election()), settled).await);
             if !self.lead.leads() {
                 return Attempt::NoQuorum;

@@ -7,14 +7,14 @@ use pontoon_state::command::Revision;
 use pontoon_state::known_fault::{self, KnownFault};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::coalescing::Rounds;
+use super::coalescing::Coalescer;
 use super::contacts::Contacts;
-use super::context::Base;
-use super::leadership::Lead;
+use super::context::PeerContext;
+use super::leadership::LeaderState;
 use super::raft::{Raft, read_index};
-use crate::common::timing::{RETRY_PAUSE, Timing};
+use crate::common::timing::{RETRY_INTERVAL, Timing};
 use crate::protocol::codec::proto;
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 
 /// Why a linearizable read is not possible.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -35,15 +35,15 @@ pub(crate) struct Reads {
     own: u64,
     timing: Arc<Timing>,
     raft: Raft,
-    shared: Arc<Shared>,
+    shared: Arc<AppliedState>,
     contacts: Arc<Contacts>,
-    lead: Arc<Lead>,
+    lead: Arc<LeaderState>,
     /// Questions to the leader.
-    asked: Rounds,
+    asked: Coalescer,
 }
 
 impl Reads {
-    pub(crate) fn new(base: &Base) -> Self {
+    pub(crate) fn new(base: &PeerContext) -> Self {
         Self {
             own: base.identity.id,
             timing: Arc::clone(&base.timing),
@@ -51,14 +51,14 @@ impl Reads {
             shared: Arc::clone(&base.shared),
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
-            asked: Rounds::default(),
+            asked: Coalescer::default(),
         }
     }
 
     /// Waits until this peer has applied all that was committed when the call began.
     pub(crate) async fn linearizable(&self) -> Result<Revision, ReadError> {
         let deadline = Instant::now() + self.timing.request;
-        let hopeless = Instant::now() + self.timing.patience();
+        let hopeless = Instant::now() + self.timing.leader_timeout();
         let retry_after = self.timing.retry_after();
         let mut changes = self.lead.view();
         loop {
@@ -78,7 +78,7 @@ impl Reads {
             if Instant::now() >= hopeless {
                 return Err(ReadError::NoQuorum { retry_after });
             }
-            let pause = (Instant::now() + RETRY_PAUSE).min(hopeless);
+            let pause = (Instant::now() + RETRY_INTERVAL).min(hopeless);
             drop(timeout_at(pause, changes.changed()).await);
         }
     }

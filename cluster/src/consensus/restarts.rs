@@ -7,7 +7,7 @@
 use parking_lot::Mutex;
 
 #[derive(Default)]
-struct Known {
+struct State {
     /// See [`Restarts::may_have_forgotten`].
     restarted: bool,
     /// The term in which this peer leads with a quorum at present.
@@ -18,11 +18,11 @@ struct Known {
     skip: Option<(u64, u64)>,
 }
 
-pub(crate) struct Restarts(Mutex<Known>);
+pub(crate) struct Restarts(Mutex<State>);
 
 impl Restarts {
     pub(crate) fn new(has_data: bool) -> Self {
-        Self(Mutex::new(Known { restarted: has_data, ..Known::default() }))
+        Self(Mutex::new(State { restarted: has_data, ..State::default() }))
     }
 
     /// This peer started with data, and has not applied a new entry since.

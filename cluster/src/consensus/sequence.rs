@@ -1,15 +1,15 @@
-//! Numbers this peer's proposals, by which the state machine knows one that comes twice.
+//! Sequence numbers of this peer's proposals, by which the state machine detects duplicates.
 //!
-//! A peer that was put back from a copy has forgotten numbers that it used, and its clock may be wrong. A number used again would
-//! get the answer of back then: the write would be acknowledged and never carried out. One below those would be ignored.
+//! A peer that was restored from a copy has forgotten numbers that it used, and its clock may be wrong. A reused number would
+//! get the earlier response, so that the write is acknowledged but never applied. A lower number would be ignored.
 
 use pontoon_state::Answers;
 use pontoon_state::command::Proposer;
 
 /// The last number that was given.
-pub(crate) struct Numbering(Proposer);
+pub(crate) struct Sequencer(Proposer);
 
-impl Numbering {
+impl Sequencer {
     /// Sequences begin at random, with room to rise: no two starts share one, even with the same `boot`.
     pub(crate) fn new(peer: u64, boot: u64, random: u64) -> Self {
         Self(Proposer { peer, boot, sequence: random >> 1 })
@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn two_starts_with_one_boot_share_no_number() {
-        let first = || Numbering::new(1, 7, System.random()).next(&Answers::default()).sequence;
+        let first = || Sequencer::new(1, 7, System.random()).next(&Answers::default()).sequence;
         assert!(first().abs_diff(first()) > 1 << 20);
     }
 
@@ -47,8 +47,8 @@ mod tests {
         for (boot, forgotten, expected) in [(6, 999, 7), (7, 100, 7), (7, 101, 8), (50, 1, 51)] {
             let mut answers = Answers::default();
             answers.peers.insert(1, PeerAnswers { boot, forgotten, ..PeerAnswers::default() });
-            let mut numbering = Numbering(Proposer { peer: 1, boot: 7, sequence: 100 });
-            assert_eq!(numbering.next(&answers).boot, expected, "{boot}, {forgotten}");
+            let mut sequencer = Sequencer(Proposer { peer: 1, boot: 7, sequence: 100 });
+            assert_eq!(sequencer.next(&answers).boot, expected, "{boot}, {forgotten}");
         }
     }
 }

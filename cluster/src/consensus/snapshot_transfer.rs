@@ -18,7 +18,7 @@ const CHUNK_BYTES: usize = 128 << 10;
 /// Above the largest state: documents and both histories have 64 MiB each, and the limits of all records add up to 2.3 GiB.
 const SNAPSHOT_BYTES_MAX: usize = 3 << 30;
 /// How long the received part of a snapshot waits for the rest.
-const PARTIAL_KEPT: Duration = Duration::from_mins(10);
+const PARTIAL_TTL: Duration = Duration::from_mins(10);
 /// Attempts in a row without progress that are repeated at once. A far link may be reset before the first chunk is acknowledged.
 const STALLS_MAX: u32 = 2;
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -56,7 +56,7 @@ pub(super) async fn send(
         head_bytes: Some(data.head.len() as u64),
         ..Default::default()
     };
-    let mut sending = Sending { network, vote, header, data, size, delivered: 0 };
+    let mut sending = OutgoingSnapshot { network, vote, header, data, size, delivered: 0 };
     let mut stalls = 0;
     let failure = loop {
         let before = sending.delivered;
@@ -70,20 +70,20 @@ pub(super) async fn send(
     };
     drop(sending);
     // openraft reads the snapshot from the disk for each attempt: it gets the error once another attempt can succeed.
-    while !answers(&link()).await {
+    while !responds(&link()).await {
         sleep(BACKOFF).await;
     }
     Err(failure)
 }
 
 /// Asks for a vote in term 0, which changes nothing at the follower and renews no lease.
-async fn answers(link: &Link) -> bool {
+async fn responds(link: &Link) -> bool {
     let request = proto::ElectRequest { vote: Some(proto::Vote::default()), ..Default::default() };
     link.elect(request, CALL_TIMEOUT).await.is_ok()
 }
 
 /// One snapshot on its way to one follower.
-struct Sending<'a> {
+struct OutgoingSnapshot<'a> {
     network: &'a Network,
     vote: Vote,
     /// What each chunk repeats.
@@ -94,7 +94,7 @@ struct Sending<'a> {
     delivered: usize,
 }
 
-impl Sending<'_> {
+impl OutgoingSnapshot<'_> {
     /// Where the follower's part of this snapshot ends.
     async fn resume_at(&self, link: &Link) -> Result<usize, Failure> {
         if !link.serves_streams() {
@@ -185,7 +185,7 @@ impl Partial {
 
     /// Frees the memory of a transfer that does not continue.
     pub(crate) fn expire(&mut self, now: Instant) {
-        if self.updated.is_some_and(|updated| now - updated > PARTIAL_KEPT) {
+        if self.updated.is_some_and(|updated| now - updated > PARTIAL_TTL) {
             *self = Self::default();
         }
     }
@@ -216,7 +216,7 @@ mod tests {
         let whole = partial.push(&chunk("b", 0, "x", true));
         assert!(matches!(whole, Received::Whole(data) if data.head == "x"));
         partial.push(&chunk("a", 0, "012", false));
-        partial.expire(Instant::now() + 2 * PARTIAL_KEPT);
+        partial.expire(Instant::now() + 2 * PARTIAL_TTL);
         assert_eq!(partial.offset("a"), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! What a peer waits for that has just started: until it has what is newest it would answer from the past.
+//! Delays readiness after a start until this peer has applied the latest committed entries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::condition::Health;
-use crate::common::timing::{RETRY_PAUSE, Timing};
-use crate::consensus::context::Base;
-use crate::consensus::leadership::Lead;
+use crate::common::timing::{RETRY_INTERVAL, Timing};
+use crate::consensus::context::PeerContext;
+use crate::consensus::leadership::LeaderState;
 use crate::consensus::reads::Reads;
 use crate::consensus::restarts::Restarts;
 use crate::protocol::status::Start;
 use crate::protocol::types::LogId;
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 
 /// Longest wait of a peer that has found a leader.
 const CATCH_UP_MAX: Duration = Duration::from_mins(1);
@@ -22,8 +22,8 @@ const READ_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct CatchUp {
     timing: Arc<Timing>,
-    shared: Arc<Shared>,
-    lead: Arc<Lead>,
+    shared: Arc<AppliedState>,
+    lead: Arc<LeaderState>,
     health: Arc<Health>,
     reads: Arc<Reads>,
     /// Up to here the log of this peer is that of a leader it has heard since its start.
@@ -32,7 +32,7 @@ pub(crate) struct CatchUp {
 }
 
 impl CatchUp {
-    pub(crate) fn new(base: &Base, health: Arc<Health>, reads: Arc<Reads>) -> Self {
+    pub(crate) fn new(base: &PeerContext, health: Arc<Health>, reads: Arc<Reads>) -> Self {
         Self {
             timing: Arc::clone(&base.timing),
             shared: Arc::clone(&base.shared),
@@ -76,11 +76,11 @@ impl CatchUp {
             );
         }
         self.start.send_replace(now);
-        self.health.tell_news();
+        self.health.notify_change();
     }
 
     async fn await_newest(&self) -> Start {
-        let leaderless = Instant::now() + self.timing.patience();
+        let leaderless = Instant::now() + self.timing.leader_timeout();
         let newest = loop {
             if let Some(index) = self.reads.newest().await {
                 break index;
@@ -88,7 +88,7 @@ impl CatchUp {
             if Instant::now() >= leaderless {
                 return Start::Alone;
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         };
         self.start.send_replace(Start::Hearing(self.shared.progress().revision_at(newest)));
         let deadline = Instant::now() + CATCH_UP_MAX;
@@ -115,7 +115,7 @@ impl CatchUp {
 pub(crate) async fn await_new_entry(
     restarts: Arc<Restarts>,
     reads: Arc<Reads>,
-    shared: Arc<Shared>,
+    shared: Arc<AppliedState>,
 ) {
     while restarts.may_have_forgotten() {
         let Ok(current) = reads.linearizable().await else {

@@ -5,11 +5,11 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::divergence::Histories;
+use super::divergence::Divergence;
 use crate::common::peer_clocks::ClockVerdict;
 use crate::consensus::contacts::Contacts;
-use crate::consensus::context::Base;
-use crate::consensus::leadership::Lead;
+use crate::consensus::context::PeerContext;
+use crate::consensus::leadership::LeaderState;
 use crate::consensus::raft::Raft;
 use crate::protocol::status::PeerReport;
 use crate::storage::log::LogStore;
@@ -35,7 +35,7 @@ pub(crate) struct Findings {
     pub(crate) quorum_exists: bool,
     pub(crate) clock: ClockVerdict,
     /// Most voters cannot call this peer, so they could not forward writes to it.
-    pub(crate) deaf: bool,
+    pub(crate) is_inbound_blocked: bool,
     /// This peer is shutting down.
     pub(crate) stopping: bool,
 }
@@ -44,8 +44,8 @@ pub(crate) struct Health {
     raft: Raft,
     log: LogStore,
     contacts: Arc<Contacts>,
-    lead: Arc<Lead>,
-    histories: Arc<Histories>,
+    lead: Arc<LeaderState>,
+    divergence: Arc<Divergence>,
     /// Bits of [`Hold`].
     holds: Mutex<u8>,
     /// The address of a peer that counts this machine as a member, although it has founded a cluster of its own.
@@ -54,18 +54,18 @@ pub(crate) struct Health {
     findings: watch::Sender<Findings>,
     /// What the user of this package tells of this peer.
     report: watch::Sender<PeerReport>,
-    /// See [`Health::tell_news`].
+    /// See [`Health::notify_change`].
     condition: watch::Sender<()>,
 }
 
 impl Health {
-    pub(crate) fn new(base: &Base, histories: Arc<Histories>) -> Self {
+    pub(crate) fn new(base: &PeerContext, divergence: Arc<Divergence>) -> Self {
         Self {
             raft: base.raft.clone(),
             log: base.log.clone(),
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
-            histories,
+            divergence,
             holds: Mutex::new(Hold::Twin as u8),
             former_cluster: OnceLock::new(),
             findings: watch::Sender::default(),
@@ -94,20 +94,20 @@ impl Health {
             *findings != before
         });
         if changed {
-            self.tell_news();
+            self.notify_change();
         }
     }
 
     /// Why this peer should not lead.
     pub(crate) fn unfit(&self) -> Option<String> {
-        let Findings { clock, deaf, stopping, .. } = *self.findings.borrow();
+        let Findings { clock, is_inbound_blocked, stopping, .. } = *self.findings.borrow();
         if stopping {
             return Some("it is shutting down".to_owned());
         }
         if self.log.has_trouble() {
             return Some("it cannot write to its disk".to_owned());
         }
-        if deaf {
+        if is_inbound_blocked {
             return Some("most voters cannot connect to its peer port".to_owned());
         }
         let seconds = clock.skew_ms() / 1000;
@@ -118,14 +118,14 @@ impl Health {
 
     /// Why this peer receives no updates.
     pub(crate) fn trouble(&self) -> Option<String> {
-        self.lasting_trouble().or_else(|| self.disk_trouble()).or_else(|| self.lag())
+        self.permanent_failure().or_else(|| self.disk_trouble()).or_else(|| self.lag())
     }
 
     /// Why this peer must not take traffic. Without a quorum anywhere no peer has newer state to offer, and all of them
     /// keep proxying.
     pub(crate) fn unready(&self) -> Option<String> {
         let quorum_exists = self.findings.borrow().quorum_exists;
-        if quorum_exists { self.trouble() } else { self.lasting_trouble() }
+        if quorum_exists { self.trouble() } else { self.permanent_failure() }
     }
 
     fn disk_trouble(&self) -> Option<String> {
@@ -147,7 +147,7 @@ impl Health {
     pub(crate) fn note_former_cluster(&self, address: Option<String>) {
         if self.former_cluster.set(address).is_ok() {
             tracing::error!(trouble = self.trouble(), "this peer is not ready");
-            self.tell_news();
+            self.notify_change();
         }
     }
 
@@ -162,11 +162,11 @@ impl Health {
     }
 
     /// Trouble that ends only by an operator's action.
-    fn lasting_trouble(&self) -> Option<String> {
+    fn permanent_failure(&self) -> Option<String> {
         if let Some(trouble) = self.second_cluster() {
             return Some(trouble);
         }
-        if let Some(others) = self.histories.others() {
+        if let Some(others) = self.divergence.others() {
             return Some(format!(
                 "it holds writes that the cluster has lost: `{others}` were restored from older \
                  data, or recovered without them. Save its configuration with `pontoon config get \
@@ -182,7 +182,7 @@ impl Health {
 
     /// Notes whether the history of `peer` contradicts that of this one.
     pub(crate) fn note_history(&self, peer: u64, contradicts: bool) {
-        let news = self.histories.note(peer, contradicts);
+        let news = self.divergence.note(peer, contradicts);
         if news && contradicts {
             tracing::error!(
                 peer = %self.contacts.name(peer),
@@ -194,26 +194,26 @@ impl Health {
             }
         }
         if news {
-            self.tell_news();
+            self.notify_change();
         }
     }
 
     pub(crate) fn has_other_history(&self, peer: u64) -> bool {
-        self.histories.is_stranger(peer)
+        self.divergence.has_diverged(peer)
     }
 
     /// Has the other peers, and whoever watches this one, hear at once how it is.
-    pub(crate) fn tell_news(&self) {
+    pub(crate) fn notify_change(&self) {
         self.condition.send_replace(());
         self.report.send_modify(|_| {});
     }
 
-    /// Changes with each [`Health::tell_news`].
+    /// Changes with each [`Health::notify_change`].
     pub(crate) fn condition(&self) -> watch::Receiver<()> {
         self.condition.subscribe()
     }
 
-    /// Changes with each [`Health::tell_news`], too.
+    /// Changes with each [`Health::notify_change`], too.
     pub(crate) fn report(&self) -> watch::Receiver<PeerReport> {
         self.report.subscribe()
     }

@@ -1,9 +1,8 @@
-//! Whether all peers have had one history.
+//! Detects peers whose applied entries differ from this peer's.
 //!
-//! They have, as long as each keeps what it has acknowledged. Where most of them were put back from old copies they agree on
-//! something else than the one that was not, and neither can follow the other: what was applied is not taken back. Each peer
-//! tells with its reports what it has applied, and does not hear Raft's messages of one that contradicts it. So those that are
-//! the majority go on, and the others say that they hold writes which are lost.
+//! That happens only if a majority was restored from old copies of its data. Applied entries cannot be undone, so neither side
+//! can follow the other. Each peer reports a hash of what it has applied, and rejects Raft messages from peers that contradict
+//! it. The majority continues, and the others report that they hold lost writes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,21 +10,21 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::consensus::contacts::Contacts;
-use crate::consensus::context::Base;
+use crate::consensus::context::PeerContext;
 use crate::protocol::codec::{self, proto};
 use crate::protocol::status::Role;
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 use crate::storage::running_hash::Checkpoint;
 
-pub(crate) struct Histories {
-    shared: Arc<Shared>,
+pub(crate) struct Divergence {
+    shared: Arc<AppliedState>,
     contacts: Arc<Contacts>,
     /// Peers whose history contradicts that of this one.
     strangers: Mutex<BTreeSet<u64>>,
 }
 
-impl Histories {
-    pub(crate) fn new(base: &Base) -> Self {
+impl Divergence {
+    pub(crate) fn new(base: &PeerContext) -> Self {
         let (shared, contacts) = (Arc::clone(&base.shared), Arc::clone(&base.contacts));
         Self { shared, contacts, strangers: Mutex::default() }
     }
@@ -46,7 +45,7 @@ impl Histories {
         if contradicts { strangers.insert(peer) } else { strangers.remove(&peer) }
     }
 
-    pub(crate) fn is_stranger(&self, peer: u64) -> bool {
+    pub(crate) fn has_diverged(&self, peer: u64) -> bool {
         self.strangers.lock().contains(&peer)
     }
 

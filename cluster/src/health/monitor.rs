@@ -12,10 +12,10 @@ use super::transfer::Transfer;
 use crate::common::peer_clocks::{ClockVerdict, PeerClocks};
 use crate::common::timing::Timing;
 use crate::consensus::contacts::Contacts;
-use crate::consensus::context::Base;
-use crate::consensus::leadership::Lead;
+use crate::consensus::context::PeerContext;
+use crate::consensus::leadership::LeaderState;
 use crate::storage::log::LogStore;
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Wait after a handover that has failed. Each attempt pauses writes.
@@ -23,13 +23,13 @@ const HANDOVER_BACKOFF: Duration = Duration::from_secs(5);
 /// How long a peer may lack what another one has applied, plus two election timeouts.
 const LAG_ALLOWED: Duration = Duration::from_secs(3);
 /// For this many election timeouts after a quorum was last seen, one is assumed to exist: an election takes less.
-const QUORUM_ASSUMED: u32 = 10;
+const QUORUM_GRACE_ELECTIONS: u32 = 10;
 /// A clock must be off for this long to end the leader's duties. When all clocks are set at once, each peer learns of its
 /// own first.
-const SKEW_CONFIRMED: Duration = Duration::from_millis(2500);
+const SKEW_DELAY: Duration = Duration::from_millis(2500);
 /// Calls to this peer must fail for this long, plus one election timeout, to end its leadership. After a partition, each
 /// voter needs some time to connect again.
-const DEAF_CONFIRMED: Duration = Duration::from_secs(3);
+const INBOUND_FAILURE_DELAY: Duration = Duration::from_secs(3);
 /// A smaller change of a skew is the noise of measuring it.
 const SKEW_NOISE_MS: u64 = 1000;
 
@@ -51,22 +51,22 @@ impl Lag {
 }
 
 /// What one round remembers for the next.
-struct Memory {
+struct MonitorState {
     lag: Lag,
     started: Instant,
     quorum_seen: Option<Instant>,
     skewed_since: Option<Instant>,
-    deaf_since: Option<Instant>,
+    blocked_since: Option<Instant>,
     warned: bool,
 }
 
 pub(crate) struct Monitor {
     timing: Arc<Timing>,
     log: LogStore,
-    shared: Arc<Shared>,
+    shared: Arc<AppliedState>,
     contacts: Arc<Contacts>,
     clocks: Arc<PeerClocks>,
-    lead: Arc<Lead>,
+    lead: Arc<LeaderState>,
     health: Arc<Health>,
     reports: Arc<Reports>,
     transfer: Arc<Transfer>,
@@ -74,7 +74,7 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn new(
-        base: &Base,
+        base: &PeerContext,
         health: Arc<Health>,
         reports: Arc<Reports>,
         transfer: Arc<Transfer>,
@@ -98,36 +98,36 @@ impl Monitor {
 
     async fn measure(&self) {
         let started = Instant::now();
-        let mut memory = Memory {
+        let mut state = MonitorState {
             lag: Lag::default(),
             started,
             quorum_seen: None,
             skewed_since: None,
-            deaf_since: None,
+            blocked_since: None,
             warned: false,
         };
         let mut disk = self.log.trouble();
         loop {
-            self.adapt_timeouts(&mut memory);
-            self.check_clock(&mut memory);
-            self.check_inbound(&mut memory);
-            self.check_progress(&mut memory);
+            self.adapt_timeouts(&mut state);
+            self.check_clock(&mut state);
+            self.check_inbound(&mut state);
+            self.check_progress(&mut state);
             if let Ok(Ok(())) = timeout(INTERVAL, disk.changed()).await {
-                self.health.tell_news();
+                self.health.notify_change();
             }
         }
     }
 
-    fn adapt_timeouts(&self, memory: &mut Memory) {
+    fn adapt_timeouts(&self, state: &mut MonitorState) {
         self.timing.adapt(self.reports.slowest());
         let warning = self.timing.warning();
-        if let Some(warning) = warning.as_ref().filter(|_| !memory.warned) {
+        if let Some(warning) = warning.as_ref().filter(|_| !state.warned) {
             tracing::warn!(%warning, "the election timeout is too short");
         }
-        memory.warned = warning.is_some();
+        state.warned = warning.is_some();
     }
 
-    fn check_clock(&self, memory: &mut Memory) {
+    fn check_clock(&self, state: &mut MonitorState) {
         let (before, now) = (self.health.findings().borrow().clock, self.clocks.verdict());
         let is_same = std::mem::discriminant(&before) == std::mem::discriminant(&now);
         if !is_same || before.skew_ms().abs_diff(now.skew_ms()) > SKEW_NOISE_MS {
@@ -141,35 +141,34 @@ impl Monitor {
             }
             self.health.change_findings(|findings| findings.clock = now);
         }
-        let since = memory.skewed_since.unwrap_or_else(Instant::now);
-        memory.skewed_since = (now != ClockVerdict::Trusted).then_some(since);
-        self.lead
-            .set_mistrusted(since.elapsed() >= SKEW_CONFIRMED && memory.skewed_since.is_some());
+        let since = state.skewed_since.unwrap_or_else(Instant::now);
+        state.skewed_since = (now != ClockVerdict::Trusted).then_some(since);
+        self.lead.set_mistrusted(since.elapsed() >= SKEW_DELAY && state.skewed_since.is_some());
     }
 
     /// Check-quorum does not notice a closed peer port: the leader's own calls still succeed.
-    fn check_inbound(&self, memory: &mut Memory) {
-        let since = memory.deaf_since.unwrap_or_else(Instant::now);
-        memory.deaf_since = self.reports.is_deaf().then_some(since);
-        let limit = DEAF_CONFIRMED + self.timing.election();
-        let deaf = memory.deaf_since.is_some_and(|since| since.elapsed() >= limit);
-        if deaf && !self.health.findings().borrow().deaf {
+    fn check_inbound(&self, state: &mut MonitorState) {
+        let since = state.blocked_since.unwrap_or_else(Instant::now);
+        state.blocked_since = self.reports.is_inbound_blocked().then_some(since);
+        let limit = INBOUND_FAILURE_DELAY + self.timing.election();
+        let is_inbound_blocked = state.blocked_since.is_some_and(|since| since.elapsed() >= limit);
+        if is_inbound_blocked && !self.health.findings().borrow().is_inbound_blocked {
             tracing::warn!("most voters cannot connect to this peer, so it does not lead");
         }
-        self.health.change_findings(|findings| findings.deaf = deaf);
+        self.health.change_findings(|findings| findings.is_inbound_blocked = is_inbound_blocked);
     }
 
-    fn check_progress(&self, memory: &mut Memory) {
+    fn check_progress(&self, state: &mut MonitorState) {
         let (now, election) = (Instant::now(), self.timing.election());
         if self.reports.quorum_exists() {
-            memory.quorum_seen = Some(now);
+            state.quorum_seen = Some(now);
         }
-        let is_recent = |at: Instant| now - at <= QUORUM_ASSUMED * election;
+        let is_recent = |at: Instant| now - at <= QUORUM_GRACE_ELECTIONS * election;
         let quorum_exists =
-            memory.quorum_seen.is_some_and(is_recent) && !self.reports.most_disks_fail();
+            state.quorum_seen.is_some_and(is_recent) && !self.reports.most_disks_fail();
 
         let (ahead, highest) = self.reports.most_advanced().unwrap_or_default();
-        let lag = memory.lag.update(self.shared.progress().index(), highest, now);
+        let lag = state.lag.update(self.shared.progress().index(), highest, now);
         let was_behind = self.health.findings().borrow().behind.clone();
         let behind = (lag > LAG_ALLOWED + 2 * election)
             .then(|| was_behind.clone().unwrap_or_else(|| self.contacts.name(ahead)));
@@ -183,7 +182,7 @@ impl Monitor {
         });
 
         // An unfit peer may be the only one whose log lets it win. It then hands over as soon as another has caught up.
-        let others_can_lead = is_recent(memory.quorum_seen.unwrap_or(memory.started));
+        let others_can_lead = is_recent(state.quorum_seen.unwrap_or(state.started));
         let held = self.log.has_trouble() || others_can_lead && self.health.unfit().is_some();
         self.health.hold_elections(Hold::Unfit, held);
     }

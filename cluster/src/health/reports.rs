@@ -1,4 +1,4 @@
-//! What peers tell each other of themselves, who is reachable, and whoever waits for all of them.
+//! Exchanges status reports with the other peers, derives which are reachable, and waits until all have applied a revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,23 +14,23 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::condition::Health;
-use super::divergence::Histories;
+use super::divergence::Divergence;
 use crate::common::host::Host;
 use crate::common::peer_clocks::PeerClocks;
 use crate::common::timing::{Slowest, Timing};
 use crate::consensus::contacts::Contacts;
-use crate::consensus::context::Base;
-use crate::consensus::leadership::Lead;
+use crate::consensus::context::PeerContext;
+use crate::consensus::leadership::LeaderState;
 use crate::consensus::raft::{Raft, membership, observe};
 use crate::protocol::codec::{self, proto};
-use crate::protocol::status::{PeerStatus, Role, Seen, Status, in_force, report_to};
+use crate::protocol::status::{LastReport, PeerStatus, Role, Status, active_revision, report_to};
 use crate::storage::identity::Identity;
 use crate::storage::log::LogStore;
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 use crate::transport::client::{Failure, Link, Links};
 
 /// A peer heard of this lately is reachable.
-const REACHABLE: Duration = Duration::from_secs(3);
+const REACHABLE_TTL: Duration = Duration::from_secs(3);
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two exchanges that [`Reports::probe`] asks for.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,9 +38,9 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const SILENT_AFTER: Duration = Duration::from_millis(500);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Shortest time between two exchanges, however often what this peer reports changes.
-const EXCHANGE_PAUSE: Duration = Duration::from_millis(10);
+const EXCHANGE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// How often whoever waits for all peers looks whether one has become unreachable.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct Reports {
     identity: Identity,
     release: String,
@@ -51,14 +51,14 @@ pub(crate) struct Reports {
     clocks: Arc<PeerClocks>,
     raft: Raft,
     log: LogStore,
-    shared: Arc<Shared>,
+    shared: Arc<AppliedState>,
     links: Arc<Links>,
     contacts: Arc<Contacts>,
-    lead: Arc<Lead>,
-    histories: Arc<Histories>,
+    lead: Arc<LeaderState>,
+    divergence: Arc<Divergence>,
     health: Arc<Health>,
     /// What the others have reported last.
-    seen: Mutex<BTreeMap<u64, Seen>>,
+    seen: Mutex<BTreeMap<u64, LastReport>>,
     /// Peers with which the last handshake has failed.
     untrusted: Mutex<BTreeSet<u64>>,
     /// Peers whose rejection of this one has been logged.
@@ -71,7 +71,11 @@ pub(crate) struct Reports {
 }
 
 impl Reports {
-    pub(crate) fn new(base: &Base, histories: Arc<Histories>, health: Arc<Health>) -> Self {
+    pub(crate) fn new(
+        base: &PeerContext,
+        divergence: Arc<Divergence>,
+        health: Arc<Health>,
+    ) -> Self {
         Self {
             identity: base.identity.clone(),
             release: base.options.release.clone(),
@@ -86,7 +90,7 @@ impl Reports {
             links: Arc::clone(&base.links),
             contacts: Arc::clone(&base.contacts),
             lead: Arc::clone(&base.lead),
-            histories,
+            divergence,
             health,
             seen: Mutex::default(),
             untrusted: Mutex::default(),
@@ -98,7 +102,7 @@ impl Reports {
     }
 
     /// Changes with each report of another peer.
-    pub(crate) fn heard(&self) -> watch::Receiver<()> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.heard.subscribe()
     }
 
@@ -119,7 +123,7 @@ impl Reports {
     }
 
     /// Whether most voters answer this peer, and report that their own calls to it fail.
-    pub(crate) fn is_deaf(&self) -> bool {
+    pub(crate) fn is_inbound_blocked(&self) -> bool {
         let voters: Vec<u64> = membership(&self.raft).voter_ids().collect();
         let failing = self.current(|id, seen| {
             (voters.contains(&id) && seen.report.silent.contains(&self.identity.id)).then_some(())
@@ -158,13 +162,13 @@ impl Reports {
     }
 
     /// Reads the recent reports of the members that share this peer's history.
-    fn current<T>(&self, read: impl Fn(u64, &Seen) -> Option<T>) -> Vec<T> {
+    fn current<T>(&self, read: impl Fn(u64, &LastReport) -> Option<T>) -> Vec<T> {
         let members = membership(&self.raft);
         let seen = self.seen.lock();
         let current = seen.iter().filter(|(id, seen)| {
-            seen.at.elapsed() <= REACHABLE
+            seen.at.elapsed() <= REACHABLE_TTL
                 && members.get_node(id).is_some()
-                && !self.histories.is_stranger(**id)
+                && !self.divergence.has_diverged(**id)
         });
         current.filter_map(|(id, seen)| read(*id, seen)).collect()
     }
@@ -181,7 +185,7 @@ impl Reports {
     /// Whether so many voters report a disk that takes no writes that the rest is no quorum.
     pub(crate) fn most_disks_fail(&self) -> bool {
         let voters: Vec<u64> = membership(&self.raft).voter_ids().collect();
-        let mut failing = self.current(|id, Seen { report, .. }| {
+        let mut failing = self.current(|id, LastReport { report, .. }| {
             (!report.trouble.is_empty() && !report.unfit.is_empty()).then_some(id)
         });
         failing.extend(self.log.has_trouble().then_some(self.identity.id));
@@ -198,7 +202,7 @@ impl Reports {
         let voters: Vec<u64> = membership(&self.raft).voter_ids().collect();
         // Only a leader follows the others' timeouts: they would otherwise hold each other's up.
         let is_elected = self.lead.elected_term().is_some();
-        let measured = self.current(|id, Seen { report, round_trips, .. }| {
+        let measured = self.current(|id, LastReport { report, round_trips, .. }| {
             let election_ms = if is_elected { report.election_timeout_ms } else { 0 };
             voters.contains(&id).then(|| Slowest {
                 round_trip: round_trips.median().unwrap_or_default(),
@@ -232,11 +236,11 @@ impl Reports {
 
     /// Takes the report in another peer's request; returns whether it contradicts this peer's history.
     pub(crate) fn receive(&self, peer: u64, report: proto::Report) -> bool {
-        let contradicts = self.histories.contradicts(&report);
+        let contradicts = self.divergence.contradicts(&report);
         if contradicts {
             self.health.note_history(peer, true);
         }
-        self.saw(peer, report);
+        self.record_report(peer, report);
         contradicts
     }
 
@@ -245,16 +249,16 @@ impl Reports {
     }
 
     /// Whether a peer answers now.
-    pub(crate) async fn answers(&self, id: u64) -> bool {
+    pub(crate) async fn responds(&self, id: u64) -> bool {
         let Some(link) = self.contacts.link(id) else { return false };
         let request =
             proto::ExchangeRequest { report: Some(self.own_report()), ..Default::default() };
         let answer = link.exchange(request, self.silent_after()).await;
-        answer.map(|response| response.report.map(|report| self.saw(id, report))).is_ok()
+        answer.map(|response| response.report.map(|report| self.record_report(id, report))).is_ok()
     }
 
     /// Notes what another peer reports. Requests and answers may overtake each other.
-    fn saw(&self, peer: u64, mut report: proto::Report) {
+    fn record_report(&self, peer: u64, mut report: proto::Report) {
         // It has called itself, to see whether it runs twice.
         if peer == self.identity.id {
             return;
@@ -271,13 +275,13 @@ impl Reports {
         let round_trips =
             before.as_ref().map(|before| before.round_trips.clone()).unwrap_or_default();
         // Starts have no order: one from a copy of the data may have a lower number.
-        if let Some(Seen { report: before, .. }) = before
+        if let Some(LastReport { report: before, .. }) = before
             && before.boot == report.boot
             && before.number > report.number
         {
             report = before;
         }
-        seen.insert(peer, Seen { report, at, reachable: true, silent, round_trips });
+        seen.insert(peer, LastReport { report, at, reachable: true, silent, round_trips });
         drop(seen);
         self.heard.send_replace(());
         if silent {
@@ -323,10 +327,10 @@ impl Reports {
             Ok(response) => {
                 self.mismatched.lock().remove(&id);
                 if let Some(report) = response.report {
-                    let differs = response.contradicts || self.histories.contradicts(&report);
+                    let differs = response.contradicts || self.divergence.contradicts(&report);
                     self.health.note_history(id, differs);
                     self.clocks.note(id, report.wall_ms, asked);
-                    self.saw(id, report);
+                    self.record_report(id, report);
                     if let Some(seen) = self.seen.lock().get_mut(&id) {
                         seen.round_trips.push(asked.elapsed());
                     }
@@ -368,7 +372,7 @@ impl Reports {
             }
             // Either there is news, also of who is in the cluster, or a second has gone by.
             let next = async {
-                tokio::time::sleep(EXCHANGE_PAUSE).await;
+                tokio::time::sleep(EXCHANGE_INTERVAL_MIN).await;
                 let probed = async {
                     tokio::time::sleep_until(round + PROBE_INTERVAL).await;
                     self.probed.notified().await;
@@ -401,7 +405,7 @@ impl Reports {
     fn note_lost(&self) {
         let mut lost = Vec::new();
         for (id, seen) in self.seen.lock().iter_mut() {
-            if seen.reachable && seen.at.elapsed() > REACHABLE {
+            if seen.reachable && seen.at.elapsed() > REACHABLE_TTL {
                 seen.reachable = false;
                 lost.push(*id);
             }
@@ -413,7 +417,7 @@ impl Reports {
 
     /// The members that keep the feature level below what they support, each with its limit.
     pub(crate) fn level_holds(&self) -> Vec<(String, u32)> {
-        let mut holds = self.current(|id, Seen { report, .. }| {
+        let mut holds = self.current(|id, LastReport { report, .. }| {
             (1..report.level).contains(&report.held_level).then_some((id, report.held_level))
         });
         holds.extend(
@@ -429,10 +433,12 @@ impl Reports {
             _ if *id == self.identity.id => {
                 Some(self.hold_level.unwrap_or(level::OWN).min(level::OWN))
             }
-            Some(seen) if seen.at.elapsed() <= REACHABLE => Some(match seen.report.held_level {
-                0 => seen.report.level.max(1),
-                held => held.min(seen.report.level),
-            }),
+            Some(seen) if seen.at.elapsed() <= REACHABLE_TTL => {
+                Some(match seen.report.held_level {
+                    0 => seen.report.level.max(1),
+                    held => held.min(seen.report.level),
+                })
+            }
             _ => None,
         };
         let levels: Option<Vec<u32>> = self.contacts.members().keys().map(level).collect();
@@ -449,17 +455,17 @@ impl Reports {
         let deadline = Instant::now() + limit;
         let (mut heard, mut report) = (self.heard.subscribe(), self.health.report());
         loop {
-            let own = in_force(&self.own_report()) >= revision;
+            let own = active_revision(&self.own_report()) >= revision;
             let mut peers = vec![(self.identity.name.clone(), own)];
             for (id, (peer, _)) in self.contacts.members() {
                 if id == self.identity.id {
                     continue;
                 }
                 if let Some(seen) = self.seen.lock().get(&id)
-                    && seen.at.elapsed() <= REACHABLE
+                    && seen.at.elapsed() <= REACHABLE_TTL
                     && (seen.report.trouble.is_empty() || !skip_troubled)
                 {
-                    peers.push((peer.name, in_force(&seen.report) >= revision));
+                    peers.push((peer.name, active_revision(&seen.report) >= revision));
                 }
             }
             let done = peers.iter().all(|(_, applied)| *applied);
@@ -467,7 +473,7 @@ impl Reports {
                 return peers;
             }
             // Each peer tells at once; whether one has become unreachable is looked at from time to time.
-            let look = (Instant::now() + LOOK).min(deadline);
+            let look = (Instant::now() + POLL_INTERVAL).min(deadline);
             tokio::select! {
                 _ = heard.changed() => {}
                 _ = report.changed() => {}
@@ -508,7 +514,7 @@ impl Reports {
                 if id == self.identity.id { Some((own.clone(), Instant::now())) } else { seen };
             let since = seen.as_ref().map(|(_, at)| at.elapsed());
             let report = seen.map(|(report, _)| report).unwrap_or_default();
-            let revision = in_force(&report);
+            let revision = active_revision(&report);
             let files = report.files.into_iter().map(|file| (file.name, file.digest));
             let says = report.wall_ms.is_some();
             peers.push(PeerStatus {
@@ -523,7 +529,7 @@ impl Reports {
                 address: peer.address,
                 role: if voters.contains(&id) { Role::Voter } else { Role::Learner },
                 leader: leader == Some(id),
-                reachable: !silent && since.is_some_and(|since| since <= REACHABLE),
+                reachable: !silent && since.is_some_and(|since| since <= REACHABLE_TTL),
                 last_contact_ms: since.and_then(|since| u64::try_from(since.as_millis()).ok()),
                 revision,
                 plan_digest: report.plan_digest,
@@ -544,7 +550,7 @@ impl Reports {
             leader: leader.map(|id| self.contacts.name(id)),
             term: observe(&self.raft, |metrics| metrics.current_term),
             level: self.shared.level(),
-            revision: in_force(&own),
+            revision: active_revision(&own),
             committed: progress.revision_at(self.log.committed()),
             plan_digest: own.plan_digest,
             ready: own.ready,

@@ -8,22 +8,22 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::reports::Reports;
 use crate::common::timing::Timing;
 use crate::consensus::contacts::Contacts;
-use crate::consensus::context::Base;
+use crate::consensus::context::PeerContext;
 use crate::consensus::joint;
-use crate::consensus::leadership::{Handover, Lead};
+use crate::consensus::leadership::{Handover, LeaderState};
 use crate::consensus::raft::{Raft, wait_until};
 use crate::protocol::codec::proto;
 use crate::protocol::status::Role;
 
 /// How often a successor is asked to campaign. Each request ends an election that is still going on, so the waits between
 /// them back off exponentially.
-const CAMPAIGNS: u32 = 4;
+const CAMPAIGN_ATTEMPTS: u32 = 4;
 /// Writes wait for at most this, plus one election timeout, until the successor has the whole log.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Why leadership was not handed over.
 #[derive(Debug)]
-pub(crate) enum Kept {
+pub(crate) enum TransferError {
     /// This peer remains the leader.
     Here(String),
     /// An election is going on, or another peer leads already.
@@ -36,14 +36,14 @@ pub(crate) struct Transfer {
     timing: Arc<Timing>,
     raft: Raft,
     contacts: Arc<Contacts>,
-    lead: Arc<Lead>,
+    lead: Arc<LeaderState>,
     reports: Arc<Reports>,
     /// Held during a handover.
     one: tokio::sync::Mutex<()>,
 }
 
 /// Lets the leader take writes again, unless the handover has passed the point of no return.
-struct Pause<'a>(&'a Lead, u64);
+struct Pause<'a>(&'a LeaderState, u64);
 
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
@@ -52,7 +52,7 @@ impl Drop for Pause<'_> {
 }
 
 impl Transfer {
-    pub(crate) fn new(base: &Base, reports: Arc<Reports>) -> Self {
+    pub(crate) fn new(base: &PeerContext, reports: Arc<Reports>) -> Self {
         Self {
             own: base.identity.id,
             timing: Arc::clone(&base.timing),
@@ -84,39 +84,49 @@ impl Transfer {
     pub(crate) async fn resign(&self) {
         if self.lead.elected_term().is_some()
             && let Some(successor) = self.best(self.reachable_voters())
-            && let Err(Kept::Here(reason)) = self.hand_over(successor).await
+            && let Err(TransferError::Here(reason)) = self.hand_over(successor).await
         {
             tracing::warn!(reason, "cannot transfer leadership");
         }
     }
 
     /// Makes `successor` the leader, and waits until this peer knows of that.
-    pub(crate) async fn hand_over(&self, successor: u64) -> Result<(), Kept> {
+    pub(crate) async fn hand_over(&self, successor: u64) -> Result<(), TransferError> {
         let _one = self.one.lock().await;
-        let term = self.lead.elected_term().ok_or(Kept::Open)?;
+        let term = self.lead.elected_term().ok_or(TransferError::Open)?;
         let name = self.contacts.name(successor);
         if let Some(reason) = self.reports.unfit(successor) {
-            return Err(Kept::Here(format!("`{name}` cannot lead: {reason}")));
+            return Err(TransferError::Here(format!("`{name}` cannot lead: {reason}")));
         }
         if !self.lead.begin_handover(term) {
-            return Err(Kept::Open);
+            return Err(TransferError::Open);
         }
         let pause = Pause(&self.lead, term);
         let limit = CATCH_UP_TIMEOUT + self.timing.election();
         let has_whole_log = || joint::behind(&self.raft).get(&successor) == Some(&0);
         if timeout(limit, wait_until(&self.raft, has_whole_log)).await != Ok(true) {
-            return Err(Kept::Here(format!("`{name}` did not catch up before the timeout")));
+            return Err(TransferError::Here(format!(
+                "`{name}` did not catch up before the timeout"
+            )));
         }
         tracing::info!(to = %name, "transferring leadership");
         let serves = |id| self.contacts.link(id).is_some_and(|link| link.serves_streams());
         if !self.reachable_voters().into_iter().all(serves) {
-            return self.hand_over_by_silence(successor, term).await;
+            return self.transfer_by_timeout(successor, term).await;
         }
         // openraft cannot cancel a transfer: if the successor fails, the others elect a leader as usual.
         let _irrevocable = std::mem::ManuallyDrop::new(pause);
-        self.raft.trigger().transfer_leader(successor).await.map_err(|_ended| Kept::Open)?;
+        self.raft
+            .trigger()
+            .transfer_leader(successor)
+            .await
+            .map_err(|_ended| TransferError::Open)?;
         let deadline = Instant::now() + 4 * self.timing.election();
-        if self.new_leader(deadline).await == Some(successor) { Ok(()) } else { Err(Kept::Open) }
+        if self.new_leader(deadline).await == Some(successor) {
+            Ok(())
+        } else {
+            Err(TransferError::Open)
+        }
     }
 
     async fn new_leader(&self, deadline: Instant) -> Option<u64> {
@@ -127,26 +137,26 @@ impl Transfer {
 
     /// Voters of releases before level 4 grant no vote during the leader's lease. So the leader lets the lease expire, and
     /// then has its successor campaign before any other voter's timeout.
-    async fn hand_over_by_silence(&self, successor: u64, term: u64) -> Result<(), Kept> {
+    async fn transfer_by_timeout(&self, successor: u64, term: u64) -> Result<(), TransferError> {
         self.lead.set_handover(term, Some(Handover::Silent));
         let election = self.timing.election();
         sleep(election + self.timing.heartbeat / 2).await;
-        let link = self.contacts.link(successor).ok_or(Kept::Open)?;
-        for tried in 0..CAMPAIGNS {
+        let link = self.contacts.link(successor).ok_or(TransferError::Open)?;
+        for tried in 0..CAMPAIGN_ATTEMPTS {
             let deadline = Instant::now() + election / 2 * 2_u32.pow(tried);
             if let Err(error) = link.campaign(proto::CampaignRequest::default(), election).await {
                 tracing::debug!(%error, "the successor does not respond");
             }
             if let Some(leader) = self.new_leader(deadline).await {
-                return if leader == successor { Ok(()) } else { Err(Kept::Open) };
+                return if leader == successor { Ok(()) } else { Err(TransferError::Open) };
             }
         }
         if self.lead.elected_term() == Some(term) {
             let name = self.contacts.name(successor);
-            return Err(Kept::Here(format!(
+            return Err(TransferError::Here(format!(
                 "`{name}` was not elected; this peer remains the leader"
             )));
         }
-        Err(Kept::Open)
+        Err(TransferError::Open)
     }
 }

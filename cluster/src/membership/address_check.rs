@@ -1,8 +1,8 @@
-//! Whether a member is where it says that it is.
+//! Detects two processes with the same peer identity.
 //!
-//! A data directory that was copied, or an old machine that was not stopped, makes two peers with one identity. Each of them
-//! acknowledges writes, and votes, for both: together they can make a majority forget. So a new address counts only where the
-//! old one is silent, or leads to the same process; and who finds himself running elsewhere takes no part.
+//! A copied data directory, or an old machine that was not stopped, produces two peers that vote and acknowledge entries
+//! under one id, which can lose committed writes. A new address is therefore accepted only if the old one does not respond
+//! or leads to the same process, and a peer that finds its identity in use elsewhere does not participate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,33 +10,33 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::consensus::contacts::Contacts;
-use crate::consensus::context::Base;
-use crate::consensus::leadership::Lead;
+use crate::consensus::context::PeerContext;
+use crate::consensus::leadership::LeaderState;
 use crate::consensus::raft::{Raft, wait_until};
 use crate::health::reports::Reports;
 use crate::protocol::codec::proto;
 use crate::protocol::types::Peer;
 use crate::storage::identity::Identity;
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 use crate::transport::client::Links;
 
 /// Longest wait for an answer.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) struct Places {
+pub(crate) struct AddressCheck {
     identity: Identity,
     /// Where this peer says that it is.
     advertise: String,
     raft: Raft,
-    shared: Arc<Shared>,
+    shared: Arc<AppliedState>,
     links: Arc<Links>,
     contacts: Arc<Contacts>,
-    lead: Arc<Lead>,
+    lead: Arc<LeaderState>,
     reports: Arc<Reports>,
 }
 
-impl Places {
-    pub(crate) fn new(base: &Base, reports: Arc<Reports>) -> Self {
+impl AddressCheck {
+    pub(crate) fn new(base: &PeerContext, reports: Arc<Reports>) -> Self {
         Self {
             identity: base.identity.clone(),
             advertise: base.options.advertise.clone(),
@@ -50,12 +50,12 @@ impl Places {
     }
 
     /// Where another process with this identity runs, and what to do.
-    pub(crate) async fn twin(&self) -> Option<String> {
+    pub(crate) async fn find_duplicate(&self) -> Option<String> {
         let Identity { id, name, boot, arrived, .. } = &self.identity;
         if *arrived || self.shared.applied().borrow().0 > 0 {
             // Raft tells a moment after its start.
             let told = wait_until(&self.raft, || !self.contacts.members().is_empty());
-            drop(timeout(LOOK_TIMEOUT, told).await);
+            drop(timeout(PROBE_TIMEOUT, told).await);
         }
         let known = self.contacts.members().remove(id).map(|(peer, _)| peer.address);
         let own = self.advertise.clone();
@@ -72,7 +72,12 @@ impl Places {
     }
 
     /// Why `address` cannot be that of a member; `None` where nothing speaks against it.
-    pub(crate) async fn misplaced(&self, id: u64, member: &Peer, address: &str) -> Option<String> {
+    pub(crate) async fn verify_address(
+        &self,
+        id: u64,
+        member: &Peer,
+        address: &str,
+    ) -> Option<String> {
         if member.address == address {
             return None;
         }
@@ -102,7 +107,7 @@ impl Places {
             report: Some(self.reports.own_report()),
             ..Default::default()
         };
-        let answer = self.links.at(id, address).exchange(request, LOOK_TIMEOUT).await;
+        let answer = self.links.at(id, address).exchange(request, PROBE_TIMEOUT).await;
         let answer = answer.map_err(|error| error.to_string())?;
         Ok(answer.report.unwrap_or_default().boot)
     }

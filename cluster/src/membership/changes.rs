@@ -1,4 +1,4 @@
-//! Changing who is in the cluster. Any peer takes the wish, the leader judges it and carries it out.
+//! Membership changes. Any peer accepts the request; the leader validates and executes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,20 +7,20 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::retired::{Retired, Retirement};
-use crate::common::timing::{RETRY_PAUSE, Timing};
+use crate::common::timing::{RETRY_INTERVAL, Timing};
 use crate::consensus::contacts::Contacts;
-use crate::consensus::context::Base;
-use crate::consensus::joint::{self, Missed, Step};
-use crate::consensus::leadership::Lead;
+use crate::consensus::context::PeerContext;
+use crate::consensus::joint::{self, Step, StepError};
+use crate::consensus::leadership::LeaderState;
 use crate::consensus::proposals::Proposals;
 use crate::consensus::raft::Raft;
 use crate::health::reports::Reports;
-use crate::health::transfer::{Kept, Transfer};
+use crate::health::transfer::{Transfer, TransferError};
 use crate::protocol::codec::proto;
 use crate::protocol::status::Role;
 use crate::protocol::types::Peer;
 use crate::storage::identity::PEERS_MAX;
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 use crate::transport::client::{Failure, Links};
 
 /// A learner that lacks at most this many entries may vote.
@@ -28,9 +28,9 @@ const LAG_MAX: u64 = 1000;
 /// Longest wait of a change, beside the wait for a leader: each replaces voters or hands the lead over at most once.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many leaders have the whole time of a request for one wish.
-const LEADERS_ASKED: usize = 3;
+const LEADER_ATTEMPTS_MAX: usize = 3;
 /// How long it is checked again whether too few others are there.
-const SETTLES_WITHIN: Duration = Duration::from_secs(4);
+const QUORUM_RECHECK_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A change of who is in the cluster; peers go by their names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub(crate) struct Member {
 
 /// What the leader does about a wish.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Decision {
     /// It is as wished.
     Done,
     Make(Step),
@@ -94,11 +94,11 @@ pub(crate) enum Verdict {
 }
 
 /// What came of one try.
-pub(crate) enum Tried {
+pub(crate) enum ChangeOutcome {
     Done,
     /// One step was taken; there may be further ones.
     Stepped,
-    /// See [`Verdict::Stranger`].
+    /// See [`Decision::Stranger`].
     Stranger,
     NotLeader,
     NoQuorum,
@@ -108,7 +108,7 @@ pub(crate) enum Tried {
 
 impl Member {
     /// It can acknowledge what is written.
-    fn counts(&self) -> bool {
+    fn can_acknowledge(&self) -> bool {
         self.reachable && self.behind.is_some_and(|behind| behind <= LAG_MAX)
     }
 }
@@ -118,20 +118,20 @@ fn voters(members: &[Member]) -> BTreeSet<u64> {
 }
 
 /// The refusal, if `name` must go on voting.
-fn needed(name: &str, rest: &BTreeSet<u64>, members: &[Member]) -> Option<Verdict> {
+fn check_quorum(name: &str, rest: &BTreeSet<u64>, members: &[Member]) -> Option<Decision> {
     if rest.is_empty() {
         let reason = format!("`{name}` is the only voter: without it nothing could be written");
-        return Some(Verdict::Refuse(reason));
+        return Some(Decision::Refuse(reason));
     }
     let of_rest = || members.iter().filter(|member| rest.contains(&member.id));
     let lost: Vec<&str> = of_rest()
-        .filter(|member| !member.counts())
+        .filter(|member| !member.can_acknowledge())
         .map(|member| member.peer.name.as_str())
         .collect();
     let left = rest.len() - lost.len();
     (2 * left <= rest.len()).then(|| {
         let (all, lost) = (rest.len(), lost.join("`, `"));
-        Verdict::Short(format!(
+        Decision::Short(format!(
             "without `{name}` only {left} of {all} voters would be reachable and up to date, and nothing could be \
              written: bring back or remove `{lost}` first"
         ))
@@ -139,19 +139,19 @@ fn needed(name: &str, rest: &BTreeSet<u64>, members: &[Member]) -> Option<Verdic
 }
 
 /// Judges a wish of an operator. `me` leads.
-pub(crate) fn judge(change: &Change, members: &[Member], me: u64) -> Verdict {
+pub(crate) fn validate(change: &Change, members: &[Member], me: u64) -> Decision {
     let name = match change {
         Change::Remove(name)
         | Change::Promote(name)
         | Change::Demote(name)
         | Change::Transfer(Some(name)) => name,
-        Change::Transfer(None) => return Verdict::Transfer(None),
+        Change::Transfer(None) => return Decision::Transfer(None),
     };
     // While a new peer takes the place of an old one of its name, the old one is meant where one is to go.
     let newcomer = matches!(change, Change::Promote(_));
     let named = members.iter().filter(|member| member.peer.name == *name);
     let Some(member) = named.min_by_key(|member| member.votes == newcomer) else {
-        return Verdict::Refuse(format!("no peer is named `{name}`"));
+        return Decision::Refuse(format!("no peer is named `{name}`"));
     };
     let rest = || {
         let mut rest = voters(members);
@@ -159,51 +159,51 @@ pub(crate) fn judge(change: &Change, members: &[Member], me: u64) -> Verdict {
         rest
     };
     match change {
-        Change::Remove(_) if !member.votes => Verdict::Make(Step::Forget([member.id].into())),
-        Change::Demote(_) if !member.votes => Verdict::Done,
-        Change::Remove(_) | Change::Demote(_) => match needed(name, &rest(), members) {
+        Change::Remove(_) if !member.votes => Decision::Make(Step::Forget([member.id].into())),
+        Change::Demote(_) if !member.votes => Decision::Done,
+        Change::Remove(_) | Change::Demote(_) => match check_quorum(name, &rest(), members) {
             Some(refusal) => refusal,
-            None if member.id == me => Verdict::Yield,
+            None if member.id == me => Decision::Yield,
             None => {
                 let keep = matches!(change, Change::Demote(_));
-                Verdict::Make(Step::Voters { ids: rest(), keep })
+                Decision::Make(Step::Voters { ids: rest(), keep })
             }
         },
         Change::Promote(_) => promote(member, members),
-        Change::Transfer(_) if member.id == me => Verdict::Done,
+        Change::Transfer(_) if member.id == me => Decision::Done,
         Change::Transfer(_) if !member.votes => {
-            Verdict::Refuse(format!("`{name}` is a learner: promote it first"))
+            Decision::Refuse(format!("`{name}` is a learner: promote it first"))
         }
         Change::Transfer(_) if !member.reachable => {
-            Verdict::Refuse(format!("`{name}` is not reachable"))
+            Decision::Refuse(format!("`{name}` is not reachable"))
         }
-        Change::Transfer(_) => Verdict::Transfer(Some(member.id)),
+        Change::Transfer(_) => Decision::Transfer(Some(member.id)),
     }
 }
 
 /// Lets a learner vote. A voter of the same name leaves in the same change: never do two count.
-fn promote(member: &Member, members: &[Member]) -> Verdict {
+fn promote(member: &Member, members: &[Member]) -> Decision {
     let name = &member.peer.name;
     if member.votes {
-        return Verdict::Done;
+        return Decision::Done;
     }
     if !member.reachable {
-        return Verdict::Refuse(format!("`{name}` is not reachable"));
+        return Decision::Refuse(format!("`{name}` is not reachable"));
     }
     if member.behind.is_none_or(|behind| behind > LAG_MAX) {
-        return Verdict::Wait;
+        return Decision::Wait;
     }
     let mut ids = voters(members);
     for other in members.iter().filter(|other| other.peer.name == *name) {
         ids.remove(&other.id);
     }
     ids.insert(member.id);
-    Verdict::Make(Step::Voters { ids, keep: false })
+    Decision::Make(Step::Voters { ids, keep: false })
 }
 
 /// A peer that asks to be a member, or that tells its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Newcomer {
+pub(crate) struct Applicant {
     pub(crate) id: u64,
     pub(crate) peer: Peer,
     /// It asks to become a member; otherwise it only tells where it is.
@@ -216,11 +216,11 @@ pub(crate) struct Newcomer {
 }
 
 /// Judges what a peer asks for itself, one step after the other: learner, then voter.
-pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verdict {
+pub(crate) fn admit(newcomer: &Applicant, members: &[Member], level: u32) -> Decision {
     let name = &newcomer.peer.name;
     if newcomer.level < level {
         let own = newcomer.level;
-        return Verdict::Refuse(format!(
+        return Decision::Refuse(format!(
             "the cluster is at feature level {level}, but the release of `{name}` supports only \
              {own}: upgrade it"
         ));
@@ -235,11 +235,11 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
     let stays_learner = (newcomer.learner || newcomer.retirement == Some(Retirement::Demoted))
         && !others.iter().any(|other| other.votes);
     if known.is_none() && (!newcomer.joins || was_removed) {
-        return Verdict::Stranger;
+        return Decision::Stranger;
     }
     if let Some(other) = others.iter().find(|other| other.reachable) {
         let address = &other.peer.address;
-        return Verdict::Refuse(format!(
+        return Decision::Refuse(format!(
             "a peer named `{name}` is already in the cluster and reachable at {address}: stop it, \
              or use another name"
         ));
@@ -248,30 +248,30 @@ pub(crate) fn admit(newcomer: &Newcomer, members: &[Member], level: u32) -> Verd
     let left: BTreeSet<u64> =
         others.iter().filter(|other| !other.votes).map(|other| other.id).collect();
     if newcomer.joins && !left.is_empty() {
-        return Verdict::Make(Step::Forget(left));
+        return Decision::Make(Step::Forget(left));
     }
     match known {
         Some(member) if member.peer != newcomer.peer => {
-            Verdict::Make(Step::Set(newcomer.id, newcomer.peer.clone()))
+            Decision::Make(Step::Set(newcomer.id, newcomer.peer.clone()))
         }
         Some(member) if newcomer.joins => {
             match promote(&Member { reachable: true, ..member.clone() }, members) {
-                Verdict::Wait if !member.reachable => Verdict::Refuse(format!(
+                Decision::Wait if !member.reachable => Decision::Refuse(format!(
                     "the leader cannot reach `{name}` at {}: check `cluster.advertise`",
                     member.peer.address
                 )),
-                Verdict::Make(_) if stays_learner => Verdict::Done,
+                Decision::Make(_) if stays_learner => Decision::Done,
                 verdict => verdict,
             }
         }
-        Some(_) => Verdict::Done,
+        Some(_) => Decision::Done,
         None => {
             if members.len() >= PEERS_MAX {
-                return Verdict::Refuse(format!(
+                return Decision::Refuse(format!(
                     "the cluster already has the maximum of {PEERS_MAX} peers"
                 ));
             }
-            Verdict::Make(Step::Set(newcomer.id, newcomer.peer.clone()))
+            Decision::Make(Step::Set(newcomer.id, newcomer.peer.clone()))
         }
     }
 }
@@ -282,10 +282,10 @@ pub(crate) struct Changes {
     own: u64,
     timing: Arc<Timing>,
     raft: Raft,
-    shared: Arc<Shared>,
+    shared: Arc<AppliedState>,
     links: Arc<Links>,
     contacts: Arc<Contacts>,
-    lead: Arc<Lead>,
+    lead: Arc<LeaderState>,
     reports: Arc<Reports>,
     transfer: Arc<Transfer>,
     pub(crate) retired: Retired,
@@ -295,7 +295,7 @@ pub(crate) struct Changes {
 
 impl Changes {
     pub(crate) fn new(
-        base: &Base,
+        base: &PeerContext,
         reports: Arc<Reports>,
         transfer: Arc<Transfer>,
         proposals: Arc<Proposals>,
@@ -316,11 +316,11 @@ impl Changes {
     }
 
     /// The members, each asked just now: one that was heard of a moment ago may be dead, or have lost its data.
-    async fn judged(&self) -> Vec<Member> {
+    async fn probe_members(&self) -> Vec<Member> {
         let members = self.contacts.members();
         let asked = members
             .keys()
-            .map(|id| async move { *id == self.own || self.reports.answers(*id).await });
+            .map(|id| async move { *id == self.own || self.reports.responds(*id).await });
         let reachable = futures_util::future::join_all(asked).await;
         let mut behind = joint::behind(&self.raft);
         behind.insert(self.own, 0);
@@ -342,29 +342,29 @@ impl Changes {
         loop {
             let leader = changes.borrow_and_update().leader;
             // A leader that is to go hands over first: the next one has as long.
-            if leader.is_some_and(|id| asked.insert(id)) && asked.len() <= LEADERS_ASKED {
+            if leader.is_some_and(|id| asked.insert(id)) && asked.len() <= LEADER_ATTEMPTS_MAX {
                 deadline = Instant::now() + self.timing.request;
             }
             match self.try_change(leader, &change, dry).await {
-                Tried::Done | Tried::Stepped => return Ok(()),
+                ChangeOutcome::Done | ChangeOutcome::Stepped => return Ok(()),
                 // Removed by the first try, whose answer was lost.
-                Tried::Refused(_) if begun && self.is_gone(&change) => return Ok(()),
-                Tried::Refused(reason) => return Err(ChangeError::Refused(reason)),
-                Tried::Stranger => {
+                ChangeOutcome::Refused(_) if begun && self.is_gone(&change) => return Ok(()),
+                ChangeOutcome::Refused(reason) => return Err(ChangeError::Refused(reason)),
+                ChangeOutcome::Stranger => {
                     return Err(ChangeError::Refused("not a member of the cluster".to_owned()));
                 }
-                Tried::Unknown if !begun => {
+                ChangeOutcome::Unknown if !begun => {
                     begun = true;
                     deadline = Instant::now() + self.timing.request;
                 }
-                Tried::Unknown | Tried::NotLeader | Tried::NoQuorum => {}
+                ChangeOutcome::Unknown | ChangeOutcome::NotLeader | ChangeOutcome::NoQuorum => {}
             }
             if Instant::now() >= deadline {
                 let retry_after = self.timing.retry_after();
                 let nothing = ChangeError::NoQuorum { retry_after };
                 return Err(if begun { ChangeError::Unknown } else { nothing });
             }
-            drop(timeout(RETRY_PAUSE, changes.changed()).await);
+            drop(timeout(RETRY_INTERVAL, changes.changed()).await);
         }
     }
 
@@ -373,32 +373,34 @@ impl Changes {
         self.contacts.members().values().all(|(peer, _)| peer.name != *name)
     }
 
-    async fn try_change(&self, leader: Option<u64>, change: &Change, dry: bool) -> Tried {
-        let Some(leader) = leader else { return Tried::NotLeader };
+    async fn try_change(&self, leader: Option<u64>, change: &Change, dry: bool) -> ChangeOutcome {
+        let Some(leader) = leader else { return ChangeOutcome::NotLeader };
         if leader == self.own {
             return self.lead_change(change, dry).await;
         }
-        let Some(link) = self.contacts.link(leader) else { return Tried::NotLeader };
+        let Some(link) = self.contacts.link(leader) else { return ChangeOutcome::NotLeader };
         match link.change(change_to(change, dry), CHANGE_TIMEOUT).await {
-            Ok(response) => tried_of(&response),
+            Ok(response) => change_outcome_of(&response),
             Err(Failure::Connect(_) | Failure::Untrusted(_) | Failure::Stranger(_)) => {
-                Tried::NotLeader
+                ChangeOutcome::NotLeader
             }
-            Err(error) if error.is_unimplemented() => {
-                Tried::Refused("the leader runs an older release: upgrade it first".to_owned())
+            Err(error) if error.is_unimplemented() => ChangeOutcome::Refused(
+                "the leader runs an older release: upgrade it first".to_owned(),
+            ),
+            Err(Failure::Refused(_) | Failure::Timeout | Failure::Malformed(_)) => {
+                ChangeOutcome::Unknown
             }
-            Err(Failure::Refused(_) | Failure::Timeout | Failure::Malformed(_)) => Tried::Unknown,
         }
     }
 
     /// Judges and carries out a wish, if this peer leads.
-    pub(crate) async fn lead_change(&self, change: &Change, dry: bool) -> Tried {
-        self.one_at_a_time(dry, Some(change), |members| judge(change, members, self.own)).await
+    pub(crate) async fn lead_change(&self, change: &Change, dry: bool) -> ChangeOutcome {
+        self.lock_changes(dry, Some(change), |members| validate(change, members, self.own)).await
     }
 
     /// As [`Self::lead_change`], for what a peer asks for itself.
-    pub(crate) async fn lead_admission(&self, newcomer: &Newcomer) -> Tried {
-        self.one_at_a_time(false, None, |members| admit(newcomer, members, self.shared.level()))
+    pub(crate) async fn lead_admission(&self, newcomer: &Applicant) -> ChangeOutcome {
+        self.lock_changes(false, None, |members| admit(newcomer, members, self.shared.level()))
             .await
     }
 
@@ -413,93 +415,97 @@ impl Changes {
         self.retired.set(name, retirement).await.is_ok()
     }
 
-    async fn one_at_a_time(
+    async fn lock_changes(
         &self,
         dry: bool,
         change: Option<&Change>,
-        judge: impl Fn(&[Member]) -> Verdict,
-    ) -> Tried {
+        decide: impl Fn(&[Member]) -> Decision,
+    ) -> ChangeOutcome {
         if !self.lead.is_leader() {
-            return Tried::NotLeader;
+            return ChangeOutcome::NotLeader;
         }
         let deadline = Instant::now() + CHANGE_TIMEOUT / 2;
         let Ok(_one) = timeout_at(deadline, self.one.lock()).await else {
-            return Tried::NoQuorum;
+            return ChangeOutcome::NoQuorum;
         };
         if !self.lead.leads() {
-            return Tried::NoQuorum;
+            return ChangeOutcome::NoQuorum;
         }
         let before = self.contacts.members();
         // A leader that has finished its own removal is about to step down.
         if !before.contains_key(&self.own) {
-            return Tried::NotLeader;
+            return ChangeOutcome::NotLeader;
         }
         // Half way through a replacement two voters share a name, and a change could hit either. `finish` ends that.
         let mut names = BTreeSet::new();
         if before.values().any(|(peer, role)| *role == Role::Voter && !names.insert(&peer.name)) {
-            return Tried::NoQuorum;
+            return ChangeOutcome::NoQuorum;
         }
-        let settled = Instant::now() + SETTLES_WITHIN;
+        let settled = Instant::now() + QUORUM_RECHECK_TIMEOUT;
         let verdict = loop {
-            let verdict = judge(&self.judged().await);
-            if !matches!(verdict, Verdict::Short(_)) || Instant::now() >= settled {
+            let verdict = decide(&self.probe_members().await);
+            if !matches!(verdict, Decision::Short(_)) || Instant::now() >= settled {
                 break verdict;
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         };
         if let Some(change) = change.filter(|_| !dry)
-            && matches!(verdict, Verdict::Done | Verdict::Make(_))
+            && matches!(verdict, Decision::Done | Decision::Make(_))
             && !self.record(change).await
         {
-            return Tried::NoQuorum;
+            return ChangeOutcome::NoQuorum;
         }
         let step = match verdict {
-            Verdict::Done => return Tried::Done,
-            Verdict::Refuse(reason) | Verdict::Short(reason) => return Tried::Refused(reason),
-            Verdict::Wait => {
-                return Tried::Refused("it has not caught up yet: try again".to_owned());
+            Decision::Done => return ChangeOutcome::Done,
+            Decision::Refuse(reason) | Decision::Short(reason) => {
+                return ChangeOutcome::Refused(reason);
             }
-            Verdict::Stranger => return Tried::Stranger,
-            Verdict::Make(_) | Verdict::Transfer(_) | Verdict::Yield if dry => return Tried::Done,
-            Verdict::Transfer(target) => return self.hand_over(target, Tried::Done).await,
-            Verdict::Yield => return self.hand_over(None, Tried::NotLeader).await,
-            Verdict::Make(step) => step,
+            Decision::Wait => {
+                return ChangeOutcome::Refused("it has not caught up yet: try again".to_owned());
+            }
+            Decision::Stranger => return ChangeOutcome::Stranger,
+            Decision::Make(_) | Decision::Transfer(_) | Decision::Yield if dry => {
+                return ChangeOutcome::Done;
+            }
+            Decision::Transfer(target) => return self.hand_over(target, ChangeOutcome::Done).await,
+            Decision::Yield => return self.hand_over(None, ChangeOutcome::NotLeader).await,
+            Decision::Make(step) => step,
         };
         tracing::info!(?step, "changing the membership");
         match timeout_at(deadline, step.make(&self.raft)).await {
             Ok(Ok(())) => {
-                self.tell_removed(before).await;
-                Tried::Stepped
+                self.notify_removed(before).await;
+                ChangeOutcome::Stepped
             }
-            Ok(Err(Missed::NotLeader)) => Tried::NotLeader,
-            Ok(Err(Missed::Busy)) => Tried::NoQuorum,
-            Ok(Err(Missed::Failed)) | Err(_) => Tried::Unknown,
+            Ok(Err(StepError::NotLeader)) => ChangeOutcome::NotLeader,
+            Ok(Err(StepError::Busy)) => ChangeOutcome::NoQuorum,
+            Ok(Err(StepError::Failed)) | Err(_) => ChangeOutcome::Unknown,
         }
     }
 
     /// Gives the lead to `target`, or to the reachable voter that lacks the least; answers `done` once this peer no longer leads.
-    async fn hand_over(&self, target: Option<u64>, done: Tried) -> Tried {
+    async fn hand_over(&self, target: Option<u64>, done: ChangeOutcome) -> ChangeOutcome {
         let successor = if target.is_some() {
             target
         } else {
-            let others = self.judged().await.into_iter();
+            let others = self.probe_members().await.into_iter();
             let others = others.filter(|one| one.votes && one.reachable && one.id != self.own);
             self.transfer.best(others.map(|one| one.id))
         };
         let Some(successor) = successor else {
-            return Tried::Refused(
+            return ChangeOutcome::Refused(
                 "no other voter is reachable to take over leadership".to_owned(),
             );
         };
         match self.transfer.hand_over(successor).await {
             Ok(()) => done,
-            Err(Kept::Here(reason)) => Tried::Refused(reason),
-            Err(Kept::Open) => Tried::NotLeader,
+            Err(TransferError::Here(reason)) => ChangeOutcome::Refused(reason),
+            Err(TransferError::Open) => ChangeOutcome::NotLeader,
         }
     }
 
     /// Says to those who have gone that they have: otherwise they would find out only from the silence.
-    async fn tell_removed(&self, before: BTreeMap<u64, (Peer, Role)>) {
+    async fn notify_removed(&self, before: BTreeMap<u64, (Peer, Role)>) {
         let now = self.contacts.members();
         let gone = before.into_iter().filter(|(id, _)| !now.contains_key(id));
         let calls = gone.map(|(id, (peer, _))| async move {
@@ -529,7 +535,7 @@ impl Changes {
                 ?finished,
                 "completed a membership change that a previous leader had started"
             );
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 }
@@ -561,30 +567,30 @@ pub(crate) fn change_of(request: &proto::ChangeRequest) -> Option<Change> {
 }
 
 /// What came of it, as it goes over the wire.
-pub(crate) fn tried_to(tried: Tried) -> proto::ChangeResponse {
+pub(crate) fn change_outcome_to(tried: ChangeOutcome) -> proto::ChangeResponse {
     use proto::change_response::Result;
 
     let (result, reason) = match tried {
-        Tried::Done | Tried::Stepped => (Result::Done, String::new()),
-        Tried::Stranger => (Result::Stranger, String::new()),
-        Tried::NotLeader => (Result::NotLeader, String::new()),
-        Tried::NoQuorum => (Result::NoQuorum, String::new()),
-        Tried::Unknown => (Result::Unknown, String::new()),
-        Tried::Refused(reason) => (Result::Refused, reason),
+        ChangeOutcome::Done | ChangeOutcome::Stepped => (Result::Done, String::new()),
+        ChangeOutcome::Stranger => (Result::Stranger, String::new()),
+        ChangeOutcome::NotLeader => (Result::NotLeader, String::new()),
+        ChangeOutcome::NoQuorum => (Result::NoQuorum, String::new()),
+        ChangeOutcome::Unknown => (Result::Unknown, String::new()),
+        ChangeOutcome::Refused(reason) => (Result::Refused, reason),
     };
     proto::ChangeResponse { caller: None, result: result.into(), reason }
 }
 
-fn tried_of(response: &proto::ChangeResponse) -> Tried {
+fn change_outcome_of(response: &proto::ChangeResponse) -> ChangeOutcome {
     use proto::change_response::Result;
 
     match response.result() {
-        Result::Done => Tried::Done,
-        Result::Stranger => Tried::Stranger,
-        Result::NotLeader => Tried::NotLeader,
-        Result::NoQuorum => Tried::NoQuorum,
-        Result::Unknown | Result::Unspecified => Tried::Unknown,
-        Result::Refused => Tried::Refused(response.reason.clone()),
+        Result::Done => ChangeOutcome::Done,
+        Result::Stranger => ChangeOutcome::Stranger,
+        Result::NotLeader => ChangeOutcome::NotLeader,
+        Result::NoQuorum => ChangeOutcome::NoQuorum,
+        Result::Unknown | Result::Unspecified => ChangeOutcome::Unknown,
+        Result::Refused => ChangeOutcome::Refused(response.reason.clone()),
     }
 }
 

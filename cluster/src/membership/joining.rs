@@ -1,10 +1,9 @@
-//! How a peer comes into a cluster, and tells the others where it is.
+//! Founds or joins a cluster, and announces this peer's address to the members.
 //!
-//! A peer with a new data directory has an id that nobody knows, and waits. Where the others are in a cluster already, they
-//! add it: as a learner, and as a voter once it has caught up; a peer of its name that is gone leaves with that. Where none
-//! is in a cluster, and all of `initialPeers` are there, the first of them by name forms one with all of them. Since all are
-//! needed, nobody can take a lost disk, or a cut network, for a cluster that does not exist yet.
-//! A peer that has `join` instead founds a cluster only with the permission of [`crate::membership::founding`].
+//! A peer with an empty data directory has a new id. An existing cluster adds it as a learner, promotes it once it has caught
+//! up, and removes a dead member of the same name in that change. If all of `initialPeers` are reachable and none is in a
+//! cluster, the first by name founds one. All are required, so that a lost disk or a partition is never mistaken for a new cluster.
+//! A peer that has `join` instead founds a cluster only with the permission of [`super::founding`].
 
 mod responder;
 
@@ -20,33 +19,33 @@ use pontoon_state::level;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::address_check::Places;
-use super::changes::{ChangeError, Changes, Newcomer, Tried};
+use super::address_check::AddressCheck;
+use super::changes::{Applicant, ChangeError, ChangeOutcome, Changes};
 use super::founding;
 use crate::common::host::{Host, Work};
 use crate::common::options::Options;
 use crate::consensus::contacts::Contacts;
-use crate::consensus::context::Base;
-use crate::consensus::leadership::Lead;
+use crate::consensus::context::PeerContext;
+use crate::consensus::leadership::LeaderState;
 use crate::consensus::raft::Raft;
 use crate::health::condition::{Health, Hold};
-use crate::protocol::codec::proto::arrive_response::Result as Answer;
+use crate::protocol::codec::proto::arrive_response::Result as ArriveResult;
 use crate::protocol::codec::{self, proto};
 use crate::protocol::status::{Role, Standing};
 use crate::protocol::types::Peer;
 use crate::storage::identity;
 use crate::storage::identity::Identity;
 use crate::storage::log::LogStore;
-use crate::storage::replicated::{ClusterIds, Shared};
+use crate::storage::replicated::{AppliedState, ClusterIds};
 use crate::transport::client::{Failure, Links};
 
 /// Wait between two rounds of questions: the first ones, and later ones.
-const PAUSE: Duration = Duration::from_millis(100);
-const LONG_PAUSE: Duration = Duration::from_secs(1);
+const FAST_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const SLOW_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Rounds after which the pause is long and the reason is logged.
-const EAGER_ROUNDS: u32 = 30;
+const FAST_ROUNDS: u32 = 30;
 /// After so many long pauses a member that is not sure asks whether it is one.
-const DOUBTS_MAX: u32 = 3;
+const LEADERLESS_ROUNDS_MAX: u32 = 3;
 const ARRIVE_TIMEOUT: Duration = Duration::from_secs(12);
 /// Where a peer may ask to be added.
 const ADDRESSES_MAX: usize = 128;
@@ -62,38 +61,38 @@ enum Round {
     Removed,
 }
 
-pub(crate) struct Arrival {
+pub(crate) struct Joiner {
     options: Options,
     identity: Identity,
     host: Arc<dyn Host>,
     raft: Raft,
     log: LogStore,
-    shared: Arc<Shared>,
+    shared: Arc<AppliedState>,
     links: Arc<Links>,
     contacts: Arc<Contacts>,
-    lead: Arc<Lead>,
+    lead: Arc<LeaderState>,
     health: Arc<Health>,
     changes: Arc<Changes>,
-    places: Places,
+    address_check: AddressCheck,
     /// See [`Identity::arrived`].
     arrived: AtomicBool,
     standing: watch::Sender<Standing>,
     /// Where to ask for a cluster, as somebody wished while this peer ran.
-    wish: watch::Sender<Vec<String>>,
+    join_addresses: watch::Sender<Vec<String>>,
     /// Another peer says that this one is no member any more.
-    doubt: Notify,
+    recheck: Notify,
     /// An operator has asked this peer to join, which overrides an earlier removal or demotion.
     is_join_requested: AtomicBool,
     /// The address of a peer that has called this one as the member that it was before it lost its data.
     former_member: Mutex<Option<String>>,
 }
 
-impl Arrival {
+impl Joiner {
     pub(crate) fn new(
-        base: &Base,
+        base: &PeerContext,
         health: Arc<Health>,
         changes: Arc<Changes>,
-        places: Places,
+        address_check: AddressCheck,
     ) -> Self {
         let arrived = base.identity.arrived;
         let standing = if arrived {
@@ -113,11 +112,11 @@ impl Arrival {
             lead: Arc::clone(&base.lead),
             health,
             changes,
-            places,
+            address_check,
             arrived: AtomicBool::new(arrived),
             standing: watch::Sender::new(standing),
-            wish: watch::Sender::default(),
-            doubt: Notify::new(),
+            join_addresses: watch::Sender::default(),
+            recheck: Notify::new(),
             is_join_requested: AtomicBool::new(false),
             former_member: Mutex::default(),
         }
@@ -129,8 +128,8 @@ impl Arrival {
     }
 
     /// Another peer says that this one is no member any more: it asks.
-    pub(crate) fn doubt(&self) {
-        self.doubt.notify_one();
+    pub(crate) fn recheck_membership(&self) {
+        self.recheck.notify_one();
     }
 
     /// Notices a call that is meant for this peer's former self, whose data is lost.
@@ -165,62 +164,63 @@ impl Arrival {
 
     /// Asks until this peer is a member; later only when no leader is known, which may be because it was removed.
     pub(crate) async fn run(self: Arc<Self>) {
-        if let Some(reason) = self.places.twin().await {
+        if let Some(reason) = self.address_check.find_duplicate().await {
             tracing::error!(%reason, "this peer is not participating in the cluster");
             loop {
-                self.stand(Standing::Outside(reason.clone()));
-                sleep(LONG_PAUSE).await;
+                self.set_standing(Standing::Outside(reason.clone()));
+                sleep(SLOW_RETRY_INTERVAL).await;
             }
         }
         self.health.hold_elections(Hold::Twin, false);
-        let mut wishes = self.wish.subscribe();
-        let (mut rounds, mut doubts, mut told) = (0, 0, false);
+        let mut join_requests = self.join_addresses.subscribe();
+        let (mut rounds, mut leaderless_rounds, mut was_notified) = (0, 0, false);
         loop {
-            wishes.mark_unchanged();
-            doubts = if self.is_led() { 0 } else { doubts + 1 };
-            let in_doubt = std::mem::take(&mut told) || doubts >= DOUBTS_MAX;
-            let pause = match self.arrive(in_doubt).await {
+            join_requests.mark_unchanged();
+            leaderless_rounds = if self.is_voter_with_leader() { 0 } else { leaderless_rounds + 1 };
+            let must_recheck =
+                std::mem::take(&mut was_notified) || leaderless_rounds >= LEADERLESS_ROUNDS_MAX;
+            let pause = match self.arrive(must_recheck).await {
                 Round::Settled => {
                     rounds = 0;
-                    self.stand(Standing::Member);
-                    LONG_PAUSE
+                    self.set_standing(Standing::Member);
+                    SLOW_RETRY_INTERVAL
                 }
                 Round::Moved => {
-                    doubts = 0;
-                    PAUSE / 10
+                    leaderless_rounds = 0;
+                    FAST_RETRY_INTERVAL / 10
                 }
                 // A member without a leader, or one whose new address nobody takes yet.
                 Round::Waiting(reason) if self.arrived.load(Ordering::Relaxed) => {
                     rounds += 1;
-                    if rounds == EAGER_ROUNDS {
+                    if rounds == FAST_ROUNDS {
                         tracing::warn!(%reason, "this peer receives no updates from its cluster");
                     }
-                    if rounds < EAGER_ROUNDS { PAUSE } else { LONG_PAUSE }
+                    if rounds < FAST_ROUNDS { FAST_RETRY_INTERVAL } else { SLOW_RETRY_INTERVAL }
                 }
                 Round::Waiting(reason) => {
                     rounds += 1;
-                    let news = self.stand(Standing::Outside(reason.clone()));
-                    if rounds == EAGER_ROUNDS || rounds > EAGER_ROUNDS && news {
+                    let is_changed = self.set_standing(Standing::Outside(reason.clone()));
+                    if rounds == FAST_ROUNDS || rounds > FAST_ROUNDS && is_changed {
                         tracing::warn!(%reason, "this peer has not joined a cluster yet");
                     }
-                    if rounds < EAGER_ROUNDS { PAUSE } else { LONG_PAUSE }
+                    if rounds < FAST_ROUNDS { FAST_RETRY_INTERVAL } else { SLOW_RETRY_INTERVAL }
                 }
                 Round::Removed => {
-                    self.leave_off(&mut wishes).await;
+                    self.wait_for_rejoin(&mut join_requests).await;
                     rounds = 0;
                     continue;
                 }
             };
             tokio::select! {
-                _ = timeout(pause, wishes.changed()) => {}
-                () = self.doubt.notified() => told = true,
+                _ = timeout(pause, join_requests.changed()) => {}
+                () = self.recheck.notified() => was_notified = true,
             }
         }
     }
 
     /// Removed: stands for no election any more, until somebody wants it back.
-    async fn leave_off(&self, wishes: &mut watch::Receiver<Vec<String>>) {
-        if self.stand(Standing::Removed) {
+    async fn wait_for_rejoin(&self, join_requests: &mut watch::Receiver<Vec<String>>) {
+        if self.set_standing(Standing::Removed) {
             tracing::error!(
                 "this peer was removed from the cluster: it serves its last configuration and \
                  receives no updates. Run `pontoon cluster join` to rejoin"
@@ -228,35 +228,35 @@ impl Arrival {
         }
         self.health.hold_elections(Hold::Removed, true);
         // Whoever ends this has stopped the peer.
-        drop(wishes.changed().await);
+        drop(join_requests.changed().await);
     }
 
-    fn stand(&self, now: Standing) -> bool {
-        let news = self.standing.send_if_modified(|before| {
+    fn set_standing(&self, now: Standing) -> bool {
+        let is_changed = self.standing.send_if_modified(|before| {
             let now = match (&*before, now) {
                 (Standing::Removed | Standing::Returning(_), Standing::Outside(reason)) => {
                     Standing::Returning(reason)
                 }
                 (_, now) => now,
             };
-            let news = *before != now;
+            let is_changed = *before != now;
             *before = now;
-            news
+            is_changed
         });
-        if news {
-            self.health.tell_news();
+        if is_changed {
+            self.health.notify_change();
         }
-        news
+        is_changed
     }
 
     /// A voter with a leader knows that it is a member. Others may have been removed without having heard of it.
-    fn is_led(&self) -> bool {
+    fn is_voter_with_leader(&self) -> bool {
         let me = self.contacts.members().remove(&self.identity.id);
         let led = self.contacts.leader().is_some();
         led && me.is_some_and(|(_, role)| role == Role::Voter)
     }
 
-    async fn arrive(&self, in_doubt: bool) -> Round {
+    async fn arrive(&self, must_recheck: bool) -> Round {
         if !self.arrived.load(Ordering::Relaxed) {
             if self.is_new() && self.founders().len() == 1 {
                 return self.form(BTreeMap::new()).await;
@@ -271,7 +271,7 @@ impl Arrival {
         }
         let me = self.contacts.members().remove(&self.identity.id);
         let right = me.is_some_and(|(peer, _)| peer.address == self.options.advertise);
-        if right && !in_doubt {
+        if right && !must_recheck {
             return Round::Settled;
         }
         if !right && self.lead.leads() {
@@ -284,7 +284,7 @@ impl Arrival {
     async fn note_own_address(&self) -> Round {
         let proto::PeerAddress { id, name, address } = self.own_address();
         let peer = Peer { name, address };
-        let newcomer = Newcomer {
+        let newcomer = Applicant {
             id,
             peer,
             joins: false,
@@ -293,9 +293,12 @@ impl Arrival {
             level: level::OWN,
         };
         match self.changes.lead_admission(&newcomer).await {
-            Tried::Done | Tried::Stepped => Round::Moved,
-            Tried::Refused(reason) => Round::Waiting(reason),
-            Tried::Stranger | Tried::NotLeader | Tried::NoQuorum | Tried::Unknown => {
+            ChangeOutcome::Done | ChangeOutcome::Stepped => Round::Moved,
+            ChangeOutcome::Refused(reason) => Round::Waiting(reason),
+            ChangeOutcome::Stranger
+            | ChangeOutcome::NotLeader
+            | ChangeOutcome::NoQuorum
+            | ChangeOutcome::Unknown => {
                 Round::Waiting("the new address of this peer is not stored yet".to_owned())
             }
         }
@@ -319,7 +322,7 @@ impl Arrival {
                 self.is_join_requested.store(false, Ordering::Relaxed);
                 return Ok(());
             }
-            Ok(Err(identity::Error::Store(error))) => error.whole(),
+            Ok(Err(identity::Error::Store(error))) => error.with_sources(),
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),
         };
@@ -330,7 +333,7 @@ impl Arrival {
     fn addresses(&self) -> BTreeSet<String> {
         let members = self.contacts.members();
         let configured = self.options.join.iter().chain(self.options.initial_peers.values());
-        let mut wished = self.wish.borrow().clone();
+        let mut wished = self.join_addresses.borrow().clone();
         wished.extend(self.former_member.lock().clone());
         let known = members.values().map(|(peer, _)| &peer.address);
         let all = configured.chain(&wished).chain(known);
@@ -363,33 +366,33 @@ impl Arrival {
         let calls = self.addresses().into_iter().map(|address| {
             let request = request.clone();
             async move {
-                let answer = self.links.arrive(&address, request, ARRIVE_TIMEOUT).await;
-                (address, answer)
+                let response = self.links.arrive(&address, request, ARRIVE_TIMEOUT).await;
+                (address, response)
             }
         });
         let mut calls: FuturesUnordered<_> = calls.collect();
         let mut others = BTreeMap::new();
         let mut reason = "no other peer answers".to_owned();
         let mut leaderless = BTreeSet::new();
-        while let Some((address, answer)) = calls.next().await {
-            match answer {
-                Ok(answer) => match answer.result() {
-                    Answer::Done => return Round::Moved,
-                    Answer::Member => {
+        while let Some((address, response)) = calls.next().await {
+            match response {
+                Ok(response) => match response.result() {
+                    ArriveResult::Done => return Round::Moved,
+                    ArriveResult::Member => {
                         let noted = if joins { self.note_arrival().await } else { Ok(()) };
                         return noted.map_or_else(Round::Waiting, |()| Round::Moved);
                     }
-                    Answer::Stranger => return Round::Removed,
-                    Answer::OtherCluster => {
+                    ArriveResult::Stranger => return Round::Removed,
+                    ArriveResult::OtherCluster => {
                         reason = format!(
                             "the peer at {address} has the same secret, but belongs to another cluster"
                         );
                     }
-                    Answer::Refused => return Round::Waiting(answer.reason),
-                    Answer::New => {
-                        let Some(peer) = answer.peer else { continue };
+                    ArriveResult::Refused => return Round::Waiting(response.reason),
+                    ArriveResult::New => {
+                        let Some(peer) = response.peer else { continue };
                         self.contacts.note_name(&peer);
-                        if answer.initial.is_empty() || answer.initial == self.founders() {
+                        if response.initial.is_empty() || response.initial == self.founders() {
                             others.insert(peer.name.clone(), peer);
                         } else {
                             reason = format!(
@@ -398,7 +401,9 @@ impl Arrival {
                             );
                         }
                     }
-                    Answer::Unspecified | Answer::Later => _ = leaderless.insert(address),
+                    ArriveResult::Unspecified | ArriveResult::Later => {
+                        _ = leaderless.insert(address)
+                    }
                 },
                 Err(error) if error.is_unimplemented() => {
                     reason = format!(
@@ -413,13 +418,13 @@ impl Arrival {
             }
         }
         if !leaderless.is_empty() {
-            return Round::Waiting(self.why_leaderless(&leaderless));
+            return Round::Waiting(self.leaderless_remedy(&leaderless));
         }
-        self.gather(others, reason).await
+        self.form_if_complete(others, reason).await
     }
 
     /// What to do about a cluster whose peers at `addresses` answer, but have no leader.
-    fn why_leaderless(&self, addresses: &BTreeSet<String>) -> String {
+    fn leaderless_remedy(&self, addresses: &BTreeSet<String>) -> String {
         let members = self.contacts.members();
         let voters = members.iter().filter(|(_, (_, role))| *role == Role::Voter);
         let runs = voters
@@ -438,7 +443,11 @@ impl Arrival {
     }
 
     /// Forms a cluster, if all are there and it is for this peer to do so.
-    async fn gather(&self, others: BTreeMap<String, proto::PeerAddress>, reason: String) -> Round {
+    async fn form_if_complete(
+        &self,
+        others: BTreeMap<String, proto::PeerAddress>,
+        reason: String,
+    ) -> Round {
         if !self.is_new() {
             return Round::Waiting(reason);
         }
@@ -493,7 +502,7 @@ impl Arrival {
     pub(crate) async fn join(&self, addresses: Vec<String>) -> Result<(), ChangeError> {
         let arrived = || self.arrived.load(Ordering::Relaxed);
         if arrived() && *self.standing.borrow() == Standing::Member {
-            self.has_joined(&addresses)?;
+            self.reject_other_cluster(&addresses)?;
             // Others may have been removed without having heard of it: the leader decides.
             if self.lead.leads() {
                 return Ok(());
@@ -501,10 +510,10 @@ impl Arrival {
         }
         self.is_join_requested.store(true, Ordering::Relaxed);
         self.arrived.store(false, Ordering::Relaxed);
-        self.stand(Standing::Outside("join requested".to_owned()));
-        self.wish.send_replace(addresses);
+        self.set_standing(Standing::Outside("join requested".to_owned()));
+        self.join_addresses.send_replace(addresses);
         let deadline = Instant::now() + self.options.request_timeout;
-        while !(arrived() && (self.is_led() || self.options.learner)) {
+        while !(arrived() && (self.is_voter_with_leader() || self.options.learner)) {
             if Instant::now() >= deadline {
                 return match &*self.standing.borrow() {
                     Standing::Outside(reason) | Standing::Returning(reason) => {
@@ -513,13 +522,13 @@ impl Arrival {
                     Standing::Member | Standing::Removed => Err(ChangeError::Unknown),
                 };
             }
-            sleep(PAUSE).await;
+            sleep(FAST_RETRY_INTERVAL).await;
         }
         Ok(())
     }
 
     /// A member cannot join another cluster: what it holds would be gone, and the others would miss it.
-    fn has_joined(&self, addresses: &[String]) -> Result<(), ChangeError> {
+    fn reject_other_cluster(&self, addresses: &[String]) -> Result<(), ChangeError> {
         let members = self.contacts.members();
         let known = |address: &String| members.values().any(|(peer, _)| peer.address == *address);
         if addresses.is_empty() || addresses.iter().any(known) {

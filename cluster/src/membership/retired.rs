@@ -6,7 +6,7 @@ use pontoon_state::command::{Command, Expected, PatchDocument, Reply};
 use pontoon_state::{Document, RETIRED, level};
 
 use crate::consensus::proposals::{Proposals, ProposeError};
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 
 /// Beyond this number of names, the oldest is forgotten.
 const NAMES_MAX: usize = 1000;
@@ -27,7 +27,7 @@ impl Retirement {
 }
 
 pub(crate) struct Retired {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<AppliedState>,
     pub(crate) proposals: Arc<Proposals>,
 }
 
@@ -63,7 +63,7 @@ impl Retired {
         }
         // A cluster whose documents are full must still be able to remove a dead peer.
         if let Reply::Refused { reason, .. } =
-            self.proposals.carry(Command::patch(patch, "cluster")).await?.reply
+            self.proposals.propose_unchecked(Command::patch(patch, "cluster")).await?.reply
         {
             tracing::error!(
                 peer = name,

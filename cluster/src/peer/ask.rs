@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use super::questions::{Answer, Answerer, AskError, QUESTION_BYTES_MAX, Question, Whom};
 use crate::consensus::contacts::Contacts;
-use crate::consensus::context::Base;
-use crate::consensus::leadership::Lead;
+use crate::consensus::context::PeerContext;
+use crate::consensus::leadership::LeaderState;
 use crate::health::reports::Reports;
 use crate::protocol::codec::proto;
 
@@ -20,14 +20,14 @@ pub(crate) struct Questions {
     /// The id of this peer.
     own: u64,
     contacts: Arc<Contacts>,
-    lead: Arc<Lead>,
+    lead: Arc<LeaderState>,
     reports: Arc<Reports>,
     /// By topic.
     answerers: Mutex<BTreeMap<(Whom, &'static str), Answerer>>,
 }
 
 impl Questions {
-    pub(crate) fn new(base: &Base, reports: Arc<Reports>) -> Self {
+    pub(crate) fn new(base: &PeerContext, reports: Arc<Reports>) -> Self {
         Self {
             own: base.identity.id,
             contacts: Arc::clone(&base.contacts),

@@ -3,13 +3,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::components::Core;
+use super::components::Components;
 use crate::consensus::raft::observe;
 use crate::storage::state_machine::UNSAVED_BYTES_MAX;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) async fn run(core: &Core) {
+pub(crate) async fn run(core: &Components) {
     let (raft, log) = (&core.base.raft, &core.base.log);
     loop {
         tokio::time::sleep(INTERVAL).await;

@@ -1,27 +1,27 @@
-//! One running peer, put together of its parts. Each of them knows those that it is made of, and none knows the whole.
+//! Constructs the components of a running peer. Each gets only the components that it uses.
 
 use std::sync::Arc;
 
 use super::ask::Questions;
-use super::maintenance::Upkeep;
+use super::maintenance::Maintenance;
 use super::receiver::Receiver;
 use crate::common::metrics::Metrics;
-use crate::consensus::context::Base;
+use crate::consensus::context::PeerContext;
 use crate::consensus::proposals::Proposals;
 use crate::consensus::raft::observe;
 use crate::consensus::reads::Reads;
 use crate::health::catch_up::CatchUp;
 use crate::health::condition::Health;
-use crate::health::divergence::Histories;
+use crate::health::divergence::Divergence;
 use crate::health::monitor::Monitor;
 use crate::health::reports::Reports;
 use crate::health::transfer::Transfer;
-use crate::membership::address_check::Places;
+use crate::membership::address_check::AddressCheck;
 use crate::membership::changes::Changes;
-use crate::membership::joining::Arrival;
+use crate::membership::joining::Joiner;
 
-pub(crate) struct Core {
-    pub(crate) base: Base,
+pub(crate) struct Components {
+    pub(crate) base: PeerContext,
     pub(crate) receiver: Arc<Receiver>,
     pub(crate) transfer: Arc<Transfer>,
     pub(crate) health: Arc<Health>,
@@ -31,14 +31,14 @@ pub(crate) struct Core {
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) questions: Questions,
     pub(crate) changes: Arc<Changes>,
-    pub(crate) arrival: Arc<Arrival>,
+    pub(crate) joiner: Arc<Joiner>,
 }
 
-impl Core {
-    pub(crate) fn new(base: Base) -> Self {
-        let histories = Arc::new(Histories::new(&base));
-        let health = Arc::new(Health::new(&base, Arc::clone(&histories)));
-        let reports = Reports::new(&base, histories, Arc::clone(&health));
+impl Components {
+    pub(crate) fn new(base: PeerContext) -> Self {
+        let divergence = Arc::new(Divergence::new(&base));
+        let health = Arc::new(Health::new(&base, Arc::clone(&divergence)));
+        let reports = Reports::new(&base, divergence, Arc::clone(&health));
         let reports = Arc::new(reports);
         let reads = Arc::new(Reads::new(&base));
         let catch_up = Arc::new(CatchUp::new(&base, Arc::clone(&health), Arc::clone(&reads)));
@@ -52,8 +52,8 @@ impl Core {
             Arc::clone(&proposals),
         );
         let changes = Arc::new(changes);
-        let places = Places::new(&base, Arc::clone(&reports));
-        let arrival = Arrival::new(&base, Arc::clone(&health), Arc::clone(&changes), places);
+        let address_check = AddressCheck::new(&base, Arc::clone(&reports));
+        let joiner = Joiner::new(&base, Arc::clone(&health), Arc::clone(&changes), address_check);
         Self {
             receiver,
             transfer,
@@ -64,14 +64,14 @@ impl Core {
             questions: Questions::new(&base, Arc::clone(&reports)),
             reports,
             changes,
-            arrival: Arc::new(arrival),
+            joiner: Arc::new(joiner),
             base,
         }
     }
 
-    pub(crate) fn upkeep(&self) -> Upkeep {
+    pub(crate) fn maintenance(&self) -> Maintenance {
         let (reports, proposals) = (Arc::clone(&self.reports), Arc::clone(&self.proposals));
-        Upkeep::new(&self.base, reports, proposals, Arc::clone(&self.changes))
+        Maintenance::new(&self.base, reports, proposals, Arc::clone(&self.changes))
     }
 
     pub(crate) fn monitor(&self) -> Monitor {
@@ -80,7 +80,7 @@ impl Core {
     }
 
     pub(crate) fn metrics(&self) -> Metrics {
-        let Base { raft, shared, log, lead, counters, .. } = &self.base;
+        let PeerContext { raft, shared, log, lead, counters, .. } = &self.base;
         let raft = observe(raft, Clone::clone);
         let progress = shared.progress();
         let mut metrics = Metrics {

@@ -23,7 +23,7 @@ use crate::consensus::reads::ReadError;
 use crate::membership::changes::{Change as MemberChange, ChangeError};
 use crate::membership::retired::Retirement;
 use crate::protocol::status::{Leadership, PeerReport, Standing, Start, Status};
-use crate::transport::invitation::Doorman;
+use crate::transport::invitation::JoinHandler;
 
 /// Longest wait of a stopping leader for its successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -143,8 +143,8 @@ impl Cluster {
     }
 
     /// Lets machines with a join token call this peer. Only the first counts.
-    pub fn set_doorman(&self, doorman: Doorman) {
-        self.0.door.doorman.get_or_init(|| doorman);
+    pub fn set_join_handler(&self, handler: JoinHandler) {
+        self.0.join_endpoint.handler.get_or_init(|| handler);
     }
 
     /// A key for `purpose`, the same at all peers whose first secret is the same.
@@ -218,7 +218,7 @@ impl Cluster {
     pub fn join(&self, addresses: Vec<String>) -> BoxFuture<'_, Result<(), ChangeError>> {
         Box::pin(async move {
             let core = Arc::clone(&self.0.core);
-            let result = self.run(async move { core.arrival.join(addresses).await }).await;
+            let result = self.run(async move { core.joiner.join(addresses).await }).await;
             result.unwrap_or(Err(ChangeError::Unknown))
         })
     }
@@ -230,7 +230,7 @@ impl Cluster {
 
     /// Whether this peer is in a cluster.
     pub fn standing(&self) -> watch::Receiver<Standing> {
-        self.0.core.arrival.standing()
+        self.0.core.joiner.standing()
     }
 
     /// How far this peer is since its start.

@@ -1,4 +1,4 @@
-//! What the leader does beside its proposals: it finishes what another leader has begun, raises the cluster's level, and
+//! Background work of the leader: it completes the membership change of a former leader, raises the feature level, and
 //! expires records.
 
 use std::sync::Arc;
@@ -9,34 +9,34 @@ use pontoon_state::level;
 use tokio::time::{sleep, timeout};
 
 use crate::common::peer_clocks::PeerClocks;
-use crate::consensus::context::Base;
-use crate::consensus::leadership::Lead;
+use crate::consensus::context::PeerContext;
+use crate::consensus::leadership::LeaderState;
 use crate::consensus::proposals::Proposals;
 use crate::health::reports::Reports;
 use crate::membership::changes::Changes;
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 
 /// How often the leader looks whether there is something to finish.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Wait after a try to raise the level or to expire records.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) struct Upkeep {
-    shared: Arc<Shared>,
-    lead: Arc<Lead>,
+pub(crate) struct Maintenance {
+    shared: Arc<AppliedState>,
+    lead: Arc<LeaderState>,
     clocks: Arc<PeerClocks>,
     reports: Arc<Reports>,
     proposals: Arc<Proposals>,
     changes: Arc<Changes>,
 }
 
-fn own(operation: Operation) -> Command {
+fn internal_command(operation: Operation) -> Command {
     Command { operation, author: "cluster".to_owned(), idempotency: None }
 }
 
-impl Upkeep {
+impl Maintenance {
     pub(crate) fn new(
-        base: &Base,
+        base: &PeerContext,
         reports: Arc<Reports>,
         proposals: Arc<Proposals>,
         changes: Arc<Changes>,
@@ -46,7 +46,7 @@ impl Upkeep {
     }
 
     pub(crate) async fn run(self) {
-        let mut heard = self.reports.heard();
+        let mut heard = self.reports.subscribe();
         let mut leadership = self.lead.view();
         loop {
             if leadership.borrow_and_update().confirmed {
@@ -62,7 +62,7 @@ impl Upkeep {
                 }
             };
             // Either there is news, or it is time to look.
-            drop(timeout(LOOK, news).await);
+            drop(timeout(POLL_INTERVAL, news).await);
         }
     }
 
@@ -72,8 +72,10 @@ impl Upkeep {
         let is_due = id != 0 && id != self.shared.progress().skip_id;
         if is_due && self.shared.level() >= level::LINEAGE {
             // Any command carries the skip, and this one changes nothing else.
-            if let Err(error) =
-                self.proposals.carry(own(Operation::RaiseLevel(level::LINEAGE))).await
+            if let Err(error) = self
+                .proposals
+                .propose_unchecked(internal_command(Operation::RaiseLevel(level::LINEAGE)))
+                .await
             {
                 tracing::debug!(%error, "cannot skip revisions");
             }
@@ -93,10 +95,12 @@ impl Upkeep {
             }
         };
         if next.is_some_and(|next| next <= now_ms()) {
-            if let Err(error) = self.proposals.carry(WriteRecords::default().into()).await {
+            if let Err(error) =
+                self.proposals.propose_unchecked(WriteRecords::default().into()).await
+            {
                 tracing::debug!(%error, "cannot expire records");
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -107,11 +111,15 @@ impl Upkeep {
         else {
             return;
         };
-        match self.proposals.carry(own(Operation::RaiseLevel(lowest))).await {
+        match self
+            .proposals
+            .propose_unchecked(internal_command(Operation::RaiseLevel(lowest)))
+            .await
+        {
             Ok(_) => tracing::info!(level = lowest, "raised the cluster's feature level"),
             Err(error) => tracing::debug!(%error, "cannot raise the cluster's feature level"),
         }
         // A cluster that takes no writes is not asked all the time.
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }

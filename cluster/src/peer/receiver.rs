@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::consensus::contacts::Contacts;
-use crate::consensus::context::Base;
+use crate::consensus::context::PeerContext;
 use crate::consensus::raft::Raft;
 use crate::consensus::restarts::Restarts;
 use crate::consensus::snapshot_transfer::{Partial, Received};
@@ -21,14 +21,14 @@ use crate::health::condition::Health;
 use crate::protocol::codec::{self, proto};
 use crate::protocol::types::{Snapshot, SnapshotMeta, Types, Vote};
 use crate::storage::log::LogStore;
-use crate::storage::replicated::Shared;
+use crate::storage::replicated::AppliedState;
 use crate::storage::running_hash::{Checkpoint, RunningHash};
 
 pub(crate) struct Receiver {
     own: u64,
     raft: Raft,
     log: LogStore,
-    shared: Arc<Shared>,
+    shared: Arc<AppliedState>,
     contacts: Arc<Contacts>,
     restarts: Arc<Restarts>,
     health: Arc<Health>,
@@ -55,7 +55,7 @@ fn vote_of(vote: Option<proto::Vote>) -> Result<Vote, Status> {
 }
 
 impl Receiver {
-    pub(crate) fn new(base: &Base, health: Arc<Health>, catch_up: Arc<CatchUp>) -> Self {
+    pub(crate) fn new(base: &PeerContext, health: Arc<Health>, catch_up: Arc<CatchUp>) -> Self {
         Self {
             own: base.identity.id,
             raft: base.raft.clone(),

@@ -6,7 +6,7 @@ use pontoon_state::records::Write;
 use super::replica::Replica;
 use crate::consensus::proposals::ProposeError;
 
-const WRITES_AT_ONCE: usize = 2000;
+const BATCH_WRITES_MAX: usize = 2000;
 /// A command takes more writes while they fit into this: with every few commands, sled rewrites the ones before.
 const SMALL_WRITES_BYTES_MAX: usize = 1536 << 10;
 
@@ -33,7 +33,7 @@ impl Replica {
     ) -> Result<Revision, Error> {
         let mut revision = Revision(0);
         let largest = writes.iter().map(Write::bytes).max().unwrap_or(1);
-        for part in writes.chunks(WRITES_AT_ONCE.max(SMALL_WRITES_BYTES_MAX / largest)) {
+        for part in writes.chunks(BATCH_WRITES_MAX.max(SMALL_WRITES_BYTES_MAX / largest)) {
             let command = WriteRecords { writes: part.to_vec(), fence: fence.cloned() };
             let applied = self.propose(command.into()).await?;
             match applied.reply {

@@ -1,5 +1,5 @@
-//! The replicated state as those see it who write to it and read it. Behind it is either a cluster, or one peer without others,
-//! which carries out the same commands without Raft, and keeps nothing on disk.
+//! Read and write access to the replicated state. It is backed by a cluster, or by a standalone state machine that applies the
+//! same commands without Raft and stores nothing on disk.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::common::timestamps::Stamps;
 use crate::consensus::proposals::{Applied, ProposeError};
 use crate::consensus::reads::ReadError;
 use crate::protocol::types::log_id;
-use crate::storage::replicated::{Replicated, Shared};
+use crate::storage::replicated::{AppliedState, Replicated};
 
 /// The term of a peer without others.
 const TERM: u64 = 0;
@@ -54,7 +54,7 @@ impl Replica {
         }
     }
 
-    fn shared(&self) -> &Shared {
+    fn shared(&self) -> &AppliedState {
         match &self.0 {
             Engine::Cluster(cluster) => &cluster.0.core.base.shared,
             Engine::Alone(alone) => &alone.shared,
@@ -156,7 +156,7 @@ impl From<Outcome> for Applied {
 
 /// The state machine of a peer without others.
 struct Alone {
-    shared: Shared,
+    shared: AppliedState,
     /// Held by whoever writes.
     stamps: Mutex<Stamps>,
 }
@@ -164,7 +164,7 @@ struct Alone {
 impl Alone {
     fn new() -> Self {
         let replicated = Replicated { state: State::alone(), ..Replicated::default() };
-        Self { shared: Shared::new(replicated), stamps: Mutex::default() }
+        Self { shared: AppliedState::new(replicated), stamps: Mutex::default() }
     }
 
     fn apply(&self, command: Command) -> Applied {

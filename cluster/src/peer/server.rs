@@ -1,4 +1,4 @@
-//! What other peers call.
+//! The gRPC service that other peers call.
 
 use std::future::Future;
 use std::io;
@@ -14,12 +14,12 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::components::Core;
+use super::components::Components;
 use crate::consensus::proposals::Attempt;
-use crate::membership::changes::{change_of, tried_to};
+use crate::membership::changes::{change_of, change_outcome_to};
 use crate::protocol::codec::proto::peers_server::{Peers, PeersServer};
 use crate::protocol::codec::{self, proto};
-use crate::storage::identity::Stranger;
+use crate::storage::identity::CallerError;
 use crate::transport::connection::Connection;
 use crate::transport::refusals::Refusals;
 use crate::transport::{CONNECTION_WINDOW, MESSAGE_BYTES_MAX, STREAM_WINDOW, paced};
@@ -67,7 +67,7 @@ impl AsyncWrite for Accepted {
 
 /// Serves until the connections end.
 pub(crate) async fn serve(
-    core: Arc<Core>,
+    core: Arc<Components>,
     incoming: BoxStream<'static, Box<dyn Connection>>,
     refusals: Arc<Refusals>,
 ) {
@@ -87,10 +87,10 @@ pub(crate) async fn serve(
 }
 
 #[derive(Clone)]
-struct Service(Arc<Core>, Arc<Refusals>);
+struct Service(Arc<Components>, Arc<Refusals>);
 
 /// Goes on when the caller does not wait any more: half a change of members would be left otherwise.
-async fn to_the_end<T: Send + 'static>(
+async fn run_detached<T: Send + 'static>(
     call: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, Status> {
     let call = tokio::runtime::Handle::current().spawn(call);
@@ -100,13 +100,13 @@ async fn to_the_end<T: Send + 'static>(
 impl Service {
     /// Checks who calls, and returns the `caller` of the response: its `target` is that peer.
     async fn check(&self, caller: Option<proto::Caller>) -> Result<proto::Caller, Status> {
-        let acquaintances = &self.0.base.acquaintances;
-        match acquaintances.check(caller.as_ref(), None).await {
-            Ok(peer) => Ok(acquaintances.caller(peer)),
-            Err(stranger @ (Stranger::Replaced(peer) | Stranger::OtherCluster(peer))) => {
+        let known_peers = &self.0.base.known_peers;
+        match known_peers.check(caller.as_ref(), None).await {
+            Ok(peer) => Ok(known_peers.caller(peer)),
+            Err(stranger @ (CallerError::Replaced(peer) | CallerError::OtherCluster(peer))) => {
                 self.1.note(&format!("peer {peer:x}"), &stranger);
                 // A member gets another cluster id only where it was put back from a copy that had none yet.
-                if matches!(stranger, Stranger::OtherCluster(_))
+                if matches!(stranger, CallerError::OtherCluster(_))
                     && self.0.base.contacts.members().contains_key(&peer)
                 {
                     self.0.health.note_history(peer, true);
@@ -121,7 +121,7 @@ impl Service {
         &self,
         message: proto::ElectRequest,
         is_pre_vote: bool,
-    ) -> Answer<proto::ElectResponse> {
+    ) -> RpcResult<proto::ElectResponse> {
         let caller = self.check(message.caller).await?;
         let response = self.0.receiver.vote(caller.target, message, is_pre_vote).await?;
         Ok(Response::new(proto::ElectResponse { caller: Some(caller), ..response }))
@@ -163,7 +163,7 @@ fn malformed(error: &codec::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 type Fragments = Request<Streaming<proto::Fragment>>;
 type Receipts = BoxStream<'static, Result<proto::Receipt, Status>>;
 
@@ -176,14 +176,14 @@ impl Peers for Service {
     async fn append(
         &self,
         request: Request<proto::AppendRequest>,
-    ) -> Answer<proto::AppendResponse> {
+    ) -> RpcResult<proto::AppendResponse> {
         let message = request.into_inner();
         let caller = self.check(message.caller).await?;
         let response = self.0.receiver.append(caller.target, message).await?;
         Ok(Response::new(proto::AppendResponse { caller: Some(caller), ..response }))
     }
 
-    async fn append_stream(&self, request: Fragments) -> Answer<Receipts> {
+    async fn append_stream(&self, request: Fragments) -> RpcResult<Receipts> {
         let service = self.clone();
         let respond = move |requests: BoxStream<'static, proto::AppendRequest>| {
             let (core, leader) = (Arc::clone(&service.0), Arc::new(std::sync::OnceLock::new()));
@@ -197,7 +197,7 @@ impl Peers for Service {
             });
             let responses = Arc::clone(&core.receiver).append_all(checked.boxed());
             let addressed = responses.map(move |response| {
-                let caller = leader.get().map(|leader| core.base.acquaintances.caller(*leader));
+                let caller = leader.get().map(|leader| core.base.known_peers.caller(*leader));
                 Ok(proto::AppendResponse { caller, ..response? })
             });
             addressed.boxed()
@@ -205,25 +205,28 @@ impl Peers for Service {
         Ok(Response::new(paced::serve(request.into_inner(), respond)))
     }
 
-    async fn elect(&self, request: Request<proto::ElectRequest>) -> Answer<proto::ElectResponse> {
+    async fn elect(
+        &self,
+        request: Request<proto::ElectRequest>,
+    ) -> RpcResult<proto::ElectResponse> {
         self.vote(request.into_inner(), false).await
     }
 
     async fn pre_vote(
         &self,
         request: Request<proto::ElectRequest>,
-    ) -> Answer<proto::ElectResponse> {
+    ) -> RpcResult<proto::ElectResponse> {
         self.vote(request.into_inner(), true).await
     }
 
     async fn install(
         &self,
         request: Request<proto::InstallRequest>,
-    ) -> Answer<proto::InstallResponse> {
+    ) -> RpcResult<proto::InstallResponse> {
         self.clone().install_chunk(request.into_inner()).await.map(Response::new)
     }
 
-    async fn install_stream(&self, request: Fragments) -> Answer<Receipts> {
+    async fn install_stream(&self, request: Fragments) -> RpcResult<Receipts> {
         let service = self.clone();
         Ok(Response::new(paced::serve(request.into_inner(), |chunks| {
             chunks.then(move |chunk| service.clone().install_chunk(chunk)).boxed()
@@ -233,11 +236,11 @@ impl Peers for Service {
     async fn propose(
         &self,
         request: Request<proto::ProposeRequest>,
-    ) -> Answer<proto::ProposeResponse> {
+    ) -> RpcResult<proto::ProposeResponse> {
         self.clone().append_proposal(request.into_inner()).await.map(Response::new)
     }
 
-    async fn propose_stream(&self, request: Fragments) -> Answer<Receipts> {
+    async fn propose_stream(&self, request: Fragments) -> RpcResult<Receipts> {
         let service = self.clone();
         Ok(Response::new(paced::serve(request.into_inner(), |messages| {
             messages.then(move |message| service.clone().append_proposal(message)).boxed()
@@ -247,7 +250,7 @@ impl Peers for Service {
     async fn read_index(
         &self,
         request: Request<proto::ReadIndexRequest>,
-    ) -> Answer<proto::ReadIndexResponse> {
+    ) -> RpcResult<proto::ReadIndexResponse> {
         let caller = Some(self.check(request.into_inner().caller).await?);
         let index = self.0.reads.confirm().await;
         Ok(Response::new(proto::ReadIndexResponse { caller, index }))
@@ -256,12 +259,12 @@ impl Peers for Service {
     async fn exchange(
         &self,
         request: Request<proto::ExchangeRequest>,
-    ) -> Answer<proto::ExchangeResponse> {
+    ) -> RpcResult<proto::ExchangeResponse> {
         let message = request.into_inner();
-        self.0.arrival.note_caller(&message);
+        self.0.joiner.note_caller(&message);
         let caller = self.check(message.caller).await?;
         if message.removed {
-            self.0.arrival.doubt();
+            self.0.joiner.recheck_membership();
         }
         let contradicts =
             message.report.is_some_and(|report| self.0.reports.receive(caller.target, report));
@@ -269,7 +272,7 @@ impl Peers for Service {
         Ok(Response::new(proto::ExchangeResponse { caller, report, contradicts }))
     }
 
-    async fn ask(&self, request: Request<proto::AskRequest>) -> Answer<proto::AskResponse> {
+    async fn ask(&self, request: Request<proto::AskRequest>) -> RpcResult<proto::AskResponse> {
         let message = request.into_inner();
         let caller = Some(self.check(message.caller).await?);
         let peer = message.caller.map_or(0, |caller| caller.peer);
@@ -288,30 +291,30 @@ impl Peers for Service {
     async fn arrive(
         &self,
         request: Request<proto::ArriveRequest>,
-    ) -> Answer<proto::ArriveResponse> {
+    ) -> RpcResult<proto::ArriveResponse> {
         let core = Arc::clone(&self.0);
-        let call = async move { core.arrival.receive(request.into_inner()).await };
-        to_the_end(call).await.map(Response::new)
+        let call = async move { core.joiner.receive(request.into_inner()).await };
+        run_detached(call).await.map(Response::new)
     }
 
     async fn change(
         &self,
         request: Request<proto::ChangeRequest>,
-    ) -> Answer<proto::ChangeResponse> {
+    ) -> RpcResult<proto::ChangeResponse> {
         let message = request.into_inner();
         let caller = Some(self.check(message.caller).await?);
         let change = change_of(&message);
         let change = change.ok_or_else(|| malformed(&codec::Error::Missing("kind")))?;
         let core = Arc::clone(&self.0);
         let call = async move { core.changes.lead_change(&change, message.dry).await };
-        let answer = tried_to(to_the_end(call).await?);
+        let answer = change_outcome_to(run_detached(call).await?);
         Ok(Response::new(proto::ChangeResponse { caller, ..answer }))
     }
 
     async fn transfer_leader(
         &self,
         request: Request<proto::TransferLeaderRequest>,
-    ) -> Answer<proto::TransferLeaderResponse> {
+    ) -> RpcResult<proto::TransferLeaderResponse> {
         let message = request.into_inner();
         let caller = self.check(message.caller).await?;
         self.0.receiver.transfer_leader(caller.target, message).await?;
@@ -321,7 +324,7 @@ impl Peers for Service {
     async fn campaign(
         &self,
         request: Request<proto::CampaignRequest>,
-    ) -> Answer<proto::CampaignResponse> {
+    ) -> RpcResult<proto::CampaignResponse> {
         let caller = Some(self.check(request.into_inner().caller).await?);
         self.0.receiver.campaign().await?;
         Ok(Response::new(proto::CampaignResponse { caller }))

@@ -1,4 +1,4 @@
-//! Puts a peer together and starts it.
+//! Opens the store and the peer port, and starts Raft and the background tasks.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::compaction;
-use super::components::Core;
+use super::components::Components;
 use super::platform::Platform;
 use super::server::serve;
 use crate::common::host::{Host, System};
@@ -25,8 +25,8 @@ use crate::common::peer_clocks::PeerClocks;
 use crate::common::secret::{self, Keyring};
 use crate::common::timing::Timing;
 use crate::consensus::contacts::Contacts;
-use crate::consensus::context::Base;
-use crate::consensus::leadership::Lead;
+use crate::consensus::context::PeerContext;
+use crate::consensus::leadership::LeaderState;
 use crate::consensus::network::Network;
 use crate::consensus::raft::Raft;
 use crate::consensus::restarts::Restarts;
@@ -34,12 +34,12 @@ use crate::health::catch_up;
 use crate::protocol::runtime::RaftClock;
 use crate::storage;
 use crate::storage::Backend;
-use crate::storage::disk::{Disk, Owed};
-use crate::storage::identity::{self, Acquaintances, Identity};
+use crate::storage::disk::{Disk, PendingFile};
+use crate::storage::identity::{self, Identity, KnownPeers};
 use crate::storage::log::LogStore;
 use crate::storage::state_machine::StateMachine;
 use crate::storage::writer::{Storage, Writer};
-use crate::transport::admission::Door;
+use crate::transport::admission::JoinEndpoint;
 use crate::transport::client::Links;
 use crate::transport::refusals::Refusals;
 use crate::transport::sockets;
@@ -89,10 +89,10 @@ pub enum Error {
 
 /// The components and threads of a started peer.
 pub(crate) struct Inner {
-    pub(super) core: Arc<Core>,
+    pub(super) core: Arc<Components>,
     pub(super) backend: Arc<dyn Backend>,
     pub(super) keyring: Arc<Keyring>,
-    pub(super) door: Arc<Door>,
+    pub(super) join_endpoint: Arc<JoinEndpoint>,
     pub(super) runtime: Mutex<Option<Runtime>>,
     /// The task that holds the peer port.
     pub(super) acceptor: Mutex<Option<JoinHandle<()>>>,
@@ -122,7 +122,7 @@ fn config(options: &Options, timing: &Timing) -> Result<Config, Error> {
     let checks_quorum = !known_fault::has(KnownFault::NoCheckQuorum);
     let config = Config {
         cluster_name: "pontoon".to_owned(),
-        // `Lead::beat` sends the heartbeats. This only sets how often timeouts are checked: about five times as often.
+        // `LeaderState::send_heartbeats` sends the heartbeats. This only sets how often timeouts are checked: about five times as often.
         heartbeat_interval: shortest - 1,
         enable_heartbeat: false,
         election_timeout_min: shortest,
@@ -180,7 +180,7 @@ pub(crate) async fn start(options: Options) -> Result<Inner, Error> {
 /// Starts a peer on the current runtime.
 pub(crate) async fn start_on(options: Options, platform: Platform) -> Result<Inner, Error> {
     let keyring = Arc::new(Keyring::new(secret::parse(&options.secrets)?)?);
-    let (identity, _owed) = open_identity(&options, platform.host.as_ref())?;
+    let (identity, _pending_file) = open_identity(&options, platform.host.as_ref())?;
     let counters = Arc::new(Counters::default());
     let refusals = Arc::new(Refusals::new(Arc::clone(&counters)));
     let stop = CancellationToken::new();
@@ -193,14 +193,17 @@ pub(crate) async fn start_on(options: Options, platform: Platform) -> Result<Inn
             counters,
             refusals,
             read_only: false,
-            door: Arc::default(),
+            join_endpoint: Arc::default(),
             stop,
         },
     )
     .await
 }
 
-fn open_identity(options: &Options, host: &dyn Host) -> Result<(Identity, Option<Owed>), Error> {
+fn open_identity(
+    options: &Options,
+    host: &dyn Host,
+) -> Result<(Identity, Option<PendingFile>), Error> {
     let joins = !options.join.is_empty();
     Ok(Identity::open(&options.data_dir, &options.name, &options.initial_peers, joins, host)?)
 }
@@ -213,7 +216,7 @@ struct Opened {
     refusals: Arc<Refusals>,
     /// The store could only be opened for reading.
     read_only: bool,
-    door: Arc<Door>,
+    join_endpoint: Arc<JoinEndpoint>,
     stop: CancellationToken,
 }
 
@@ -221,12 +224,13 @@ async fn run_on_system(options: Options, stop: CancellationToken) -> Result<Inne
     let secrets = secret::parse(&options.secrets)?;
     config(&options, &timing(&options))?;
     let tls = Tls::new(&secrets)?;
-    let (keyring, door) = (Arc::new(Keyring::new(secrets)?), Arc::clone(&tls.door));
+    let (keyring, join_endpoint) =
+        (Arc::new(Keyring::new(secrets)?), Arc::clone(&tls.join_endpoint));
     let address = options.address;
     let listener =
         TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
-    let (identity, owed) = open_identity(&options, &System)?;
-    let disk = Disk::open_in_any_case(&options.data_dir, Arc::clone(&keyring), owed)?;
+    let (identity, pending_file) = open_identity(&options, &System)?;
+    let disk = Disk::open_or_copy(&options.data_dir, Arc::clone(&keyring), pending_file)?;
     let read_only = disk.is_stale();
     if !read_only {
         disk.reseal()?;
@@ -241,7 +245,7 @@ async fn run_on_system(options: Options, stop: CancellationToken) -> Result<Inne
         incoming,
         dialer: Arc::new(tls),
     };
-    let opened = Opened { identity, keyring, counters, refusals, read_only, door, stop };
+    let opened = Opened { identity, keyring, counters, refusals, read_only, join_endpoint, stop };
     let inner = run(options, platform, opened).await?;
     *inner.acceptor.lock() = Some(acceptor);
     Ok(inner)
@@ -253,7 +257,7 @@ fn timing(options: &Options) -> Timing {
 
 async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inner, Error> {
     let Platform { host, backend, dialer, incoming } = platform;
-    let Opened { identity, keyring, counters, refusals, read_only, door, stop } = opened;
+    let Opened { identity, keyring, counters, refusals, read_only, join_endpoint, stop } = opened;
     let timing = Arc::new(timing(&options));
     let config = Arc::new(config(&options, &timing)?);
     let storage = Storage { backend, host, counters };
@@ -261,10 +265,9 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
     let log = LogStore::open(storage.clone(), writer.clone())?;
     let (machine, shared) = StateMachine::open(storage.clone(), writer.durable())?;
     let Storage { backend, host, counters } = storage;
-    let acquaintances =
-        Acquaintances::open(&identity, Arc::clone(&shared), backend.as_ref(), writer)?;
-    let acquaintances = Arc::new(acquaintances);
-    let links = Arc::new(Links::new(dialer, Arc::clone(&acquaintances)));
+    let known_peers = KnownPeers::open(&identity, Arc::clone(&shared), backend.as_ref(), writer)?;
+    let known_peers = Arc::new(known_peers);
+    let links = Arc::new(Links::new(dialer, Arc::clone(&known_peers)));
     let restarts = Arc::new(Restarts::new(log.vote().is_some()));
     let network = Network {
         links: Arc::clone(&links),
@@ -286,8 +289,9 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         identity.initial.clone(),
     );
     let contacts = Arc::new(contacts);
-    let lead = Lead::new(raft.clone(), log.clone(), Arc::clone(&contacts), Arc::clone(&timing));
-    let core = Arc::new(Core::new(Base {
+    let lead =
+        LeaderState::new(raft.clone(), log.clone(), Arc::clone(&contacts), Arc::clone(&timing));
+    let core = Arc::new(Components::new(PeerContext {
         clocks: Arc::new(PeerClocks::new(identity.id, Arc::clone(&host))),
         options,
         identity,
@@ -297,7 +301,7 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         raft,
         log,
         shared,
-        acquaintances,
+        known_peers,
         links,
         counters,
         contacts,
@@ -309,12 +313,12 @@ async fn run(options: Options, platform: Platform, opened: Opened) -> Result<Inn
         handle.spawn(stop.clone().run_until_cancelled_owned(task));
     }
     let (runtime, acceptor) = Default::default();
-    Ok(Inner { core, backend, keyring, door, runtime, acceptor, handle, stop })
+    Ok(Inner { core, backend, keyring, join_endpoint, runtime, acceptor, handle, stop })
 }
 
 /// What runs until the peer stops.
 fn tasks(
-    core: &Arc<Core>,
+    core: &Arc<Components>,
     clock: Arc<RaftClock>,
     stop: &CancellationToken,
 ) -> [BoxFuture<'static, ()>; 10] {
@@ -331,7 +335,7 @@ fn tasks(
     };
     [
         leadership.boxed(),
-        Arc::clone(&core.base.lead).beat(clock).boxed(),
+        Arc::clone(&core.base.lead).send_heartbeats(clock).boxed(),
         Arc::clone(&core.reports).run().boxed(),
         Arc::clone(&core.base.contacts).keep_connected().boxed(),
         core.monitor().run().boxed(),
@@ -342,8 +346,8 @@ fn tasks(
             Arc::clone(&core.base.shared),
         )
         .boxed(),
-        core.upkeep().run().boxed(),
-        Arc::clone(&core.arrival).run().boxed(),
+        core.maintenance().run().boxed(),
+        Arc::clone(&core.joiner).run().boxed(),
         async move { compaction::run(&compacting).await }.boxed(),
     ]
 }

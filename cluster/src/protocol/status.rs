@@ -1,4 +1,4 @@
-//! What a peer says of itself and of the others.
+//! The status of this peer and of the other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub enum Start {
 
 /// What a peer has reported last.
 #[derive(Clone)]
-pub(crate) struct Seen {
+pub(crate) struct LastReport {
     pub(crate) report: proto::Report,
     pub(crate) at: Instant,
     pub(crate) reachable: bool,
@@ -197,7 +197,7 @@ pub(crate) fn report_to(report: &PeerReport, release: &str, revision: Revision) 
 }
 
 /// What is in force at a peer that reports this: what its plan was made of, if it reports one.
-pub(crate) fn in_force(report: &proto::Report) -> Revision {
+pub(crate) fn active_revision(report: &proto::Report) -> Revision {
     match report.plan_revision {
         0 => Revision(report.revision),
         plan => Revision(plan),

@@ -1,7 +1,6 @@
-//! When most peers are lost for good: the last survivor goes on as a cluster of one.
+//! Recovery from the permanent loss of a majority: one surviving peer continues as a single-peer cluster.
 //!
-//! It gets a new id. If some of the lost ones come back with their data after all, they find no place for it in what they
-//! still agree on, and cannot mix with what it has become.
+//! It gets a new id, so that lost peers that return with their data do not recognize it, and cannot merge with it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use crate::common::secret::{self, Keyring};
 use crate::protocol::types::Peer;
 use crate::storage::disk::Disk;
 use crate::storage::identity::{self, Identity};
-use crate::storage::standalone::Whole;
+use crate::storage::standalone::ReplayedLog;
 use crate::storage::{self, Backend};
 
 /// Why a survivor cannot go on alone.
@@ -43,7 +42,7 @@ pub struct Survivor {
     identity: Identity,
     backend: Arc<dyn Backend>,
     host: Arc<dyn Host>,
-    whole: Whole,
+    whole: ReplayedLog,
 }
 
 impl Survivor {
@@ -69,7 +68,7 @@ impl Survivor {
     ) -> Result<Self, Error> {
         let empty = || Error::Empty(directory.to_owned());
         let identity = Identity::read(directory)?.ok_or_else(empty)?;
-        let whole = Whole::read(backend.as_ref())?;
+        let whole = ReplayedLog::read(backend.as_ref())?;
         if whole.last() == 0 {
             return Err(empty());
         }
@@ -125,7 +124,7 @@ impl Survivor {
         // Where there is none, it is told at the next start.
         let peer = Peer { name: identity.name.clone(), address: address.unwrap_or_default() };
         let Self { directory, backend, host, whole, .. } = self;
-        whole.make_alone(&backend, identity.id, peer, host.random())?;
+        whole.make_standalone(&backend, identity.id, peer, host.random())?;
         identity.save(&directory)?;
         backend.close();
         Ok(())

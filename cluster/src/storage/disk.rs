@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
-use self::database::{BATCHES, Open};
+use self::database::{BATCHES, Database};
 use self::keys::{META, after, check, checked, log_key, meta_key, parse_log_key};
 use self::snapshot::SnapshotFile;
 use super::{Backend, Batches, Error, LOG_FOLDER, Record, Step, file_error, replace_file};
@@ -33,24 +33,24 @@ const RESEAL_BYTES: usize = 8 << 20;
 const PURGE_CHUNKS: usize = 16;
 
 /// What must be free, beside twice what is to be written, before a database is opened again that found no room.
-const ROOM_BYTES: u64 = 1 << 20;
+const FREE_BYTES_MIN: u64 = 1 << 20;
 /// Wait before a database is looked at again that somebody else still has, or that is being opened.
-const LOOK: Duration = Duration::from_millis(50);
-const LOOKS_MAX: usize = 20;
+const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const OPEN_ATTEMPTS_MAX: usize = 20;
 
 /// A file that could not be written when the peer started: its path, and what belongs there.
-pub(crate) type Owed = (PathBuf, Vec<u8>);
+pub(crate) type PendingFile = (PathBuf, Vec<u8>);
 
 /// See the module.
 pub(crate) struct Disk {
     directory: PathBuf,
     keyring: Arc<Keyring>,
-    open: RwLock<Option<Open>>,
+    open: RwLock<Option<Database>>,
     closed: AtomicBool,
     /// It took nothing the last time, or only a copy is open: the database is reopened before it is written again.
     stale: AtomicBool,
     /// Written before all else.
-    owed: Mutex<Option<Owed>>,
+    pending_file: Mutex<Option<PendingFile>>,
     /// The number of the last batch that was acknowledged.
     written: AtomicU64,
     /// Records up to this index are purged, and not all deleted yet.
@@ -59,7 +59,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     pub(crate) fn open(directory: &Path, keyring: Arc<Keyring>) -> Result<Self, Error> {
-        Ok(Self::with_open(directory, keyring, Open::new(directory)?))
+        Ok(Self::with_open(directory, keyring, Database::new(directory)?))
     }
 
     /// Opens the store of a stopped peer, even if the count of its batches is damaged.
@@ -67,13 +67,13 @@ impl Disk {
         super::watermark::ignoring_damage(directory, || Self::open(directory, Arc::clone(keyring)))
     }
 
-    fn with_open(directory: &Path, keyring: Arc<Keyring>, open: Open) -> Self {
+    fn with_open(directory: &Path, keyring: Arc<Keyring>, open: Database) -> Self {
         Self {
             directory: directory.to_owned(),
             keyring,
             closed: AtomicBool::new(false),
             stale: AtomicBool::new(open.witness.is_none()),
-            owed: Mutex::default(),
+            pending_file: Mutex::default(),
             purged: Mutex::default(),
             written: AtomicU64::new(open.batches.load(Ordering::Relaxed)),
             open: RwLock::new(Some(open)),
@@ -82,19 +82,19 @@ impl Disk {
 
     /// Opens it although the disk has no room, or can only be read: that does not keep the peer from what it holds. Such a
     /// disk may have refused a file already, which is `owed`.
-    pub(crate) fn open_in_any_case(
+    pub(crate) fn open_or_copy(
         directory: &Path,
         keyring: Arc<Keyring>,
-        owed: Option<Owed>,
+        pending_file: Option<PendingFile>,
     ) -> Result<Self, Error> {
-        if owed.is_none() {
+        if pending_file.is_none() {
             match Self::open(directory, Arc::clone(&keyring)) {
-                Err(error) if error.is_for_want_of_room() => {}
+                Err(error) if error.is_disk_full() => {}
                 opened => return opened,
             }
         }
-        let disk = Self::with_open(directory, keyring, Open::copy(directory)?);
-        *disk.owed.lock() = owed;
+        let disk = Self::with_open(directory, keyring, Database::copy(directory)?);
+        *disk.pending_file.lock() = pending_file;
         Ok(disk)
     }
 
@@ -110,7 +110,7 @@ impl Disk {
         if !path.join("db").exists() {
             return Err(Error::Damaged { path });
         }
-        let wanted = ROOM_BYTES + 2 * bytes as u64;
+        let wanted = FREE_BYTES_MIN + 2 * bytes as u64;
         let system = rustix::fs::statvfs(directory.as_path()).map_err(io::Error::from);
         let system = system.map_err(file_error("check the free space of", directory))?;
         if system.f_bavail.saturating_mul(system.f_frsize) < wanted {
@@ -119,24 +119,24 @@ impl Disk {
         let trial = directory.join("trial");
         replace_file(&trial, &[&[0; 4096]])?;
         fs::remove_file(&trial).map_err(file_error("remove", &trial))?;
-        let mut owed = self.owed.lock();
-        if let Some((path, bytes)) = &*owed {
+        let mut pending_file = self.pending_file.lock();
+        if let Some((path, bytes)) = &*pending_file {
             replace_file(path, &[bytes])?;
-            *owed = None;
+            *pending_file = None;
         }
         let mut open = self.open.write();
         if self.closed.load(Ordering::Acquire) {
             return Err(Error::Closed);
         }
         drop(open.take());
-        let mut opened = Open::new(directory);
-        for _ in 0..LOOKS_MAX {
+        let mut opened = Database::new(directory);
+        for _ in 0..OPEN_ATTEMPTS_MAX {
             // A thread of the old one may hold it for a moment.
             if !opened.as_ref().is_err_and(Error::is_locked) {
                 break;
             }
-            std::thread::park_timeout(LOOK);
-            opened = Open::new(directory);
+            std::thread::park_timeout(OPEN_RETRY_INTERVAL);
+            opened = Database::new(directory);
         }
         match opened {
             Ok(new)
@@ -151,14 +151,14 @@ impl Disk {
             }
             Err(error) => {
                 // Whoever reads meanwhile waits where there is no copy, either.
-                *open = Open::copy(directory).ok();
+                *open = Database::copy(directory).ok();
                 Err(error)
             }
         }
     }
 
     /// What is open; waits while it is reopened.
-    fn opened(&self) -> Result<RwLockReadGuard<'_, Option<Open>>, Error> {
+    fn opened(&self) -> Result<RwLockReadGuard<'_, Option<Database>>, Error> {
         loop {
             let guard = self.open.read();
             if self.closed.load(Ordering::Acquire) {
@@ -168,7 +168,7 @@ impl Disk {
                 return Ok(guard);
             }
             drop(guard);
-            std::thread::park_timeout(LOOK);
+            std::thread::park_timeout(OPEN_RETRY_INTERVAL);
         }
     }
 
@@ -176,7 +176,7 @@ impl Disk {
     fn with<T>(
         &self,
         action: &'static str,
-        call: impl FnOnce(&Open) -> Result<T, Failure>,
+        call: impl FnOnce(&Database) -> Result<T, Failure>,
     ) -> Result<T, Error> {
         let guard = self.opened()?;
         let open = guard.as_ref().ok_or(Error::Closed)?;

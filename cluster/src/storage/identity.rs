@@ -1,10 +1,10 @@
-//! Who this peer is, and whom it knows.
+//! The identity of this peer, and the incarnations of the others.
 //!
-//! The identity lives in the data directory. A peer whose data directory is recreated has forgotten what it voted and
-//! acknowledged, so it must not speak as the one that it was: it gets a new id, and is added again.
+//! The identity is stored in the data directory. A peer that loses the directory has forgotten its votes and acknowledged
+//! entries, so it gets a new id and joins as a new member.
 //!
-//! Ids of release 0.1 were made of the name alone. Therefore every message also carries the incarnation of the data
-//! directory, and each peer remembers, on disk, the first incarnation that it has met of every member.
+//! Release 0.1 derived ids from the name alone. Every message therefore also carries the incarnation of the data directory,
+//! and each peer stores the first incarnation that it sees of every member.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use pontoon_state::level;
 use serde::{Deserialize, Serialize};
 
-use super::disk::Owed;
-use super::replicated::{ClusterIds, Shared};
+use super::disk::PendingFile;
+use super::replicated::{AppliedState, ClusterIds};
 use super::writer::Writer;
 use crate::common::host::Host;
 use crate::protocol::codec::proto;
@@ -137,7 +137,7 @@ impl Identity {
         peers: &BTreeMap<String, String>,
         joins: bool,
         host: &dyn Host,
-    ) -> Result<(Self, Option<Owed>), Error> {
+    ) -> Result<(Self, Option<PendingFile>), Error> {
         check_name(name)?;
         fs::DirBuilder::new()
             .recursive(true)
@@ -174,9 +174,9 @@ impl Identity {
         identity.boot = if now > identity.boot { now } else { identity.boot + step };
         match identity.save(directory) {
             Ok(()) => Ok((identity, None)),
-            Err(Error::Store(error)) if is_known && error.is_for_want_of_room() => {
-                let owed = (directory.join(FILE), identity.encoded(directory)?);
-                Ok((identity, Some(owed)))
+            Err(Error::Store(error)) if is_known && error.is_disk_full() => {
+                let pending_file = (directory.join(FILE), identity.encoded(directory)?);
+                Ok((identity, Some(pending_file)))
             }
             Err(error) => Err(error),
         }
@@ -233,7 +233,7 @@ impl Identity {
 
 /// Why a message is not heard.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum Stranger {
+pub(crate) enum CallerError {
     #[error("the message does not identify its sender")]
     Nobody,
     #[error("the message is for another peer: two peers' addresses are mixed up")]
@@ -247,10 +247,10 @@ pub(crate) enum Stranger {
 }
 
 /// Which peers this one has met, and in which incarnation.
-pub(crate) struct Acquaintances {
+pub(crate) struct KnownPeers {
     id: u64,
     incarnation: u64,
-    shared: Arc<Shared>,
+    shared: Arc<AppliedState>,
     met: Mutex<BTreeMap<u64, u64>>,
     /// The level that each peer's release understands, by its last message.
     levels: Mutex<BTreeMap<u64, u32>>,
@@ -258,16 +258,16 @@ pub(crate) struct Acquaintances {
     writer: Writer,
 }
 
-const MET: &str = "met";
+const KNOWN_PEERS_KEY: &str = "met";
 
-impl Acquaintances {
+impl KnownPeers {
     pub(crate) fn open(
         identity: &Identity,
-        shared: Arc<Shared>,
+        shared: Arc<AppliedState>,
         backend: &dyn Backend,
         writer: Writer,
     ) -> Result<Self, Error> {
-        let stored = backend.meta(MET)?.unwrap_or_default();
+        let stored = backend.meta(KNOWN_PEERS_KEY)?.unwrap_or_default();
         let (pairs, _) = stored.as_chunks::<16>();
         let pair = |bytes: &[u8; 16]| {
             let number = u128::from_be_bytes(*bytes);
@@ -311,22 +311,22 @@ impl Acquaintances {
         &self,
         caller: Option<&proto::Caller>,
         from: Option<u64>,
-    ) -> Result<u64, Stranger> {
-        let caller = caller.ok_or(Stranger::Nobody)?;
+    ) -> Result<u64, CallerError> {
+        let caller = caller.ok_or(CallerError::Nobody)?;
         let theirs = ClusterIds { current: caller.cluster, former: caller.former_cluster };
         if self.shared.progress().cluster.exclude(theirs) {
-            return Err(Stranger::OtherCluster(caller.peer));
+            return Err(CallerError::OtherCluster(caller.peer));
         }
         if caller.target != self.id || from.is_some_and(|from| from != caller.peer) {
-            return Err(Stranger::WrongTarget);
+            return Err(CallerError::WrongTarget);
         }
         self.note_level(caller);
-        if let Some(known) = self.known(caller)? {
+        if let Some(known) = self.incarnation_of(caller)? {
             return Ok(known);
         }
         // One that is no member, as far as this peer knows: it may be far behind, and the new leader may be calling.
         // Whoever calls has the secret, and knows the id of this peer.
-        if !self.belongs(caller.peer) {
+        if !self.is_member(caller.peer) {
             return Ok(caller.peer);
         }
         // A disk that takes nothing must not stop this peer from reporting just that, or from forwarding writes. It cannot vote or
@@ -335,36 +335,36 @@ impl Acquaintances {
         tokio::select! {
             biased;
             true = async { trouble.wait_for(Option::is_some).await.is_ok() } => Ok(caller.peer),
-            met = self.meet(caller) => met,
+            met = self.register(caller) => met,
         }
     }
 
-    fn known(&self, caller: &proto::Caller) -> Result<Option<u64>, Stranger> {
+    fn incarnation_of(&self, caller: &proto::Caller) -> Result<Option<u64>, CallerError> {
         match self.met.lock().get(&caller.peer) {
             None => Ok(None),
             Some(incarnation) if *incarnation == caller.incarnation => Ok(Some(caller.peer)),
-            Some(_) => Err(Stranger::Replaced(caller.peer)),
+            Some(_) => Err(CallerError::Replaced(caller.peer)),
         }
     }
 
-    fn belongs(&self, peer: u64) -> bool {
+    fn is_member(&self, peer: u64) -> bool {
         let replicated = self.shared.read();
         peer != self.id && replicated.membership.membership().get_node(&peer).is_some()
     }
 
     /// Remembers a peer before its first message is heard.
-    async fn meet(&self, caller: &proto::Caller) -> Result<u64, Stranger> {
+    async fn register(&self, caller: &proto::Caller) -> Result<u64, CallerError> {
         let _one_at_a_time = self.meeting.lock().await;
-        if let Some(known) = self.known(caller)? {
+        if let Some(known) = self.incarnation_of(caller)? {
             return Ok(known);
         }
         let mut all = self.met.lock().clone();
         all.insert(caller.peer, caller.incarnation);
         let pair = |(id, incarnation): (&u64, &u64)| [id.to_be_bytes(), incarnation.to_be_bytes()];
         let value = all.iter().flat_map(pair).flatten().collect();
-        let step = Step::Meta { name: MET.to_owned(), value };
+        let step = Step::Meta { name: KNOWN_PEERS_KEY.to_owned(), value };
         let peer = caller.peer;
-        let failed = |error: io::Error| Stranger::Store { peer, reason: error.to_string() };
+        let failed = |error: io::Error| CallerError::Store { peer, reason: error.to_string() };
         self.writer.write(vec![step]).await.map_err(failed)?;
         *self.met.lock() = all;
         Ok(peer)
@@ -446,26 +446,30 @@ mod tests {
         let peer = Peer { name: "b".to_owned(), address: "b:7300".to_owned() };
         let members = Membership::new(vec![[2].into()], BTreeMap::from([(2, peer)])).unwrap();
         let membership = StoredMembership::new(None, members);
-        let shared = Arc::new(Shared::new(Replicated { membership, ..Default::default() }));
+        let shared = Arc::new(AppliedState::new(Replicated { membership, ..Default::default() }));
         let (identity, backend) = (Identity::new("a", 1), Arc::new(Full::for_writes(30)));
         let writer = Writer::start(Storage::of(backend.clone()), Arc::default());
-        let open = || Acquaintances::open(&identity, shared.clone(), &*backend, writer.clone());
+        let open = || KnownPeers::open(&identity, shared.clone(), &*backend, writer.clone());
         let caller =
             proto::Caller { peer: 2, incarnation: 7, target: identity.id, ..Default::default() };
 
-        let acquaintances = open().unwrap();
+        let known_peers = open().unwrap();
         for _ in 0..2 {
-            assert_eq!(acquaintances.check(Some(&caller), None).await.unwrap(), 2);
-            assert_eq!(backend.meta(MET).unwrap(), None, "it did not wait for the disk");
+            assert_eq!(known_peers.check(Some(&caller), None).await.unwrap(), 2);
+            assert_eq!(
+                backend.meta(KNOWN_PEERS_KEY).unwrap(),
+                None,
+                "it did not wait for the disk"
+            );
         }
         backend.make_room();
         writer.trouble().wait_for(Option::is_none).await.unwrap();
-        acquaintances.check(Some(&caller), None).await.unwrap();
+        known_peers.check(Some(&caller), None).await.unwrap();
 
         let replaced = proto::Caller { incarnation: 8, ..caller };
-        for acquaintances in [acquaintances, open().unwrap()] {
-            let checked = acquaintances.check(Some(&replaced), None).await;
-            assert!(matches!(checked, Err(Stranger::Replaced(2))), "{checked:?}");
+        for known_peers in [known_peers, open().unwrap()] {
+            let checked = known_peers.check(Some(&replaced), None).await;
+            assert!(matches!(checked, Err(CallerError::Replaced(2))), "{checked:?}");
         }
     }
 

@@ -1,7 +1,6 @@
-//! A copy of a database in memory, from which a peer reads while the disk of the original takes nothing.
+//! A copy of the database in memory, which a peer reads while its disk is full or read-only.
 //!
-//! sled writes whenever it opens a database. On a disk that is full or can only be read a peer could not even start, and
-//! would stop proxying because of that.
+//! sled writes whenever it opens a database. Without the copy, such a peer could not start, and so would not proxy.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -9,23 +8,23 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 /// Where memory is a file system; then where a disk of its own may be.
-const PLACES: [&str; 2] = ["/dev/shm", "/run"];
+const DIRECTORIES: [&str; 2] = ["/dev/shm", "/run"];
 const PIECE_BYTES: usize = 64 << 10;
 
 /// The folder of a copy, which goes with this.
-pub(super) struct StandIn {
+pub(super) struct MemoryCopy {
     pub(super) folder: PathBuf,
     /// The original, so that no other process opens it meanwhile.
     _locked: File,
 }
 
-impl Drop for StandIn {
+impl Drop for MemoryCopy {
     fn drop(&mut self) {
         self.remove();
     }
 }
 
-impl StandIn {
+impl MemoryCopy {
     /// Removes the files; what has them open still reads them.
     pub(super) fn remove(&self) {
         // What cannot be removed is gone with the next start of the machine.
@@ -36,9 +35,9 @@ impl StandIn {
     pub(super) fn new(folder: &Path, number: u64) -> io::Result<Self> {
         let locked = File::open(folder.join("db"))?;
         locked.try_lock().map_err(io::Error::from)?;
-        let places = PLACES.iter().map(PathBuf::from).chain([std::env::temp_dir()]);
+        let address_check = DIRECTORIES.iter().map(PathBuf::from).chain([std::env::temp_dir()]);
         let mut last = io::Error::from(io::ErrorKind::NotFound);
-        for place in places {
+        for place in address_check {
             let copy = place.join(format!("pontoon-{}-{number:x}", std::process::id()));
             match fs::DirBuilder::new().mode(0o700).create(&copy) {
                 Ok(()) => {

@@ -1,6 +1,6 @@
-//! Where a peer keeps its log, its vote and its state snapshot.
+//! Durable storage of a peer: its identity, Raft log, vote, state machine and snapshot.
 //!
-//! One trait with two forms: on disk ([`disk`]) and, for tests and the simulation, in memory.
+//! [`Backend`] has two implementations: on disk ([`disk`]) and, for tests and the simulation, in memory.
 
 pub(crate) mod disk;
 #[cfg(test)]
@@ -134,12 +134,12 @@ impl Error {
     }
 
     /// The disk did not take it, as when it is full: tried again, it may.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Self::File { .. } | Self::Database { .. })
     }
 
     /// There is no room, or the disk can only be read.
-    pub(crate) fn is_for_want_of_room(&self) -> bool {
+    pub(crate) fn is_disk_full(&self) -> bool {
         use std::io::ErrorKind::{FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
 
         let (Self::File { source, .. } | Self::Database { source: sled::Error::Io(source), .. }) =
@@ -151,7 +151,7 @@ impl Error {
     }
 
     /// With what led to it.
-    pub(crate) fn whole(&self) -> String {
+    pub(crate) fn with_sources(&self) -> String {
         match self {
             // The library shows an error of the system as programmers see it.
             Self::Database { source: sled::Error::Io(cause), .. } => format!("{self}: {cause}"),

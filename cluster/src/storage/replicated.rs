@@ -1,4 +1,4 @@
-//! What the applied entries have made, and how the rest of the peer reads it.
+//! The state that results from the applied entries, and read access to it for the rest of the peer.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -124,7 +124,7 @@ impl Progress {
 }
 
 /// What others read of the state machine.
-pub(crate) struct Shared {
+pub(crate) struct AppliedState {
     replicated: RwLock<Replicated>,
     records: ArcSwap<Records>,
     documents: ArcSwap<Documents>,
@@ -137,7 +137,7 @@ pub(crate) struct Shared {
     pub(crate) snapshot_sent: Mutex<Option<Instant>>,
 }
 
-impl Shared {
+impl AppliedState {
     pub(crate) fn new(replicated: Replicated) -> Self {
         Self {
             records: ArcSwap::from_pointee(replicated.state.records.clone()),

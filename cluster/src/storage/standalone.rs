@@ -1,4 +1,4 @@
-//! Makes the data of one survivor that of a cluster of one. Nothing runs meanwhile.
+//! Rewrites a stopped peer's data so that it is the only member of its cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use crate::protocol::types::{Membership, Peer, RaftEntry, Vote, log_id};
 
 /// What the data holds: the state after all entries of the log, also after those of which nobody knows any more whether they
 /// were acknowledged.
-pub(crate) struct Whole {
+pub(crate) struct ReplayedLog {
     pub(crate) replicated: Replicated,
     /// The newest entry that was known to be committed.
     pub(crate) committed: Revision,
     vote: Vote,
 }
 
-impl Whole {
+impl ReplayedLog {
     pub(crate) fn read(backend: &dyn Backend) -> Result<Self, Error> {
         let mut replicated = state_machine::load(backend)?.unwrap_or_default();
         let Stored { vote, committed, entries } = log::stored(backend)?;
@@ -57,7 +57,7 @@ impl Whole {
 
     /// Stores all of it as a state snapshot in which `id` is the only member, and empties the log. It can be repeated when it
     /// was interrupted.
-    pub(crate) fn make_alone(
+    pub(crate) fn make_standalone(
         mut self,
         backend: &Arc<dyn Backend>,
         id: u64,

@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::log;
-use super::replicated::{Replicated, Shared};
+use super::replicated::{AppliedState, Replicated};
 use super::running_hash::RunningHash;
-use super::writer::{RETRY, Storage};
+use super::writer::{DISK_RETRY_INTERVAL, Storage};
 use crate::common::host::Work;
 use crate::protocol::codec::{self, proto};
 use crate::protocol::snapshot_data::SnapshotData;
@@ -25,7 +25,7 @@ use crate::protocol::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, Ty
 use crate::storage::{self, Backend};
 
 /// Entries that are applied before readers and other tasks get a turn.
-const APPLIED_AT_ONCE: usize = 256;
+const APPLY_BATCH_ENTRIES: usize = 256;
 /// A snapshot is taken when the commands since the last one have this size.
 pub(crate) const UNSAVED_BYTES_MAX: u64 = 64 << 20;
 /// A snapshot transfer without progress for this long no longer defers the next snapshot.
@@ -34,7 +34,7 @@ const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Cloned as the builder of a snapshot.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
-    shared: Arc<Shared>,
+    shared: Arc<AppliedState>,
     storage: Storage,
     /// The newest index that is on this peer's disk.
     durable: watch::Receiver<u64>,
@@ -113,12 +113,12 @@ impl StateMachine {
     pub(crate) fn open(
         storage: Storage,
         durable: watch::Receiver<u64>,
-    ) -> Result<(Self, Arc<Shared>), storage::Error> {
+    ) -> Result<(Self, Arc<AppliedState>), storage::Error> {
         let replicated = load(storage.backend.as_ref())?;
         let saved =
             |it: &Replicated| Saved { meta: meta_of(it), records: it.state.records.clone() };
         let current = Arc::new(Mutex::new(replicated.as_ref().map(saved)));
-        let shared = Arc::new(Shared::new(replicated.unwrap_or_default()));
+        let shared = Arc::new(AppliedState::new(replicated.unwrap_or_default()));
         Ok((Self { shared: Arc::clone(&shared), storage, durable, current }, shared))
     }
 
@@ -138,9 +138,9 @@ impl StateMachine {
                 Ok::<(), storage::Error>(())
             };
             match self.storage.host.run(Work::Sync, save).await? {
-                Err(error) if error.may_pass() => {
+                Err(error) if error.is_transient() => {
                     if !std::mem::replace(&mut told, true) {
-                        let error = error.whole();
+                        let error = error.with_sources();
                         tracing::error!(
                             error,
                             "no disk space for a state snapshot: the log keeps growing"
@@ -149,7 +149,7 @@ impl StateMachine {
                 }
                 saved => return saved.map_err(io::Error::other),
             }
-            sleep(RETRY).await;
+            sleep(DISK_RETRY_INTERVAL).await;
         }
     }
 
@@ -200,7 +200,7 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let mut batches = entries.try_ready_chunks(APPLIED_AT_ONCE);
+        let mut batches = entries.try_ready_chunks(APPLY_BATCH_ENTRIES);
         while let Some(mut batch) = batches.try_next().await.map_err(|failed| failed.1)? {
             // openraft applies what other peers have on disk. A restarted peer must serve no less than it did before.
             while let Some(first) = batch.first().map(|(entry, _)| entry.log_id.index) {

@@ -12,7 +12,7 @@ use super::Backend;
 use super::disk::Disk;
 use super::log::LogStore;
 use super::memory::Memory;
-use super::standalone::Whole;
+use super::standalone::ReplayedLog;
 use super::state_machine::StateMachine;
 use super::writer::{Storage, Writer};
 use crate::common::secret::{self, Keyring};
@@ -80,7 +80,7 @@ async fn a_log_without_the_state_before_it_is_refused() {
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
     let opened =
         StateMachine::open(Storage::of(Arc::clone(&backend)), all_durable()).err().unwrap();
-    let recovered = Whole::read(backend.as_ref()).err().unwrap();
+    let recovered = ReplayedLog::read(backend.as_ref()).err().unwrap();
     for error in [opened, recovered] {
         assert!(error.to_string().starts_with("the state snapshot (it is missing"), "{error}");
     }

@@ -1,9 +1,8 @@
-//! How many batches the database was given, in a file beside it.
+//! The number of the last batch that the database has synced, in a separate file.
 //!
-//! sled takes a damaged place for the end of what was written, as after a power cut, and drops all that follows. But a peer
-//! that has forgotten what it acknowledged, or whom it voted for, can make a majority lose a write. So batches have
-//! numbers, and here stands the newest one that was on disk. This file itself is only synced at the start: what a power cut
-//! leaves of it may be older than the database, never newer.
+//! sled treats corruption as the end of its log, as after a power failure, and discards everything after it. A peer that
+//! forgets votes or acknowledged entries can make a majority lose a write, so a database behind this watermark is rejected.
+//! The file is synced only at startup: after a power failure it may be older than the database, but never newer.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -16,7 +15,7 @@ use super::{Error, file_error};
 pub(super) const FILE: &str = "written";
 const BYTES: usize = 12;
 
-pub(super) struct Witness {
+pub(super) struct Watermark {
     file: File,
     path: PathBuf,
 }
@@ -52,7 +51,7 @@ pub(super) fn ignoring_damage<T>(
     opened
 }
 
-impl Witness {
+impl Watermark {
     /// Compares what stands in the file at `path` with the newest batch that the database has; 0: it knows none, since it is new
     /// or of a release that did not count. `database` is where it lies.
     pub(super) fn compare(path: &Path, batches: u64, database: &Path) -> Result<(), Error> {
@@ -93,7 +92,7 @@ mod tests {
     fn a_database_that_has_less_than_it_had_is_damaged() {
         let directory = tempfile::tempdir().unwrap();
         let open =
-            |batches| Witness::open(directory.path().join("written"), batches, directory.path());
+            |batches| Watermark::open(directory.path().join("written"), batches, directory.path());
         open(0).unwrap().note(7).unwrap();
         assert!(matches!(open(6), Err(Error::Damaged { .. })));
         // More: the last one was on disk, and the peer died before it could say so.

@@ -19,10 +19,10 @@ const JOBS_MAX: usize = 1024;
 const BATCH_BYTES: usize = 16 << 20;
 const BATCH_STEPS: usize = 8192;
 /// Wait before a disk that took nothing is tried again.
-pub(crate) const RETRY: Duration = Duration::from_secs(1);
-/// A disk hangs if a batch takes this long, plus four typical syncs, plus a second for each [`HANG_BYTES`].
-const HANG: Duration = Duration::from_secs(3);
-const HANG_BYTES: usize = 2 << 20;
+pub(crate) const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A disk hangs if a batch takes this long, plus four typical syncs, plus a second for each [`STALL_BYTES`].
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+const STALL_BYTES: usize = 2 << 20;
 
 /// Why the disk takes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -182,8 +182,8 @@ impl Task {
                 Err(Error::Closed) => return Err(Error::Closed),
                 Err(error) => error,
             };
-            let whole = error.whole();
-            if !error.may_pass() {
+            let whole = error.with_sources();
+            if !error.is_transient() {
                 tracing::error!(
                     error = whole,
                     "cannot write to the store: this peer no longer receives updates"
@@ -198,7 +198,7 @@ impl Task {
                      disk space"
                 );
             }
-            sleep(RETRY).await;
+            sleep(DISK_RETRY_INTERVAL).await;
         }
     }
 
@@ -206,8 +206,9 @@ impl Task {
         let Storage { backend, host, counters } = &self.storage;
         let (start, backend) = (Instant::now(), Arc::clone(backend));
         let mut writing = std::pin::pin!(host.run(Work::Sync, move || backend.write(&steps)));
-        let limit =
-            HANG + 4 * self.timing.sync() + Duration::from_secs((bytes / HANG_BYTES) as u64);
+        let limit = STALL_TIMEOUT
+            + 4 * self.timing.sync()
+            + Duration::from_secs((bytes / STALL_BYTES) as u64);
         // In steps, so that a process that was suspended does not blame its disk.
         const STEPS: u32 = 8;
         let mut waited = 0;

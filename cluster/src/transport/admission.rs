@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::invitation::{Doorman, Invitation, Ticket, Visit};
+use super::invitation::{Invitation, JoinHandler, JoinRequest, Ticket};
 use super::tls::{self, PEER_NAME};
 use crate::common::secret::Secret;
 
@@ -75,22 +75,22 @@ pub enum AdmissionError {
 
 /// The peer's side.
 #[derive(Default)]
-pub(crate) struct Door {
+pub(crate) struct JoinEndpoint {
     pub(crate) secrets: Vec<Secret>,
-    pub(crate) doorman: OnceLock<Doorman>,
+    pub(crate) handler: OnceLock<JoinHandler>,
 }
 
-impl Door {
+impl JoinEndpoint {
     pub(super) async fn serve(
         &self,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
         from: IpAddr,
     ) -> io::Result<()> {
         let Request { ticket, request } = read(&mut stream, REQUEST_BYTES_MAX).await?;
-        let result = match (ticket.verify(&self.secrets), self.doorman.get()) {
+        let result = match (ticket.verify(&self.secrets), self.handler.get()) {
             (None, _) => Err("this cluster has not issued the token".to_owned()),
             (Some(_), None) => Err("the peer is still starting: try again".to_owned()),
-            (Some(terms), Some(doorman)) => doorman(Visit { terms, from, request }).await,
+            (Some(terms), Some(handler)) => handler(JoinRequest { terms, from, request }).await,
         };
         let response = match result {
             Ok(granted) => Response { granted, refusal: None },

@@ -20,7 +20,7 @@ use super::{CONNECTION_WINDOW, MESSAGE_BYTES_MAX, STREAM_WINDOW, paced};
 use crate::protocol::codec::proto;
 use crate::protocol::codec::proto::peers_client::PeersClient;
 use crate::protocol::types::Peer;
-use crate::storage::identity::{Acquaintances, Stranger};
+use crate::storage::identity::{CallerError, KnownPeers};
 
 /// TCP and TLS take two round trips, and a lost SYN one second more.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -43,7 +43,7 @@ pub(crate) enum Failure {
     #[error("the peer rejected the request: {}", .0.message())]
     Refused(Status),
     #[error(transparent)]
-    Stranger(#[from] Stranger),
+    Stranger(#[from] CallerError),
     #[error("request timed out")]
     Timeout,
     #[error("response without `{0}`")]
@@ -135,7 +135,7 @@ pub(crate) enum Purpose {
 /// Makes and keeps the ways to the other peers.
 pub(crate) struct Links {
     dialer: Arc<dyn Dialer>,
-    acquaintances: Arc<Acquaintances>,
+    known_peers: Arc<KnownPeers>,
     kept: Mutex<BTreeMap<(Purpose, u64), (String, Link)>>,
     /// The members, by the newest membership that this peer has seen.
     members: Mutex<BTreeMap<u64, Peer>>,
@@ -144,9 +144,9 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    pub(crate) fn new(dialer: Arc<dyn Dialer>, acquaintances: Arc<Acquaintances>) -> Self {
+    pub(crate) fn new(dialer: Arc<dyn Dialer>, known_peers: Arc<KnownPeers>) -> Self {
         let (kept, members, noted) = Default::default();
-        Self { dialer, acquaintances, kept, members, noted }
+        Self { dialer, known_peers, kept, members, noted }
     }
 
     /// A new way, with a connection of its own that is opened when it is first needed.
@@ -164,7 +164,7 @@ impl Links {
         let client = PeersClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        Link { client, target, acquaintances: Arc::clone(&self.acquaintances) }
+        Link { client, target, known_peers: Arc::clone(&self.known_peers) }
     }
 
     /// The way to whoever is at an address.
@@ -173,7 +173,7 @@ impl Links {
     }
 
     /// The way to a peer, opened once.
-    pub(crate) fn kept(&self, purpose: Purpose, target: u64, peer: &Peer) -> Link {
+    pub(crate) fn cached(&self, purpose: Purpose, target: u64, peer: &Peer) -> Link {
         let noted = self.noted.lock().get(&target).cloned();
         let noted = noted.filter(|(then, _)| *then == peer.address).map(|(_, address)| address);
         let address = noted.unwrap_or_else(|| peer.address.clone());
@@ -193,7 +193,7 @@ impl Links {
     /// The link to a member at its newest address; `known` is used if it has left.
     pub(crate) fn member(&self, purpose: Purpose, target: u64, known: &Peer) -> Link {
         let newest = self.members.lock().get(&target).cloned();
-        self.kept(purpose, target, newest.as_ref().unwrap_or(known))
+        self.cached(purpose, target, newest.as_ref().unwrap_or(known))
     }
 
     /// Records what the newest membership says of a member.
@@ -235,7 +235,7 @@ impl Links {
 pub(crate) struct Link {
     client: PeersClient<Channel>,
     target: u64,
-    acquaintances: Arc<Acquaintances>,
+    known_peers: Arc<KnownPeers>,
 }
 
 /// A call: say who calls, bound the wait, check who answers.
@@ -246,12 +246,12 @@ macro_rules! call {
             mut message: $request,
             timeout: Duration,
         ) -> Result<$response, Failure> {
-            message.caller = Some(self.acquaintances.caller(self.target));
+            message.caller = Some(self.known_peers.caller(self.target));
             let mut client = self.client.clone();
             let answer = tokio::time::timeout(timeout, client.$name(message)).await;
             let response =
                 answer.map_err(|_elapsed| Failure::Timeout)?.map(Response::into_inner)?;
-            self.acquaintances.check(response.caller.as_ref(), Some(self.target)).await?;
+            self.known_peers.check(response.caller.as_ref(), Some(self.target)).await?;
             Ok(response)
         }
     };
@@ -273,7 +273,7 @@ macro_rules! stream {
                 return requests.then(call).boxed();
             }
             let requests = requests.map(move |mut request| {
-                request.caller = Some(sender.acquaintances.caller(sender.target));
+                request.caller = Some(sender.known_peers.caller(sender.target));
                 request
             });
             let mut client = self.client.clone();
@@ -285,7 +285,7 @@ macro_rules! stream {
             let check = move |response: $response| {
                 let link = receiver.clone();
                 async move {
-                    link.acquaintances.check(response.caller.as_ref(), Some(link.target)).await?;
+                    link.known_peers.check(response.caller.as_ref(), Some(link.target)).await?;
                     Ok(response)
                 }
             };
@@ -326,7 +326,7 @@ impl Link {
 
     /// Whether the peer's release has the calls that came with [`level::STREAMS`].
     pub(crate) fn serves_streams(&self) -> bool {
-        self.acquaintances.level_of(self.target) >= level::STREAMS
+        self.known_peers.level_of(self.target) >= level::STREAMS
     }
 
     /// Passes on what a peer says of itself, which may not be known yet.

@@ -1,7 +1,7 @@
 //! Join tokens: what lets a machine without the secret ask a peer for it.
 //!
 //! A token names the cluster's certificate authority, so the newcomer talks to no impostor, and carries a proof that is derived from
-//! the secret, so any peer can verify it without having seen it before. How often it was used is for the [`Doorman`] to remember.
+//! the secret, so any peer can verify it without having seen it before. How often it was used is for the [`JoinHandler`] to remember.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ pub struct Invitation {
 pub struct MalformedToken;
 
 /// A machine with a valid token.
-pub struct Visit {
+pub struct JoinRequest {
     /// Those of its token.
     pub terms: Terms,
     /// Its address.
@@ -74,7 +74,8 @@ pub struct Visit {
 }
 
 /// Decides what a machine with a valid token gets, or why it gets nothing.
-pub type Doorman = Arc<dyn Fn(Visit) -> BoxFuture<'static, Result<Vec<u8>, String>> + Send + Sync>;
+pub type JoinHandler =
+    Arc<dyn Fn(JoinRequest) -> BoxFuture<'static, Result<Vec<u8>, String>> + Send + Sync>;
 
 fn proof(secret: &Secret, terms: &Terms) -> Result<[u8; 16], secret::Error> {
     secret.derive(&[b"join token", &terms.encode_to_vec()])

@@ -29,12 +29,12 @@ const ACKNOWLEDGE_BYTES: u64 = WINDOW_MIN / 4;
 /// The queueing delay that is tolerated, or the round trip of the idle link if that is longer.
 const DELAY_TARGET: Duration = Duration::from_millis(100);
 /// Requests that may wait for their response.
-const UNANSWERED_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 /// Longest wait for a receipt or a response.
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A fragment whose receipt is awaited.
-struct Awaited {
+struct InFlight {
     /// Bytes sent, up to its end.
     end: u64,
     at: Instant,
@@ -49,7 +49,7 @@ struct Window {
     size: u64,
     sent: u64,
     acknowledged: u64,
-    awaited: VecDeque<Awaited>,
+    awaited: VecDeque<InFlight>,
     /// The round trip without queueing.
     base: Duration,
 }
@@ -75,7 +75,7 @@ impl Window {
         let acknowledge = self.sent - asked >= ACKNOWLEDGE_BYTES;
         if acknowledge {
             let (in_flight, alone) = (self.sent - self.acknowledged, self.awaited.is_empty());
-            self.awaited.push_back(Awaited { end: self.sent, at: now, in_flight, alone });
+            self.awaited.push_back(InFlight { end: self.sent, at: now, in_flight, alone });
         }
         acknowledge
     }
@@ -120,7 +120,7 @@ impl Sender {
     async fn next_response(&mut self) -> Result<Option<Bytes>, Failure> {
         while self.requests.is_some() || self.unanswered > 0 {
             let has_room = self.window.has_room();
-            let takes_request = has_room && self.rest.is_none() && self.unanswered < UNANSWERED_MAX;
+            let takes_request = has_room && self.rest.is_none() && self.unanswered < IN_FLIGHT_MAX;
             let requests = self.requests.as_mut().filter(|_| takes_request);
             let next_request = async { Some(requests?.next().await) };
             tokio::select! {

@@ -1,4 +1,4 @@
-//! What comes to the peer port and is no peer: refused, counted, and said once.
+//! Counts and logs rejected connections to the peer port, with at most one line an hour for each source.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use crate::common::metrics::Counters;
 
 /// Somebody who goes on trying is named again after this time.
-const SILENCE: Duration = Duration::from_hours(1);
+const LOG_INTERVAL: Duration = Duration::from_hours(1);
 /// Most of whom it is remembered that they were named.
-const NAMED_MAX: usize = 256;
+const LOGGED_MAX: usize = 256;
 
 pub(crate) struct Refusals {
     counters: Arc<Counters>,
@@ -30,7 +30,7 @@ impl Refusals {
     /// Notes that `who` was refused.
     pub(crate) fn note(&self, who: &str, reason: &dyn Display) {
         self.counters.refused.fetch_add(1, Ordering::Relaxed);
-        if self.is_news(who, Instant::now()) {
+        if self.should_log(who, Instant::now()) {
             tracing::warn!(who, %reason, "connection rejected at the peer port; further attempts are only counted");
         }
     }
@@ -45,12 +45,12 @@ impl Refusals {
         }
     }
 
-    fn is_news(&self, who: &str, now: Instant) -> bool {
+    fn should_log(&self, who: &str, now: Instant) -> bool {
         let mut named = self.named.lock();
-        if named.get(who).is_some_and(|at| now < *at + SILENCE) {
+        if named.get(who).is_some_and(|at| now < *at + LOG_INTERVAL) {
             return false;
         }
-        if named.len() >= NAMED_MAX {
+        if named.len() >= LOGGED_MAX {
             named.clear();
         }
         named.insert(who.to_owned(), now);
@@ -67,9 +67,9 @@ mod tests {
         let counters = Arc::new(Counters::default());
         let refusals = Refusals::new(Arc::clone(&counters));
         let now = Instant::now();
-        assert!(refusals.is_news("a", now) && refusals.is_news("b", now));
-        assert!(!refusals.is_news("a", now));
-        assert!(refusals.is_news("a", now + SILENCE));
+        assert!(refusals.should_log("a", now) && refusals.should_log("b", now));
+        assert!(!refusals.should_log("a", now));
+        assert!(refusals.should_log("a", now + LOG_INTERVAL));
         refusals.note("a", &"no secret");
         refusals.note_broken("a", &io::Error::other(rustls::Error::DecryptError));
         refusals.note_broken("a", &io::ErrorKind::UnexpectedEof.into());

@@ -28,19 +28,19 @@ use super::tls::{PEER_NAME, Tls};
 /// Handshakes at one time, and those of one address. The oldest makes room for another: strangers who say nothing can
 /// neither keep peers away nor use up memory.
 const HANDSHAKES_MAX: usize = 64;
-const HANDSHAKES_EACH_MAX: usize = 8;
+const HANDSHAKES_PER_ADDRESS_MAX: usize = 8;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Wait after the system refused to accept: it is out of files, most likely.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A connection whose other end has shown that it knows the secret.
-struct Secured {
+struct PeerStream {
     stream: TlsStream<TcpStream>,
     who: String,
     refusals: Arc<Refusals>,
 }
 
-impl Secured {
+impl PeerStream {
     /// What was changed or repeated on its way does not open.
     fn noted<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if let Poll::Ready(Err(error)) = &result {
@@ -50,7 +50,7 @@ impl Secured {
     }
 }
 
-impl AsyncRead for Secured {
+impl AsyncRead for PeerStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -61,7 +61,7 @@ impl AsyncRead for Secured {
     }
 }
 
-impl AsyncWrite for Secured {
+impl AsyncWrite for PeerStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -83,7 +83,7 @@ impl AsyncWrite for Secured {
 fn make_room(handshakes: &mut VecDeque<(IpAddr, AbortHandle)>, from: IpAddr) {
     handshakes.retain(|(_, handshake)| !handshake.is_finished());
     let own = handshakes.iter().filter(|(address, _)| *address == from).count();
-    let place = if own >= HANDSHAKES_EACH_MAX {
+    let place = if own >= HANDSHAKES_PER_ADDRESS_MAX {
         handshakes.iter().position(|(address, _)| *address == from)
     } else {
         (handshakes.len() >= HANDSHAKES_MAX).then_some(0)
@@ -98,16 +98,16 @@ enum Caller {
     /// It has shown a certificate of the secret.
     Peer(TlsStream<TcpStream>),
     /// It has shown nothing, and may only present a join token.
-    Newcomer(TlsStream<TcpStream>),
+    Applicant(TlsStream<TcpStream>),
 }
 
-async fn shake_hands(stream: TcpStream, tls: &Tls) -> io::Result<Caller> {
+async fn handshake(stream: TcpStream, tls: &Tls) -> io::Result<Caller> {
     stream.set_nodelay(true)?;
     let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
     let joins =
         start.client_hello().alpn().is_some_and(|mut all| all.any(|it| it == admission::ALPN));
     Ok(if joins {
-        Caller::Newcomer(start.into_stream(Arc::clone(&tls.admission)).await?)
+        Caller::Applicant(start.into_stream(Arc::clone(&tls.admission)).await?)
     } else {
         Caller::Peer(start.into_stream(Arc::clone(&tls.server)).await?)
     })
@@ -132,7 +132,7 @@ async fn accept(
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection from a peer");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
@@ -141,11 +141,11 @@ async fn accept(
         let (tls, secured) = (tls.clone(), secured.clone());
         let (who, refusals) = (from.ip().to_string(), Arc::clone(&refusals));
         let handshake = running.spawn(async move {
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, shake_hands(stream, &tls)).await {
-                Ok(Ok(Caller::Newcomer(stream))) => {
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(stream, &tls)).await {
+                Ok(Ok(Caller::Applicant(stream))) => {
                     let served = admission::within(
                         admission::EXCHANGE_TIMEOUT,
-                        tls.door.serve(stream, from.ip()),
+                        tls.join_endpoint.serve(stream, from.ip()),
                     );
                     if let Err(error) = served.await {
                         refusals.note_broken(&who, &error);
@@ -153,7 +153,7 @@ async fn accept(
                 }
                 Ok(Ok(Caller::Peer(stream))) => {
                     // The server has stopped: there is nobody to tell.
-                    drop(secured.send(Box::new(Secured { stream, who, refusals })).await);
+                    drop(secured.send(Box::new(PeerStream { stream, who, refusals })).await);
                 }
                 Ok(Err(error)) => refusals.note_broken(&who, &error),
                 Err(_elapsed) => tracing::debug!("TLS handshake timed out at the peer port"),

@@ -14,7 +14,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, version::TLS13};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, TrustAnchor};
 
-use super::admission::{self, Door};
+use super::admission::{self, JoinEndpoint};
 use crate::common::secret::{self, Secret};
 
 /// The name in every peer's certificate: the secret is what counts, not the name.
@@ -47,7 +47,7 @@ pub(crate) struct Tls {
     pub(crate) client: Arc<ClientConfig>,
     /// For machines with a join token, which have no certificate yet.
     pub(crate) admission: Arc<ServerConfig>,
-    pub(crate) door: Arc<Door>,
+    pub(crate) join_endpoint: Arc<JoinEndpoint>,
 }
 
 fn authority(secret: &Secret) -> Result<(CertificateParams, KeyPair), Error> {
@@ -131,7 +131,8 @@ impl Tls {
             .with_no_client_auth()
             .with_single_cert(chain.clone(), key.clone_key())?;
         admission.alpn_protocols = vec![admission::ALPN.to_vec()];
-        let door = Arc::new(Door { secrets: secrets.to_vec(), ..Door::default() });
+        let join_endpoint =
+            Arc::new(JoinEndpoint { secrets: secrets.to_vec(), ..JoinEndpoint::default() });
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
@@ -142,7 +143,7 @@ impl Tls {
             server: Arc::new(server),
             client: Arc::new(client),
             admission: Arc::new(admission),
-            door,
+            join_endpoint,
         })
     }
 

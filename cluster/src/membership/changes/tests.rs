@@ -1,4 +1,4 @@
-//! What the leader does about wishes.
+//! How the leader validates membership changes.
 
 use super::*;
 
@@ -11,9 +11,9 @@ fn three(third: bool) -> Vec<Member> {
     vec![member(1, "a", true, true), member(2, "b", true, true), member(3, "c", true, third)]
 }
 
-fn reason(verdict: Verdict) -> String {
+fn reason(verdict: Decision) -> String {
     match verdict {
-        Verdict::Refuse(reason) | Verdict::Short(reason) => reason,
+        Decision::Refuse(reason) | Decision::Short(reason) => reason,
         other => panic!("{other:?}"),
     }
 }
@@ -22,40 +22,42 @@ fn reason(verdict: Verdict) -> String {
 fn what_would_lose_the_quorum_is_refused() {
     let remove = |name: &str| Change::Remove(name.to_owned());
     let voters = |ids: &[u64], keep| {
-        Verdict::Make(Step::Voters { ids: ids.iter().copied().collect(), keep })
+        Decision::Make(Step::Voters { ids: ids.iter().copied().collect(), keep })
     };
-    assert_eq!(judge(&remove("b"), &three(true), 1), voters(&[1, 3], false));
+    assert_eq!(validate(&remove("b"), &three(true), 1), voters(&[1, 3], false));
     assert_eq!(
-        judge(&remove("c"), &three(false), 1),
+        validate(&remove("c"), &three(false), 1),
         voters(&[1, 2], false),
         "the lost one may go"
     );
-    let refused = judge(&remove("b"), &three(false), 1);
-    assert!(matches!(refused, Verdict::Short(_)), "`c` may come back in a moment");
+    let refused = validate(&remove("b"), &three(false), 1);
+    assert!(matches!(refused, Decision::Short(_)), "`c` may come back in a moment");
     let refused = reason(refused);
     assert!(refused.contains("1 of 2") && refused.contains("`c`"), "{refused}");
-    let refused = reason(judge(&Change::Demote("b".into()), &three(false), 1));
+    let refused = reason(validate(&Change::Demote("b".into()), &three(false), 1));
     assert!(refused.contains("`c`"), "{refused}");
     let alone = [member(1, "a", true, true), member(2, "b", false, true)];
-    assert!(reason(judge(&remove("a"), &alone, 1)).contains("only voter"));
-    assert_eq!(judge(&remove("b"), &alone, 1), Verdict::Make(Step::Forget([2].into())));
-    assert!(reason(judge(&remove("x"), &alone, 1)).contains("`x`"));
+    assert!(reason(validate(&remove("a"), &alone, 1)).contains("only voter"));
+    assert_eq!(validate(&remove("b"), &alone, 1), Decision::Make(Step::Forget([2].into())));
+    assert!(reason(validate(&remove("x"), &alone, 1)).contains("`x`"));
 }
 
 #[test]
 fn the_leader_hands_over_before_it_goes() {
-    assert_eq!(judge(&Change::Remove("a".into()), &three(true), 1), Verdict::Yield);
-    assert_eq!(judge(&Change::Demote("a".into()), &three(true), 1), Verdict::Yield);
+    assert_eq!(validate(&Change::Remove("a".into()), &three(true), 1), Decision::Yield);
+    assert_eq!(validate(&Change::Demote("a".into()), &three(true), 1), Decision::Yield);
     assert_eq!(
-        judge(&Change::Transfer(Some("b".into())), &three(true), 1),
-        Verdict::Transfer(Some(2))
+        validate(&Change::Transfer(Some("b".into())), &three(true), 1),
+        Decision::Transfer(Some(2))
     );
-    assert_eq!(judge(&Change::Transfer(Some("a".into())), &three(true), 1), Verdict::Done);
-    assert!(reason(judge(&Change::Transfer(Some("c".into())), &three(false), 1)).contains("reach"));
+    assert_eq!(validate(&Change::Transfer(Some("a".into())), &three(true), 1), Decision::Done);
+    assert!(
+        reason(validate(&Change::Transfer(Some("c".into())), &three(false), 1)).contains("reach")
+    );
 }
 
-fn newcomer(id: u64, name: &str) -> Newcomer {
-    Newcomer {
+fn newcomer(id: u64, name: &str) -> Applicant {
+    Applicant {
         id,
         peer: member(id, name, false, true).peer,
         joins: true,
@@ -67,17 +69,20 @@ fn newcomer(id: u64, name: &str) -> Newcomer {
 
 #[test]
 fn removal_and_demotion_apply_to_a_peer_with_new_data() {
-    let retired = |retirement| Newcomer { retirement: Some(retirement), ..newcomer(9, "c") };
+    let retired = |retirement| Applicant { retirement: Some(retirement), ..newcomer(9, "c") };
     let mut members = vec![member(1, "a", true, true), member(2, "b", true, true)];
-    assert_eq!(admit(&retired(Retirement::Removed), &members, 2), Verdict::Stranger);
+    assert_eq!(admit(&retired(Retirement::Removed), &members, 2), Decision::Stranger);
     members.push(member(9, "c", false, true));
-    assert_eq!(admit(&retired(Retirement::Demoted), &members, 2), Verdict::Done);
-    assert_eq!(admit(&Newcomer { learner: true, ..newcomer(9, "c") }, &members, 2), Verdict::Done);
+    assert_eq!(admit(&retired(Retirement::Demoted), &members, 2), Decision::Done);
+    assert_eq!(
+        admit(&Applicant { learner: true, ..newcomer(9, "c") }, &members, 2),
+        Decision::Done
+    );
 
     // Its former self still votes, so the recorded decision was never carried out.
     members.push(member(3, "c", true, false));
     for retirement in [Retirement::Removed, Retirement::Demoted] {
-        let replaces = Verdict::Make(Step::Voters { ids: [1, 2, 9].into(), keep: false });
+        let replaces = Decision::Make(Step::Voters { ids: [1, 2, 9].into(), keep: false });
         assert_eq!(admit(&retired(retirement), &members, 2), replaces);
     }
 }
@@ -86,16 +91,16 @@ fn removal_and_demotion_apply_to_a_peer_with_new_data() {
 fn a_peer_with_new_data_takes_the_place_of_the_old_one_of_its_name() {
     let mut members = three(false);
     let comes = newcomer(9, "c");
-    assert_eq!(admit(&comes, &members, 2), Verdict::Make(Step::Set(9, comes.peer.clone())));
+    assert_eq!(admit(&comes, &members, 2), Decision::Make(Step::Set(9, comes.peer.clone())));
     members.push(Member { behind: None, ..member(9, "c", false, true) });
-    assert_eq!(admit(&comes, &members, 2), Verdict::Wait, "it has nothing yet");
+    assert_eq!(admit(&comes, &members, 2), Decision::Wait, "it has nothing yet");
     members[3].behind = Some(5);
-    let replaced = Verdict::Make(Step::Voters { ids: [1, 2, 9].into(), keep: false });
+    let replaced = Decision::Make(Step::Voters { ids: [1, 2, 9].into(), keep: false });
     assert_eq!(admit(&comes, &members, 2), replaced);
     // It was wiped once more before it voted: what is left of it goes first.
     let again = newcomer(10, "c");
     members[3].reachable = false;
-    assert_eq!(admit(&again, &members, 2), Verdict::Make(Step::Forget([9].into())));
+    assert_eq!(admit(&again, &members, 2), Decision::Make(Step::Forget([9].into())));
 }
 
 #[test]
@@ -103,7 +108,7 @@ fn a_predecessor_that_was_demoted_meanwhile_leaves_too() {
     let mut members = three(false);
     members[2].votes = false;
     members.push(member(9, "c", false, true));
-    assert_eq!(admit(&newcomer(9, "c"), &members, 2), Verdict::Make(Step::Forget([3].into())));
+    assert_eq!(admit(&newcomer(9, "c"), &members, 2), Decision::Make(Step::Forget([3].into())));
 }
 
 #[test]
@@ -118,12 +123,12 @@ fn a_name_that_is_taken_and_an_old_release_are_refused() {
 
 #[test]
 fn who_only_tells_an_address_is_neither_added_nor_promoted() {
-    let moved = Newcomer { joins: false, ..newcomer(3, "c") };
+    let moved = Applicant { joins: false, ..newcomer(3, "c") };
     let mut members = three(true);
-    assert_eq!(admit(&moved, &members, 2), Verdict::Done);
+    assert_eq!(admit(&moved, &members, 2), Decision::Done);
     members[2].peer.address = "old:1".to_owned();
     members[2].votes = false;
-    assert_eq!(admit(&moved, &members, 2), Verdict::Make(Step::Set(3, moved.peer.clone())));
-    let removed = Newcomer { joins: false, ..newcomer(9, "x") };
-    assert_eq!(admit(&removed, &members, 2), Verdict::Stranger);
+    assert_eq!(admit(&moved, &members, 2), Decision::Make(Step::Set(3, moved.peer.clone())));
+    let removed = Applicant { joins: false, ..newcomer(9, "x") };
+    assert_eq!(admit(&removed, &members, 2), Decision::Stranger);
 }

@@ -1,52 +1,57 @@
 //! The responding side of joining: checks another peer's announcement, and passes it to the leader.
 
-use super::{ARRIVE_TIMEOUT, Arrival};
-use crate::membership::changes::{Newcomer, Tried};
+use super::{ARRIVE_TIMEOUT, Joiner};
+use crate::membership::changes::{Applicant, ChangeOutcome};
 use crate::membership::retired::Retirement;
-use crate::protocol::codec::proto::arrive_response::Result as Answer;
+use crate::protocol::codec::proto::arrive_response::Result as ArriveResult;
 use crate::protocol::codec::{self, proto};
 use crate::protocol::types::Peer;
 use crate::storage::replicated::ClusterIds;
 
-impl Arrival {
+impl Joiner {
     /// Responds to a peer that announces its address, or asks to be added.
     pub(crate) async fn receive(&self, request: proto::ArriveRequest) -> proto::ArriveResponse {
-        let answer = |result: Answer, reason: String| proto::ArriveResponse {
+        let response = |result: ArriveResult, reason: String| proto::ArriveResponse {
             peer: Some(self.own_address()),
             result: result.into(),
             reason,
             initial: Vec::new(),
         };
         let Some(peer) = request.peer.clone() else {
-            return answer(Answer::Refused, "the request does not identify its sender".to_owned());
+            return response(
+                ArriveResult::Refused,
+                "the request does not identify its sender".to_owned(),
+            );
         };
         let theirs = ClusterIds { current: request.cluster, former: request.former_cluster };
         if self.shared.progress().cluster.exclude(theirs) {
-            return answer(Answer::OtherCluster, String::new());
+            return response(ArriveResult::OtherCluster, String::new());
         }
         if self.is_new() {
             self.contacts.note_name(&peer);
             let initial = self.founders();
-            return proto::ArriveResponse { initial, ..answer(Answer::New, String::new()) };
+            return proto::ArriveResponse { initial, ..response(ArriveResult::New, String::new()) };
         }
         if let Some((member, _)) = self.contacts.members().get(&peer.id) {
-            if let Some(reason) = self.places.misplaced(peer.id, member, &peer.address).await {
-                return answer(Answer::Refused, reason);
+            if let Some(reason) =
+                self.address_check.verify_address(peer.id, member, &peer.address).await
+            {
+                return response(ArriveResult::Refused, reason);
             }
             self.links.note(peer.id, member, &peer.address);
         }
         let leader = self.contacts.leader();
         if let Some(leader) = leader.filter(|leader| *leader != self.identity.id) {
             let link = self.contacts.link(leader).filter(|_| !request.forwarded);
-            let Some(link) = link else { return answer(Answer::Later, String::new()) };
+            let Some(link) = link else { return response(ArriveResult::Later, String::new()) };
             let request = proto::ArriveRequest { forwarded: true, ..request };
             return match link.forward(request, ARRIVE_TIMEOUT).await {
-                Ok(answer) => answer,
-                Err(error) if error.is_unimplemented() => answer(
-                    Answer::Refused,
+                Ok(response) => response,
+                Err(error) if error.is_unimplemented() => response(
+                    ArriveResult::Refused,
                     "the leader runs an older release: upgrade it".to_owned(),
                 ),
-                Err(_) => answer(Answer::Later, String::new()),
+                Err(_) => response(ArriveResult::Later, String::new()),
             };
         }
         // Raft takes all that a peer has committed for entries that the leader has, too, and would leave them there.
@@ -59,30 +64,34 @@ impl Arrival {
                  without them. Start that peer with an empty data directory",
                 peer.name
             );
-            return answer(Answer::Refused, reason);
+            return response(ArriveResult::Refused, reason);
         }
         match self.admit(peer, &request).await {
-            Tried::Done => answer(Answer::Member, String::new()),
-            Tried::Stepped => answer(Answer::Done, String::new()),
-            Tried::Stranger => answer(Answer::Stranger, String::new()),
-            Tried::Refused(reason) => answer(Answer::Refused, reason),
-            Tried::NotLeader | Tried::NoQuorum | Tried::Unknown => {
-                answer(Answer::Later, String::new())
+            ChangeOutcome::Done => response(ArriveResult::Member, String::new()),
+            ChangeOutcome::Stepped => response(ArriveResult::Done, String::new()),
+            ChangeOutcome::Stranger => response(ArriveResult::Stranger, String::new()),
+            ChangeOutcome::Refused(reason) => response(ArriveResult::Refused, reason),
+            ChangeOutcome::NotLeader | ChangeOutcome::NoQuorum | ChangeOutcome::Unknown => {
+                response(ArriveResult::Later, String::new())
             }
         }
     }
 
     /// Takes the next step of a peer's admission, if this peer leads.
-    async fn admit(&self, peer: proto::PeerAddress, request: &proto::ArriveRequest) -> Tried {
+    async fn admit(
+        &self,
+        peer: proto::PeerAddress,
+        request: &proto::ArriveRequest,
+    ) -> ChangeOutcome {
         let retired = &self.changes.retired;
         let is_overridden = retired.get(&peer.name).is_some_and(|retirement| match retirement {
             Retirement::Removed => request.overrides_removal,
             Retirement::Demoted => request.overrides_demotion,
         });
         if request.joins && is_overridden && retired.set(&peer.name, None).await.is_err() {
-            return Tried::NoQuorum;
+            return ChangeOutcome::NoQuorum;
         }
-        let newcomer = Newcomer {
+        let newcomer = Applicant {
             id: peer.id,
             retirement: retired.get(&peer.name),
             peer: Peer { name: peer.name, address: peer.address },

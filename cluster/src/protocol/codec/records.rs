@@ -31,7 +31,7 @@ fn run_to(run: &[Write]) -> Option<proto::RecordWrite> {
     let (first, rest) = run.split_first()?;
     let (expected, present) = expected_to(first.expected);
     let (shared_bytes, key_endings): (Vec<u8>, _) =
-        run.iter().zip(rest).map(|(before, write)| ending(&before.key, &write.key)).unzip();
+        run.iter().zip(rest).map(|(before, write)| split_prefix(&before.key, &write.key)).unzip();
     Some(proto::RecordWrite {
         kind: first.kind as u32,
         key: first.key.clone(),
@@ -45,14 +45,14 @@ fn run_to(run: &[Write]) -> Option<proto::RecordWrite> {
 }
 
 /// How many bytes `key` shares with the key before it, and its rest.
-fn ending(before: &str, key: &str) -> (u8, String) {
+fn split_prefix(before: &str, key: &str) -> (u8, String) {
     let equal = before.bytes().zip(key.bytes()).take_while(|(one, other)| one == other).count();
     let shared = key.floor_char_boundary(equal.min(u8::MAX.into()));
     (u8::try_from(shared).expect("it is limited above"), key.split_at(shared).1.to_owned())
 }
 
 /// Makes values, of which equal neighbors share their memory: a list of bans has one reason.
-fn sharing() -> impl FnMut(Bytes) -> Value {
+fn interner() -> impl FnMut(Bytes) -> Value {
     let mut last = Value::default();
     move |bytes| {
         if *last != *bytes {
@@ -63,7 +63,7 @@ fn sharing() -> impl FnMut(Bytes) -> Value {
 }
 
 pub(super) fn command_of(message: proto::WriteRecords) -> Result<Operation, Error> {
-    let (mut shared, mut writes) = (sharing(), Vec::new());
+    let (mut shared, mut writes) = (interner(), Vec::new());
     for run in message.writes {
         let mut write = Write {
             kind: Kind::from_number(run.kind).ok_or(Error::Newer)?,
@@ -117,7 +117,7 @@ pub(crate) fn batches(records: &Records) -> impl Iterator<Item = Vec<u8>> + Send
 /// The kind of a batch, and its records.
 pub(crate) fn batch_of(bytes: Bytes) -> Result<(Kind, Vec<(String, Record)>), Error> {
     let batch = proto::RecordBatch::decode(bytes)?;
-    let mut shared = sharing();
+    let mut shared = interner();
     let record = |proto::StoredRecord { key, value, revision, expires_ms }| {
         (key, Record { revision: Revision(revision), expires_ms, value: shared(value) })
     };

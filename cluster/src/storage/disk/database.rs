@@ -1,4 +1,4 @@
-//! Opening sled's database, and finding out whether it is whole.
+//! Opens sled's database, and detects whether it has lost batches.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::keys::{check, meta_key};
-use crate::storage::memory_copy::StandIn;
-use crate::storage::watermark::{self, Witness};
+use crate::storage::memory_copy::MemoryCopy;
+use crate::storage::watermark::{self, Watermark};
 use crate::storage::{Error, LOG_FOLDER, file_error};
 
 const SEGMENT_BYTES: usize = 8 << 20;
@@ -17,13 +17,13 @@ const CACHE_BYTES: u64 = 8 << 20;
 /// The number of the newest batch, among what is not of the log.
 pub(super) const BATCHES: &str = "batches";
 
-pub(super) struct Open {
+pub(super) struct Database {
     pub(super) database: sled::Db,
     pub(super) file: File,
     pub(super) batches: AtomicU64,
     /// None where only a copy is read.
-    pub(super) witness: Option<Witness>,
-    _stand_in: Option<StandIn>,
+    pub(super) witness: Option<Watermark>,
+    _stand_in: Option<MemoryCopy>,
 }
 
 /// Opens the database in `folder`, and says how many batches it has.
@@ -67,7 +67,7 @@ fn is_locked(folder: &Path) -> bool {
     }
 }
 
-impl Open {
+impl Database {
     pub(super) fn new(directory: &Path) -> Result<Self, Error> {
         let path = directory.join(LOG_FOLDER);
         let (database, batches) = open_database(&path)?;
@@ -81,7 +81,7 @@ impl Open {
             File::open(directory)?.sync_all()
         };
         sync().map_err(file_error("sync", &path))?;
-        let witness = Some(Witness::open(directory.join(watermark::FILE), batches, &path)?);
+        let witness = Some(Watermark::open(directory.join(watermark::FILE), batches, &path)?);
         let batches = AtomicU64::new(batches);
         Ok(Self { database, file, batches, witness, _stand_in: None })
     }
@@ -90,16 +90,16 @@ impl Open {
     pub(super) fn copy(directory: &Path) -> Result<Self, Error> {
         static COPIES: AtomicU64 = AtomicU64::new(0);
         let path = directory.join(LOG_FOLDER);
-        let stand_in = StandIn::new(&path, COPIES.fetch_add(1, Ordering::Relaxed));
-        let stand_in = stand_in.map_err(file_error("copy to memory", &path))?;
-        let (database, batches) = open_database(&stand_in.folder)?;
-        Witness::compare(&directory.join(watermark::FILE), batches, &path)?;
-        let file = stand_in.folder.join("db");
+        let memory_copy = MemoryCopy::new(&path, COPIES.fetch_add(1, Ordering::Relaxed));
+        let memory_copy = memory_copy.map_err(file_error("copy to memory", &path))?;
+        let (database, batches) = open_database(&memory_copy.folder)?;
+        Watermark::compare(&directory.join(watermark::FILE), batches, &path)?;
+        let file = memory_copy.folder.join("db");
         let file = File::open(&file).map_err(file_error("open", &file))?;
         // What is open stays readable, and a peer that is killed leaves nothing behind.
-        stand_in.remove();
+        memory_copy.remove();
         let batches = AtomicU64::new(batches);
-        Ok(Self { database, file, batches, witness: None, _stand_in: Some(stand_in) })
+        Ok(Self { database, file, batches, witness: None, _stand_in: Some(memory_copy) })
     }
 }
 

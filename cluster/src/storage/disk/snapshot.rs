@@ -12,7 +12,7 @@ use crate::storage::{Batches, Error, file_error, replace_file, replace_file_with
 
 const WHOLE: &[u8; 16] = b"pontoon state 1\n";
 const FRAMED: &[u8; 16] = b"pontoon state 2\n";
-const WHAT: &str = "the state snapshot";
+const DESCRIPTION: &str = "the state snapshot";
 
 pub(super) struct SnapshotFile {
     pub(super) path: PathBuf,
@@ -20,13 +20,15 @@ pub(super) struct SnapshotFile {
 }
 
 fn sealed_error(source: secret::Error) -> Error {
-    Error::Sealed { what: WHAT.to_owned(), source }
+    Error::Sealed { what: DESCRIPTION.to_owned(), source }
 }
 
 fn read_error(path: PathBuf, error: frames::Error) -> Error {
     match error {
         frames::Error::Read(source) => Error::File { action: "read", path, source },
-        frames::Error::Incomplete | frames::Error::Corrupt => Error::Corrupt { what: WHAT.into() },
+        frames::Error::Incomplete | frames::Error::Corrupt => {
+            Error::Corrupt { what: DESCRIPTION.into() }
+        }
         frames::Error::Sealed(source) => sealed_error(source),
     }
 }

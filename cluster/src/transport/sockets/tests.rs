@@ -1,4 +1,4 @@
-//! Who comes to the peer port with a certificate that does not hold.
+//! Connections to the peer port with invalid certificates.
 
 use std::sync::atomic::Ordering;
 

@@ -26,7 +26,7 @@ use crate::invalid_objects::{self, shown};
 const YOUNG: Duration = Duration::from_secs(1);
 /// How long a file is empty before that counts.
 pub(super) const EMPTY_SETTLE: Duration = Duration::from_secs(1);
-/// From this number of entries on that are in force anew, what is known is gone through for them.
+/// Once this many active entries have changed, the cached files are searched for equal ones to share.
 const SHARE_FROM: usize = 256;
 pub(super) const CERTIFICATES: &str = "tls/certificates/";
 
@@ -38,7 +38,7 @@ pub(super) struct Known {
     /// Keys that stand in more than one file.
     repeated: BTreeSet<Arc<str>>,
     digest: Option<(Entries, String)>,
-    /// What was in force when what is known shared it last.
+    /// What was active when what is known shared it last.
     in_force: Map<Arc<str>, Entry>,
     /// While this peer's files have not said everything since it started.
     stand_in: Option<StandIn>,
@@ -95,7 +95,7 @@ pub(super) struct Found {
     pub(super) problems: Vec<String>,
     /// A file may be in the middle of being written.
     pub(super) unsettled: bool,
-    /// A file has never been understood, and nothing is in force that could stand in for it: it may be what keeps somebody out,
+    /// A file has never been understood, and nothing is active that could stand in for it: it may be what keeps somebody out,
     /// and what the others say would let him in.
     pub(super) unknown: bool,
 }
@@ -181,9 +181,9 @@ impl Known {
         }
     }
 
-    /// This peer starts: what it cannot read stays as it is in force.
+    /// This peer starts: what it cannot read stays as it is active.
     pub(super) fn resume(&mut self, in_force: &Document) {
-        // What such a file said before is older than what is in force.
+        // What such a file said before is older than what is active.
         let unclear = self.files.iter().filter(|(_, file)| !file.problems.is_empty());
         for path in unclear.map(|(path, _)| path.clone()).collect::<Vec<_>>() {
             self.replace(&path, None);
@@ -191,7 +191,7 @@ impl Known {
         self.stand_in = (!in_force.entries.is_empty()).then(|| StandIn::new(in_force));
     }
 
-    /// All objects; what is in force stands in for what could not be read since this peer started.
+    /// All objects; what is active stands in for what could not be read since this peer started.
     fn complete(&mut self, partly: bool, problems: &mut Vec<String>) -> Entries {
         if let Some(stand_in) = &mut self.stand_in {
             let unread = self.files.values().flat_map(|file| file.unread.iter().cloned());
@@ -429,7 +429,7 @@ impl Known {
         }
     }
 
-    /// Puts what is in force in the place of what is equal; true if that was done. It takes a while, so some changes
+    /// Puts what is active in the place of what is equal; true if that was done. It takes a while, so some changes
     /// are waited for.
     pub(super) fn share(&mut self, in_force: &Map<Arc<str>, Entry>) -> bool {
         let known = |old: &Entry, new: &Entry| old.bytes.is_copy_of(&new.bytes);

@@ -1,4 +1,4 @@
-//! What is in force when this peer starts: it stands in for what the peer's own files cannot say.
+//! What is active when this peer starts: it stands in for what the peer's own files cannot say.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ impl StandIn {
         Self { in_force, said: Entries::new(), all: Entries::new() }
     }
 
-    /// What the files say, with what is in force in the place of what they cannot say; and how many objects that is.
+    /// What the files say, with what is active in the place of what they cannot say; and how many objects that is.
     /// `partly`: there are files that cannot be used at all. `unread`: those that objects name and that cannot be read.
     pub(super) fn complete(
         &mut self,

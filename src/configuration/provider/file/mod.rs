@@ -9,7 +9,7 @@
 //! counts, as there. Contents of certificate files are looked at again every 5 s, not only when the
 //! configuration file changes; while they are missing or do not fit, what names them stays as it was. A file that has
 //! become empty counts as empty after a second: whoever writes a file in its place empties it first, and may be read
-//! just then. A peer that starts in a cluster leaves in force what may stand in files that it cannot read.
+//! just then. A peer that starts in a cluster leaves active what may stand in files that it cannot read.
 
 mod credentials;
 pub(super) mod inline;
