@@ -84,10 +84,12 @@ impl RestorePolicy for Merge {
     fn admits(&self, kind: Kind, key: &str) -> bool {
         match kind {
             Kind::Certificates | Kind::Orders => !self.revoked_certificates.contains_key(key),
-            Kind::Chains | Kind::AiUsage | Kind::Bans => true,
-            Kind::AllowedNames | Kind::RequestedNames | Kind::AcmeOperations | Kind::Decisions => {
-                !self.is_descendant
-            }
+            Kind::Chains | Kind::AiUsage => true,
+            Kind::Bans
+            | Kind::AllowedNames
+            | Kind::RequestedNames
+            | Kind::AcmeOperations
+            | Kind::Decisions => !self.is_descendant,
             Kind::Purges | Kind::Logins => false,
         }
     }

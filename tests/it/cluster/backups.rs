@@ -39,11 +39,13 @@ async fn a_restore_keeps_revocations_and_lists_the_credentials_that_it_brings() 
     let mut peers = Peers::serving("").await;
     let (file, old) = (path(&peers, "backup"), create_token(&peers, "old").await);
     text(&peers.cli(0, &["ai", "key", "create", "leaked"]).await);
+    text(&peers.cli(0, &["ban", "add", "203.0.113.7"]).await);
     text(&peers.cli(1, &["cluster", "backup", &file]).await);
     let new = create_token(&peers, "new").await;
     text(&peers.cli(0, &["token", "revoke", "old"]).await);
     text(&peers.cli(0, &["ai", "key", "revoke", "leaked"]).await);
     text(&peers.cli(0, &["ban", "add", "203.0.113.9"]).await);
+    text(&peers.cli(0, &["ban", "remove", "203.0.113.7"]).await);
     peers.keep(0, "later").await;
 
     let preview = text(&peers.cli(0, &["cluster", "restore", &file, "--dry-run"]).await);
@@ -62,7 +64,8 @@ async fn a_restore_keeps_revocations_and_lists_the_credentials_that_it_brings() 
         assert_eq!(peers.proxied(0, "/later").await, 404);
         assert!(accepts(&peers, &new).await && !accepts(&peers, &old).await);
         assert!(!text(&peers.cli(0, &["ai", "key", "list"]).await).contains("leaked"));
-        assert!(text(&peers.cli(0, &["ban", "list"]).await).contains("203.0.113.9"));
+        let bans = text(&peers.cli(0, &["ban", "list"]).await);
+        assert!(bans.contains("203.0.113.9") && !bans.contains("203.0.113.7"), "{bans}");
     }
 
     peers.kill(&ALL).await;
@@ -81,6 +84,10 @@ async fn a_restore_keeps_revocations_and_lists_the_credentials_that_it_brings() 
         "{restored}"
     );
     assert!(accepts(&peers, &old).await && accepts(&peers, &own).await);
+    eventually("the backup's ban", || async {
+        text(&peers.cli(0, &["ban", "list"]).await).contains("203.0.113.7").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

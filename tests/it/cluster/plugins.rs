@@ -44,6 +44,34 @@ async fn a_large_plugin_is_downloaded_once_and_runs_on_all_peers() {
     assert_eq!(peers.proxied(2, "/p").await, 200);
 }
 
+#[tokio::test]
+async fn a_backup_brings_a_plugin_whose_source_is_gone() {
+    let wasm = answering(TELLS_OPTIONS);
+    let server = Recorder::serving(&wasm).await;
+    let plugin =
+        json!({"source": format!("http://{}/p.wasm", server.address), "hash": sha256(&wasm)});
+    let mut peers = Peers::start(&format!("experimental: {{plugins: {{p: {plugin}}}}}")).await;
+    put_document(&peers, &routes(&["p"], &json!({}))).await;
+    peers.wait_proxied(0, "/p").await;
+    let file = peers.folder.path().join("backup").display().to_string();
+    text(&peers.cli(0, &["cluster", "backup", &file]).await);
+
+    server.answer_with(GONE);
+    peers.kill(&ALL).await;
+    for peer in ALL {
+        std::fs::remove_dir_all(peers.home(peer).join("data")).unwrap();
+    }
+    peers.spawn(&ALL).await;
+    eventually("the cluster id", || async {
+        peers.status(0).await["id"].is_string().then_some(())
+    })
+    .await;
+    text(&peers.cli(0, &["cluster", "restore", &file]).await);
+    for peer in ALL {
+        peers.wait_proxied(peer, "/p").await;
+    }
+}
+
 /// A rule set of one rule, packed as a release is.
 fn release() -> Vec<u8> {
     let mut tar = tar::Builder::new(GzEncoder::new(Vec::new(), flate2::Compression::fast()));
