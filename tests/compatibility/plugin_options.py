@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 Schema = dict[str, Any]
-# Returns a file of the release.
+# Returns the file of the release whose path ends this way. Releases differ in the directories above a crate.
 Read = Callable[[str], str]
 
 URL, SECRET, CONDITION = "http://$ORIGIN", "0123456789abcdef" * 4, "Equals(`a`, `b`)"
@@ -108,7 +108,7 @@ SAMPLES: dict[str, list[object]] = {
     r"default_cache_control": ["max-age=60"],
     r"maxDistance": [0.1],
 }
-# The struct that a function of src/features/adapters reads, where that is not `Options`.
+# The struct that a function of the crate `adapters` reads, where that is not `Options`.
 STRUCTS = {
     "cloudflare_warp": "Warp",
     "cloudflare_only": "CloudflareOnly",
@@ -126,11 +126,11 @@ def schemas(read: Read) -> Iterator[tuple[list[str], Schema]]:
         section = reference.split(f"\n## plugin {names.split()[0]}\n")[1].split("\n## ")[0]
         yield names.split(), table_schema(section)
     modules: dict[tuple[str, str], list[str]] = {}
-    for module, file, function in re.findall(r'\("(\S+/\S+)", \w+, (\w+)::(\w+)\)', read("src/features/adapters/lib.rs")):
+    for module, file, function in re.findall(r'\("(\S+/\S+)", \w+, (\w+)::(\w+)\)', read("adapters/lib.rs")):
         modules.setdefault((file, function), []).append(module)
     for (file, function), names in modules.items():
-        source = read(f"src/features/adapters/{'crowdsec/options' if file == 'crowdsec' else file}.rs")
-        yield names, rust_schema(source + read("src/routing/middleware/rewrite_body.rs"), STRUCTS.get(function, "Options"))
+        source = read(f"adapters/{'crowdsec/options' if file == 'crowdsec' else file}.rs")
+        yield names, rust_schema(source + read("middleware/rewrite_body.rs"), STRUCTS.get(function, "Options"))
 
 
 def table_schema(section: str) -> Schema:
