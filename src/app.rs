@@ -29,15 +29,15 @@ use pontoon_base::cores::Cores;
 use pontoon_base::task::Group;
 use pontoon_compile::{Compiled, Settings};
 use pontoon_control as control;
-use pontoon_control::tls::acme::{Answers, Resolvers};
 use pontoon_control::documents::Store;
-use pontoon_control::plan::follow::{self, Follower};
 use pontoon_control::leadership::handover::Dependencies;
 use pontoon_control::leadership::leader::{self, Duty};
 use pontoon_control::membership::members::Members;
 use pontoon_control::monitoring::metrics::Numbers;
-use pontoon_control::tls::ocsp::Stapler;
+use pontoon_control::plan::follow::{self, Follower};
 use pontoon_control::providers::orphaned_documents::{self, Leftovers};
+use pontoon_control::tls::acme::{Answers, Resolvers};
+use pontoon_control::tls::ocsp::Stapler;
 use pontoon_control::tls::tickets;
 use pontoon_entrypoint::host_resolver::HostResolver;
 use pontoon_entrypoint::{self as entrypoint, Bound};
@@ -183,7 +183,7 @@ async fn serve(
     )
     .with_model_reader(settings.model_reader)
     .with_host_resolver(host_resolver(&startup, &tasks))
-    .with_proofs(has_tls_challenge(&startup).then(|| challenges.proofs.clone()));
+    .with_alpn_challenges(has_tls_challenge(&startup).then(|| challenges.proofs.clone()));
     let bound = bind(&startup, &shared)?;
     let addresses = addresses(&bound);
     let outputs = follow::Outputs { plan, shown, answers: Answers::new(challenges) };
@@ -343,7 +343,8 @@ fn start_providers(
         tasks.spawn(control::membership::cluster::report(cluster, view, ready, tasks.clone()));
     }
     if let Some(files) = files
-        && let Some(index) = providers.iter().position(|it| it.name() == control::providers::files::PROVIDER)
+        && let Some(index) =
+            providers.iter().position(|it| it.name() == control::providers::files::PROVIDER)
     {
         files.start(providers.remove(index), throttle, tasks);
     }
@@ -454,7 +455,7 @@ fn bind(startup: &Startup, shared: &entrypoint::Shared) -> Result<Vec<Bound>> {
     for (name, options) in &startup.entry_points {
         bound.push(entrypoint::bind(name, options, shared)?);
     }
-    entrypoint::tell_unused_sockets();
+    entrypoint::warn_unused_sockets();
     Ok(bound)
 }
 

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use pontoon_base::hex;
-use pontoon_http::accept_encoding::takes_gzip;
+use pontoon_http::accept_encoding::accepts_gzip;
 use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use sha2::{Digest as _, Sha256};
 
@@ -164,7 +164,7 @@ pub(super) fn file(name: &str, asked: &HeaderMap) -> Result<Response, ProxyError
     headers.insert(header::ETAG, tag.clone());
     if words(asked, &header::IF_NONE_MATCH).any(|one| one.as_bytes() == tag.as_bytes()) {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
-    } else if takes_gzip(asked) {
+    } else if accepts_gzip(asked) {
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         *response.body_mut() = Body::from(gzip.clone());
     } else {

@@ -13,7 +13,7 @@ use pontoon_control::monitoring::failing::{Culprit, Report as Failure, Reports};
 use pontoon_control::plan::servers::{DOCUMENT, Decision, decisions, key};
 use pontoon_http::Response;
 use pontoon_http::url::without_secrets;
-use pontoon_service::health::Checked;
+use pontoon_service::health::ProbeResult;
 use pontoon_service::{ServerStatus, State};
 use serde_json::{Value, json};
 
@@ -58,7 +58,7 @@ struct Shown {
     /// What this peer's health checks say, where the service is in use.
     healthy: Option<bool>,
     /// What its last probe found, where there was one.
-    check: Option<Checked>,
+    check: Option<ProbeResult>,
     /// Learned sessions that it has, where the service learns some.
     sessions: Option<usize>,
     decision: Option<Decision>,
@@ -252,7 +252,8 @@ impl Inner {
                 None => Unhealthy::new(),
             }
         };
-        let requests = control::monitoring::failing::everywhere(&self.parts.name, self.parts.store.cluster());
+        let requests =
+            control::monitoring::failing::everywhere(&self.parts.name, self.parts.store.cluster());
         let (failing, requests) = tokio::join!(checks, requests);
         let now = self.parts.readiness.view.load();
         let all = servers(&now.compiled.report, &self.decided(), head.query.get("service"));

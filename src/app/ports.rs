@@ -74,7 +74,7 @@ impl<'a> Ports<'a> {
             info!(entry_point = %name, "closing a port that is no longer requested");
             self.tasks.spawn(async move {
                 asked.serving.drain().await;
-                ports::note(&name, false);
+                ports::set_open(&name, false);
             });
         }
         let mut is_settled = self.asked.values().all(|asked| asked.unused_since.is_none());
@@ -82,12 +82,12 @@ impl<'a> Ports<'a> {
             if self.asked.contains_key(name) {
                 continue;
             }
-            let Some(options) = ports::options_of(name) else { continue };
+            let Some(options) = ports::options_for(name) else { continue };
             let bound = entrypoint::bind(name, &options, &self.shared);
             match bound.and_then(|bound| bound.serve(self.cores)) {
                 Ok(serving) => {
                     info!(entry_point = %name, "listening on a port requested by a gateway");
-                    ports::note(name, true);
+                    ports::set_open(name, true);
                     self.failed.remove(name);
                     self.asked.insert(name.clone(), Asked { serving, unused_since: None });
                 }

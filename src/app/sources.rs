@@ -90,7 +90,7 @@ fn add_kubernetes(startup: &Startup, providers: &mut Built) {
         entry_points: ports(startup),
         custom_resources: options.kubernetes_crd.clone(),
         given: Default::default(),
-        opened: pontoon_entrypoint::ports::get,
+        opened: pontoon_entrypoint::ports::check_available,
     });
     providers.add(gateway.as_ref().map(KubernetesProvider::new));
     let nginx = options.kubernetes_ingress_nginx.as_ref();

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Method, Version, header};
 use pontoon_http::h1::{
-    Decoder, Framing, Limits, Refusal, RequestHead, parse_request, parse_response,
+    Decoder, Framing, Limits, Rejection, RequestHead, parse_request, parse_response,
 };
 
 const LIMITS: Limits = Limits { head_bytes_max: 8192, headers_max: 120 };
@@ -43,7 +43,7 @@ pub fn http1_request(bytes: &[u8]) {
 
 type Request = Option<(RequestHead, BytesMut)>;
 
-fn request_in_pieces(bytes: &[u8], size: usize) -> Result<Request, Refusal> {
+fn request_in_pieces(bytes: &[u8], size: usize) -> Result<Request, Rejection> {
     let (mut input, mut scanned) = (BytesMut::new(), 0);
     let mut pieces = bytes.chunks(size);
     for piece in pieces.by_ref() {

@@ -202,7 +202,8 @@ impl<'a> Objects<'a> {
         {
             let handler: SharedHandler = service.clone();
             let chain = Chain::new(chain.iter().map(Link::shared).collect(), handler);
-            *service = Arc::new(service::Behind { handler: chain, service: service.clone() });
+            *service =
+                Arc::new(service::WithMiddlewares { handler: chain, service: service.clone() });
         }
         (result.map_err(abridged), needs)
     }

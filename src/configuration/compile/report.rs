@@ -72,13 +72,13 @@ impl Report {
     pub fn rule(&self, service: &str, server: &str, state: State) {
         let Streams { tcp, udp, .. } = &*self.streams;
         if let Some(built) = self.services.get(service).and_then(|found| found.built.as_ref()) {
-            built.rule(server, state);
+            built.set_server_state(server, state);
         }
         if let Some(built) = tcp.services.get(service).and_then(|found| found.built.as_ref()) {
-            built.rule(server, state);
+            built.set_server_state(server, state);
         }
         if let Some(built) = udp.service(service) {
-            built.rule(server, state);
+            built.set_server_state(server, state);
         }
     }
 

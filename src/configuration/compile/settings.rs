@@ -76,7 +76,7 @@ impl Settings {
         }
         let name = plan::near_name(name).map_or(name, |(name, _address)| name);
         self.entry_points.get(name).or_else(|| {
-            let options = ports::options_of(name);
+            let options = ports::options_for(name);
             let options = options.filter(|_| self.opens_ports && provider == GATEWAYS)?;
             Some(if options.is_udp() { &DATAGRAMS } else { &CONNECTIONS })
         })

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_http::{Closing, Drain};
+use pontoon_http::{AcceptDeadline, Drain};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -92,7 +92,7 @@ impl Places {
         }
         while let Some(batch) = told.batches.pop_front() {
             if let Some(batch) = batch.upgrade() {
-                batch.0.begin_hurried();
+                batch.0.begin_urgent();
                 break;
             }
         }
@@ -103,14 +103,18 @@ impl Places {
 pub(super) struct Intake {
     places: Arc<Places>,
     stop: CancellationToken,
-    closing: Closing,
+    closing: AcceptDeadline,
     current: Arc<Batch>,
     count: usize,
 }
 
 impl Intake {
     /// `stop` tells all of them to drain.
-    pub(super) fn new(places: Arc<Places>, stop: CancellationToken, closing: Closing) -> Self {
+    pub(super) fn new(
+        places: Arc<Places>,
+        stop: CancellationToken,
+        closing: AcceptDeadline,
+    ) -> Self {
         let current = Arc::new(Batch(Drain::with(&stop, &closing)));
         // Full, so that the first connection begins one that is listed.
         Self { count: places.batch, places, stop, closing, current }
@@ -138,7 +142,7 @@ mod tests {
     async fn the_oldest_go_first_and_make_room_for_who_waits() {
         let places = Arc::new(Places::new(32));
         let stop = CancellationToken::new();
-        let mut intake = Intake::new(places.clone(), stop.clone(), Closing::default());
+        let mut intake = Intake::new(places.clone(), stop.clone(), AcceptDeadline::default());
         let mut held = Vec::new();
         for _ in 0..32 {
             held.push((places.take().await.unwrap(), intake.next()));
@@ -164,7 +168,8 @@ mod tests {
     #[test]
     fn batches_without_connections_are_forgotten() {
         let places = Arc::new(Places::new(16));
-        let mut intake = Intake::new(places.clone(), CancellationToken::new(), Closing::default());
+        let mut intake =
+            Intake::new(places.clone(), CancellationToken::new(), AcceptDeadline::default());
         for _ in 0..1000 {
             drop(intake.next());
         }

@@ -16,8 +16,8 @@ use pontoon_base::core_local::Local;
 use pontoon_base::prefetch::Region;
 use pontoon_http::outcomes::Subject;
 use pontoon_http::{
-    Body, Connection, Exchange, Informational, Noted, ProxyError, Request, Response, TlsSession,
-    h1, has_failed, plain_text,
+    Body, CapturedFields, Connection, Exchange, Informational, ProxyError, Request, Response,
+    TlsSession, h1, has_failed, plain_text,
 };
 use pontoon_observe::Observer;
 use pontoon_observe::trace::{Incoming, Recorded};
@@ -85,7 +85,7 @@ impl Requests {
         connection.append_forwarded_for = entry.append_forwarded_for;
         if let Some(observer) = &entry.observer {
             let (size, headers) = (observer.wants_origin_size(), observer.wants_headers());
-            connection.noted = Noted { size, headers };
+            connection.noted = CapturedFields { size, headers };
         }
         connection.defers_forwarded = entry.tracer.is_none() && !connection.noted.headers;
         let local = ends.local.ip();

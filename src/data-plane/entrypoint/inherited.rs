@@ -32,7 +32,7 @@ pub(super) fn take(name: &str, kind: Type) -> io::Result<Option<Socket>> {
 }
 
 /// Says which of the sockets nobody took.
-pub fn tell_unused() {
+pub fn warn_unused() {
     let sockets = all().lock();
     for (name, _) in sockets.iter().filter(|(_, unused)| !unused.is_empty()) {
         warn!(

@@ -43,7 +43,7 @@ use tracing::warn;
 
 pub(crate) use address::{Address, AddressError, Protocol};
 
-pub use inherited::tell_unused as tell_unused_sockets;
+pub use inherited::warn_unused as warn_unused_sockets;
 
 pub use listen::{allow_absent_addresses, bind_tcp_and_udp};
 pub use options::Options;
@@ -52,7 +52,7 @@ use pontoon_base::cores::{self, Cores};
 use pontoon_base::task::Group;
 use pontoon_http::client_address::Proxies;
 use pontoon_http::networks::NetworkError;
-use pontoon_http::{Closing, h1, h2, h3};
+use pontoon_http::{AcceptDeadline, h1, h2, h3};
 use pontoon_observe::Observer;
 use pontoon_observe::trace::{Tracer, Traces};
 use pontoon_plan::{self as plan, Observed, Streams};
@@ -160,7 +160,7 @@ impl Shared {
     /// Authorities that look for a name by TLS-ALPN-01 get their answer here, but where `allowACMEByPass` leaves it to
     /// routers.
     #[must_use]
-    pub fn with_proofs(self, proofs: Option<Arc<Proofs>>) -> Self {
+    pub fn with_alpn_challenges(self, proofs: Option<Arc<Proofs>>) -> Self {
         Self { proofs, ..self }
     }
 
@@ -197,7 +197,7 @@ struct Entry {
     /// For what comes before HTTP: PROXY header, handshake.
     read_timeout: Duration,
     /// When it takes no more connections.
-    closing: Closing,
+    closing: AcceptDeadline,
     h1: Arc<h1::Settings>,
     h2: Arc<h2::Settings>,
     /// What HTTPS responses say of HTTP/3, where the entry point has it.
@@ -242,7 +242,7 @@ impl Entry {
                 .read_timeout
                 .positive()
                 .unwrap_or(FIRST_BYTES_TIMEOUT_MAX),
-            closing: Closing::default(),
+            closing: AcceptDeadline::default(),
             h1: Arc::new(h1_settings(options)),
             h2: Arc::new(h2_settings(options)),
             alt_svc: None,
@@ -589,7 +589,7 @@ pub struct Serving {
     parts: Vec<Part>,
     /// Those of QUIC.
     endpoints: Vec<Endpoint>,
-    closing: Closing,
+    closing: AcceptDeadline,
     accept_grace: Duration,
     drain_grace: Duration,
 }

@@ -14,7 +14,7 @@ use pontoon_base::core_local::Local;
 use pontoon_base::prefetch::Region;
 use pontoon_config::value::IngressMetadata;
 use pontoon_http::{
-    Body, BodyError, Exchange, Failure, FailureKind, Piece, Reason, Response, UntilEnd, boxed,
+    Body, BodyError, Exchange, Failure, FailureKind, Piece, Reason, Response, TunnelGuards, boxed,
 };
 use pontoon_observe::trace::{Recorded, Traces};
 use pontoon_observe::{Observer, Protocol, Summary, Tls, grpc_status, requests};
@@ -198,7 +198,7 @@ impl Observation {
         } else if self.recorded.is_none() {
             return response;
         }
-        if let Some(tunnel) = response.extensions_mut().remove::<UntilEnd>() {
+        if let Some(tunnel) = response.extensions_mut().remove::<TunnelGuards>() {
             self.streams();
             tunnel.keep(self);
             return response;

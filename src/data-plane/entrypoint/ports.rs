@@ -20,7 +20,7 @@ fn name_of(port: u16, udp: bool) -> String {
 }
 
 /// The options of the entry point of such a name; `None` for all other names.
-pub fn options_of(name: &str) -> Option<Options> {
+pub fn options_for(name: &str) -> Option<Options> {
     let address: Address = name.parse().ok()?;
     let is_port = *name == name_of(address.port, address.protocol == Protocol::Udp);
     let options = Options { address: name.to_owned(), ..Options::default() };
@@ -28,7 +28,7 @@ pub fn options_of(name: &str) -> Option<Options> {
 }
 
 /// The name of a port that this process has, or could open; or why it cannot.
-pub fn get(port: u16, udp: bool) -> Result<String, String> {
+pub fn check_available(port: u16, udp: bool) -> Result<String, String> {
     let name = name_of(port, udp);
     if open().contains(&name) {
         return Ok(name);
@@ -41,7 +41,7 @@ pub fn get(port: u16, udp: bool) -> Result<String, String> {
     tried.map(|()| name).map_err(|error| error.to_string())
 }
 
-pub fn note(name: &str, is_open: bool) {
+pub fn set_open(name: &str, is_open: bool) {
     if is_open {
         open().insert(name.to_owned());
     } else {
@@ -56,12 +56,12 @@ mod tests {
     #[test]
     fn an_entry_point_may_be_called_by_its_port() {
         for (name, udp) in [(":9300", false), (":53/udp", true)] {
-            assert_eq!(options_of(name).unwrap().is_udp(), udp, "{name}");
+            assert_eq!(options_for(name).unwrap().is_udp(), udp, "{name}");
         }
         for other in
             ["web", "", ":0", ":", ":70000", "127.0.0.1:80", ":80/tcp", ":080", "web@127.0.0.1"]
         {
-            assert!(options_of(other).is_none(), "{other}");
+            assert!(options_for(other).is_none(), "{other}");
         }
     }
 
@@ -70,11 +70,11 @@ mod tests {
         let other = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
         let port = other.local_addr().unwrap().port();
         let name = name_of(port, false);
-        assert!(get(port, false).is_err());
-        note(&name, true);
-        assert_eq!(get(port, false).as_ref(), Ok(&name), "it is ours");
-        note(&name, false);
+        assert!(check_available(port, false).is_err());
+        set_open(&name, true);
+        assert_eq!(check_available(port, false).as_ref(), Ok(&name), "it is ours");
+        set_open(&name, false);
         drop(other);
-        assert_eq!(get(port, false), Ok(name));
+        assert_eq!(check_available(port, false), Ok(name));
     }
 }

@@ -32,7 +32,7 @@ impl Policy {
 
 /// The two ends of a connection, as a header names them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ends {
+pub struct Addresses {
     pub source: SocketAddr,
     pub(crate) destination: SocketAddr,
 }
@@ -45,7 +45,7 @@ pub enum Parsed {
     /// No header: the client itself speaks.
     Absent,
     /// A header of `bytes`; without ends where the sender speaks for itself (`LOCAL`, `UNKNOWN`).
-    Header { bytes: usize, ends: Option<Ends> },
+    Header { bytes: usize, ends: Option<Addresses> },
     /// The beginning of a header that is none: the connection must be closed.
     Malformed,
 }
@@ -81,7 +81,7 @@ fn version_1(first: &[u8]) -> Parsed {
 }
 
 /// `TCP4 source destination source-port destination-port`
-fn version_1_ends(line: &str) -> Option<Ends> {
+fn version_1_ends(line: &str) -> Option<Addresses> {
     let mut words = line.split(' ');
     let family = words.next()?;
     let mut address = || -> Option<IpAddr> {
@@ -97,7 +97,7 @@ fn version_1_ends(line: &str) -> Option<Ends> {
         let word = words.next()?;
         word.bytes().all(|byte| byte.is_ascii_digit()).then(|| word.parse().ok())?
     };
-    let ends = Ends {
+    let ends = Addresses {
         source: SocketAddr::new(source, port()?),
         destination: SocketAddr::new(destination, port()?),
     };
@@ -133,7 +133,7 @@ fn version_2(first: &[u8]) -> Parsed {
 }
 
 /// Both addresses of `N` bytes, then both ports.
-fn version_2_ends<const N: usize>(addresses: &[u8]) -> Option<Ends>
+fn version_2_ends<const N: usize>(addresses: &[u8]) -> Option<Addresses>
 where
     IpAddr: From<[u8; N]>,
 {
@@ -141,7 +141,7 @@ where
     let (destination, rest) = rest.split_first_chunk::<N>()?;
     let (source_port, rest) = rest.split_first_chunk::<2>()?;
     let (destination_port, _) = rest.split_first_chunk::<2>()?;
-    Some(Ends {
+    Some(Addresses {
         source: SocketAddr::new((*source).into(), u16::from_be_bytes(*source_port)),
         destination: SocketAddr::new((*destination).into(), u16::from_be_bytes(*destination_port)),
     })
@@ -153,8 +153,8 @@ mod tests {
 
     use super::*;
 
-    fn ends(source: &str, destination: &str) -> Ends {
-        Ends { source: source.parse().unwrap(), destination: destination.parse().unwrap() }
+    fn ends(source: &str, destination: &str) -> Addresses {
+        Addresses { source: source.parse().unwrap(), destination: destination.parse().unwrap() }
     }
 
     fn v2(command: u8, family: u8, addresses: &[u8]) -> Vec<u8> {
@@ -165,7 +165,7 @@ mod tests {
         header
     }
 
-    fn v2_of(ends: Ends) -> Vec<u8> {
+    fn v2_of(ends: Addresses) -> Vec<u8> {
         let mut addresses = Vec::new();
         let family = match (ends.source.ip(), ends.destination.ip()) {
             (IpAddr::V4(source), IpAddr::V4(destination)) => {
@@ -275,7 +275,7 @@ mod tests {
             } else {
                 IpAddr::V6(address)
             };
-            let ends = Ends {
+            let ends = Addresses {
                 source: SocketAddr::new(narrow(source), ports[0]),
                 destination: SocketAddr::new(narrow(destination), ports[1]),
             };

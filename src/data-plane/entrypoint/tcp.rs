@@ -94,7 +94,7 @@ async fn begin(
     let opened = tokio::select! {
         biased;
         opened = opening(socket, ends, &entry, streams.as_deref()) => opened?,
-        () = drain.begun_for_the_silent() => None,
+        () = drain.first_request_expired() => None,
     };
     let Some(Opening { socket, first, speaks, ends }) = opened else { return Ok(None) };
     Ok(Some(match speaks {

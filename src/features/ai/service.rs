@@ -19,7 +19,7 @@ use ::http::Method;
 use pontoon_ai_formats::{Call, Cause, Failure, Format, ids};
 use pontoon_base::backoff::Backoff;
 use pontoon_base::wildcard;
-use pontoon_http::{Answering, Handler, Request, Response, pinned};
+use pontoon_http::{Handler, Request, Response, ResponseFuture, pinned};
 use pontoon_service::ai;
 use pontoon_service::ai::Fallback;
 use pontoon_service::{BuildError, Lookup, Service};
@@ -234,7 +234,7 @@ impl Ai {
     }
 
     async fn answer(self: &Arc<Self>, mut request: Request) -> Response {
-        request.exchange().record().ask(&self.name);
+        request.exchange().record().start_attempt(&self.name);
         let format = body::format(&request);
         if request.method() != Method::POST || format == Format::Custom {
             let response = Box::pin(self.other_endpoint(&mut request)).await;
@@ -260,7 +260,7 @@ impl Ai {
 }
 
 impl Handler for Shared {
-    fn handle<'s, 'f>(&'s self, request: Request) -> Answering<'f>
+    fn handle<'s, 'f>(&'s self, request: Request) -> ResponseFuture<'f>
     where
         's: 'f,
         Self: 'f,

@@ -258,7 +258,7 @@ impl Entry {
         let response = self
             .head
             .respond(asked, now, Some(size), || if is_get { self.body() } else { Body::Empty });
-        match ranges::wanted(asked, response.headers(), size)
+        match ranges::requested(asked, response.headers(), size)
             .filter(|_| is_get && response.status() == StatusCode::OK)
         {
             Some(ranges) => ranges::partial(response, &self.content, size, &ranges),

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body::Body as _;
 use pontoon_base::clock;
 use pontoon_http::content::Content;
-use pontoon_http::{Body, Edited, Exchange, Failure, ProxyError, Request, Response};
+use pontoon_http::{Body, EditedHeaders, Exchange, Failure, ProxyError, Request, Response};
 use pontoon_middleware::Next;
 use tokio::time::Instant;
 
@@ -59,7 +59,7 @@ pub(crate) struct Fetch {
 /// What a request has passed before the cache.
 struct Before {
     router: Option<Arc<str>>,
-    edited: Edited,
+    edited: EditedHeaders,
     sent: Instant,
 }
 
@@ -76,7 +76,7 @@ impl Fetch {
         let exchange = &self.asked.exchange;
         let before = Before {
             router: exchange.record().router.clone(),
-            edited: request.extensions_mut().get_or_insert_default::<Edited>().clone(),
+            edited: request.extensions_mut().get_or_insert_default::<EditedHeaders>().clone(),
             sent: Instant::now(),
         };
         let result = send(request).await;

@@ -11,9 +11,9 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 use http_body::Body as _;
 use pontoon_base::clock;
-use pontoon_peers::lag::Lag;
-use pontoon_http::{Body, Exchange, ProxyError, Request, Response, SilentInterim};
+use pontoon_http::{Body, Exchange, ProxyError, Request, Response, SuppressInterim};
 use pontoon_middleware::{Middleware, Next, because, status_response};
+use pontoon_peers::lag::Lag;
 use tokio::time::{Instant, timeout};
 
 use crate::directives::Directives;
@@ -365,7 +365,7 @@ impl Lookup<'_> {
         exchange.name_client(client.client());
         exchange.record().router.clone_from(&client.record().router);
         let mut asked = Asked { head: parts, exchange: Arc::new(exchange) };
-        asked.head.extensions.insert(SilentInterim);
+        asked.head.extensions.insert(SuppressInterim);
         drop(fetch::detach(
             Fetch { registration, key: self.key.clone(), asked, stored },
             self.next,

@@ -19,10 +19,10 @@ use async_trait::async_trait;
 use http::header::{ACCEPT, CACHE_CONTROL};
 use http::{HeaderValue, Method, StatusCode};
 use pontoon_base::cores::PerCore;
-use pontoon_peers::lag::Monitored;
-use pontoon_http::{ProxyError, Request, Response, UntilEnd};
+use pontoon_http::{ProxyError, Request, Response, TunnelGuards};
 use pontoon_middleware::claimed::claim;
 use pontoon_middleware::{BuildContext, Middleware, Next, Shared};
+use pontoon_peers::lag::Monitored;
 use subtle::ConstantTimeEq as _;
 
 use self::address::Addresses;
@@ -213,7 +213,7 @@ impl Oidc {
 
     /// Closes a WebSocket when its session ends.
     fn watch_tunnel(&self, response: &Response, ticket: &Ticket) {
-        let (Some(tunnel), Ok(node)) = (response.extensions().get::<UntilEnd>(), self.node())
+        let (Some(tunnel), Ok(node)) = (response.extensions().get::<TunnelGuards>(), self.node())
         else {
             return;
         };

@@ -4,7 +4,7 @@ use ::http::HeaderMap;
 use ::http::header::ACCEPT_ENCODING;
 
 /// Whether the client names gzip, and not only to refuse it with a weight of 0. `*` does not count.
-pub fn takes_gzip(headers: &HeaderMap) -> bool {
+pub fn accepts_gzip(headers: &HeaderMap) -> bool {
     items(headers).any(|(name, weight)| weight > 0.0 && name.eq_ignore_ascii_case("gzip"))
 }
 

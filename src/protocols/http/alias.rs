@@ -12,7 +12,7 @@ pub fn is_alias(name: &str) -> bool {
 }
 
 /// `name` in the spelling that stands for all of its aliases: small letters, digits and `-`.
-pub fn spelled_plainly(name: &str) -> String {
+pub fn normalize(name: &str) -> String {
     name.bytes().map(|byte| char::from(plain(byte))).collect()
 }
 
@@ -28,7 +28,7 @@ mod tests {
     fn all_but_letters_and_digits_is_one_character() {
         for alias in ["X-Auth-User", "x_auth-user", "x.auth.user", "x~auth~user", "x!auth|user"] {
             assert!(is_same("x-auth-user", alias), "{alias}");
-            assert_eq!(spelled_plainly(alias), "x-auth-user");
+            assert_eq!(normalize(alias), "x-auth-user");
             assert_eq!(is_alias(alias), alias != "X-Auth-User");
         }
         for other in ["xauthuser", "x-auth-users", "x-auth-use", "x--auth-user", "xxauth-user"] {

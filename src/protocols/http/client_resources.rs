@@ -10,11 +10,11 @@ const THINGS_MAX: usize = 8;
 
 /// Costs nothing for clients that have nothing.
 #[derive(Default)]
-pub struct Own(OnceLock<Box<Things>>);
+pub struct ClientResources(OnceLock<Box<Things>>);
 
 type Things = Mutex<Vec<Box<dyn Any + Send>>>;
 
-impl Own {
+impl ClientResources {
     /// From now on the client may have things of its own.
     pub fn begin(&self) {
         self.0.get_or_init(Box::default);
@@ -39,7 +39,7 @@ impl Own {
     }
 }
 
-impl std::fmt::Debug for Own {
+impl std::fmt::Debug for ClientResources {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Own").field("used", &self.is_used()).finish()
     }
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn things_are_found_by_kind_and_are_not_too_many() {
-        let own = Own::default();
+        let own = ClientResources::default();
         assert!(!own.is_used() && own.take(|_: &usize| true).is_none());
         own.put("a text");
         for number in 0..THINGS_MAX {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use ::http::HeaderValue;
 use rustls_pki_types::CertificateDer;
 
-use super::client_resources::Own;
+use super::client_resources::ClientResources;
 
 /// A client's connection.
 #[derive(Debug)]
@@ -24,9 +24,9 @@ pub struct Connection {
     /// No log and no trace reads the headers of its requests, so that forwarded ones may be deferred.
     pub defers_forwarded: bool,
     /// What is noted of requests to servers and of their responses.
-    pub noted: Noted,
+    pub noted: CapturedFields,
     /// Connections to servers that know this client by its connection.
-    pub own: Own,
+    pub own: ClientResources,
     /// The host and the port that its first request has named: the next ones nearly always name the same.
     host: Remembered,
     port: Remembered,
@@ -43,8 +43,8 @@ impl Connection {
             tls: tls.map(Box::new),
             append_forwarded_for: true,
             defers_forwarded: false,
-            noted: Noted::default(),
-            own: Own::default(),
+            noted: CapturedFields::default(),
+            own: ClientResources::default(),
             host: Remembered::default(),
             port: Remembered::default(),
         }
@@ -74,13 +74,13 @@ fn address_text(address: IpAddr) -> Option<HeaderValue> {
 
 /// What access log and metrics want to know of requests to servers and of their responses.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Noted {
+pub struct CapturedFields {
     /// How long the bodies of responses are.
     pub size: bool,
     pub headers: bool,
 }
 
-impl Noted {
+impl CapturedFields {
     pub fn any(self) -> bool {
         self.size || self.headers
     }

@@ -23,9 +23,9 @@ const HURRIED_DELIVERY_MAX: Duration = Duration::from_secs(1);
 
 /// When an entry point takes no more connections. Known once it is told to end; clones share it.
 #[derive(Clone, Default)]
-pub struct Closing(Arc<OnceLock<Instant>>);
+pub struct AcceptDeadline(Arc<OnceLock<Instant>>);
 
-impl Closing {
+impl AcceptDeadline {
     /// Set before connections are told to drain. The first time counts.
     pub fn set(&self, at: Instant) {
         self.0.get_or_init(|| at);
@@ -43,12 +43,12 @@ pub struct Drain {
 struct Terms {
     /// Others wait for the place.
     hurried: AtomicBool,
-    closing: Closing,
+    closing: AcceptDeadline,
 }
 
 impl Drain {
     /// Begins with `stop`, or before.
-    pub fn with(stop: &CancellationToken, closing: &Closing) -> Self {
+    pub fn with(stop: &CancellationToken, closing: &AcceptDeadline) -> Self {
         let terms = Terms { closing: closing.clone(), ..Terms::default() };
         Self { begun: stop.child_token(), terms: Arc::new(terms) }
     }
@@ -59,7 +59,7 @@ impl Drain {
     }
 
     /// Begins now, and has no time for clients that ask nothing.
-    pub fn begin_hurried(&self) {
+    pub fn begin_urgent(&self) {
         self.terms.hurried.store(true, Ordering::Relaxed);
         self.begun.cancel();
     }
@@ -103,7 +103,7 @@ impl Drain {
     }
 
     /// As [`Drain::begun`], for a client that has not said anything yet.
-    pub async fn begun_for_the_silent(&self) {
+    pub async fn first_request_expired(&self) {
         self.begun().await;
         let patience = self.patience_for_first();
         if !patience.is_zero() {
@@ -120,7 +120,7 @@ mod tests {
     fn who_has_asked_before_is_waited_for_until_the_port_closes() {
         let hour = Duration::from_hours(1);
         for (from_now, least) in [(Some(hour), hour / 2), (None, NEXT_REQUEST_MAX)] {
-            let closing = Closing::default();
+            let closing = AcceptDeadline::default();
             let drain = Drain::with(&CancellationToken::new(), &closing);
             if let Some(from_now) = from_now {
                 closing.set(Instant::now() + from_now);
@@ -128,7 +128,7 @@ mod tests {
             }
             let patience = drain.patience_for_next();
             assert!(patience >= least && patience <= hour, "{patience:?}");
-            drain.begin_hurried();
+            drain.begin_urgent();
             assert_eq!(drain.patience_for_next(), Duration::ZERO);
         }
     }

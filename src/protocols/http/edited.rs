@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 /// Among a request's extensions where somebody wants to know its headers as the last middleware left them. Copies of
 /// the request that are sent again tell the same one.
 #[derive(Debug, Clone, Default)]
-pub struct Edited(Arc<Mutex<Option<HeaderMap>>>);
+pub struct EditedHeaders(Arc<Mutex<Option<HeaderMap>>>);
 
-impl Edited {
+impl EditedHeaders {
     /// A middleware has edited `headers`.
     pub fn note(&self, headers: &HeaderMap) {
         *self.0.lock() = Some(headers.clone());

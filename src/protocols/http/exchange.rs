@@ -69,14 +69,14 @@ pub struct Record {
     /// `origin_…`; only where [`super::Noted`] says so.
     pub origin_headers: Option<Box<HeaderMap>>,
     /// Present where the service has seen another protocol than the client speaks.
-    pub translated: Option<Translated>,
+    pub translated: Option<GrpcWebResponse>,
     /// What middlewares tell those behind them, such as who calls. Unlike a request's extensions, all its copies share them.
     pub notes: ::http::Extensions,
 }
 
 /// What a service has answered to a call of gRPC-Web, which it saw as gRPC.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Translated {
+pub struct GrpcWebResponse {
     /// `grpc-status`
     pub status: Option<u16>,
     /// Of its body.
@@ -100,7 +100,7 @@ impl Record {
     }
 
     /// `service` is asked for an answer, whatever came of those before it.
-    pub fn ask(&mut self, service: &Arc<str>) {
+    pub fn start_attempt(&mut self, service: &Arc<str>) {
         self.asked = None;
         let before = self.service.replace(core_local::name(service));
         let status = std::mem::take(&mut self.origin_status);
@@ -192,10 +192,10 @@ mod tests {
         let (app, pages): (Arc<str>, Arc<str>) = ("app@file".into(), "pages@file".into());
         let mut record = Record::default();
         for status in [502, 500] {
-            record.ask(&app);
+            record.start_attempt(&app);
             record.origin_status = status;
         }
-        record.ask(&pages);
+        record.start_attempt(&pages);
         let kept: Vec<_> =
             record.answered.iter().map(|(name, status, _)| (name, *status)).collect();
         assert_eq!(kept, [(&app, 502), (&app, 500)]);

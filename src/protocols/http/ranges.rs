@@ -14,7 +14,7 @@ use crate::{Body, Response};
 const RANGES_MAX: usize = 16;
 
 /// What a GET request asks of a response with the headers `own`. `None`: all of it.
-pub fn wanted(asked: &HeaderMap, own: &HeaderMap, size: u64) -> Option<Vec<Range<u64>>> {
+pub fn requested(asked: &HeaderMap, own: &HeaderMap, size: u64) -> Option<Vec<Range<u64>>> {
     let header = asked.get(RANGE)?.to_str().ok()?;
     let is_current = asked.get(IF_RANGE).is_none_or(|validator| {
         !validator.as_bytes().starts_with(b"W/")

@@ -9,7 +9,7 @@ use ::http::uri::PathAndQuery;
 use ::http::{Extensions, HeaderMap, HeaderValue, Method, Uri, Version};
 use pontoon_base::prefetch::Region;
 
-use super::{Body, Edited, Exchange, OnUpgrade, Semicolons, fields, forwarded};
+use super::{Body, EditedHeaders, Exchange, OnUpgrade, Semicolons, fields, forwarded};
 
 /// A request on its way to a server. Middlewares change it in place. Its head is boxed where it is made: a request
 /// passes through a dozen futures.
@@ -150,7 +150,7 @@ impl Request {
     pub fn with_body(&self, body: Body) -> Self {
         let mut copy = Self { body, ..self.for_retry() };
         copy.parts.extensions.remove::<OnUpgrade>();
-        copy.parts.extensions.remove::<Edited>();
+        copy.parts.extensions.remove::<EditedHeaders>();
         copy
     }
 }
@@ -169,7 +169,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::{Connection, KeepForwardedFor, SilentInterim};
+    use crate::{Connection, KeepForwardedFor, SuppressInterim};
 
     /// Where `headers` had taken `X-Forwarded-For` away, mirrors and the second service of `failover` got the client's
     /// address all the same.
@@ -186,11 +186,11 @@ mod tests {
         request.extensions_mut().insert(KeepForwardedFor);
         assert!(kept(&request));
 
-        request.extensions_mut().insert(SilentInterim);
-        request.extensions_mut().insert(Edited::default());
+        request.extensions_mut().insert(SuppressInterim);
+        request.extensions_mut().insert(EditedHeaders::default());
         let copy = request.with_body(Body::Empty);
-        assert!(copy.extensions().get::<SilentInterim>().is_some());
-        assert!(copy.extensions().get::<Edited>().is_none());
-        assert!(request.for_retry().extensions().get::<Edited>().is_some());
+        assert!(copy.extensions().get::<SuppressInterim>().is_some());
+        assert!(copy.extensions().get::<EditedHeaders>().is_none());
+        assert!(request.for_retry().extensions().get::<EditedHeaders>().is_some());
     }
 }

@@ -15,7 +15,7 @@ use super::{
 const REFUSAL_TIME: time::Duration = time::Duration::from_secs(5);
 
 /// Sends requests on to another handler, with time limits of their own from now on. Those that switch protocols have none.
-pub struct Limited {
+pub struct TimeoutHandler {
     /// For the request to be here; `None` leaves the limit that is in force.
     pub read: Option<Duration>,
     /// For the response to be gone; without one by then it is 504. `None` leaves the limit that is in force.
@@ -30,7 +30,7 @@ fn deadline(now: Instant, timeout: Duration) -> Deadline {
 }
 
 #[async_trait]
-impl Handler for Limited {
+impl Handler for TimeoutHandler {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         if request.extensions().get::<OnUpgrade>().is_some() {
             return self.inner.handle(request).await;

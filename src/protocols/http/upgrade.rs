@@ -139,7 +139,7 @@ impl Future for OnUpgrade {
 
 /// In the extensions of a response that opens a tunnel: keeps values for as long as the tunnel lasts.
 #[derive(Clone, Default)]
-pub struct UntilEnd(Arc<Tunnel>);
+pub struct TunnelGuards(Arc<Tunnel>);
 
 #[derive(Default)]
 struct Tunnel {
@@ -147,7 +147,7 @@ struct Tunnel {
     close: Notify,
 }
 
-impl UntilEnd {
+impl TunnelGuards {
     /// `value` is dropped with the tunnel; at once where that has ended already.
     pub fn keep(self, value: impl Send + 'static) {
         self.0.kept.lock().push(Box::new(value));
@@ -167,7 +167,7 @@ impl UntilEnd {
 
 /// This response; `guard` is dropped with its body, or with the tunnel that it opens.
 pub fn guarded<G: Send + Unpin + 'static>(response: Response, guard: G) -> Response {
-    if let Some(tunnel) = response.extensions().get::<UntilEnd>().cloned() {
+    if let Some(tunnel) = response.extensions().get::<TunnelGuards>().cloned() {
         tunnel.keep(guard);
         return response;
     }

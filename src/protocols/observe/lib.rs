@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use ::http::{HeaderMap, HeaderValue, Method, Uri, Version};
 use pontoon_config::value::IngressMetadata;
-use pontoon_http::{Failure, Translated};
+use pontoon_http::{Failure, GrpcWebResponse};
 
 pub use access_log::{is_access_log_format, subject_and_issuer};
 
@@ -107,7 +107,7 @@ pub struct Summary<'a> {
     /// Of the server's response. Only where the observer wants headers.
     pub origin_headers: Option<&'a HeaderMap>,
     /// What the service has answered where it has seen gRPC and the client speaks gRPC-Web.
-    pub translated: Option<Translated>,
+    pub translated: Option<GrpcWebResponse>,
     pub method: &'a Method,
     /// The request target as it came, before any clean-up.
     pub uri: Option<&'a Uri>,

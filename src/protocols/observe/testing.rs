@@ -8,7 +8,7 @@ use ::http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
 use async_trait::async_trait;
 use bytes::Bytes;
 use pontoon_config::value::ClientTls;
-use pontoon_http::Translated;
+use pontoon_http::GrpcWebResponse;
 
 use super::{Outlet, Protocol, Reply, Summary, Tls};
 
@@ -42,7 +42,7 @@ pub(super) struct Sample {
     /// Where it is not the client's.
     pub(super) origin_status: Option<u16>,
     pub(super) origin_bytes: Option<u64>,
-    pub(super) translated: Option<Translated>,
+    pub(super) translated: Option<GrpcWebResponse>,
     pub(super) method: Method,
     pub(super) uri: Uri,
     pub(super) forwarded_client: Option<IpAddr>,

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::io_timeout::Limited;
+use super::io_timeout::TimeoutStream;
 use super::lookup::{Lookup, LookupError};
 use super::tls::Configs;
 use super::tls_records::Records;
@@ -71,7 +71,7 @@ pub enum Stream {
     Tls(Box<TlsStream<Records>>),
     Unix(UnixStream),
     /// One of them, which may not be silent for ever.
-    Limited(Box<Limited>),
+    Limited(Box<TimeoutStream>),
 }
 
 /// What to speak over a new connection.

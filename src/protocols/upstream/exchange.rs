@@ -18,16 +18,16 @@ use http_body::Body as _;
 use pontoon_base::core_local;
 use pontoon_http::{
     Body, Connection as Client, Informational, KeepForwardedFor, OnUpgrade, ProxyError, Record,
-    Response, SilentInterim, UntilEnd, Upgraded,
+    Response, SuppressInterim, TunnelGuards, Upgraded,
 };
 use pontoon_observe::trace::{Context, Kind, RequestHead, Span};
 use tokio::time::Instant;
 
 use super::connector::Scheme;
 use super::hedged_connect::Dial;
-use super::outgoing::{Made, Outgoing, Over};
+use super::outgoing::{ConnectionChoice, Established, Outgoing};
 use super::pinned::{self, Home};
-use super::pool::{Lease, Pool, Want};
+use super::pool::{Lease, Pool, Requirement};
 use super::{BuildError, Transport, empty_body, gzip, h1, h2, headers, tunnel};
 
 /// Connections that a request tries before it gives up, where the ones before had not taken it.
@@ -37,7 +37,7 @@ const SOCKET_PATH_MAX: usize = 107;
 
 /// How a request is sent.
 #[derive(Clone, Copy)]
-pub(super) struct Way<'a> {
+pub(super) struct SendOptions<'a> {
     /// The request asks for another protocol.
     pub(super) leaves_http: bool,
     /// Takes interim responses.
@@ -51,7 +51,7 @@ pub(super) struct Way<'a> {
     pub(super) dials: bool,
 }
 
-impl<'a> Way<'a> {
+impl<'a> SendOptions<'a> {
     /// Of a request of our own, for a client or not.
     pub(super) fn of(client: Option<&'a Arc<Client>>) -> Self {
         let started = Instant::now();
@@ -83,7 +83,7 @@ pub struct Server {
 }
 
 /// A response before it is looked at.
-pub(super) struct Answer {
+pub(super) struct RawResponse {
     pub(super) response: Response,
     /// Present where the connection has left HTTP.
     pub(super) upgraded: Option<Upgraded>,
@@ -178,8 +178,8 @@ impl Server {
 
     /// This server, asked over a new connection each time: only so it shows whether it takes any.
     #[must_use]
-    pub fn apart(&self) -> Self {
-        Self { pool: Arc::new(self.pool.apart()), ..self.clone() }
+    pub fn unpooled(&self) -> Self {
+        Self { pool: Arc::new(self.pool.unpooled()), ..self.clone() }
     }
 
     /// As configured.
@@ -209,11 +209,15 @@ impl Server {
     /// sent again, to another server too.
     ///
     /// A switch of protocols goes on by itself once the client has got the response.
-    pub async fn send(&self, outgoing: &mut Outgoing, over: Over) -> Result<Response, ProxyError> {
+    pub async fn send(
+        &self,
+        outgoing: &mut Outgoing,
+        over: ConnectionChoice,
+    ) -> Result<Response, ProxyError> {
         {
             let exchange = outgoing.request.exchange();
             let mut record = exchange.record();
-            self.note_asked(&mut record, outgoing.started);
+            self.record_attempt(&mut record, outgoing.started);
             // With what middlewares have made of them.
             if exchange.connection.noted.headers && !outgoing.is_prepared {
                 record.note_request(outgoing.request.headers());
@@ -224,24 +228,24 @@ impl Server {
         result
     }
 
-    pub(super) fn note_asked(&self, record: &mut Record, at: Instant) {
+    pub(super) fn record_attempt(&self, record: &mut Record, at: Instant) {
         record.server_url = Some(core_local::name(&self.url));
         record.server_address = Some(core_local::name(&self.address));
         record.asked = Some(at);
     }
 
     /// A connection for a request that has none at hand.
-    pub fn connect(&self, outgoing: &Outgoing) -> Dial<'_, Made, ProxyError> {
+    pub fn connect(&self, outgoing: &Outgoing) -> Dial<'_, Established, ProxyError> {
         let leaves_http = outgoing.upgrade.is_some();
         let client = Some(&outgoing.request.exchange().connection);
         let (want, _) = self.needs(outgoing.request.headers(), leaves_http, client);
         self.dial(want)
     }
 
-    fn dial(&self, want: Want) -> Dial<'_, Made, ProxyError> {
+    fn dial(&self, want: Requirement) -> Dial<'_, Established, ProxyError> {
         Box::pin(async move {
             let leased = self.pool.lease(want).await;
-            leased.map(Made).map_err(|error| error.into_proxy_error(&self.address))
+            leased.map(Established).map_err(|error| error.into_proxy_error(&self.address))
         })
     }
 
@@ -277,7 +281,11 @@ impl Server {
         self.retarget(parts)
     }
 
-    async fn forward(&self, outgoing: &mut Outgoing, over: Over) -> Result<Response, ProxyError> {
+    async fn forward(
+        &self,
+        outgoing: &mut Outgoing,
+        over: ConnectionChoice,
+    ) -> Result<Response, ProxyError> {
         // First, so that no other variable is held across this wait.
         if let (parts, body, _) = outgoing.request.parts_mut()
             && empty_body::is_possible(&parts.method, body)
@@ -293,19 +301,20 @@ impl Server {
         let (client, started) = (Some(&exchange.connection), *started);
         let leaves_http = upgrade.is_some();
         let (lease, dials) = match over {
-            Over::Any => (None, true),
-            Over::Made(Made(lease)) => (Some(lease), false),
-            Over::Ready if parts.extensions.get::<Context>().is_none() => (None, false),
+            ConnectionChoice::Any => (None, true),
+            ConnectionChoice::Established(Established(lease)) => (Some(lease), false),
+            ConnectionChoice::Ready if parts.extensions.get::<Context>().is_none() => (None, false),
             // There is no try to record where there is no connection.
-            Over::Ready => {
+            ConnectionChoice::Ready => {
                 let (want, owner) = self.needs(&parts.headers, leaves_http, client);
                 let lease = self.at_hand(want, owner, started);
                 (Some(lease.ok_or_else(|| self.unconnected(String::new()))?), false)
             }
         };
-        let silent = parts.extensions.get::<SilentInterim>().is_some();
+        let silent = parts.extensions.get::<SuppressInterim>().is_some();
         let informational = exchange.informational.as_ref().filter(|_| !silent);
-        let way = Way { leaves_http, informational, started, client, defers_forwarded, dials };
+        let way =
+            SendOptions { leaves_http, informational, started, client, defers_forwarded, dials };
         let span = self.span(parts);
         if is_first {
             *unpacks = gzip::ask(&parts.method, &mut parts.headers);
@@ -313,7 +322,7 @@ impl Server {
         let answer = self.round_trip(parts, body, way, lease).await;
         if let Some(mut span) = span {
             match &answer {
-                Ok(Answer { response, .. }) => {
+                Ok(RawResponse { response, .. }) => {
                     span.response(response.status(), response.version(), Some(response.headers()));
                 }
                 Err(error) => span.response(error.status(), Version::HTTP_11, None),
@@ -332,7 +341,7 @@ impl Server {
                     .to_owned(),
             )
         })?;
-        let until_end = UntilEnd::default();
+        let until_end = TunnelGuards::default();
         response.extensions_mut().insert(until_end.clone());
         super::spawn(async move {
             tokio::select! {
@@ -347,13 +356,13 @@ impl Server {
     fn span(&self, parts: &mut Parts) -> Option<Box<Span>> {
         let context = parts.extensions.get::<Context>()?.clone();
         let head = RequestHead { method: &parts.method, uri: &parts.uri, headers: &parts.headers };
-        let span = self.asked("ReverseProxy", &context, head);
+        let span = self.client_span("ReverseProxy", &context, head);
         span.context().write(&mut parts.headers);
         Some(Box::new(span))
     }
 
     /// A span of a request to this server.
-    pub fn asked(&self, name: &str, context: &Context, head: RequestHead<'_>) -> Span {
+    pub fn client_span(&self, name: &str, context: &Context, head: RequestHead<'_>) -> Span {
         let scheme = match self.scheme {
             Scheme::Https => "https",
             Scheme::Http | Scheme::H2c => "http",
@@ -393,16 +402,21 @@ impl Server {
         headers: &HeaderMap,
         leaves_http: bool,
         client: Option<&'a Arc<Client>>,
-    ) -> (Want, Option<&'a Arc<Client>>) {
+    ) -> (Requirement, Option<&'a Arc<Client>>) {
         let signs_in = client.is_some() && pinned::signs_in(headers);
         let owner = client.filter(|client| signs_in || client.own.is_used());
         // Over HTTP/2 nobody signs in by connection; some servers speak nothing else.
         let needs_http1 = leaves_http || (signs_in && self.scheme != Scheme::H2c);
-        (if needs_http1 { Want::Http1 } else { Want::Any }, owner)
+        (if needs_http1 { Requirement::Http1 } else { Requirement::Any }, owner)
     }
 
     /// A connection that is there already.
-    fn at_hand(&self, want: Want, owner: Option<&Arc<Client>>, now: Instant) -> Option<Lease> {
+    fn at_hand(
+        &self,
+        want: Requirement,
+        owner: Option<&Arc<Client>>,
+        now: Instant,
+    ) -> Option<Lease> {
         let own = owner.and_then(|client| pinned::take(client, &self.pool));
         own.or_else(|| self.pool.ready(want, now))
     }
@@ -417,17 +431,18 @@ impl Server {
         &self,
         parts: &mut Parts,
         body: &mut Body,
-        way: Way<'_>,
+        way: SendOptions<'_>,
         mut leased: Option<Lease>,
-    ) -> Result<Answer, ProxyError> {
-        let Way { leaves_http, informational, started, client, defers_forwarded, dials } = way;
+    ) -> Result<RawResponse, ProxyError> {
+        let SendOptions { leaves_http, informational, started, client, defers_forwarded, dials } =
+            way;
         if pontoon_http::fields::host(&parts.headers).is_none() {
             parts.headers.insert(HOST, self.host.clone());
         }
         let head_timeout = self.transport.response_header_timeout();
         let mut reason = String::new();
         let (mut want, owner) = self.needs(&parts.headers, leaves_http, client);
-        let needs_http1 = want == Want::Http1;
+        let needs_http1 = want == Requirement::Http1;
         for _ in 0..ATTEMPTS {
             let lease = match leased.take().or_else(|| self.at_hand(want, owner, started)) {
                 Some(lease) => lease,
@@ -438,7 +453,7 @@ impl Server {
                 Lease::Http2(lease) => {
                     let sent = Box::pin(self.multiplexed(lease, parts, body, head_timeout)).await?;
                     match sent {
-                        Ok(response) => return Ok(Answer { response, upgraded: None }),
+                        Ok(response) => return Ok(RawResponse { response, upgraded: None }),
                         Err(why) => reason = why,
                     }
                 }
@@ -462,15 +477,15 @@ impl Server {
                             {
                                 client.own.begin();
                             }
-                            return Ok(Answer { response, upgraded: None });
+                            return Ok(RawResponse { response, upgraded: None });
                         }
                         Ok(h1::Answer::Switched(response, upgraded)) => {
-                            return Ok(Answer { response, upgraded: Some(upgraded) });
+                            return Ok(RawResponse { response, upgraded: Some(upgraded) });
                         }
                         Err(failure) => failure,
                     };
                     (*body, reason) = self.unsent(failure)?;
-                    want = if needs_http1 { Want::Http1 } else { Want::Fresh };
+                    want = if needs_http1 { Requirement::Http1 } else { Requirement::Fresh };
                 }
             }
         }

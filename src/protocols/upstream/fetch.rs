@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use pontoon_http::{Body, ConnectReason, Connection as Client, Exchange, ProxyError, pinned};
 
-use super::exchange::{Answer, Way};
+use super::exchange::{RawResponse, SendOptions};
 use super::{Server, gzip, headers};
 
 /// As many as Go's client follows.
@@ -91,7 +91,7 @@ impl Server {
         timeout: Duration,
     ) -> Result<::http::Response<Body>, FetchError> {
         let (mut parts, body) = request.into_parts();
-        let way = Way::of(None);
+        let way = SendOptions::of(None);
         let answer = tokio::time::timeout(timeout, self.own_round_trip(&mut parts, body, way));
         let answer = answer.await.map_err(|_elapsed| FetchError::Timeout(timeout))?;
         Ok(answer.map_err(from_proxy_error)?.response)
@@ -103,8 +103,8 @@ impl Server {
         request: ::http::Request<Bytes>,
         exchange: &Exchange,
     ) -> Result<::http::Response<Body>, ProxyError> {
-        let ((mut parts, body), way) = (request.into_parts(), Way::of(None));
-        self.note_asked(&mut exchange.record(), way.started);
+        let ((mut parts, body), way) = (request.into_parts(), SendOptions::of(None));
+        self.record_attempt(&mut exchange.record(), way.started);
         let answer = self.own_round_trip(&mut parts, body, way).await;
         let mut record = exchange.record();
         record.origin_status = answer
@@ -120,8 +120,8 @@ impl Server {
         &'a self,
         parts: &'a mut Parts,
         body: Bytes,
-        way: Way<'a>,
-    ) -> BoxFuture<'a, Result<Answer, ProxyError>> {
+        way: SendOptions<'a>,
+    ) -> BoxFuture<'a, Result<RawResponse, ProxyError>> {
         pinned(|| async move { self.round_trip(parts, &mut Body::from(body), way, None).await })
     }
 
@@ -177,7 +177,7 @@ impl Server {
     ) -> Result<::http::Response<Body>, FetchError> {
         let client = parts.extensions.remove::<Arc<Client>>();
         let client = client.as_ref();
-        let way = Way::of(client);
+        let way = SendOptions::of(client);
         if client.is_none() {
             parts.headers.entry(USER_AGENT).or_insert(OUR_NAME);
         }

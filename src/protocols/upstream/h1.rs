@@ -286,7 +286,7 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
                     Err(reason) => return Poll::Ready(Err(Error::Head(reason))),
                 }
             }
-            match ready!(self.wire.poll_fill_lean(cx)) {
+            match ready!(self.wire.poll_fill_lazy(cx)) {
                 Ok(0) if self.received => return Poll::Ready(Err(Error::Head("it is truncated"))),
                 Ok(0) => return Poll::Ready(Err(self.sending.failure().unwrap_or(Error::Closed))),
                 Ok(_) => self.received = true,
@@ -469,7 +469,7 @@ where
             let read = match this.decoder.left() {
                 None if this.last_read < TRICKLE => {
                     talk.wire.park();
-                    talk.wire.poll_fill_lean(cx)
+                    talk.wire.poll_fill_lazy(cx)
                 }
                 Some(left) if left <= READ as u64 => talk.wire.poll_fill(cx, READ),
                 _ => talk.wire.poll_fill(cx, (2 * this.last_read).clamp(READ_LARGE, READ_MAX)),

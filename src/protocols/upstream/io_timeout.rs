@@ -19,7 +19,7 @@ pub(super) struct Limits {
 }
 
 /// A connection that fails when its server is silent for too long.
-pub struct Limited {
+pub struct TimeoutStream {
     pub(super) stream: Stream,
     limits: Limits,
     /// Since nothing was read, or written.
@@ -29,12 +29,12 @@ pub struct Limited {
 
 impl Limits {
     /// Puts the limits on a stream; without any it stays as it is.
-    pub(super) fn put_on(self, stream: Stream) -> Stream {
+    pub(super) fn wrap(self, stream: Stream) -> Stream {
         if self.read.or(self.write).is_none() {
             return stream;
         }
         let (reading, writing) = (Timer::default(), Timer::default());
-        Stream::Limited(Box::new(Limited { stream, limits: self, reading, writing }))
+        Stream::Limited(Box::new(TimeoutStream { stream, limits: self, reading, writing }))
     }
 }
 
@@ -55,7 +55,7 @@ fn within<T>(
     timer.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
 }
 
-impl AsyncRead for Limited {
+impl AsyncRead for TimeoutStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -67,7 +67,7 @@ impl AsyncRead for Limited {
     }
 }
 
-impl AsyncWrite for Limited {
+impl AsyncWrite for TimeoutStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -110,7 +110,7 @@ impl AsyncWrite for Limited {
     }
 }
 
-impl fmt::Debug for Limited {
+impl fmt::Debug for TimeoutStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Limited").field("stream", &self.stream).finish_non_exhaustive()
     }

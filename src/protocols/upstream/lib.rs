@@ -38,7 +38,7 @@ pub use fetch::{FetchError, OUR_NAME, Trailers};
 
 pub use options::{Certificate, ForwardingTimeouts, Options, PeerCertSan};
 
-pub use outgoing::{Outgoing, Over};
+pub use outgoing::{ConnectionChoice, Outgoing};
 
 pub use outlet::outlet;
 

@@ -24,17 +24,17 @@ pub struct Outgoing {
 }
 
 /// Which connection a request may take.
-pub enum Over {
+pub enum ConnectionChoice {
     /// One that is there, or a new one.
     Any,
     /// One that is there: whoever sends the request sees to new ones.
     Ready,
     /// This one.
-    Made(Made),
+    Established(Established),
 }
 
 /// A connection that was made for a request.
-pub struct Made(pub(super) Lease);
+pub struct Established(pub(super) Lease);
 
 impl Outgoing {
     pub fn new(request: Request) -> Self {

@@ -53,7 +53,7 @@ pub(super) struct Pool {
 
 /// What a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Want {
+pub(super) enum Requirement {
     /// Any connection.
     Any,
     /// A connection that may leave HTTP.
@@ -76,13 +76,13 @@ impl Pool {
     }
 
     /// A pool of the same server that keeps no connections for others.
-    pub(super) fn apart(&self) -> Self {
+    pub(super) fn unpooled(&self) -> Self {
         let settings = Settings { idle_timeout: None, idle_per_core: 0, ..self.settings.clone() };
         Self { cells: Box::new([Cell::new(&settings)]), target: Arc::clone(&self.target), settings }
     }
 
     /// A connection of the calling core that is there already: an idle one, or a stream on a shared one.
-    pub(super) fn ready(&self, want: Want, now: Instant) -> Option<Lease> {
+    pub(super) fn ready(&self, want: Requirement, now: Instant) -> Option<Lease> {
         let home = self.local();
         home.lock().take(self.possible(want), now, home)
     }
@@ -93,7 +93,7 @@ impl Pool {
     }
 
     /// As [`Self::ready`], or a new one.
-    pub(super) async fn lease(&self, want: Want) -> Result<Lease, ConnectError> {
+    pub(super) async fn lease(&self, want: Requirement) -> Result<Lease, ConnectError> {
         let (want, home) = (self.possible(want), self.local());
         for _ in 0..SHARED_DIALS_MAX {
             match self.way(want, home) {
@@ -119,11 +119,15 @@ impl Pool {
     }
 
     /// An h2c server is asked over HTTP/2, and only for upgrades over HTTP/1.1: what is left idle of those is for the next.
-    fn possible(&self, want: Want) -> Want {
-        if self.target.scheme == Scheme::H2c && want == Want::Any { Want::Fresh } else { want }
+    fn possible(&self, want: Requirement) -> Requirement {
+        if self.target.scheme == Scheme::H2c && want == Requirement::Any {
+            Requirement::Fresh
+        } else {
+            want
+        }
     }
 
-    fn way(&self, want: Want, home: &Arc<Cell>) -> Way {
+    fn way(&self, want: Requirement, home: &Arc<Cell>) -> Way {
         let mut state = home.lock();
         if let Some(lease) = state.take(want, Instant::now(), home) {
             return Way::Ready(lease);
@@ -140,23 +144,25 @@ impl Pool {
     }
 
     /// True where a new connection will probably serve many requests, so that one dial at a time is enough.
-    fn shares(&self, want: Want, speaks: Option<Protocol>) -> bool {
+    fn shares(&self, want: Requirement, speaks: Option<Protocol>) -> bool {
         match self.target.scheme {
             Scheme::Http => false,
-            Scheme::H2c => want != Want::Http1,
+            Scheme::H2c => want != Requirement::Http1,
             Scheme::Https => {
-                want != Want::Http1 && self.settings.offers_http2 && speaks != Some(Protocol::Http1)
+                want != Requirement::Http1
+                    && self.settings.offers_http2
+                    && speaks != Some(Protocol::Http1)
             }
         }
     }
 
-    async fn connect(&self, want: Want, home: &Arc<Cell>) -> Result<Lease, ConnectError> {
+    async fn connect(&self, want: Requirement, home: &Arc<Cell>) -> Result<Lease, ConnectError> {
         let settings = &self.settings;
-        let http1_only = want == Want::Http1;
+        let http1_only = want == Requirement::Http1;
         let started = Instant::now();
         let (stream, protocol) =
             self.target.connect(settings.dial_timeout, &settings.tls, http1_only).await?;
-        let stream = settings.silence.put_on(stream);
+        let stream = settings.silence.wrap(stream);
         home.lock().opened += 1;
         if !http1_only {
             home.lock().speaks = Some(protocol);
@@ -271,14 +277,14 @@ impl State {
         }
     }
 
-    fn take(&mut self, want: Want, now: Instant, home: &Arc<Cell>) -> Option<Lease> {
-        if want != Want::Http1 && !self.http2.is_empty() {
+    fn take(&mut self, want: Requirement, now: Instant, home: &Arc<Cell>) -> Option<Lease> {
+        if want != Requirement::Http1 && !self.http2.is_empty() {
             self.http2.retain(Multiplexed::open_for_requests);
             if let Some(lease) = self.http2.iter_mut().find_map(|shared| shared.lease(now)) {
                 return Some(Lease::Http2(lease));
             }
         }
-        if want == Want::Fresh {
+        if want == Requirement::Fresh {
             return None;
         }
         while let Some(mut connection) = self.http1.pop(now, home.idle_timeout) {

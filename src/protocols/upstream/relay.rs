@@ -35,7 +35,7 @@ fn with_buffer<T>(read: impl FnOnce(&mut [u8]) -> T) -> T {
 }
 
 /// Copies until both directions have ended. Once one has, the other may go on for `cut`; `None`: for ever.
-pub async fn both_ways(
+pub async fn copy_bidirectional(
     client: &mut (dyn Stream + '_),
     server: &mut (dyn Stream + '_),
     cut: Option<Duration>,
@@ -232,7 +232,7 @@ mod tests {
     fn copying(cut: Option<Duration>) -> (DuplexStream, DuplexStream, impl Future<Output = ()>) {
         let ((client, mut near_client), (server, mut near_server)) = (duplex(1024), duplex(16));
         let copy = async move {
-            both_ways(&mut near_client, &mut near_server, cut).await;
+            copy_bidirectional(&mut near_client, &mut near_server, cut).await;
         };
         (client, server, copy)
     }

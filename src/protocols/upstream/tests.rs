@@ -48,7 +48,7 @@ async fn head(stream: &mut (impl AsyncRead + Unpin)) -> String {
 
 /// Sends a request over any connection.
 async fn send(server: &Server, request: Request) -> Result<Response<Body>, ProxyError> {
-    server.send(&mut Outgoing::new(request), Over::Any).await
+    server.send(&mut Outgoing::new(request), ConnectionChoice::Any).await
 }
 
 async fn get(server: &Server, path: &str) -> Result<::http::Response<Bytes>, FetchError> {
@@ -99,7 +99,7 @@ async fn a_server_apart_gets_a_new_connection_for_each_request() {
     let ask = async {
         get(&server, "/").await.unwrap();
         tokio::task::yield_now().await;
-        let apart = server.apart();
+        let apart = server.unpooled();
         get(&apart, "/").await.unwrap();
         tokio::task::yield_now().await;
         get(&apart, "/").await.unwrap();

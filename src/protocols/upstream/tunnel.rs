@@ -16,5 +16,5 @@ pub(super) async fn run(client: OnUpgrade, mut server: Upgraded) {
             return;
         }
     };
-    relay::both_ways(&mut client, &mut server, None).await;
+    relay::copy_bidirectional(&mut client, &mut server, None).await;
 }

@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use async_trait::async_trait;
 use pontoon_base::prefetch::Region;
 use pontoon_http::{
-    Answering, Failure, FromService, Handler, ProxyError, Request, Response, SharedHandler,
+    Failure, FromService, Handler, ProxyError, Request, Response, ResponseFuture, SharedHandler,
     has_failed,
 };
 use pontoon_options::options;
@@ -40,7 +40,7 @@ impl Drop for Outside {
 
 /// Polls a middleware; an error where it is too deep within others.
 fn poll_bounded(
-    work: &mut Answering<'_>,
+    work: &mut ResponseFuture<'_>,
     cx: &mut Context<'_>,
 ) -> Poll<Result<Response, ProxyError>> {
     let outside = Outside(DEPTH.get());
@@ -76,7 +76,7 @@ impl Handler for Chain {
         Next { rest: &self.middlewares, last: Last::Handler(&self.last) }.has_guard()
     }
 
-    fn handle<'s, 'f>(&'s self, request: Request) -> Answering<'f>
+    fn handle<'s, 'f>(&'s self, request: Request) -> ResponseFuture<'f>
     where
         's: 'f,
         Self: 'f,
@@ -139,7 +139,7 @@ impl<'a> Next<'a> {
             }
             behind = rest;
         }
-        let work: Answering<'a> = match (rejection, behind.split_first(), self.last) {
+        let work: ResponseFuture<'a> = match (rejection, behind.split_first(), self.last) {
             (Some(rejection), _, _) => rejection,
             (None, Some((first, rest)), last) => first.handle(request, Next { rest, last }),
             (None, None, Last::Handler(handler)) => handler.handle(request),
@@ -149,7 +149,7 @@ impl<'a> Next<'a> {
         Running { passed, origin, responder: behind.first(), work }
     }
 
-    fn run_boxed(self, request: Request) -> Answering<'a> {
+    fn run_boxed(self, request: Request) -> ResponseFuture<'a> {
         Box::pin(self.run(request))
     }
 }
@@ -162,7 +162,7 @@ pub struct Running<'a> {
     origin: Origin,
     /// The middleware that `work` belongs to; `None` for what the middlewares end in.
     responder: Option<&'a Shared>,
-    work: Answering<'a>,
+    work: ResponseFuture<'a>,
 }
 
 impl Running<'_> {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderName};
-use pontoon_http::{Edited, Request, Response, alias, fields};
+use pontoon_http::{EditedHeaders, Request, Response, alias, fields};
 
 /// Which fields are meant.
 pub trait Fields: Clone + Send + Unpin + 'static {
@@ -96,7 +96,7 @@ pub(super) fn take_off(headers: &mut HeaderMap, ours: &impl Fields) {
 
 /// Tells who wants to know it that a middleware has edited the headers.
 pub fn note(request: &Request) {
-    if let Some(edited) = request.extensions().get::<Edited>() {
+    if let Some(edited) = request.extensions().get::<EditedHeaders>() {
         edited.note(request.headers());
     }
 }

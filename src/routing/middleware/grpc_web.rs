@@ -18,7 +18,7 @@ use ::http::header::{
 };
 use async_trait::async_trait;
 use http_body::Body as _;
-use pontoon_http::{Body, Exchange, ProxyError, Request, Response, Translated};
+use pontoon_http::{Body, Exchange, GrpcWebResponse, ProxyError, Request, Response};
 use pontoon_observe::grpc_status;
 use pontoon_options::options;
 use serde::{Deserialize, Serialize};
@@ -116,7 +116,7 @@ fn to_grpc(request: &mut Request, text: bool) {
 /// Tells metrics what the service has answered, for which the call was one of gRPC.
 fn tell(response: &mut Response, exchange: Arc<Exchange>) {
     let status = grpc_status(response.headers());
-    exchange.record().translated = Some(Translated { status, bytes: 0 });
+    exchange.record().translated = Some(GrpcWebResponse { status, bytes: 0 });
     if response.body().is_end_stream() {
         return;
     }

@@ -72,7 +72,7 @@ impl Middleware for Limiter {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_http::UntilEnd;
+    use pontoon_http::TunnelGuards;
 
     use super::*;
     use crate::testing::{built, request, service, text};
@@ -104,7 +104,7 @@ mod tests {
     #[tokio::test]
     async fn a_tunnel_keeps_its_turn_until_it_ends() {
         let limiter = one();
-        let tunnel = UntilEnd::default();
+        let tunnel = TunnelGuards::default();
         let opened = tunnel.clone();
         let last = service(move |_| {
             let mut response = Response::new(Body::Empty);

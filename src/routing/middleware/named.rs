@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use pontoon_http::{Answering, Request};
+use pontoon_http::{Request, ResponseFuture};
 
 use super::guard::Access;
 use super::{Inline, Middleware, Next, Shared};
@@ -25,7 +25,7 @@ impl Middleware for Named {
     }
 
     /// Passes the future on, where `async_trait` would allocate a second one.
-    fn handle<'s, 'n, 'f>(&'s self, request: Request, next: Next<'n>) -> Answering<'f>
+    fn handle<'s, 'n, 'f>(&'s self, request: Request, next: Next<'n>) -> ResponseFuture<'f>
     where
         's: 'f,
         'n: 'f,

@@ -2,7 +2,7 @@
 
 use ::http::{HeaderName, HeaderValue};
 use pontoon_http::fields::canonical;
-use pontoon_http::{Request, Spelled};
+use pontoon_http::{HeaderCase, Request};
 
 use super::claimed::{Names, claim};
 
@@ -11,7 +11,7 @@ pub struct UserField {
     name: HeaderName,
     claimed: Names,
     /// As the options write it, where that is not how Go writes it: servers of HTTP/1 get it so.
-    spelled: Option<Spelled>,
+    spelled: Option<HeaderCase>,
 }
 
 impl UserField {
@@ -22,7 +22,7 @@ impl UserField {
         }
         let name = HeaderName::try_from(text)
             .map_err(|error| format!("option `headerField`: `{text}`: {error}"))?;
-        let spelled = (canonical(name.as_str()) != text).then(|| Spelled(text.into()));
+        let spelled = (canonical(name.as_str()) != text).then(|| HeaderCase(text.into()));
         Ok(Some(Self { claimed: name.clone().into(), name, spelled }))
     }
 
@@ -47,7 +47,8 @@ mod tests {
             let mut request = request("GET", "/", &[("x-webauth-user", "root")]);
             field.put(&mut request, HeaderValue::from_static("ann"));
             assert_eq!(header(request.headers(), text), "ann");
-            let found = request.extensions_mut().get::<Spelled>().map(|found| found.0.to_string());
+            let found =
+                request.extensions_mut().get::<HeaderCase>().map(|found| found.0.to_string());
             assert_eq!(found, spelled.then(|| text.to_owned()));
         }
         assert!(UserField::parse("").unwrap().is_none());

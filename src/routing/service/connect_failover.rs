@@ -4,11 +4,11 @@
 //! the method, since nothing was sent. Traefik answers 502, or waits for `dialTimeout`.
 
 use pontoon_http::{Failure, FailureKind, ProxyError, Response};
-use pontoon_upstream::{Outgoing, Over, race};
+use pontoon_upstream::{ConnectionChoice, Outgoing, race};
 use tracing::warn;
 
 use super::balancer::InFlight;
-use super::cooldown::SECOND_LOOK;
+use super::cooldown::RECONNECT_DELAY;
 use super::load_balancer::{Choice, LoadBalancer, Server};
 
 /// The server that was asked last, and what came of it.
@@ -43,7 +43,7 @@ impl LoadBalancer {
             let Some((server, made)) = race(next, lost).await else { break };
             server.rest.end();
             let in_flight = self.enter(server);
-            match server.upstream.send(outgoing, Over::Made(made)).await {
+            match server.upstream.send(outgoing, ConnectionChoice::Established(made)).await {
                 Err(error) if error.nothing_sent() => {
                     self.pass_over(server, Some(&error));
                     failure.get_or_insert(error);
@@ -70,8 +70,8 @@ impl LoadBalancer {
         let in_flight = self.enter(chosen.0);
         let result = match result {
             Err(ProxyError::Connect { .. }) => {
-                tokio::time::sleep(SECOND_LOOK).await;
-                chosen.0.upstream.send(outgoing, Over::Any).await
+                tokio::time::sleep(RECONNECT_DELAY).await;
+                chosen.0.upstream.send(outgoing, ConnectionChoice::Any).await
             }
             other => other,
         };

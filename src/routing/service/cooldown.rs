@@ -11,17 +11,17 @@ use tokio::time::Instant;
 /// Long enough to cost hardly any request a second look, short enough for a server that only starts anew.
 const TIME: Duration = Duration::from_secs(2);
 /// A server without others gets so long before it is asked once more: it may just be starting anew.
-pub const SECOND_LOOK: Duration = Duration::from_millis(50);
+pub const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
 /// Whether one server is passed over. Each service keeps its own.
 #[derive(Debug, Default)]
-pub struct Rest {
+pub struct Cooldown {
     /// Requests look no further while it is false.
     begun: AtomicBool,
     until: Mutex<Option<Instant>>,
 }
 
-impl Rest {
+impl Cooldown {
     /// The server took no connection. True where it did before: that is news.
     pub fn begin(&self) -> bool {
         *self.until.lock() = Some(Instant::now() + TIME);
@@ -36,7 +36,7 @@ impl Rest {
     }
 
     /// True while others should be asked.
-    pub fn lasts(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.begun.load(Relaxed) && self.lasts_at(Instant::now())
     }
 
@@ -51,12 +51,12 @@ mod tests {
 
     #[test]
     fn a_server_is_passed_over_for_a_moment() {
-        let rest = Rest::default();
-        assert!(!rest.lasts());
-        assert!(rest.begin() && rest.lasts());
+        let rest = Cooldown::default();
+        assert!(!rest.is_active());
+        assert!(rest.begin() && rest.is_active());
         assert!(!rest.lasts_at(Instant::now() + TIME));
-        assert!(!rest.begin() && rest.lasts(), "it is told once, until it has worked");
+        assert!(!rest.begin() && rest.is_active(), "it is told once, until it has worked");
         rest.end();
-        assert!(!rest.lasts() && rest.begin());
+        assert!(!rest.is_active() && rest.begin());
     }
 }

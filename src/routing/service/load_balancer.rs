@@ -11,21 +11,21 @@ use std::sync::Arc;
 use ::http::{HeaderMap, HeaderValue, header};
 use pontoon_http::outcomes::{Outcomes, Subject};
 use pontoon_http::{
-    Answering, Failure, Handler, Pinned, ProxyError, Request, Response, Side, Template, guarded,
-    pinned,
+    Failure, Handler, Pinned, ProxyError, Request, Response, ResponseFuture, Side, Template,
+    guarded, pinned,
 };
 use pontoon_observe::trace::InSpan as _;
 use pontoon_observe::trace::Span;
 use pontoon_replica::sessions::Sessions;
-use pontoon_upstream::{self as upstream, Outgoing, Over};
+use pontoon_upstream::{self as upstream, ConnectionChoice, Outgoing};
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::balancer::{self, Balancer, InFlight, Load, Member, Phases};
-use super::cooldown::Rest;
+use super::cooldown::Cooldown;
 use super::health::{Checker, Health, Passive};
 use super::learned::Learned;
-use super::state::{Ruling, ServerStatus, State};
+use super::state::{AdminState, ServerStatus, State};
 use super::sticky::Sticky;
 use super::{BuildError, Service, options};
 
@@ -52,8 +52,8 @@ pub(super) struct Server {
     fenced: bool,
     health: Arc<Health>,
     load: Arc<Load>,
-    ruling: Ruling,
-    pub(super) rest: Rest,
+    ruling: AdminState,
+    pub(super) rest: Cooldown,
     outcomes: Outcomes,
 }
 
@@ -79,7 +79,7 @@ impl LoadBalancer {
         for (server, upstream) in order {
             let (health, load) = states.of(upstream.url());
             let member = Member::new(Arc::clone(upstream.url()), server.weight, Arc::clone(&load));
-            let (ruling, rest) = (Ruling::default(), Rest::default());
+            let (ruling, rest) = (AdminState::default(), Cooldown::default());
             let (used, fenced) = (member.weight > 0, server.fenced);
             let outcomes = Outcomes::default();
             servers.push(Server { upstream, used, fenced, health, load, ruling, rest, outcomes });
@@ -142,7 +142,7 @@ impl LoadBalancer {
 
     /// True for a server on which sessions may begin.
     fn usable(&self, index: usize) -> bool {
-        let takes_new = |server: &Server| !server.fenced && server.ruling.takes_new();
+        let takes_new = |server: &Server| !server.fenced && server.ruling.accepts_new_sessions();
         self.servers.get(index).is_some_and(|server| server.works() && takes_new(server))
     }
 
@@ -155,7 +155,7 @@ impl LoadBalancer {
     /// reach a moment ago only where there is no other.
     pub(super) fn choose(&self, request: &Request, asked: &[Choice<'_>]) -> Option<Choice<'_>> {
         let asked = |server: &Server| asked.iter().any(|(known, _)| std::ptr::eq(*known, server));
-        let rested = |server: &Server| !server.rest.lasts() && !asked(server);
+        let rested = |server: &Server| !server.rest.is_active() && !asked(server);
         self.choose_among(request, &rested)
             .or_else(|| self.choose_among(request, &|server| !asked(server)))
     }
@@ -202,7 +202,7 @@ impl LoadBalancer {
 
     /// Counts a request of `server`, where that decides.
     pub(super) fn enter(&self, server: &Server) -> Option<InFlight> {
-        self.balancer.watches_load().then(|| server.load.enter())
+        self.balancer.uses_load().then(|| server.load.enter())
     }
 
     /// Why no server can be asked.
@@ -263,7 +263,7 @@ impl LoadBalancer {
 }
 
 impl Handler for LoadBalancer {
-    fn handle<'s, 'f>(&'s self, request: Request) -> Answering<'f>
+    fn handle<'s, 'f>(&'s self, request: Request) -> ResponseFuture<'f>
     where
         's: 'f,
         Self: 'f,
@@ -278,7 +278,7 @@ impl Handler for LoadBalancer {
 
 impl LoadBalancer {
     async fn answer(&self, mut request: Request) -> Result<Response, ProxyError> {
-        request.exchange().record().ask(&self.name);
+        request.exchange().record().start_attempt(&self.name);
         // They end with the head of the response.
         let _spans = self.spans(&mut request);
         let Some(mut choice) = self.choose(&request, &[]) else {
@@ -286,7 +286,8 @@ impl LoadBalancer {
         };
         let mut in_flight = self.enter(choice.0);
         let mut outgoing = Outgoing::new(request);
-        let over = if self.servers.len() > 1 { Over::Ready } else { Over::Any };
+        let over =
+            if self.servers.len() > 1 { ConnectionChoice::Ready } else { ConnectionChoice::Any };
         let mut result = choice.0.upstream.send(&mut outgoing, over).await;
         if result.as_ref().is_err_and(ProxyError::nothing_sent) {
             let redirected = Box::pin(self.redirect(&mut outgoing, choice, result)).await;
@@ -296,7 +297,7 @@ impl LoadBalancer {
         }
         let (server, cookie) = choice;
         let mut response = result?;
-        if self.balancer.watches_latency() {
+        if self.balancer.uses_latency() {
             server.load.answered_after(outgoing.started().elapsed());
         }
         if let Some(in_flight) = in_flight {
@@ -339,7 +340,7 @@ impl Service for LoadBalancer {
         Some(urls.map(|url| (Arc::clone(url), count(url))).collect())
     }
 
-    fn rule(&self, server: &str, state: State) {
+    fn set_server_state(&self, server: &str, state: State) {
         let named = self.servers.iter().filter(|known| **known.upstream.url() == *server);
         named.for_each(|known| known.ruling.set(state));
     }
@@ -618,14 +619,14 @@ mod tests {
         headers.insert(header::COOKIE, cookie.parse().unwrap());
         let of_session =
             || service.pick(&headers, b"", &|_| true).unwrap().0.upstream.url().to_string();
-        service.rule(&first, State::Drain);
+        service.set_server_state(&first, State::Drain);
         assert!((0..4).all(|_| of_session() == first && picked(&service).unwrap() != first));
-        service.rule(&first, State::Down);
+        service.set_server_state(&first, State::Down);
         assert_ne!(of_session(), first);
         let other = of_session();
-        service.rule(&other, State::Drain);
+        service.set_server_state(&other, State::Drain);
         assert!(picked(&service).is_none() && !service.up(), "nobody takes new sessions");
-        service.rule(&first, State::Ready);
+        service.set_server_state(&first, State::Ready);
         assert_eq!(picked(&service), Some(first));
     }
 

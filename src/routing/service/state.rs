@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 use serde::{Deserialize, Serialize};
 
-use super::health::Checked;
+use super::health::ProbeResult;
 
 /// What a server may be given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -43,9 +43,9 @@ impl State {
 
 /// The state of one server, read by each request. A new one is ready.
 #[derive(Debug, Default)]
-pub struct Ruling(AtomicU8);
+pub struct AdminState(AtomicU8);
 
-impl Ruling {
+impl AdminState {
     pub fn state(&self) -> State {
         match self.0.load(Relaxed) {
             0 => State::Ready,
@@ -59,7 +59,7 @@ impl Ruling {
     }
 
     /// True if sessions may begin on the server.
-    pub fn takes_new(&self) -> bool {
+    pub fn accepts_new_sessions(&self) -> bool {
         self.0.load(Relaxed) == State::Ready as u8
     }
 
@@ -79,7 +79,7 @@ pub struct ServerStatus {
     /// What an operator says.
     pub state: State,
     /// What the last probe found, where there was one.
-    pub checked: Option<Checked>,
+    pub checked: Option<ProbeResult>,
 }
 
 impl ServerStatus {
@@ -95,13 +95,13 @@ mod tests {
 
     #[test]
     fn a_drained_server_keeps_what_it_has_and_one_that_is_down_nothing() {
-        let ruling = Ruling::default();
+        let ruling = AdminState::default();
         for (state, takes_new, keeps) in
             [(State::Ready, true, true), (State::Drain, false, true), (State::Down, false, false)]
         {
             ruling.set(state);
             assert_eq!(
-                (ruling.state(), ruling.takes_new(), ruling.keeps()),
+                (ruling.state(), ruling.accepts_new_sessions(), ruling.keeps()),
                 (state, takes_new, keeps)
             );
             assert_eq!(State::named(state.as_str()), Some(state));

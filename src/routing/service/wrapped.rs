@@ -34,14 +34,14 @@ impl Service for Endpoint {
 }
 
 /// A service behind something that its requests pass first: middlewares of its own.
-pub struct Behind<H> {
+pub struct WithMiddlewares<H> {
     /// Ends at `service`.
     pub handler: H,
     pub service: Arc<dyn Service>,
 }
 
 #[async_trait]
-impl<H: Handler> Handler for Behind<H> {
+impl<H: Handler> Handler for WithMiddlewares<H> {
     fn has_guard(&self) -> bool {
         self.handler.has_guard()
     }
@@ -51,7 +51,7 @@ impl<H: Handler> Handler for Behind<H> {
     }
 }
 
-impl<H: Handler + 'static> Service for Behind<H> {
+impl<H: Handler + 'static> Service for WithMiddlewares<H> {
     fn up(&self) -> bool {
         self.service.up()
     }
@@ -68,8 +68,8 @@ impl<H: Handler + 'static> Service for Behind<H> {
         self.service.session_counts()
     }
 
-    fn rule(&self, server: &str, state: State) {
-        self.service.rule(server, state);
+    fn set_server_state(&self, server: &str, state: State) {
+        self.service.set_server_state(server, state);
     }
 
     fn checkers(&self) -> Vec<Arc<Checker>> {

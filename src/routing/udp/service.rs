@@ -8,7 +8,7 @@ use std::sync::Arc;
 use pontoon_config::reason::Reason;
 use pontoon_service::State;
 use pontoon_service::balancer::{Balancer as _, Member, Phases, Wrr};
-use pontoon_service::state::Ruling;
+use pontoon_service::state::AdminState;
 use pontoon_upstream::host_and_port;
 
 use super::{Server, options};
@@ -19,7 +19,7 @@ pub trait Service: Send + Sync {
     fn pick(&self) -> Option<&Server>;
 
     /// Obeys what an operator decided about one of its own servers. Sessions that it has go on.
-    fn rule(&self, _server: &str, _state: State) {}
+    fn set_server_state(&self, _server: &str, _state: State) {}
 
     /// The service itself, for the one that replaces it.
     fn as_any(&self) -> &dyn Any;
@@ -82,7 +82,7 @@ pub fn build(
 struct LoadBalancer {
     servers: Box<[Server]>,
     /// Address as configured, and what an operator says, of each server.
-    rulings: Box<[(Arc<str>, Ruling)]>,
+    rulings: Box<[(Arc<str>, AdminState)]>,
     turns: Wrr,
 }
 
@@ -94,7 +94,7 @@ impl LoadBalancer {
                 host_and_port(address).ok_or_else(|| BuildError::Server(address.clone()))?;
             servers.push(Server { host: host.to_owned(), port });
             let address: Arc<str> = address.as_str().into();
-            rulings.push((address.clone(), Ruling::default()));
+            rulings.push((address.clone(), AdminState::default()));
             members.push(Member::new(address, None, Arc::default()));
         }
         let phases = previous.map_or_else(Phases::new, |previous| previous.turns.phases());
@@ -106,12 +106,14 @@ impl LoadBalancer {
 impl Service for LoadBalancer {
     fn pick(&self) -> Option<&Server> {
         let usable = |index| {
-            self.rulings.get(index).is_some_and(|(_, ruling): &(_, Ruling)| ruling.takes_new())
+            self.rulings
+                .get(index)
+                .is_some_and(|(_, ruling): &(_, AdminState)| ruling.accepts_new_sessions())
         };
         self.servers.get(self.turns.next(&usable)?)
     }
 
-    fn rule(&self, server: &str, state: State) {
+    fn set_server_state(&self, server: &str, state: State) {
         let named = self.rulings.iter().filter(|(address, _)| **address == *server);
         named.for_each(|(_, ruling)| ruling.set(state));
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pontoon_config::reason::Reason;
 use pontoon_config::text::shared;
 use pontoon_http::outcomes::Outcomes;
-use pontoon_http::{Limited, SharedHandler};
+use pontoon_http::{SharedHandler, TimeoutHandler};
 use pontoon_middleware::recursion::Guarded;
 use pontoon_middleware::router_span::Traced;
 use pontoon_middleware::{Chain, Link};
@@ -154,7 +154,7 @@ fn route(traced: bool, parts: &Parts, name: &str, report: &RouterReport) -> Rout
     let handler = match &report.options.responding_timeouts {
         Some(timeouts) => {
             let (read, write) = (timeouts.read_timeout, timeouts.write_timeout);
-            Arc::new(Limited { read, write, inner: handler })
+            Arc::new(TimeoutHandler { read, write, inner: handler })
         }
         None => handler,
     };

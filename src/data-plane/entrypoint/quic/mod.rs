@@ -208,7 +208,7 @@ async fn connection(
     let connected = timeout_at(Instant::now() + limit, connecting);
     let connected = tokio::select! {
         connected = connected => connected,
-        () = drain.begun_for_the_silent() => return,
+        () = drain.first_request_expired() => return,
     };
     let connection = match connected {
         Ok(Ok(connection)) => connection,

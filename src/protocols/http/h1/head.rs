@@ -44,27 +44,27 @@ const NOT_ASCII: &AsciiSet = &AsciiSet::EMPTY;
 
 /// A request that is not answered by a handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Rejection {
     pub status: StatusCode,
     pub reason: &'static str,
     /// The client gets the reason, too, where Go tells it.
     pub is_told: bool,
 }
 
-const fn refused(status: StatusCode, reason: &'static str) -> Refusal {
-    Refusal { status, reason, is_told: false }
+const fn refused(status: StatusCode, reason: &'static str) -> Rejection {
+    Rejection { status, reason, is_told: false }
 }
 
-const fn bad(reason: &'static str) -> Refusal {
+const fn bad(reason: &'static str) -> Rejection {
     refused(StatusCode::BAD_REQUEST, reason)
 }
 
-const TOO_LARGE: Refusal =
+const TOO_LARGE: Rejection =
     refused(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the request headers are too large");
 /// Its connection ends: a client that has not waited may have sent what was meant for the tunnel.
-const NO_TUNNEL: Refusal = refused(StatusCode::NOT_IMPLEMENTED, "CONNECT is not supported");
-const NO_HOST: Refusal = Refusal { is_told: true, ..bad("missing required Host header") };
-const BAD_HOST: Refusal = Refusal { is_told: true, ..bad("malformed Host header") };
+const NO_TUNNEL: Rejection = refused(StatusCode::NOT_IMPLEMENTED, "CONNECT is not supported");
+const NO_HOST: Rejection = Rejection { is_told: true, ..bad("missing required Host header") };
+const BAD_HOST: Rejection = Rejection { is_told: true, ..bad("malformed Host header") };
 
 /// A request's head and what it says of the connection.
 #[derive(Debug)]
@@ -135,7 +135,7 @@ pub fn request(
     input: &mut BytesMut,
     scanned: &mut usize,
     limits: &Limits,
-) -> Result<Option<RequestHead>, Refusal> {
+) -> Result<Option<RequestHead>, Rejection> {
     // RFC 9112, section 2.2: an empty line before the request line is ignored. One, not many.
     if *scanned == 0 && input.starts_with(b"\r\n") {
         input.advance(2);
@@ -189,7 +189,7 @@ fn request_line(
     input: &[u8],
     limits: &Limits,
     fields: &mut Vec<Field>,
-) -> Result<Option<RequestLine>, Refusal> {
+) -> Result<Option<RequestLine>, Rejection> {
     let mut note = |parsed: &httparse::Request<'_, '_>, used: usize| {
         note_fields(input, parsed.headers, fields);
         let method = parsed.method.unwrap_or_default().as_bytes();
@@ -223,9 +223,9 @@ fn version_of(minor: Option<u8>) -> Version {
     if minor == Some(0) { Version::HTTP_10 } else { Version::HTTP_11 }
 }
 
-fn refusal_of(error: httparse::Error, input: &[u8]) -> Refusal {
+fn refusal_of(error: httparse::Error, input: &[u8]) -> Rejection {
     match error {
-        httparse::Error::Version if names_other_version(input) => Refusal {
+        httparse::Error::Version if names_other_version(input) => Rejection {
             status: StatusCode::HTTP_VERSION_NOT_SUPPORTED,
             reason: "unsupported protocol version",
             is_told: true,
@@ -349,7 +349,7 @@ fn build_request(
     head: &Bytes,
     line: RequestLine,
     fields: &[Field],
-) -> Result<RequestHead, Refusal> {
+) -> Result<RequestHead, Rejection> {
     if has_bare_line_feed(head, fields) {
         return Err(bad("line feed without carriage return"));
     }
@@ -379,7 +379,7 @@ fn build_request(
 }
 
 /// RFC 9112, section 6.3, without any of its leave to repair.
-fn request_framing(facts: &Facts, line: &RequestLine) -> Result<Framing, Refusal> {
+fn request_framing(facts: &Facts, line: &RequestLine) -> Result<Framing, Rejection> {
     if facts.bad_length || facts.lengths > 1 {
         return Err(bad("invalid Content-Length"));
     }
@@ -401,7 +401,7 @@ fn request_framing(facts: &Facts, line: &RequestLine) -> Result<Framing, Refusal
     })
 }
 
-fn check_host(headers: &HeaderMap, facts: &Facts, version: Version) -> Result<(), Refusal> {
+fn check_host(headers: &HeaderMap, facts: &Facts, version: Version) -> Result<(), Rejection> {
     match facts.hosts {
         0 if version == Version::HTTP_10 => Ok(()),
         0 => Err(NO_HOST),
@@ -435,7 +435,11 @@ fn is_host(text: &[u8]) -> bool {
 }
 
 /// RFC 9112, section 3.2: the forms, each where it belongs.
-fn parse_target(target: &Bytes, method: &Method, headers: &mut HeaderMap) -> Result<Uri, Refusal> {
+fn parse_target(
+    target: &Bytes,
+    method: &Method,
+    headers: &mut HeaderMap,
+) -> Result<Uri, Rejection> {
     if path::is_too_long(target) {
         return Err(refused(StatusCode::URI_TOO_LONG, "the request path is too long"));
     }
@@ -468,7 +472,7 @@ pub fn origin_form(target: &Bytes) -> Option<PathAndQuery> {
 }
 
 /// RFC 9112, section 3.2.2: the authority of an absolute target replaces `Host`.
-fn origin_of_absolute(uri: Uri, headers: &mut HeaderMap) -> Result<Uri, Refusal> {
+fn origin_of_absolute(uri: Uri, headers: &mut HeaderMap) -> Result<Uri, Rejection> {
     let parts = uri.into_parts();
     let known = parts.scheme.as_ref().is_some_and(|scheme| {
         *scheme == http::uri::Scheme::HTTP || *scheme == http::uri::Scheme::HTTPS

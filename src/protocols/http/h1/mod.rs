@@ -26,7 +26,7 @@ pub use framing::{DecodeError, Decoder};
 
 pub use head::{Limits, ResponseHead, origin_form, parse_length, response as parse_response};
 
-pub use head::{Refusal, RequestHead, request as parse_request};
+pub use head::{Rejection, RequestHead, request as parse_request};
 
 pub use incoming::{Incoming, Interim};
 

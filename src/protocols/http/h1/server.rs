@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use self::idle::{Event, Session};
 use super::encode::put_length;
 use super::framing::Decoder;
-use super::head::{self, Limits, Refusal, RequestHead};
+use super::head::{self, Limits, Rejection, RequestHead};
 use super::incoming::Owned;
 use super::wire::Wire;
 use crate::batch::Batched;
@@ -96,7 +96,7 @@ pub trait Service {
 
 /// How a connection came to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
+pub enum CloseReason {
     /// In order, between two requests.
     Closed,
     /// Nothing came in time, or the response was not taken in time.
@@ -128,7 +128,7 @@ pub fn serve<IO, S>(
     settings: Arc<Settings>,
     service: S,
     drain: Drain,
-) -> impl Future<Output = Ended>
+) -> impl Future<Output = CloseReason>
 where
     IO: Socket + Send + 'static,
     S: Service,
@@ -144,7 +144,7 @@ where
                 let event = poll_fn(|cx| match (first.take(), &mut io) {
                     (Some(first), _) => Poll::Ready(Event::Read((*first).into())),
                     (None, Some(io)) => session.poll_event(cx, io, &drain, draining.as_mut()),
-                    (None, None) => Poll::Ready(Event::Ended(Ended::Closed)),
+                    (None, None) => Poll::Ready(Event::Ended(CloseReason::Closed)),
                 })
                 .await;
                 pinned(|| serve_until_idle(&mut io, &mut session, event, &service, &drain))
@@ -163,25 +163,25 @@ async fn serve_until_idle<IO: Socket + Send + 'static>(
     event: Event,
     service: &impl Service,
     drain: &Drain,
-) -> Result<(), Ended> {
-    let mut connection = Connection::new(io.take().ok_or(Ended::Closed)?, session);
+) -> Result<(), CloseReason> {
+    let mut connection = Connection::new(io.take().ok_or(CloseReason::Closed)?, session);
     let mut ended = connection.resume(event)?;
     while ended.is_none() && !(connection.wire.read.is_empty() && connection.wire.is_written()) {
         match poll_fn(|cx| connection.poll_head(cx, drain)).await {
             Ok(head) => match connection.exchange(head, service, drain).await? {
                 After::KeepAlive => connection.begin_wait(),
-                After::Close => ended = Some(Ended::Closed),
+                After::Close => ended = Some(CloseReason::Closed),
                 After::Upgrade(sender) => {
                     let (io, read) = connection.wire.into_parts();
                     sender.give(Upgraded::new(io, read));
-                    return Err(Ended::Upgraded);
+                    return Err(CloseReason::Upgraded);
                 }
             },
             Err(NoRequest::Idle) => {}
             Err(NoRequest::Ended(reason)) => ended = Some(reason),
             Err(NoRequest::Refused(refusal)) => {
                 connection.refuse(refusal, drain).await;
-                return Err(Ended::Refused(refusal.status.as_u16()));
+                return Err(CloseReason::Refused(refusal.status.as_u16()));
             }
         }
     }
@@ -197,8 +197,8 @@ async fn serve_until_idle<IO: Socket + Send + 'static>(
 enum NoRequest {
     /// Nothing is buffered in either direction.
     Idle,
-    Ended(Ended),
-    Refused(Refusal),
+    Ended(CloseReason),
+    Refused(Rejection),
 }
 
 /// A connection while it has a request or a response.
@@ -236,7 +236,7 @@ impl<'s, IO> Connection<'s, IO> {
     }
 
     /// Returns the reason if `event` ends the connection: as an error if it needs no orderly close.
-    fn resume(&mut self, event: Event) -> Result<Option<Ended>, Ended> {
+    fn resume(&mut self, event: Event) -> Result<Option<CloseReason>, CloseReason> {
         self.wire.written = self.session.written;
         match event {
             Event::Read(read) => {
@@ -252,7 +252,7 @@ impl<'s, IO> Connection<'s, IO> {
                 self.session.timer.set(self.session.write_deadline);
             }
             Event::Ended(ended) => return Ok(Some(ended)),
-            Event::Reset => return Err(Ended::ClientGone),
+            Event::Reset => return Err(CloseReason::ClientGone),
         }
         Ok(None)
     }
@@ -282,12 +282,13 @@ impl<'s, IO> Connection<'s, IO> {
 
 impl<IO: Socket> Connection<'_, IO> {
     /// Writes what the batch has left of the last response, within that response's time and before another request is looked at.
-    fn poll_deferred(&mut self, cx: &mut Context<'_>, drain: &Drain) -> Poll<Result<(), Ended>> {
-        let is_back = if self.wire.read.is_empty() {
-            self.wire.has_come_back(cx)
-        } else {
-            self.wire.settle()
-        };
+    fn poll_deferred(
+        &mut self,
+        cx: &mut Context<'_>,
+        drain: &Drain,
+    ) -> Poll<Result<(), CloseReason>> {
+        let is_back =
+            if self.wire.read.is_empty() { self.wire.has_unsent(cx) } else { self.wire.settle() };
         if is_back {
             self.session.timer.set(self.session.write_deadline);
         }
@@ -295,13 +296,13 @@ impl<IO: Socket> Connection<'_, IO> {
             return Poll::Ready(Ok(()));
         }
         let Poll::Ready(flushed) = self.wire.poll_flush(cx) else {
-            return self.session.timer.poll(cx).map(|()| Err(Ended::TimedOut));
+            return self.session.timer.poll(cx).map(|()| Err(CloseReason::TimedOut));
         };
         self.begin_wait();
         if self.session.hurried {
             self.session.hurry(drain.patience_for_next());
         }
-        Poll::Ready(flushed.map_err(|_error| Ended::ClientGone))
+        Poll::Ready(flushed.map_err(|_error| CloseReason::ClientGone))
     }
 
     /// Waits for the next head.
@@ -319,13 +320,13 @@ impl<IO: Socket> Connection<'_, IO> {
                 Ok(None) => {}
                 Err(refusal) => return Poll::Ready(Err(NoRequest::Refused(refusal))),
             }
-            let ended = match self.wire.poll_fill_lean(cx) {
+            let ended = match self.wire.poll_fill_lazy(cx) {
                 Poll::Ready(Ok(1..)) => continue,
-                Poll::Ready(Ok(0) | Err(_)) => Ended::ClientGone,
+                Poll::Ready(Ok(0) | Err(_)) => CloseReason::ClientGone,
                 Poll::Pending => {
                     self.wire.park();
                     ready!(self.session.timer.poll(cx));
-                    Ended::TimedOut
+                    CloseReason::TimedOut
                 }
             };
             return Poll::Ready(Err(NoRequest::Ended(ended)));
@@ -333,7 +334,7 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 
     /// Answers what cannot be understood, and ends the connection.
-    async fn refuse(&mut self, refusal: Refusal, drain: &Drain) {
+    async fn refuse(&mut self, refusal: Rejection, drain: &Drain) {
         let text = refusal_text(refusal);
         let out = self.wire.flat();
         out.extend_from_slice(b"HTTP/1.1 ");
@@ -392,7 +393,7 @@ impl<IO: Socket> Connection<'_, IO> {
 }
 
 /// The status line and the body, which Go's server makes the same.
-fn refusal_text(refusal: Refusal) -> String {
+fn refusal_text(refusal: Rejection) -> String {
     let status = refusal.status.as_str();
     let meaning = reason(refusal.status).unwrap_or_default();
     if refusal.is_told {

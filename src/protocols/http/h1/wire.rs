@@ -90,7 +90,7 @@ impl<IO> Wire<IO> {
     }
 
     /// True where a deferred message has come back, and has to be flushed. The task is woken for that.
-    pub fn has_come_back(&mut self, cx: &Context<'_>) -> bool {
+    pub fn has_unsent(&mut self, cx: &Context<'_>) -> bool {
         self.io.unsent(cx).map(|unsent| self.take_back(unsent)).is_some()
     }
 
@@ -145,7 +145,7 @@ impl<IO> Wire<IO> {
     }
 
     /// True where another piece of body can be taken.
-    pub fn takes_more(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.body.is_empty()
             && self.tail.is_empty()
             && self.piped.is_none()
@@ -189,7 +189,7 @@ impl<IO: Socket> Wire<IO> {
     }
 
     /// Reads once, without holding memory while nothing comes.
-    pub fn poll_fill_lean(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    pub fn poll_fill_lazy(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if !self.read.is_empty() {
             return self.poll_fill(cx, HEAD_READ);
         }
@@ -200,7 +200,7 @@ impl<IO: Socket> Wire<IO> {
     pub fn has_input(&mut self) -> bool {
         let cx = &mut Context::from_waker(Waker::noop());
         !self.read.is_empty()
-            || silent_socket(self.io.get()).is_none() && self.poll_fill_lean(cx).is_ready()
+            || silent_socket(self.io.get()).is_none() && self.poll_fill_lazy(cx).is_ready()
     }
 
     pub(super) fn socket(&mut self) -> &mut IO {
@@ -221,7 +221,7 @@ impl<IO: Socket> Wire<IO> {
     }
 
     /// Leaves a small message that waits whole to the core's batch; from now on it counts as written, unless it
-    /// [comes back](Self::has_come_back). False where it has to be flushed.
+    /// [comes back](Self::has_unsent). False where it has to be flushed.
     pub fn defer(&mut self, cx: &Context<'_>) -> bool {
         let length = self.flat.len() + self.body.len() + self.tail.len();
         let is_whole = self.written == 0 && self.flat_written == 0 && self.piped.is_none();

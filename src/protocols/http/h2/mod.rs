@@ -90,7 +90,7 @@ where
     let begun = tokio::select! {
         biased;
         begun = preface(&mut io) => begun,
-        () = drain.begun_for_the_silent() => return,
+        () = drain.first_request_expired() => return,
         () = poll_fn(|cx| timer.poll(cx)) => return debug!("timed out waiting for the HTTP/2 preface"),
     };
     let input = match begun {

@@ -379,7 +379,7 @@ async fn a_drain_lets_requests_end_and_takes_no_more() {
     stream.finish().await.unwrap();
     until(|| *fixture.shared.begun.lock() == 1).await;
     // Others wait for the place: in a drain with time, a busy connection would stay for a moment.
-    fixture.drain.begin_hurried();
+    fixture.drain.begin_urgent();
     while fixture.get("/").await.is_ok() {}
     assert!(!fixture.serving.is_finished());
     fixture.shared.gate.notify_one();
@@ -397,7 +397,7 @@ async fn requests_behind_the_last_one_are_rejected_so_that_they_may_be_sent_agai
     let (mut gate, _keep) = connection.open_bi().await.unwrap();
     gate.write_all(&head(&[(":path", "/gate")])).await.unwrap();
     until(|| *server.shared.begun.lock() == 1).await;
-    server.drain.begin_hurried();
+    server.drain.begin_urgent();
     let error = loop {
         let (mut send, mut receive) = connection.open_bi().await.unwrap();
         // The server may have refused it before it was written.
@@ -440,7 +440,7 @@ async fn a_busy_client_hears_of_the_end_while_it_waits_for_a_response() {
     };
     let hearing = async {
         let mut control = connection.accept_uni().await.unwrap();
-        server.drain.begin_hurried();
+        server.drain.begin_urgent();
         let mut said = Vec::new();
         while !said.ends_with(&[7, 8, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xfc]) {
             said.extend(control.read_chunk(1, true).await.unwrap().unwrap().bytes);

@@ -6,7 +6,7 @@ use ::http::HeaderValue;
 use ::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use async_trait::async_trait;
 use bytes::Bytes;
-use pontoon_http::accept_encoding::takes_gzip;
+use pontoon_http::accept_encoding::accepts_gzip;
 use pontoon_http::{Body, Handler, ProxyError, Request, Response};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{
@@ -66,7 +66,7 @@ impl Exposition {
 impl Handler for Exposition {
     async fn handle(&self, request: Request) -> Result<Response, ProxyError> {
         let own = Self { registry: self.registry.clone() };
-        let packs = takes_gzip(request.headers());
+        let packs = accepts_gzip(request.headers());
         // Reads /proc and may have much to write.
         let body = tokio::task::spawn_blocking(move || {
             let text = own.text().map_err(|error| error.to_string())?.into_bytes();

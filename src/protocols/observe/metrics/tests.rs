@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{HeaderName, Method};
-use pontoon_http::Translated;
+use pontoon_http::GrpcWebResponse;
 use prometheus::TextEncoder;
 
 use super::family::{Family, Value};
@@ -103,7 +103,7 @@ fn services_have_the_answers_that_clients_do_not_get() {
 #[test]
 fn services_behind_grpc_web_have_answered_in_grpc() {
     let metrics = metrics(&Options::default());
-    let translated = Some(Translated { status: Some(0), bytes: 7 });
+    let translated = Some(GrpcWebResponse { status: Some(0), bytes: 7 });
     let protocol = Protocol::GrpcWeb;
     let sample = Sample { protocol, translated, method: Method::POST, ..Sample::default() };
     sample.summary(|summary| metrics.finished(summary));

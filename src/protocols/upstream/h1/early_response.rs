@@ -41,7 +41,7 @@ where
         }
         // A server that ends its side may still read; one that has broken off does not.
         if !closed && talk.wire.read.is_empty() {
-            match talk.wire.poll_fill_lean(cx) {
+            match talk.wire.poll_fill_lazy(cx) {
                 Poll::Ready(Ok(count)) => closed = count == 0,
                 Poll::Ready(Err(_)) => return Poll::Ready(false),
                 Poll::Pending => {}

@@ -7,7 +7,7 @@ use ::http::{Method, header};
 use http_body::Body as _;
 use pontoon_http::h1::{BodyEncoder, HEAD_WRITE, Wire, put_field, put_length};
 use pontoon_http::socket::Socket;
-use pontoon_http::{Body, Connection as Client, Spelled, forwarded};
+use pontoon_http::{Body, Connection as Client, HeaderCase, forwarded};
 
 use super::Error;
 
@@ -88,7 +88,7 @@ impl Sending {
         } else {
             put_field(out, &header::HOST, authority.unwrap_or_default().as_bytes());
         }
-        let spelled = parts.extensions.get::<Spelled>().map(|spelled| &*spelled.0);
+        let spelled = parts.extensions.get::<HeaderCase>().map(|spelled| &*spelled.0);
         for (name, value) in &parts.headers {
             let ours = *name == header::HOST
                 || *name == header::CONTENT_LENGTH
@@ -170,13 +170,13 @@ impl Sending {
         cx: &mut Context<'_>,
         wire: &mut Wire<IO>,
     ) -> Result<bool, Error> {
-        self.sent &= !wire.has_come_back(cx);
+        self.sent &= !wire.has_unsent(cx);
         if self.sent || self.stopped || self.failed.is_some() {
             return Ok(self.sent);
         }
         loop {
             let mut waits = self.held;
-            if !self.held && self.encoder != BodyEncoder::Done && wire.takes_more() {
+            if !self.held && self.encoder != BodyEncoder::Done && wire.has_capacity() {
                 match self.encoder.poll_put(cx, wire, &mut self.body) {
                     Poll::Ready(Ok(was_piece)) => {
                         self.touched |= was_piece;

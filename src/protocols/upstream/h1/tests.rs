@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ::http::{Request, Uri};
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
-use pontoon_http::{Spelled, batch};
+use pontoon_http::{HeaderCase, batch};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::*;
@@ -103,7 +103,7 @@ async fn a_name_may_have_a_spelling_of_its_own() {
         let mut parts = get("/");
         parts.headers.insert("content-length", "7".parse().unwrap());
         parts.headers.insert("x-webauth-user", "ann".parse().unwrap());
-        parts.extensions.insert(Spelled(spelled.into()));
+        parts.extensions.insert(HeaderCase(spelled.into()));
         let (_, _, seen) = ask(parts, "HTTP/1.1 204 No Content\r\n\r\n", false).await;
         assert_eq!(seen, format!("GET / HTTP/1.1\r\nHost: a\r\n{sent}\r\n"));
     }

@@ -2,7 +2,7 @@
 
 use ::http::HeaderMap;
 use ::http::header::{ACCEPT_ENCODING, HeaderValue};
-use pontoon_http::accept_encoding::{items, takes_gzip};
+use pontoon_http::accept_encoding::{accepts_gzip, items};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Encoding {
@@ -119,7 +119,7 @@ impl Named {
 
 /// As in Traefik, gzip is only for those who name it: who lists `*` alone gets the body as it is.
 fn gzip_if_named(headers: &HeaderMap) -> Choice {
-    if takes_gzip(headers) { Choice::Encoded(Encoding::Gzip) } else { Choice::Plain }
+    if accepts_gzip(headers) { Choice::Encoded(Encoding::Gzip) } else { Choice::Plain }
 }
 
 #[cfg(test)]

@@ -167,6 +167,6 @@ fn forget_forwarded(headers: &mut HeaderMap, request: &Request) {
 
 /// `X-Forwarded-*`, `X-Real-Ip` and their aliases, which CGI-like servers take for the same.
 fn tells_the_way(name: &HeaderName) -> bool {
-    let name = alias::spelled_plainly(name.as_str());
+    let name = alias::normalize(name.as_str());
     name.starts_with("x-forwarded-") || name == "x-real-ip"
 }

@@ -76,7 +76,7 @@ impl Fields for Ours {
             && (self.copied.names.cover(name)
                 || self.given.cover(name)
                 || self.copied.matches(name.as_str())
-                || self.copied.matches(&alias::spelled_plainly(name.as_str())))
+                || self.copied.matches(&alias::normalize(name.as_str())))
     }
 }
 

@@ -41,11 +41,11 @@ impl Balancer for LeastTime {
         self.turns.next(&|index| usable(index) && self.score(index) <= least).or(best)
     }
 
-    fn watches_load(&self) -> bool {
+    fn uses_load(&self) -> bool {
         true
     }
 
-    fn watches_latency(&self) -> bool {
+    fn uses_latency(&self) -> bool {
         true
     }
 

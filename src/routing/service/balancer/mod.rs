@@ -42,12 +42,12 @@ pub trait Balancer: Send + Sync {
     fn pick(&self, client: &[u8], usable: &dyn Fn(usize) -> bool) -> Option<usize>;
 
     /// True where requests in flight decide, so that they have to be counted.
-    fn watches_load(&self) -> bool {
+    fn uses_load(&self) -> bool {
         false
     }
 
     /// True where the time until the head of answers decides, so that it has to be measured.
-    fn watches_latency(&self) -> bool {
+    fn uses_latency(&self) -> bool {
         false
     }
 
@@ -113,7 +113,7 @@ pub(crate) mod testing {
             [("", false), ("wrr", false), ("p2c", true), ("hrw", false), ("leasttime", true)]
         {
             let built = build(name, &members(&[("a", 1)]), &Phases::new()).unwrap();
-            assert_eq!(built.watches_load(), watches, "{name}");
+            assert_eq!(built.uses_load(), watches, "{name}");
             assert_eq!(built.pick(b"1.2.3.4", &|_| true), Some(0), "{name}");
             assert_eq!(built.pick(b"1.2.3.4", &|_| false), None, "{name}");
         }

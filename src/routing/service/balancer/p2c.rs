@@ -39,7 +39,7 @@ impl Balancer for P2c {
         self.choose(rand::random(), usable)
     }
 
-    fn watches_load(&self) -> bool {
+    fn uses_load(&self) -> bool {
         true
     }
 

@@ -25,7 +25,7 @@ pub(super) fn respond(
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     headers.insert(CONTENT_TYPE, media_type.clone());
     if method == Method::GET
-        && let Some(ranges) = ranges::wanted(asked, headers, file.size())
+        && let Some(ranges) = ranges::requested(asked, headers, file.size())
     {
         return ranges::partial(response, &file.content, file.size(), &ranges);
     }

@@ -27,14 +27,14 @@ pub trait Probe: Send + Sync {
     fn server(&self) -> &Arc<str>;
 
     /// Asks once; an error says why the server is not healthy.
-    async fn ask(&self) -> Result<(), String>;
+    async fn check(&self) -> Result<(), String>;
 }
 
 /// Who asks a server, and what it is asked about.
 pub type Target = (Box<dyn Probe>, Arc<Health>);
 
 /// The times of a health check as they are configured, over HTTP or TCP.
-pub struct Times {
+pub struct Timing {
     pub interval: value::Duration,
     pub unhealthy_interval: Option<value::Duration>,
     pub timeout: value::Duration,
@@ -43,7 +43,7 @@ pub struct Times {
 }
 
 /// How often servers are asked, and how long they may take.
-pub struct Rhythm {
+pub struct Schedule {
     interval: Duration,
     unhealthy_interval: Duration,
     pub timeout: Duration,
@@ -51,9 +51,9 @@ pub struct Rhythm {
     fall: u32,
 }
 
-impl Rhythm {
+impl Schedule {
     /// From the options of `service`; `defaults` stand in for what is not above zero.
-    pub fn new(service: &str, times: &Times, defaults: &Times) -> Self {
+    pub fn new(service: &str, times: &Timing, defaults: &Timing) -> Self {
         let positive = |value: value::Duration, default: value::Duration, option: &str| {
             value.positive().unwrap_or_else(|| {
                 error!(service, option, "health check: not above zero, default used");
@@ -94,24 +94,24 @@ impl Checker {
         servers: impl Iterator<Item = (Arc<str>, Arc<Health>)>,
         transport: &Arc<upstream::Transport>,
     ) -> Result<Self, BuildError> {
-        let times = |check: &HealthCheck| Times {
+        let times = |check: &HealthCheck| Timing {
             interval: check.interval,
             unhealthy_interval: check.unhealthy_interval,
             timeout: check.timeout,
             rise: check.rise,
             fall: check.fall,
         };
-        let rhythm = Rhythm::new(service, &times(options), &times(&HealthCheck::default()));
+        let rhythm = Schedule::new(service, &times(options), &times(&HealthCheck::default()));
         let mut targets: Vec<Target> = Vec::new();
         for (url, health) in servers {
             let probe = HttpProbe::new(options, &url, rhythm.timeout, transport)?;
             targets.push((Box::new(probe), health));
         }
-        Ok(Self::of(service, targets, &rhythm))
+        Ok(Self::with_probes(service, targets, &rhythm))
     }
 
     /// A checker that asks by any means.
-    pub fn of(service: &str, targets: Vec<Target>, rhythm: &Rhythm) -> Self {
+    pub fn with_probes(service: &str, targets: Vec<Target>, rhythm: &Schedule) -> Self {
         Self {
             service: service.into(),
             targets: targets.into(),
@@ -136,7 +136,7 @@ impl Checker {
             // Closed never: the semaphore lives as long as this.
             let Ok(permit) = self.permits.acquire().await else { return };
             let asked = Instant::now();
-            let result = probe.ask().await;
+            let result = probe.check().await;
             drop(permit);
             self.note(probe, health, result, asked.elapsed());
             // Counted from when it was due, so that slow answers do not stretch the rhythm.

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::options::PassiveHealthCheck;
 
-pub use checker::{Checker, Probe, Rhythm, Target, Times};
+pub use checker::{Checker, Probe, Schedule, Target, Timing};
 
 /// Health of one server. A server is healthy until it is known not to be.
 #[derive(Debug)]
@@ -29,12 +29,12 @@ pub struct Health {
     /// When the next probe is due; a new checker goes on from there.
     due: Mutex<Option<Instant>>,
     /// None until the first probe.
-    checked: Mutex<Option<Checked>>,
+    checked: Mutex<Option<ProbeResult>>,
 }
 
 /// What the last probe found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Checked {
+pub struct ProbeResult {
     /// In words.
     pub said: Arc<str>,
     /// Since when probes have found the server up, or down, in seconds since 1970.
@@ -81,7 +81,7 @@ impl Health {
     }
 
     /// What the last probe found; `None` before the first one, and for servers that are not probed.
-    pub fn checked(&self) -> Option<Checked> {
+    pub fn checked(&self) -> Option<ProbeResult> {
         self.checked.lock().clone()
     }
 
@@ -90,7 +90,7 @@ impl Health {
         let mut checked = self.checked.lock();
         let since = checked.as_ref().map(|checked| checked.since).filter(|_| !news);
         let since = since.unwrap_or_else(|| pontoon_base::clock::now().as_secs());
-        *checked = Some(Checked { said: said.into(), since });
+        *checked = Some(ProbeResult { said: said.into(), since });
     }
 
     /// Whether the server counts as up at a given time.

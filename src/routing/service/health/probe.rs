@@ -91,7 +91,7 @@ impl HttpProbe {
     async fn run(&self) -> Result<(), String> {
         let (request, timeout) = (self.request(), self.timeout);
         // A server may have stopped to take connections, and still answer on those that it has.
-        let server = self.server.apart();
+        let server = self.server.unpooled();
         let answer = async {
             match self.mode {
                 // The body does not count: it may be long, or have no end.
@@ -130,7 +130,7 @@ impl Probe for HttpProbe {
         &self.url
     }
 
-    async fn ask(&self) -> Result<(), String> {
+    async fn check(&self) -> Result<(), String> {
         self.run().await
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use pontoon_service::health::{Checker, Health, Probe, Rhythm, Target, Times};
+use pontoon_service::health::{Checker, Health, Probe, Schedule, Target, Timing};
 use pontoon_upstream::{self as upstream, StreamServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -35,14 +35,14 @@ pub(super) fn checker<'a>(
             return Err(BuildError::TooLong(name));
         }
     }
-    let times = |check: &options::HealthCheck| Times {
+    let times = |check: &options::HealthCheck| Timing {
         interval: check.interval,
         unhealthy_interval: check.unhealthy_interval,
         timeout: check.timeout,
         rise: check.rise,
         fall: check.fall,
     };
-    let rhythm = Rhythm::new(service, &times(options), &times(&options::HealthCheck::default()));
+    let rhythm = Schedule::new(service, &times(options), &times(&options::HealthCheck::default()));
     let mut seen = Vec::new();
     let mut targets: Vec<Target> = Vec::new();
     for (server, health) in servers {
@@ -64,7 +64,7 @@ pub(super) fn checker<'a>(
         };
         targets.push((Box::new(talk), health));
     }
-    Ok(Arc::new(Checker::of(service, targets, &rhythm)))
+    Ok(Arc::new(Checker::with_probes(service, targets, &rhythm)))
 }
 
 /// What is said to a server, and what must come back.
@@ -97,7 +97,7 @@ impl Probe for Talk {
         &self.address
     }
 
-    async fn ask(&self) -> Result<(), String> {
+    async fn check(&self) -> Result<(), String> {
         match timeout(self.timeout, self.run()).await {
             Ok(Ok(judged)) => judged,
             Ok(Err(error)) => Err(error.to_string()),
@@ -143,12 +143,12 @@ mod tests {
             drop(listener);
         };
         let probes = async {
-            assert_eq!(good.ask().await, Ok(()));
-            assert!(bad.ask().await.unwrap_err().contains("unexpected response"));
-            assert_eq!(open.ask().await, Ok(()), "a connection is enough");
+            assert_eq!(good.check().await, Ok(()));
+            assert!(bad.check().await.unwrap_err().contains("unexpected response"));
+            assert_eq!(open.check().await, Ok(()), "a connection is enough");
         };
         tokio::join!(server, probes);
-        assert!(open.ask().await.is_err(), "nobody listens");
+        assert!(open.check().await.is_err(), "nobody listens");
     }
 
     #[test]

@@ -13,11 +13,11 @@ use pontoon_config::value;
 use pontoon_http::outcomes::{Outcomes, Subject};
 use pontoon_http::{Failure, FailureKind};
 use pontoon_service::balancer::{Balancer as _, Member, Phases, Wrr};
-use pontoon_service::cooldown::{Rest, SECOND_LOOK};
+use pontoon_service::cooldown::{Cooldown, RECONNECT_DELAY};
 use pontoon_service::health::{Checker, Health};
-use pontoon_service::state::Ruling;
+use pontoon_service::state::AdminState;
 use pontoon_service::{ServerStatus, State};
-use pontoon_upstream::relay::both_ways;
+use pontoon_upstream::relay::copy_bidirectional;
 use pontoon_upstream::{Dial, ServerStream, StreamServer, race};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Duration, timeout};
@@ -47,8 +47,8 @@ struct Server {
     address: Arc<str>,
     upstream: StreamServer,
     health: Arc<Health>,
-    ruling: Ruling,
-    rest: Rest,
+    ruling: AdminState,
+    rest: Cooldown,
     outcomes: Outcomes,
 }
 
@@ -78,7 +78,7 @@ impl LoadBalancer {
                 .map_err(|error| health::bad_server(&address, &error))?;
             let health = known.entry(address.clone()).or_default().clone();
             members.push(Member::new(address.clone(), None, Arc::default()));
-            let (ruling, rest) = (Ruling::default(), Rest::default());
+            let (ruling, rest) = (AdminState::default(), Cooldown::default());
             servers.push(Server {
                 address,
                 upstream,
@@ -123,7 +123,7 @@ impl LoadBalancer {
             self.servers.get(self.turns.next(&usable)?)
         };
         let is_new = |server: &Server| !asked.iter().any(|known| std::ptr::eq(*known, server));
-        among(&|server| is_new(server) && !server.rest.lasts()).or_else(|| among(&is_new))
+        among(&|server| is_new(server) && !server.rest.is_active()).or_else(|| among(&is_new))
     }
 
     /// A connection to the server that takes one soonest.
@@ -161,7 +161,7 @@ impl LoadBalancer {
             ([server], Some(Error::Connect { source, .. }))
                 if source.kind() == io::ErrorKind::ConnectionRefused =>
             {
-                tokio::time::sleep(SECOND_LOOK).await;
+                tokio::time::sleep(RECONNECT_DELAY).await;
                 server.connect(header, starttls).await
             }
             (_, failure) => Err(failure.unwrap_or(Error::NoServer)),
@@ -171,7 +171,7 @@ impl LoadBalancer {
 
 impl Server {
     fn usable(&self) -> bool {
-        self.health.is_up() && self.ruling.takes_new()
+        self.health.is_up() && self.ruling.accepts_new_sessions()
     }
 
     async fn connect(&self, header: &[u8], starttls: bool) -> Result<ServerStream, Error> {
@@ -200,7 +200,7 @@ impl Handler for LoadBalancer {
         let Connection { mut client, remote, local, starttls } = connection;
         let header = self.header.map(|version| version.header(remote, local));
         let mut stream = self.connect(&header.unwrap_or_default(), starttls).await?;
-        both_ways(&mut *client, &mut stream, self.cut).await;
+        copy_bidirectional(&mut *client, &mut stream, self.cut).await;
         Ok(())
     }
 }
@@ -227,7 +227,7 @@ impl Service for LoadBalancer {
         self.servers.iter().map(status).collect()
     }
 
-    fn rule(&self, server: &str, state: State) {
+    fn set_server_state(&self, server: &str, state: State) {
         let named = self.servers.iter().filter(|known| *known.address == *server);
         named.for_each(|known| known.ruling.set(state));
     }

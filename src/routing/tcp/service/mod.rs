@@ -28,7 +28,7 @@ pub trait Service: Handler {
     fn server_statuses(&self) -> Vec<ServerStatus>;
 
     /// Obeys what an operator decided about one of its own servers. Connections that it has go on.
-    fn rule(&self, _server: &str, _state: State) {}
+    fn set_server_state(&self, _server: &str, _state: State) {}
 
     /// Active checks of its own servers, to be run while the service is in the plan.
     fn checkers(&self) -> Vec<Arc<Checker>>;

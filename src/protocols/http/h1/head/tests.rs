@@ -6,7 +6,7 @@ use super::*;
 
 const LIMITS: Limits = Limits { head_bytes_max: 8192, headers_max: 200 };
 
-fn read(text: &str) -> Result<Option<RequestHead>, Refusal> {
+fn read(text: &str) -> Result<Option<RequestHead>, Rejection> {
     request(&mut BytesMut::from(text), &mut 0, &LIMITS)
 }
 

@@ -10,8 +10,8 @@ use http_body::Body as _;
 use tokio::time::Instant;
 
 use super::{
-    After, Connection, DISCARD_BYTES_MAX, DISCARD_TIME_MAX, Ended, HAND_ON_OPEN, HAND_ON_TIME_MAX,
-    Service,
+    After, CloseReason, Connection, DISCARD_BYTES_MAX, DISCARD_TIME_MAX, HAND_ON_OPEN,
+    HAND_ON_TIME_MAX, Service,
 };
 use crate::h1::encode::{BodyEncoder, HEAD_WRITE, put_field, put_length, put_status_line};
 use crate::h1::framing::{Decoder, Framing};
@@ -48,7 +48,7 @@ impl<IO: Socket> Connection<'_, IO> {
         head: RequestHead,
         service: &S,
         drain: &Drain,
-    ) -> Result<After, Ended> {
+    ) -> Result<After, CloseReason> {
         let (Call { parts, body, interim }, meta, upgrade) = self.begin(head);
         let response = {
             let mut call = pin!(service.call(parts, body, interim));
@@ -77,7 +77,7 @@ impl<IO: Socket> Connection<'_, IO> {
                 .await;
         drop(body);
         // Without its last chunk the client sees that the response is not whole, and may have a use for what there is.
-        if written == Err(Ended::Aborted) && encoder == BodyEncoder::Chunked {
+        if written == Err(CloseReason::Aborted) && encoder == BodyEncoder::Chunked {
             self.close(self.is_unread(), drain).await;
         }
         // A body without framing ends with the connection, so only a reset shows that it is incomplete.
@@ -144,7 +144,7 @@ impl<IO: Socket> Connection<'_, IO> {
         &mut self,
         cx: &mut Context<'_>,
         mut call: Pin<&mut F>,
-    ) -> Poll<Result<Response, Ended>> {
+    ) -> Poll<Result<Response, CloseReason>> {
         loop {
             if let Poll::Ready(response) = call.as_mut().poll(cx) {
                 return Poll::Ready(Ok(response));
@@ -157,7 +157,7 @@ impl<IO: Socket> Connection<'_, IO> {
 
     /// Sees to all that is not the response: interim heads, the request's body, timeouts, and whether the client is
     /// still there. True where the handler has something new to look at.
-    fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<bool, Ended> {
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
         let (wanted, is_read, interim, deadlines) = {
             let mut state = self.cell.lock();
             state.attend(cx);
@@ -176,11 +176,11 @@ impl<IO: Socket> Connection<'_, IO> {
                 self.wire.flat().extend_from_slice(CONTINUE);
             }
             // Interim responses are advisory: they are dropped for a client that does not read them.
-            if self.wire.takes_more() {
+            if self.wire.has_capacity() {
                 self.wire.flat().extend_from_slice(&interim);
             }
             if matches!(self.wire.poll_flush(cx), Poll::Ready(Err(_))) {
-                return Err(Ended::ClientGone);
+                return Err(CloseReason::ClientGone);
             }
         }
         if self.session.timer.poll(cx).is_ready() {
@@ -211,9 +211,9 @@ impl<IO: Socket> Connection<'_, IO> {
         }
     }
 
-    fn on_deadline(&mut self) -> Result<bool, Ended> {
+    fn on_deadline(&mut self) -> Result<bool, CloseReason> {
         if self.session.write_deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-            return Err(Ended::TimedOut);
+            return Err(CloseReason::TimedOut);
         }
         self.broken = true;
         self.read_deadline = None;
@@ -223,10 +223,10 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 
     /// Looks whether the client has gone. What it sends ahead is read once; then the look-out ends.
-    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Result<bool, Ended> {
+    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
         if self.wire.read.is_empty() {
-            match self.wire.poll_fill_lean(cx) {
-                Poll::Ready(Ok(0) | Err(_)) => return Err(Ended::ClientGone),
+            match self.wire.poll_fill_lazy(cx) {
+                Poll::Ready(Ok(0) | Err(_)) => return Err(CloseReason::ClientGone),
                 Poll::Ready(Ok(_)) | Poll::Pending => {}
             }
         }
@@ -234,7 +234,7 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 
     /// Reads the next part of the request's body for the handler.
-    fn poll_body(&mut self, cx: &mut Context<'_>) -> Result<bool, Ended> {
+    fn poll_body(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
         let piece = loop {
             match self.decoder.decode(&mut self.wire.read) {
                 Ok(Some(frame)) => break Piece::Frame(frame),
@@ -261,7 +261,7 @@ impl<IO: Socket> Connection<'_, IO> {
             let room = if large { BODY_READ_LARGE } else { BODY_READ };
             match self.wire.poll_fill(cx, room) {
                 Poll::Pending => return Ok(false),
-                Poll::Ready(Ok(0) | Err(_)) => return Err(Ended::ClientGone),
+                Poll::Ready(Ok(0) | Err(_)) => return Err(CloseReason::ClientGone),
                 Poll::Ready(Ok(_)) => {}
             }
         };
@@ -349,13 +349,13 @@ impl<IO: Socket> Connection<'_, IO> {
         encoder: &mut BodyEncoder,
         body: &mut Body,
         defers: bool,
-    ) -> Poll<Result<(), Ended>> {
+    ) -> Poll<Result<(), CloseReason>> {
         loop {
             loop {
                 let mut waits = false;
                 let hopes = matches!(encoder, BodyEncoder::Length(splice::BYTES_MIN..))
                     && self.wire.hopes_for_pipe();
-                if *encoder != BodyEncoder::Done && (hopes || self.wire.takes_more()) {
+                if *encoder != BodyEncoder::Done && (hopes || self.wire.has_capacity()) {
                     match encoder.poll_put(cx, &mut self.wire, body) {
                         Poll::Ready(Ok(_)) => continue,
                         Poll::Ready(Err(_)) => {
@@ -363,7 +363,7 @@ impl<IO: Socket> Connection<'_, IO> {
                                 // The client gets what there is, as without a look ahead.
                                 drop(self.wire.poll_flush(cx));
                             }
-                            return Poll::Ready(Err(Ended::Aborted));
+                            return Poll::Ready(Err(CloseReason::Aborted));
                         }
                         Poll::Pending => waits = true,
                     }
@@ -378,7 +378,7 @@ impl<IO: Socket> Connection<'_, IO> {
                     }
                     Poll::Ready(Ok(())) if !waits => {}
                     Poll::Ready(Ok(())) | Poll::Pending => break,
-                    Poll::Ready(Err(_)) => return Poll::Ready(Err(Ended::ClientGone)),
+                    Poll::Ready(Err(_)) => return Poll::Ready(Err(CloseReason::ClientGone)),
                 }
             }
             if !self.poll_input(cx)? {
@@ -388,7 +388,7 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 
     /// Makes the connection ready for the next request, or finds that it cannot be.
-    async fn finish(&mut self, keep_alive: bool) -> Result<After, Ended> {
+    async fn finish(&mut self, keep_alive: bool) -> Result<After, CloseReason> {
         if self.cell.lock().is_read && !self.broken && !self.expects_continue {
             Box::pin(self.hand_on(keep_alive)).await;
         }
@@ -477,10 +477,10 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 
     /// Puts the head that ends HTTP on this connection.
-    fn put_switch(&mut self, response: &Response) -> Result<(), Ended> {
+    fn put_switch(&mut self, response: &Response) -> Result<(), CloseReason> {
         // What follows the body could not be told from the new protocol.
         if !self.decoder.is_done() {
-            return Err(Ended::Aborted);
+            return Err(CloseReason::Aborted);
         }
         self.head_put = true;
         self.cell.lock().begin(false);
@@ -499,10 +499,10 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 
     /// Writes it.
-    async fn switch(&mut self, upgrade: upgrade::Sender) -> Result<After, Ended> {
+    async fn switch(&mut self, upgrade: upgrade::Sender) -> Result<After, CloseReason> {
         poll_fn(|cx| match self.wire.poll_flush(cx) {
-            Poll::Ready(result) => Poll::Ready(result.map_err(|_error| Ended::ClientGone)),
-            Poll::Pending => self.session.timer.poll(cx).map(|()| Err(Ended::TimedOut)),
+            Poll::Ready(result) => Poll::Ready(result.map_err(|_error| CloseReason::ClientGone)),
+            Poll::Pending => self.session.timer.poll(cx).map(|()| Err(CloseReason::TimedOut)),
         })
         .await?;
         Ok(After::Upgrade(upgrade))

@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use pontoon_base::timer::{Timer, coarse_now};
 use tokio::time::Instant;
 
-use super::{Ended, Settings};
+use super::{CloseReason, Settings};
 use crate::Drain;
 use crate::batch::{Batched, Unsent};
 use crate::h1::wire::poll_first_bytes;
@@ -34,7 +34,7 @@ pub(super) enum Event {
     Read(BytesMut),
     /// The socket has not taken all of a batched response.
     Unsent(Unsent),
-    Ended(Ended),
+    Ended(CloseReason),
     /// Nothing can be delivered any more.
     Reset,
 }
@@ -80,10 +80,10 @@ impl Session {
         }
         let mut read = BytesMut::new();
         Poll::Ready(match poll_first_bytes(io.get_mut(), cx, &mut read) {
-            Poll::Ready(Ok(0)) => Event::Ended(Ended::Closed),
+            Poll::Ready(Ok(0)) => Event::Ended(CloseReason::Closed),
             Poll::Ready(Ok(_)) => Event::Read(read),
             Poll::Ready(Err(error)) if error.kind() == ErrorKind::ConnectionReset => Event::Reset,
-            Poll::Ready(Err(_)) => Event::Ended(Ended::ClientGone),
+            Poll::Ready(Err(_)) => Event::Ended(CloseReason::ClientGone),
             Poll::Pending => Event::Ended(ready!(self.poll_end(cx, drain, draining))),
         })
     }
@@ -93,16 +93,18 @@ impl Session {
         cx: &mut Context<'_>,
         drain: &Drain,
         draining: Pin<&mut impl Future<Output = ()>>,
-    ) -> Poll<Ended> {
+    ) -> Poll<CloseReason> {
         if !self.hurried && draining.poll(cx).is_ready() {
             let is_first = self.requests == 0;
             let patience =
                 if is_first { drain.patience_for_first() } else { drain.patience_for_next() };
             if patience.is_zero() {
-                return Poll::Ready(Ended::Closed);
+                return Poll::Ready(CloseReason::Closed);
             }
             self.hurry(patience);
         }
-        self.timer.poll(cx).map(|()| if self.hurried { Ended::Closed } else { Ended::TimedOut })
+        self.timer
+            .poll(cx)
+            .map(|()| if self.hurried { CloseReason::Closed } else { CloseReason::TimedOut })
     }
 }

@@ -107,7 +107,7 @@ fn settings() -> Settings {
 }
 
 /// Starts a server with an end of a pipe.
-fn open(settings: Settings, drain: &Drain) -> (DuplexStream, tokio::task::JoinHandle<Ended>) {
+fn open(settings: Settings, drain: &Drain) -> (DuplexStream, tokio::task::JoinHandle<CloseReason>) {
     let (far, near) = tokio::io::duplex(64 * 1024);
     let serving = serve(near, Bytes::new(), Arc::new(settings), Paths, drain.clone());
     (far, tokio::task::spawn(serving))
@@ -121,7 +121,7 @@ fn without_dates(text: &[u8]) -> String {
 
 /// Sends `text`, and returns all that comes until the server closes. The client waits with closing, since a client
 /// that closes is one that has gone.
-async fn talk(text: &str) -> (String, Ended) {
+async fn talk(text: &str) -> (String, CloseReason) {
     let (mut far, serving) = open(settings(), &Drain::default());
     far.write_all(text.as_bytes()).await.unwrap();
     let mut all = Vec::new();
@@ -164,7 +164,7 @@ async fn requests_follow_each_other_also_without_waiting() {
          HTTP/1.1 304 Not Modified\r\n\r\n\
          HTTP/1.1 200 OK\r\nContent-Length: 5\r\nConnection: close\r\n\r\nhello"
     );
-    assert_eq!(ended, Ended::Closed);
+    assert_eq!(ended, CloseReason::Closed);
 }
 
 #[tokio::test]
@@ -191,10 +191,10 @@ async fn unknown_lengths_are_chunked_with_trailers_or_end_with_the_connection() 
 async fn a_response_that_breaks_off_is_not_ended_as_if_whole() {
     let (text, ended) = talk("GET /broken HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(text, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n");
-    assert_eq!(ended, Ended::Aborted);
+    assert_eq!(ended, CloseReason::Aborted);
     // The end of the connection would be that of the response.
     let (text, ended) = talk("GET /broken HTTP/1.0\r\n\r\n").await;
-    assert_eq!((text.as_str(), ended), ("", Ended::Aborted));
+    assert_eq!((text.as_str(), ended), ("", CloseReason::Aborted));
 }
 
 #[tokio::test]
@@ -206,10 +206,10 @@ async fn refusals_say_their_status_and_close() {
         "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: 15\r\n\
          Connection: close\r\n\r\n400 Bad Request"
     );
-    assert_eq!(ended, Ended::Refused(400));
+    assert_eq!(ended, CloseReason::Refused(400));
     let (text, ended) = talk(&format!("GET / HTTP/1.1\r\nA: {}", "b".repeat(5000))).await;
     assert!(text.ends_with("\r\n\r\n431 Request Header Fields Too Large"), "{text}");
-    assert_eq!(ended, Ended::Refused(431));
+    assert_eq!(ended, CloseReason::Refused(431));
     // What Go tells of the reason.
     for (host, reason) in [("X: y", "missing required"), ("Host: a/b", "malformed")] {
         let (text, _) = talk(&format!("GET / HTTP/1.1\r\n{host}\r\n\r\n")).await;
@@ -259,7 +259,7 @@ async fn a_body_that_nobody_reads_is_discarded_up_to_a_limit() {
     reader.read_to_string(&mut all).await.unwrap();
     assert!(all.contains("ignored") && all.ends_with("hello"), "{all}");
     sending.await.unwrap().unwrap();
-    assert_eq!(serving.await.unwrap(), Ended::Closed);
+    assert_eq!(serving.await.unwrap(), CloseReason::Closed);
 
     (far, _) = open(settings(), &Drain::default());
     let head = "POST /ignore HTTP/1.1\r\nHost: a\r\nContent-Length: 100000000\r\n\r\n";
@@ -281,7 +281,7 @@ async fn an_early_answer_reaches_a_client_that_sends_on() {
         far.read_to_end(&mut answer).await.unwrap();
         assert!(answer.starts_with(b"HTTP/1.1 200 OK\r\n") && answer.len() > answer_bytes);
         drop(far);
-        assert_eq!(serving.await.unwrap(), Ended::Closed);
+        assert_eq!(serving.await.unwrap(), CloseReason::Closed);
     }
 }
 
@@ -291,7 +291,7 @@ async fn nobody_is_listened_to_for_ever() {
     let silent = async {
         let (mut far, serving) = open(settings(), &Drain::default());
         far.write_all(head.as_bytes()).await.unwrap();
-        assert_eq!(serving.await.unwrap(), Ended::Closed);
+        assert_eq!(serving.await.unwrap(), CloseReason::Closed);
     };
     let dribbling = async {
         let drain = Drain::default();
@@ -343,7 +343,7 @@ async fn an_upgrade_hands_over_what_was_read_ahead() {
         text,
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: Upgrade\r\n\r\nping"
     );
-    assert_eq!(ended, Ended::Upgraded);
+    assert_eq!(ended, CloseReason::Upgraded);
     let (text, _) = talk(&format!("GET /unasked {CLOSE}\r\n")).await;
     assert!(text.starts_with("HTTP/1.1 502 "), "{text}");
 }
@@ -387,7 +387,7 @@ async fn a_client_that_goes_away_ends_its_handler() {
     tokio::task::yield_now().await;
     assert_eq!(dropped.load(Ordering::Relaxed), 0);
     drop(far);
-    assert_eq!(serving.await.unwrap(), Ended::ClientGone);
+    assert_eq!(serving.await.unwrap(), CloseReason::ClientGone);
     assert_eq!(dropped.load(Ordering::Relaxed), 1);
 }
 
@@ -422,8 +422,8 @@ async fn a_drain_ends_busy_connections_with_their_response_and_idle_ones_later()
     }
     assert!(busy_serving.is_finished(), "the busy connection waits for a timer");
     assert!(read_until(&mut busy, "abc").await.contains("Connection: close"));
-    assert_eq!(busy_serving.await.unwrap(), Ended::Closed);
-    assert_eq!(idle_serving.await.unwrap(), Ended::Closed);
+    assert_eq!(busy_serving.await.unwrap(), CloseReason::Closed);
+    assert_eq!(idle_serving.await.unwrap(), CloseReason::Closed);
     assert!(begun.elapsed() >= Duration::from_secs(1), "{:?}", begun.elapsed());
 }
 
@@ -441,7 +441,7 @@ async fn a_client_that_keeps_its_connection_hears_of_a_drain_by_its_next_respons
     }
     far.write_all(request).await.unwrap();
     assert!(read_until(&mut far, "hello").await.contains("Connection: close"));
-    assert_eq!(serving.await.unwrap(), Ended::Closed);
+    assert_eq!(serving.await.unwrap(), CloseReason::Closed);
 }
 
 #[tokio::test]
@@ -454,7 +454,7 @@ async fn requests_that_were_sent_ahead_are_answered_in_a_drain() {
     far.read_to_string(&mut answers).await.unwrap();
     assert_eq!(answers.matches("hello").count(), 3, "{answers}");
     assert_eq!(answers.matches("Connection: close").count(), 1, "{answers}");
-    assert_eq!(serving.await.unwrap(), Ended::Closed);
+    assert_eq!(serving.await.unwrap(), CloseReason::Closed);
 }
 
 /// A busy core hears of a drain before its runtime has looked at the sockets.
@@ -472,7 +472,7 @@ async fn a_request_that_has_arrived_before_a_drain_is_answered() {
     let mut answer = String::new();
     far.read_to_string(&mut answer).unwrap();
     assert!(answer.contains("Connection: close") && answer.ends_with("hello"), "{answer}");
-    assert_eq!(ended, Ended::Closed);
+    assert_eq!(ended, CloseReason::Closed);
 }
 
 #[tokio::test]
@@ -486,14 +486,14 @@ async fn a_client_that_has_come_before_a_drain_may_still_ask() {
     }
     new.write_all(b"GET /hello HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     assert!(read_until(&mut new, "hello").await.contains("Connection: close"));
-    assert_eq!(serving.await.unwrap(), Ended::Closed);
+    assert_eq!(serving.await.unwrap(), CloseReason::Closed);
 
     // Others wait for its place.
     let drain = Drain::default();
     let (_new, serving) = open(settings(), &drain);
     tokio::task::yield_now().await;
-    drain.begin_hurried();
-    assert_eq!(serving.await.unwrap(), Ended::Closed);
+    drain.begin_urgent();
+    assert_eq!(serving.await.unwrap(), CloseReason::Closed);
 }
 
 #[tokio::test]
@@ -502,7 +502,7 @@ async fn slow_requests_and_idle_connections_are_cut() {
     short.read_timeout = Some(Duration::from_millis(1));
     let (mut far, serving) = open(short.clone(), &Drain::default());
     far.write_all(b"GET / HT").await.unwrap();
-    assert_eq!(serving.await.unwrap(), Ended::TimedOut);
+    assert_eq!(serving.await.unwrap(), CloseReason::TimedOut);
 
     let (mut far, _serving) = open(short, &Drain::default());
     far.write_all(b"POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nab").await.unwrap();
@@ -512,13 +512,13 @@ async fn slow_requests_and_idle_connections_are_cut() {
     let mut idle = settings();
     idle.idle_timeout = Some(Duration::from_millis(1));
     let (_far, serving) = open(idle, &Drain::default());
-    assert_eq!(serving.await.unwrap(), Ended::TimedOut);
+    assert_eq!(serving.await.unwrap(), CloseReason::TimedOut);
 
     let mut slow = settings();
     slow.write_timeout = Some(Duration::from_millis(1));
     let (mut far, serving) = open(slow, &Drain::default());
     far.write_all(b"POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nab").await.unwrap();
-    assert_eq!(serving.await.unwrap(), Ended::TimedOut);
+    assert_eq!(serving.await.unwrap(), CloseReason::TimedOut);
 }
 
 /// A handler that outlives its welcome: another task reads the body, and the interim handle is used too late.
@@ -554,7 +554,7 @@ async fn another_task_may_read_the_body() {
         assert!(text.starts_with("HTTP/1.1 200 OK"), "{text}");
     }
     drop(far);
-    assert_eq!(serving.await.unwrap(), Ended::Closed);
+    assert_eq!(serving.await.unwrap(), CloseReason::Closed);
 }
 
 proptest::proptest! {

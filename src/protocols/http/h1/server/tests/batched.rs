@@ -6,7 +6,7 @@ use crate::batch;
 /// A client that asks one request after the other and reads nothing, until a response has no room. Gives how many it has asked.
 async fn clogged(
     settings: Settings,
-) -> (tokio::net::TcpStream, usize, tokio::task::JoinHandle<Ended>) {
+) -> (tokio::net::TcpStream, usize, tokio::task::JoinHandle<CloseReason>) {
     let (near, far) = batch::testing::narrow_pair().await;
     far.set_nodelay(true).unwrap();
     clog(near, far, settings).await
@@ -16,7 +16,7 @@ async fn clog<C: AsyncWriteExt + Unpin>(
     near: impl Socket + Send + 'static,
     mut far: C,
     settings: Settings,
-) -> (C, usize, tokio::task::JoinHandle<Ended>) {
+) -> (C, usize, tokio::task::JoinHandle<CloseReason>) {
     const REQUESTS: usize = 60;
     batch::testing::start().await;
     let serving =
@@ -62,7 +62,7 @@ async fn tls_records_that_a_batch_leaves_are_not_encrypted_again() {
 async fn assert_whole_and_in_order(
     mut far: impl AsyncReadExt + AsyncWriteExt + Unpin,
     asked: usize,
-    serving: tokio::task::JoinHandle<Ended>,
+    serving: tokio::task::JoinHandle<CloseReason>,
 ) {
     far.write_all(b"GET /204 HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.unwrap();
     let mut all = String::new();
@@ -70,7 +70,7 @@ async fn assert_whole_and_in_order(
     let bodies = all.split("HTTP/1.1 ").skip(1).map(|one| one.split_once("\r\n\r\n").unwrap().1);
     let expected = (0..asked).map(|number| format!("{number:0700}")).chain([String::new()]);
     assert_eq!(bodies.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
-    assert_eq!(serving.await.unwrap(), Ended::Closed);
+    assert_eq!(serving.await.unwrap(), CloseReason::Closed);
 }
 
 #[tokio::test]
@@ -78,13 +78,13 @@ async fn the_write_timeout_holds_for_what_a_batch_leaves() {
     let write_timeout = Some(Duration::from_millis(200));
     let (_far, _, serving) = clogged(Settings { write_timeout, ..settings() }).await;
     let ended = tokio::time::timeout(Duration::from_secs(30), serving).await;
-    assert_eq!(ended.unwrap().unwrap(), Ended::TimedOut);
+    assert_eq!(ended.unwrap().unwrap(), CloseReason::TimedOut);
 }
 
 /// A client whose socket has no room asks for a last response. Gives how many bytes precede that response.
 async fn closing_without_room(
     settings: Settings,
-) -> (tokio::net::TcpStream, usize, tokio::task::JoinHandle<Ended>) {
+) -> (tokio::net::TcpStream, usize, tokio::task::JoinHandle<CloseReason>) {
     batch::testing::start().await;
     let (mut near, mut far) = batch::testing::narrow_pair().await;
     far.write_all(b"GET /hello HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.unwrap();
@@ -110,7 +110,7 @@ async fn a_last_response_that_a_batch_leaves_waits_for_a_slow_client() {
     let (_, response) = all.split_at(ahead);
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
     assert!(response.ends_with("Connection: close\r\n\r\nhello"), "{response}");
-    assert_eq!(serving.await.unwrap(), Ended::Closed);
+    assert_eq!(serving.await.unwrap(), CloseReason::Closed);
 }
 
 #[tokio::test]
@@ -118,5 +118,5 @@ async fn the_write_timeout_holds_for_a_last_response_that_a_batch_leaves() {
     let write_timeout = Some(Duration::from_millis(200));
     let (_far, _, serving) = closing_without_room(Settings { write_timeout, ..settings() }).await;
     let ended = tokio::time::timeout(Duration::from_secs(30), serving).await;
-    assert_eq!(ended.unwrap().unwrap(), Ended::TimedOut);
+    assert_eq!(ended.unwrap().unwrap(), CloseReason::TimedOut);
 }
