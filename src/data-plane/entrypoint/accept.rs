@@ -20,35 +20,35 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::Entry;
-use super::connection_limit::{Intake, Places};
-use super::exchange::Ends;
+use super::connection_limit::{Batcher, ConnectionLimit};
+use super::exchange::Endpoints;
 use super::listener::Listener;
-use super::stream::Open;
+use super::stream::ConnectionGuard;
 use super::tcp::{canonical, connection};
 
 /// First and longest pause when the process or the system has no descriptor or memory left for a connection.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// One core's part of an entry point.
 pub(super) struct Core {
     entry: Arc<Entry>,
     runtime: Handle,
     /// Bounds the core's connections over all entry points.
-    places: Arc<Places>,
+    slots: Arc<ConnectionLimit>,
     /// The connections; its stop token tells them to drain.
     connections: Group,
-    intake: Mutex<Intake>,
+    intake: Mutex<Batcher>,
 }
 
 impl Core {
-    pub(super) fn new(entry: &Arc<Entry>, places: &Arc<Places>, runtime: &Handle) -> Self {
+    pub(super) fn new(entry: &Arc<Entry>, slots: &Arc<ConnectionLimit>, runtime: &Handle) -> Self {
         let connections = Group::new(runtime.clone());
-        let intake = Intake::new(places.clone(), connections.stop_token(), entry.closing.clone());
+        let intake = Batcher::new(slots.clone(), connections.stop_token(), entry.closing.clone());
         Self {
             entry: entry.clone(),
             runtime: runtime.clone(),
-            places: places.clone(),
+            slots: slots.clone(),
             connections,
             intake: Mutex::new(intake),
         }
@@ -59,7 +59,7 @@ impl Core {
         self: &Arc<Self>,
         listener: std::net::TcpListener,
         all: &Arc<[Arc<Self>]>,
-    ) -> io::Result<super::Part> {
+    ) -> io::Result<super::CoreTasks> {
         let _on_the_core = self.runtime.enter();
         let acceptor = Acceptor {
             address: canonical(listener.local_addr()?),
@@ -72,9 +72,9 @@ impl Core {
         Ok((group, self.connections.clone()))
     }
 
-    fn start(&self, socket: TcpStream, ends: Ends, place: OwnedSemaphorePermit) {
+    fn start(&self, socket: TcpStream, ends: Endpoints, place: OwnedSemaphorePermit) {
         let batch = self.intake.lock().next();
-        let open = Open::new(&self.entry, place, batch, &self.connections);
+        let open = ConnectionGuard::new(&self.entry, place, batch, &self.connections);
         self.connections.spawn(connection(socket, ends, open));
     }
 
@@ -108,14 +108,14 @@ impl Acceptor {
                 Err(error) if is_exhaustion(&error) => break,
                 Err(_broken) => continue,
             };
-            let Some(place) = self.own.places.try_take() else { break };
+            let Some(place) = self.own.slots.try_acquire() else { break };
             let Ok(socket) = TcpStream::from_std(socket) else { break };
             self.own.start(socket, ends, place);
         }
     }
 
     async fn accept_all(&self) {
-        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             match self.admit_one().await {
                 Ok(()) => backoff.reset(),
@@ -128,24 +128,24 @@ impl Acceptor {
         }
     }
 
-    async fn accept(&self) -> io::Result<(std::net::TcpStream, Ends)> {
+    async fn accept(&self) -> io::Result<(std::net::TcpStream, Endpoints)> {
         let (socket, peer) = self.listener.accept().await?;
         let is_any = self.address.ip().is_unspecified();
         let local = if is_any { canonical(socket.local_addr()?) } else { self.address };
-        Ok((socket, Ends { remote: canonical(peer), local }))
+        Ok((socket, Endpoints { remote: canonical(peer), local }))
     }
 
     /// Gives the next connection to a core.
     async fn admit_one(&self) -> io::Result<()> {
         let (socket, ends) = self.accept().await?;
-        let loads = self.all.iter().map(|core| (core.places.taken(), core));
-        if let Some(other) = relief(self.own.places.taken(), loads)
-            && let Some(place) = other.places.try_take()
+        let loads = self.all.iter().map(|core| (core.slots.in_use(), core));
+        if let Some(other) = rebalance_target(self.own.slots.in_use(), loads)
+            && let Some(place) = other.slots.try_acquire()
         {
             other.start(other.adopt(socket)?, ends, place);
         } else {
             // Room is made for a client that waits, not for one that may come.
-            let place = self.own.places.take().await.map_err(io::Error::other)?;
+            let place = self.own.slots.acquire().await.map_err(io::Error::other)?;
             self.own.start(TcpStream::from_std(socket)?, ends, place);
         }
         Ok(())
@@ -153,7 +153,7 @@ impl Acceptor {
 }
 
 /// The core with the fewest connections, where `own` are a quarter more than the mean of all.
-fn relief<C>(own: usize, loads: impl ExactSizeIterator<Item = (usize, C)>) -> Option<C> {
+fn rebalance_target<C>(own: usize, loads: impl ExactSizeIterator<Item = (usize, C)>) -> Option<C> {
     let (cores, mut sum) = (loads.len(), 0);
     let (least, core) = loads.inspect(|(load, _)| sum += load).min_by_key(|(load, _)| *load)?;
     (least < own && 4 * own * cores >= 5 * sum).then_some(core)
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn a_quarter_above_the_mean_goes_to_the_core_with_least() {
         let of_first =
-            |loads: &[usize]| relief(loads[0], loads.iter().copied().zip(0..loads.len()));
+            |loads: &[usize]| rebalance_target(loads[0], loads.iter().copied().zip(0..loads.len()));
         assert_eq!(of_first(&[7]), None);
         assert_eq!(of_first(&[0, 0]), None);
         assert_eq!(of_first(&[1, 0]), Some(1));
@@ -187,11 +187,16 @@ mod tests {
         let socket = TcpStream::connect(local).await.unwrap();
         let shared = super::super::Shared::new(pontoon_plan::Handle::default(), None, None);
         let entry = Entry::new("web", &super::super::Options::default(), &shared).unwrap();
-        let core = Core::new(&Arc::new(entry), &Arc::new(Places::new(1)), &Handle::current());
+        let core =
+            Core::new(&Arc::new(entry), &Arc::new(ConnectionLimit::new(1)), &Handle::current());
         let batch = core.intake.lock().next();
-        let open =
-            Open::new(&core.entry, core.places.try_take().unwrap(), batch, &core.connections);
-        let future = connection(socket, Ends { remote: local, local }, open);
+        let open = ConnectionGuard::new(
+            &core.entry,
+            core.slots.try_acquire().unwrap(),
+            batch,
+            &core.connections,
+        );
+        let future = connection(socket, Endpoints { remote: local, local }, open);
         assert!(size_of_val(&future) <= 16, "{} bytes", size_of_val(&future));
     }
 }

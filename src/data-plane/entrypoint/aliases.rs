@@ -34,20 +34,22 @@ impl Aliases {
         Some(Self { refuses, only_underscores: options.alias_headers_strategy.is_none() })
     }
 
-    fn concerns(self, name: &HeaderName) -> bool {
+    fn applies_to(self, name: &HeaderName) -> bool {
         let name = name.as_str();
         if self.only_underscores { name.contains('_') } else { is_alias(name) }
     }
 
     /// Removes them, or refuses the request.
-    pub(super) fn treat(self, headers: &mut HeaderMap) -> Result<(), ProxyError> {
-        let found = fields::remove(headers, |name| self.concerns(name));
+    pub(super) fn enforce(self, headers: &mut HeaderMap) -> Result<(), ProxyError> {
+        let found = fields::remove(headers, |name| self.applies_to(name));
         if found && self.refuses { Err(ProxyError::BadRequest(REFUSED)) } else { Ok(()) }
     }
 
     /// Treats the trailers of a request's body.
     pub(super) fn guard(self, body: Body) -> Body {
-        body.with_trailers(move |trailers| self.treat(trailers).map_err(|_refused| REFUSED.into()))
+        body.with_trailers(move |trailers| {
+            self.enforce(trailers).map_err(|_refused| REFUSED.into())
+        })
     }
 }
 
@@ -70,7 +72,7 @@ mod tests {
     fn left(options: &str, names: &[&'static str]) -> Option<Vec<String>> {
         let mut headers = fields(names);
         if let Some(aliases) = aliases(options) {
-            aliases.treat(&mut headers).ok()?;
+            aliases.enforce(&mut headers).ok()?;
         }
         let mut left: Vec<_> = headers.keys().map(ToString::to_string).collect();
         left.sort();

@@ -18,20 +18,20 @@ use tracing::warn;
 /// A core's connections are in about so many batches.
 const BATCHES: usize = 16;
 /// A batch that was told has so long to make room, before the next one is told.
-const ROOM_AFTER: Duration = Duration::from_millis(100);
+const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 /// The log says it at most so often.
-const SAID_EVERY: Duration = Duration::from_mins(1);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The places of one core, for all of its entry points.
-pub(super) struct Places {
+pub(super) struct ConnectionLimit {
     free: Arc<Semaphore>,
     count: usize,
     batch: usize,
-    told: Mutex<Told>,
+    evictions: Mutex<Evictions>,
 }
 
 #[derive(Default)]
-struct Told {
+struct Evictions {
     /// The oldest first. A batch is gone when its last connection is.
     batches: VecDeque<Weak<Batch>>,
     said: Option<Instant>,
@@ -47,10 +47,10 @@ impl Batch {
     }
 }
 
-impl Places {
+impl ConnectionLimit {
     pub(super) fn new(count: usize) -> Self {
         let batch = count.div_ceil(BATCHES).max(1);
-        Self { free: Arc::new(Semaphore::new(count)), count, batch, told: Mutex::default() }
+        Self { free: Arc::new(Semaphore::new(count)), count, batch, evictions: Mutex::default() }
     }
 
     /// For what cannot be told to go.
@@ -59,38 +59,38 @@ impl Places {
     }
 
     /// How many connections the core holds.
-    pub(super) fn taken(&self) -> usize {
+    pub(super) fn in_use(&self) -> usize {
         self.count - self.free.available_permits()
     }
 
     /// A place, if one is free.
-    pub(super) fn try_take(&self) -> Option<OwnedSemaphorePermit> {
+    pub(super) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
         self.free.clone().try_acquire_owned().ok()
     }
 
     /// A place, for which the oldest connections may have to go.
-    pub(super) async fn take(&self) -> Result<OwnedSemaphorePermit, AcquireError> {
-        if let Some(place) = self.try_take() {
+    pub(super) async fn acquire(&self) -> Result<OwnedSemaphorePermit, AcquireError> {
+        if let Some(place) = self.try_acquire() {
             return Ok(place);
         }
         loop {
-            if let Ok(place) = timeout(ROOM_AFTER, self.free.clone().acquire_owned()).await {
+            if let Ok(place) = timeout(EVICTION_INTERVAL, self.free.clone().acquire_owned()).await {
                 return place;
             }
-            self.make_room();
+            self.evict();
         }
     }
 
-    fn make_room(&self) {
-        let mut told = self.told.lock();
+    fn evict(&self) {
+        let mut evictions = self.evictions.lock();
         let now = Instant::now();
-        if told.said.is_none_or(|said| now.duration_since(said) >= SAID_EVERY) {
-            told.said = Some(now);
+        if evictions.said.is_none_or(|said| now.duration_since(said) >= LOG_INTERVAL) {
+            evictions.said = Some(now);
             warn!(
                 "connection limit reached (open file limit): closing the oldest connections between requests"
             );
         }
-        while let Some(batch) = told.batches.pop_front() {
+        while let Some(batch) = evictions.batches.pop_front() {
             if let Some(batch) = batch.upgrade() {
                 batch.0.begin_urgent();
                 break;
@@ -100,34 +100,34 @@ impl Places {
 }
 
 /// Puts the connections of an entry point into batches.
-pub(super) struct Intake {
-    places: Arc<Places>,
+pub(super) struct Batcher {
+    slots: Arc<ConnectionLimit>,
     stop: CancellationToken,
     closing: AcceptDeadline,
     current: Arc<Batch>,
     count: usize,
 }
 
-impl Intake {
+impl Batcher {
     /// `stop` tells all of them to drain.
     pub(super) fn new(
-        places: Arc<Places>,
+        slots: Arc<ConnectionLimit>,
         stop: CancellationToken,
         closing: AcceptDeadline,
     ) -> Self {
         let current = Arc::new(Batch(Drain::with(&stop, &closing)));
         // Full, so that the first connection begins one that is listed.
-        Self { count: places.batch, places, stop, closing, current }
+        Self { count: slots.batch, slots, stop, closing, current }
     }
 
     /// The batch of the next connection.
     pub(super) fn next(&mut self) -> Arc<Batch> {
-        if self.count >= self.places.batch || self.current.0.has_begun() {
+        if self.count >= self.slots.batch || self.current.0.has_begun() {
             self.current = Arc::new(Batch(Drain::with(&self.stop, &self.closing)));
             self.count = 0;
-            let mut told = self.places.told.lock();
-            told.batches.retain(|batch| batch.strong_count() > 0);
-            told.batches.push_back(Arc::downgrade(&self.current));
+            let mut evictions = self.slots.evictions.lock();
+            evictions.batches.retain(|batch| batch.strong_count() > 0);
+            evictions.batches.push_back(Arc::downgrade(&self.current));
         }
         self.count += 1;
         self.current.clone()
@@ -140,39 +140,39 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_go_first_and_make_room_for_who_waits() {
-        let places = Arc::new(Places::new(32));
+        let slots = Arc::new(ConnectionLimit::new(32));
         let stop = CancellationToken::new();
-        let mut intake = Intake::new(places.clone(), stop.clone(), AcceptDeadline::default());
+        let mut intake = Batcher::new(slots.clone(), stop.clone(), AcceptDeadline::default());
         let mut held = Vec::new();
         for _ in 0..32 {
-            held.push((places.take().await.unwrap(), intake.next()));
+            held.push((slots.acquire().await.unwrap(), intake.next()));
         }
-        let told = |held: &[(_, Arc<Batch>)]| {
+        let evictions = |held: &[(_, Arc<Batch>)]| {
             held.iter().filter(|(_, batch)| batch.drain().has_begun()).count()
         };
-        assert_eq!(told(&held), 0, "there was room for all");
-        places.make_room();
-        assert_eq!((told(&held[..2]), told(&held)), (2, 2));
+        assert_eq!(evictions(&held), 0, "there was room for all");
+        slots.evict();
+        assert_eq!((evictions(&held[..2]), evictions(&held)), (2, 2));
         // Whoever waits has the place of the first that goes.
         let first = held.remove(0);
         let goes = async {
             first.1.drain().begun().await;
             drop(first);
         };
-        let (place, ()) = tokio::join!(places.take(), goes);
+        let (place, ()) = tokio::join!(slots.acquire(), goes);
         assert!(place.is_ok());
         stop.cancel();
-        assert_eq!(told(&held), 31);
+        assert_eq!(evictions(&held), 31);
     }
 
     #[test]
     fn batches_without_connections_are_forgotten() {
-        let places = Arc::new(Places::new(16));
+        let slots = Arc::new(ConnectionLimit::new(16));
         let mut intake =
-            Intake::new(places.clone(), CancellationToken::new(), AcceptDeadline::default());
+            Batcher::new(slots.clone(), CancellationToken::new(), AcceptDeadline::default());
         for _ in 0..1000 {
             drop(intake.next());
         }
-        assert!(places.told.lock().batches.len() <= 2);
+        assert!(slots.evictions.lock().batches.len() <= 2);
     }
 }

@@ -60,8 +60,8 @@ pub(super) fn decide(
     }
     match peek(first) {
         Peeked::Incomplete => Step::Read,
-        Peeked::Hello(hello) if proves && !starttls && asks_for_proof(&hello) => Step::Http,
-        Peeked::Hello(hello) => secure(streams, &hello, client, starttls),
+        Peeked::Hello(hello) if proves && !starttls && is_acme_challenge(&hello) => Step::Http,
+        Peeked::Hello(hello) => decide_tls(streams, &hello, client, starttls),
         // Whoever ends TLS says what is wrong with it.
         Peeked::Malformed if !starttls => Step::Http,
         Peeked::Malformed => Step::Close,
@@ -69,12 +69,12 @@ pub(super) fn decide(
 }
 
 /// True for an authority (RFC 8737 §3).
-fn asks_for_proof(hello: &Hello) -> bool {
+fn is_acme_challenge(hello: &Hello) -> bool {
     hello.protocols.iter().any(|protocol| **protocol == *ACME_PROTOCOL)
 }
 
 /// Decides about a connection with TLS: names before catch-alls, HTTPS before TCP.
-fn secure(streams: &Streams, hello: &Hello, client: IpAddr, starttls: bool) -> Step {
+fn decide_tls(streams: &Streams, hello: &Hello, client: IpAddr, starttls: bool) -> Step {
     let Hello { server_name, protocols } = hello;
     let found = streams.secure.find(&Target { server_name, protocols, client });
     let stream = |route: &Arc<Route>| Step::Stream(route.clone());

@@ -29,35 +29,35 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::Entry;
-use super::host_resolver::Flat;
+use super::host_resolver::CanonicalName;
 use super::observation::Observation;
 use super::pipeline::Prepared;
 
 /// The two ends of a client's connection: its socket's, or what a PROXY header said.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Ends {
+pub(super) struct Endpoints {
     pub(super) remote: SocketAddr,
     pub(super) local: SocketAddr,
 }
 
 /// The route of a request, and the request unless its path is refused there; or why there is no route.
-type Found = Result<(Local<Routed>, Result<Request, ProxyError>), ProxyError>;
+type RouteMatch = Result<(Local<Routed>, Result<Request, ProxyError>), ProxyError>;
 
 /// What was found for a request, with its spans where it is recorded.
-type Traced = (Found, Option<Box<Recorded>>);
+type TracedMatch = (RouteMatch, Option<Box<Recorded>>);
 
 /// When the route of a request is known.
 enum Routing {
-    Now(Traced),
+    Now(TracedMatch),
     /// Its host is being looked up for `hostResolver`, or its body read for the matcher `Model`.
-    Later(Pin<Box<dyn Future<Output = Traced> + Send>>),
+    Later(Pin<Box<dyn Future<Output = TracedMatch> + Send>>),
     /// No router is asked.
     Never(StatusCode),
 }
 
 /// Answers the requests of one connection.
 #[derive(Clone)]
-pub(super) struct Requests {
+pub(super) struct RequestHandler {
     entry: Arc<Entry>,
     connection: Arc<Connection>,
     /// The address that the client has connected to.
@@ -69,9 +69,9 @@ pub(super) struct Requests {
     observer: Option<Local<dyn Observer>>,
 }
 
-impl Requests {
+impl RequestHandler {
     /// For a client's connection, with what a handshake has settled.
-    pub(super) fn new(entry: Arc<Entry>, ends: Ends, session: Option<tls::Session>) -> Self {
+    pub(super) fn new(entry: Arc<Entry>, ends: Endpoints, session: Option<tls::Session>) -> Self {
         let trusted = entry.proxies.trusts(ends.remote.ip());
         let alt_svc = entry.alt_svc.filter(|_| session.is_some());
         let session = session.map(|session| TlsSession {
@@ -94,7 +94,7 @@ impl Requests {
     }
 
     /// For a connection that speaks HTTP/3 already.
-    pub(super) fn over_quic(entry: Arc<Entry>, ends: Ends, session: tls::Session) -> Self {
+    pub(super) fn over_quic(entry: Arc<Entry>, ends: Endpoints, session: tls::Session) -> Self {
         Self { alt_svc: None, ..Self::new(entry, ends, Some(session)) }
     }
 
@@ -118,7 +118,7 @@ impl Requests {
         }
         let exchange = Arc::new(exchange);
         // In front of all that observes, as Go's server and Traefik do.
-        let ours = answered_here(&parts);
+        let ours = local_status(&parts);
         let mut observation = match ours {
             None => {
                 Observation::begin(self.observer.as_ref(), self.entry.observed, &exchange, &parts)
@@ -148,7 +148,7 @@ impl Requests {
             let (routed, recorded) = match routing {
                 Routing::Now(routed) => routed,
                 Routing::Later(routed) => routed.await,
-                Routing::Never(status) => return own_answer(status),
+                Routing::Never(status) => return local_response(status),
             };
             observation.record(recorded);
             let (route, request) = match routed {
@@ -178,12 +178,12 @@ impl Requests {
             if let Some(value) = alt_svc {
                 response.headers_mut().append(ALT_SVC, value.clone());
             }
-            observation.answered(response)
+            observation.responded(response)
         }
     }
 
     fn routing(&self, mut request: Request) -> Routing {
-        let flat_host = self.look_up(&request);
+        let flat_host = self.resolve_host(&request);
         if flat_host.is_none()
             && let Some(route) = self.find(&mut request, None)
         {
@@ -193,15 +193,15 @@ impl Requests {
     }
 
     /// With `hostResolver`, notes the name behind the request's host; the answer to wait for where it is not known.
-    fn look_up(&self, request: &Request) -> Option<oneshot::Receiver<Arc<str>>> {
+    fn resolve_host(&self, request: &Request) -> Option<oneshot::Receiver<Arc<str>>> {
         let resolver = self.entry.host_resolver.as_ref()?;
         let host = request.host().unwrap_or_default();
-        match resolver.flat(&canonical_host(host)) {
-            Flat::Known(flat) => {
+        match resolver.flatten(&canonical_host(host)) {
+            CanonicalName::Cached(flat) => {
                 request.exchange().set_flat_host(flat);
                 None
             }
-            Flat::Soon(answer) => Some(answer),
+            CanonicalName::Pending(answer) => Some(answer),
         }
     }
 
@@ -209,7 +209,7 @@ impl Requests {
         self,
         flat_host: Option<oneshot::Receiver<Arc<str>>>,
         mut request: Request,
-    ) -> Traced {
+    ) -> TracedMatch {
         // Without an answer, because we end, the host is matched as it is.
         if let Some(answer) = flat_host
             && let Ok(flat) = answer.await
@@ -241,7 +241,7 @@ impl Requests {
         }
     }
 
-    fn enter(&self, route: Result<Local<Routed>, ProxyError>, mut request: Request) -> Traced {
+    fn enter(&self, route: Result<Local<Routed>, ProxyError>, mut request: Request) -> TracedMatch {
         let value = route.as_deref().ok().map(|router| &router.value);
         if value.is_some_and(|route| route.handler.reads_forwarded()) {
             request.insert_forwarded();
@@ -343,7 +343,7 @@ fn failed(observation: &mut Observation, route: Option<&Routed>, response: &Resp
 
 /// The status of what is answered without a router. CONNECT is refused in every version of HTTP: behind a server that
 /// says 200 to any method a client could go on to ask for anything, past all rules.
-fn answered_here(parts: &Parts) -> Option<StatusCode> {
+fn local_status(parts: &Parts) -> Option<StatusCode> {
     if parts.method == Method::CONNECT {
         debug!("CONNECT is not supported");
         return Some(StatusCode::NOT_IMPLEMENTED);
@@ -351,7 +351,7 @@ fn answered_here(parts: &Parts) -> Option<StatusCode> {
     (parts.method == Method::OPTIONS && parts.uri.path() == "*").then_some(StatusCode::OK)
 }
 
-fn own_answer(status: StatusCode) -> Response {
+fn local_response(status: StatusCode) -> Response {
     if status == StatusCode::OK {
         return Response::new(Body::Empty);
     }
@@ -365,7 +365,7 @@ fn is_misdirected(tls: &TlsSession, host: &str, entry_point: &EntryPoint) -> boo
         && entry_point.tls.options_of(host).is_none_or(|options| *options != tls.options)
 }
 
-impl h1::Service for Requests {
+impl h1::Service for RequestHandler {
     fn call(
         &self,
         parts: Box<Parts>,

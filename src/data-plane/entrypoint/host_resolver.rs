@@ -32,18 +32,18 @@ use tokio::time::Instant;
 use tracing::debug;
 
 /// Longest wait of a request for its host's alias.
-const LOOKUP_MAX: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Lookups at the same time; requests for more hosts wait for their turn, within the same limit.
-const LOOKUPS_AT_ONCE: usize = 64;
+const CONCURRENT_LOOKUPS_MAX: usize = 64;
 /// Lookups that run or wait, at most: a request beyond these goes on with its host as it is.
 const LOOKUPS_MAX: usize = 1024;
 /// Hosts that are remembered.
 const HOSTS_MAX: usize = 16_384;
 /// How long a host is remembered, whatever its record says.
-const REMEMBERED_MIN: Duration = Duration::from_secs(1);
-const REMEMBERED_MAX: Duration = Duration::from_mins(30);
+const TTL_MIN: Duration = Duration::from_secs(1);
+const TTL_MAX: Duration = Duration::from_mins(30);
 /// How long it is remembered that no answer came.
-const FAILURE_REMEMBERED: Duration = Duration::from_secs(5);
+const FAILURE_TTL: Duration = Duration::from_secs(5);
 /// As in the C library.
 const NAME_SERVERS_MAX: usize = 3;
 const DNS_PORT: u16 = 53;
@@ -78,13 +78,13 @@ pub enum Error {
 }
 
 /// An alias and how long it holds; `None`: the name is no alias.
-type Answer = (Option<String>, Duration);
+type CnameRecord = (Option<String>, Duration);
 
 /// Who knows aliases.
 #[async_trait]
-trait Names: Send + Sync {
+trait CnameSource: Send + Sync {
     /// `Err` where no answer came.
-    async fn alias(&self, name: &str) -> Result<Answer, String>;
+    async fn alias(&self, name: &str) -> Result<CnameRecord, String>;
 }
 
 /// Finds the names behind hosts, and remembers them. Clones share it.
@@ -92,20 +92,20 @@ trait Names: Send + Sync {
 pub struct HostResolver(Arc<Inner>);
 
 struct Inner {
-    names: Box<dyn Names>,
+    names: Box<dyn CnameSource>,
     depth: usize,
     /// Where lookups run: not on the core of the request.
     tasks: Group,
-    known: Mutex<Known>,
+    known: Mutex<Cache>,
     turns: Semaphore,
     waiting: Arc<Semaphore>,
 }
 
 /// The name behind a host: the host itself where it is no alias.
-pub(super) enum Flat {
-    Known(Arc<str>),
-    /// Comes within [`LOOKUP_MAX`]; an error means that nothing was found.
-    Soon(oneshot::Receiver<Arc<str>>),
+pub(super) enum CanonicalName {
+    Cached(Arc<str>),
+    /// Comes within [`LOOKUP_TIMEOUT`]; an error means that nothing was found.
+    Pending(oneshot::Receiver<Arc<str>>),
 }
 
 impl HostResolver {
@@ -126,41 +126,41 @@ impl HostResolver {
         Ok(Some(Self::with(names, options.resolv_depth, tasks)))
     }
 
-    fn with(names: Box<dyn Names>, depth: i64, tasks: Group) -> Self {
+    fn with(names: Box<dyn CnameSource>, depth: i64, tasks: Group) -> Self {
         Self(Arc::new(Inner {
             names,
             depth: usize::try_from(depth).unwrap_or(0),
             tasks,
             known: Mutex::default(),
-            turns: Semaphore::new(LOOKUPS_AT_ONCE),
+            turns: Semaphore::new(CONCURRENT_LOOKUPS_MAX),
             waiting: Arc::new(Semaphore::new(LOOKUPS_MAX)),
         }))
     }
 
     /// The name behind `host`, which is in lower case and has no port.
-    pub(super) fn flat(&self, host: &str) -> Flat {
+    pub(super) fn flatten(&self, host: &str) -> CanonicalName {
         if !is_name(host) || self.0.depth == 0 {
-            return Flat::Known(host.into());
+            return CanonicalName::Cached(host.into());
         }
-        if let Some(flat) = self.0.known(host) {
-            return Flat::Known(flat);
+        if let Some(flat) = self.0.cached(host) {
+            return CanonicalName::Cached(flat);
         }
         let Ok(place) = self.0.waiting.clone().try_acquire_owned() else {
-            return Flat::Known(host.into());
+            return CanonicalName::Cached(host.into());
         };
         let (answer, answered) = oneshot::channel();
         let (inner, host) = (self.0.clone(), Arc::<str>::from(host));
         self.0.tasks.spawn(async move {
             let _place = place;
-            let found = tokio::time::timeout(LOOKUP_MAX, inner.look_up(&host)).await;
+            let found = tokio::time::timeout(LOOKUP_TIMEOUT, inner.look_up(&host)).await;
             let flat = found.unwrap_or_else(|_elapsed| {
                 debug!(%host, "DNS lookup timed out");
-                inner.remember(&host, host.clone(), FAILURE_REMEMBERED)
+                inner.store(&host, host.clone(), FAILURE_TTL)
             });
             // The request may have gone.
             drop(answer.send(flat));
         });
-        Flat::Soon(answered)
+        CanonicalName::Pending(answered)
     }
 }
 
@@ -168,11 +168,11 @@ impl Inner {
     async fn look_up(&self, host: &Arc<str>) -> Arc<str> {
         let Ok(_turn) = self.turns.acquire().await else { return host.clone() };
         // Another request for it may have been first.
-        if let Some(flat) = self.known(host) {
+        if let Some(flat) = self.cached(host) {
             return flat;
         }
         let mut flat = host.to_string();
-        let mut remembered = REMEMBERED_MAX;
+        let mut remembered = TTL_MAX;
         for _ in 0..self.depth {
             match self.names.alias(&flat).await {
                 Ok((Some(alias), time)) => {
@@ -185,20 +185,20 @@ impl Inner {
                 }
                 Err(error) => {
                     debug!(%error, %host, "DNS lookup failed");
-                    remembered = remembered.min(FAILURE_REMEMBERED);
+                    remembered = remembered.min(FAILURE_TTL);
                     break;
                 }
             }
         }
-        self.remember(host, flat.into(), remembered.max(REMEMBERED_MIN))
+        self.store(host, flat.into(), remembered.max(TTL_MIN))
     }
 
-    fn known(&self, host: &str) -> Option<Arc<str>> {
+    fn cached(&self, host: &str) -> Option<Arc<str>> {
         let known = self.known.lock();
         known.get(host, Instant::now())
     }
 
-    fn remember(&self, host: &Arc<str>, flat: Arc<str>, time: Duration) -> Arc<str> {
+    fn store(&self, host: &Arc<str>, flat: Arc<str>, time: Duration) -> Arc<str> {
         let now = Instant::now();
         let mut known = self.known.lock();
         known.put(host.clone(), flat.clone(), now, now + time);
@@ -208,9 +208,9 @@ impl Inner {
 
 /// What is remembered: by host, the name behind it, and until when.
 #[derive(Default)]
-struct Known(HashMap<Arc<str>, (Arc<str>, Instant)>);
+struct Cache(HashMap<Arc<str>, (Arc<str>, Instant)>);
 
-impl Known {
+impl Cache {
     fn get(&self, host: &str, now: Instant) -> Option<Arc<str>> {
         self.0.get(host).filter(|(_, end)| *end > now).map(|(flat, _)| flat.clone())
     }
@@ -268,7 +268,7 @@ fn resolver(servers: &[SocketAddr]) -> Result<TokioResolver, Error> {
     });
     let config = ResolverConfig::from_name_servers(servers.collect());
     let mut options = ResolverOpts::default();
-    options.timeout = LOOKUP_MAX / 4;
+    options.timeout = LOOKUP_TIMEOUT / 4;
     options.attempts = 2;
     // What is known is remembered here.
     options.cache_size = 0;
@@ -283,21 +283,21 @@ fn resolver(servers: &[SocketAddr]) -> Result<TokioResolver, Error> {
 struct Dns(TokioResolver);
 
 #[async_trait]
-impl Names for Dns {
-    async fn alias(&self, name: &str) -> Result<Answer, String> {
+impl CnameSource for Dns {
+    async fn alias(&self, name: &str) -> Result<CnameRecord, String> {
         match self.0.lookup(format!("{name}."), RecordType::CNAME).await {
             Ok(found) => {
                 let alias = found.answers().iter().find_map(|record| match &record.data {
                     RData::CNAME(alias) => Some((alias.0.to_ascii(), record.ttl)),
                     _ => None,
                 });
-                let Some((alias, seconds)) = alias else { return Ok((None, REMEMBERED_MAX)) };
+                let Some((alias, seconds)) = alias else { return Ok((None, TTL_MAX)) };
                 let alias = alias.trim_end_matches('.').to_ascii_lowercase();
                 Ok((Some(alias), Duration::from_secs(seconds.into())))
             }
             Err(error) if error.is_no_records_found() || error.is_nx_domain() => {
                 let zone = error.into_soa().map(|soa| u64::from(soa.data.minimum.min(soa.ttl)));
-                Ok((None, zone.map_or(FAILURE_REMEMBERED, Duration::from_secs)))
+                Ok((None, zone.map_or(FAILURE_TTL, Duration::from_secs)))
             }
             Err(error) => Err(error.to_string()),
         }

@@ -18,7 +18,7 @@ use socket2::{Socket, Type};
 use tracing::warn;
 
 /// The first descriptor that is handed over (`SD_LISTEN_FDS_START`).
-const FIRST: RawFd = 3;
+const LISTEN_FDS_START: RawFd = 3;
 /// More descriptors than this are not looked at.
 const COUNT_MAX: usize = 1024;
 
@@ -28,7 +28,7 @@ type Sockets = HashMap<String, Vec<Socket>>;
 /// only one that is neither a stream's nor for datagrams.
 pub(super) fn take(name: &str, kind: Type) -> io::Result<Option<Socket>> {
     let mut sockets = all().lock();
-    one(sockets.entry(name.to_owned()).or_default(), kind)
+    take_one(sockets.entry(name.to_owned()).or_default(), kind)
 }
 
 /// Says which of the sockets nobody took.
@@ -53,7 +53,7 @@ fn all() -> &'static Mutex<Sockets> {
             variable("LISTEN_FDNAMES").as_deref(),
         );
         let mut sockets = Sockets::new();
-        for (descriptor, name) in (FIRST..).zip(names) {
+        for (descriptor, name) in (LISTEN_FDS_START..).zip(names) {
             match adopt(descriptor) {
                 Ok(socket) => sockets.entry(name).or_default().push(socket),
                 Err(error) => {
@@ -79,7 +79,7 @@ fn passed(me: u32, pid: Option<&str>, count: Option<&str>, names: Option<&str>) 
 }
 
 /// Takes the one of this kind out.
-fn one(sockets: &mut Vec<Socket>, kind: Type) -> io::Result<Option<Socket>> {
+fn take_one(sockets: &mut Vec<Socket>, kind: Type) -> io::Result<Option<Socket>> {
     let is_meant = |socket: &mut Socket| socket.r#type().is_ok_and(|it| it == kind);
     let mut found = sockets.extract_if(.., is_meant);
     let Some(socket) = found.next() else { return Ok(None) };
@@ -133,15 +133,15 @@ mod tests {
     fn a_socket_must_be_the_only_one_of_its_kind() {
         let socket = |kind| Socket::new(Domain::IPV4, kind, None).unwrap();
         let (stream, datagram) = (Type::STREAM, Type::DGRAM);
-        assert!(one(&mut Vec::new(), stream).unwrap().is_none());
-        assert!(one(&mut vec![socket(datagram)], stream).unwrap().is_none());
-        assert!(one(&mut vec![socket(stream)], stream).is_err(), "it does not listen");
-        assert!(one(&mut vec![socket(datagram), socket(datagram)], datagram).is_err());
+        assert!(take_one(&mut Vec::new(), stream).unwrap().is_none());
+        assert!(take_one(&mut vec![socket(datagram)], stream).unwrap().is_none());
+        assert!(take_one(&mut vec![socket(stream)], stream).is_err(), "it does not listen");
+        assert!(take_one(&mut vec![socket(datagram), socket(datagram)], datagram).is_err());
         // `ListenStream=443` and `ListenDatagram=443` in one unit.
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let mut both = vec![listener.into(), socket(datagram)];
-        assert!(one(&mut both, stream).unwrap().is_some());
-        assert!(one(&mut both, datagram).unwrap().is_some());
+        assert!(take_one(&mut both, stream).unwrap().is_some());
+        assert!(take_one(&mut both, datagram).unwrap().is_some());
         assert!(both.is_empty());
     }
 }

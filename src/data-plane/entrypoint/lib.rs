@@ -61,7 +61,7 @@ use pontoon_tls as tls;
 use pontoon_tls::proof::Proofs;
 
 use self::accept::Core;
-use self::connection_limit::Places;
+use self::connection_limit::ConnectionLimit;
 use self::datagrams::Datagrams;
 use self::host_resolver::HostResolver;
 use self::pipeline::Pipeline;
@@ -70,15 +70,15 @@ use self::proxy_protocol::Policy;
 /// Stands in for a read timeout of zero, "no limit", before a protocol is known: nobody takes a day to say hello.
 const FIRST_BYTES_TIMEOUT_MAX: Duration = Duration::from_hours(24);
 /// Ports that are tried where any will do.
-const ANY_PORT_TRIES: usize = 16;
+const EPHEMERAL_PORT_ATTEMPTS: usize = 16;
 /// How long the acceptors may take to end; they never wait for anything.
 const ACCEPTORS_GRACE: Duration = Duration::from_secs(5);
 /// What HTTP/2 compresses responses with is the smaller of the client's wish and this.
 const ENCODER_TABLE_BYTES: u32 = 4096;
 /// What Go's server takes of an HTTP/1 head beyond `maxHeaderBytes`.
-const HEAD_BYTES_MORE: u64 = 4096;
+const HEAD_SLACK_BYTES: u64 = 4096;
 /// And of one over HTTP/2, where each field counts 32 bytes more than it has: room for ten.
-const HEAD_BYTES_MORE_HTTP2: u64 = 320;
+const HEAD_SLACK_BYTES_HTTP2: u64 = 320;
 
 /// Why an entry point cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -129,7 +129,7 @@ pub struct Shared {
     proofs: Option<Arc<Proofs>>,
     tracer: Option<Arc<Tracer>>,
     /// One per core: how many connections of clients it may hold.
-    limits: Arc<[Arc<Places>]>,
+    limits: Arc<[Arc<ConnectionLimit>]>,
     /// What each of these began with.
     connections_max: usize,
 }
@@ -143,7 +143,7 @@ impl Shared {
     ) -> Self {
         let cores = cores::count();
         let connections = open_file_limit::connections_max(cores).min(Semaphore::MAX_PERMITS);
-        let limits = (0..cores).map(|_| Arc::new(Places::new(connections))).collect();
+        let limits = (0..cores).map(|_| Arc::new(ConnectionLimit::new(connections))).collect();
         let (host_resolver, proofs) = (None, None);
         Self {
             plan,
@@ -303,7 +303,7 @@ fn headers_max(options: &Options) -> usize {
 fn h1_settings(options: &Options) -> h1::Settings {
     let transport = &options.transport;
     h1::Settings {
-        head_bytes_max: usize::try_from(head_bytes_max(options).saturating_add(HEAD_BYTES_MORE))
+        head_bytes_max: usize::try_from(head_bytes_max(options).saturating_add(HEAD_SLACK_BYTES))
             .unwrap_or(usize::MAX),
         headers_max: headers_max(options),
         read_timeout: transport.responding_timeouts.read_timeout.positive(),
@@ -323,7 +323,7 @@ fn h2_settings(options: &Options) -> h2::Settings {
         },
         decoder_table_bytes: options.http2.max_decoder_header_table_size,
         head_bytes_max: u32::try_from(
-            head_bytes_max(options).saturating_add(HEAD_BYTES_MORE_HTTP2),
+            head_bytes_max(options).saturating_add(HEAD_SLACK_BYTES_HTTP2),
         )
         .unwrap_or(u32::MAX),
         header_values_max: headers_max(options),
@@ -359,7 +359,7 @@ pub struct Bound {
     /// For HTTP/3.
     quic: Option<quic::Sockets>,
     address: SocketAddr,
-    limits: Arc<[Arc<Places>]>,
+    limits: Arc<[Arc<ConnectionLimit>]>,
     accept_grace: Duration,
     drain_grace: Duration,
 }
@@ -412,19 +412,19 @@ impl Sockets {
 
 /// Why [`bind`] would refuse an entry point, whatever the machine.
 pub fn check(name: &str, options: &Options) -> Result<(), Error> {
-    address_of(name, options)?;
+    parse_address(name, options)?;
     Entry::new(name, options, &Shared::new(plan::Handle::default(), None, None)).map(drop)
 }
 
-fn address_of(name: &str, options: &Options) -> Result<Address, Error> {
+fn parse_address(name: &str, options: &Options) -> Result<Address, Error> {
     options.address.parse().map_err(|source| Error::Address { name: name.to_owned(), source })
 }
 
 /// Takes the port of an entry point. May ask the resolver for a host name: for the start, not for a runtime.
 pub fn bind(name: &str, options: &Options, shared: &Shared) -> Result<Bound, Error> {
-    let address = address_of(name, options)?;
+    let address = parse_address(name, options)?;
     let mut entry = Entry::new(name, options, shared)?;
-    let mut tries = if address.port == 0 { ANY_PORT_TRIES } else { 1 };
+    let mut tries = if address.port == 0 { EPHEMERAL_PORT_ATTEMPTS } else { 1 };
     let (sockets, bound, quic) = loop {
         tries -= 1;
         match open(name, &address, options, shared) {
@@ -497,10 +497,10 @@ impl Bound {
         let register = |source| Error::Register { name: self.entry.name.to_string(), source };
         let mut parts = Vec::new();
         let mut endpoints = Vec::new();
-        let places = || self.limits.iter().zip(cores.handles());
+        let slots = || self.limits.iter().zip(cores.handles());
         match self.sockets {
             Sockets::Tcp(listeners) => {
-                let all: Arc<[_]> = places()
+                let all: Arc<[_]> = slots()
                     .map(|(limit, handle)| Arc::new(Core::new(&self.entry, limit, handle)))
                     .collect();
                 for (listener, core) in listeners.into_iter().zip(&*all) {
@@ -508,7 +508,7 @@ impl Bound {
                 }
             }
             Sockets::Udp { sockets, idle, sessions_max } => {
-                for (socket, (limit, handle)) in sockets.into_iter().zip(places()) {
+                for (socket, (limit, handle)) in sockets.into_iter().zip(slots()) {
                     let core = |sessions| udp::Core {
                         name: self.entry.name.clone(),
                         plan: self.entry.plan.clone(),
@@ -524,7 +524,7 @@ impl Bound {
         if let Some(quic) = self.quic {
             let shared = Arc::new(quic::Shared::new(&quic));
             for ((number, socket), (limit, handle)) in
-                quic.by_core.into_iter().enumerate().zip(places())
+                quic.by_core.into_iter().enumerate().zip(slots())
             {
                 let endpoint = {
                     let _on_the_core = handle.enter();
@@ -541,9 +541,9 @@ impl Bound {
 }
 
 /// A core's acceptor and its connections.
-type Part = (Group, Group);
+type CoreTasks = (Group, Group);
 
-fn groups(handle: &Handle) -> Part {
+fn groups(handle: &Handle) -> CoreTasks {
     (Group::new(handle.clone()), Group::new(handle.clone()))
 }
 
@@ -551,7 +551,7 @@ fn serve_udp(
     core: impl FnOnce(Group) -> udp::Core,
     socket: UdpSocket,
     handle: &Handle,
-) -> io::Result<Part> {
+) -> io::Result<CoreTasks> {
     let socket = {
         let _on_the_core = handle.enter();
         Datagrams::new(tokio::net::UdpSocket::from_std(socket)?)?
@@ -567,14 +567,14 @@ fn serve_quic(
     entry: &Arc<Entry>,
     shared: &Arc<quic::Shared>,
     endpoint: Endpoint,
-    places: &Arc<Places>,
+    slots: &Arc<ConnectionLimit>,
     handle: &Handle,
-) -> Part {
+) -> CoreTasks {
     let (acceptor, connections) = groups(handle);
     let core = Arc::new(quic::Core {
         entry: entry.clone(),
         shared: shared.clone(),
-        places: places.clone(),
+        slots: slots.clone(),
         connections: connections.clone(),
         handshakes: Arc::default(),
     });
@@ -586,7 +586,7 @@ fn serve_quic(
 /// An entry point that accepts connections.
 pub struct Serving {
     /// Each core's, over TCP and over QUIC.
-    parts: Vec<Part>,
+    parts: Vec<CoreTasks>,
     /// Those of QUIC.
     endpoints: Vec<Endpoint>,
     closing: AcceptDeadline,
@@ -609,7 +609,7 @@ impl Serving {
         let ends = self.parts.iter().map(|(_, connections)| connections.end(self.drain_grace));
         let all_ended = join_all(ends).await.into_iter().all(|ended| ended);
         if !all_ended {
-            join_all(self.endpoints.iter().map(quic::cut_off)).await;
+            join_all(self.endpoints.iter().map(quic::force_close)).await;
         }
         all_ended
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, TcpKeepalive, Type};
 
-use super::ANY_PORT_TRIES;
+use super::EPHEMERAL_PORT_ATTEMPTS;
 use super::address::Address;
 use super::datagrams::Datagrams;
 
@@ -19,17 +19,17 @@ const KEEPALIVE: Duration = Duration::from_mins(3);
 /// Between the probes that find a dead client (Go's value).
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-static MAY_BE_ABSENT: OnceLock<Vec<IpAddr>> = OnceLock::new();
+static FREEBIND_ADDRESSES: OnceLock<Vec<IpAddr>> = OnceLock::new();
 
 /// Lets sockets bind to these floating addresses while another machine has them. Only the first call counts.
 pub fn allow_absent_addresses(addresses: Vec<IpAddr>) {
-    MAY_BE_ABSENT.get_or_init(|| addresses);
+    FREEBIND_ADDRESSES.get_or_init(|| addresses);
 }
 
 /// Binds one port for both protocols on the current runtime, for a server that is not an entry point.
 pub fn bind_tcp_and_udp(address: &str) -> io::Result<(tokio::net::TcpListener, Datagrams)> {
     let address: Address = address.parse().map_err(io::Error::other)?;
-    let mut tries = if address.port == 0 { ANY_PORT_TRIES } else { 1 };
+    let mut tries = if address.port == 0 { EPHEMERAL_PORT_ATTEMPTS } else { 1 };
     loop {
         tries -= 1;
         let tcp = listen(&address, false, 1)?.pop().ok_or(io::ErrorKind::AddrNotAvailable)?;
@@ -109,7 +109,7 @@ fn bound(address: SocketAddr, kind: Type, share_port: bool) -> io::Result<Socket
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
     }
-    if MAY_BE_ABSENT.get().is_some_and(|addresses| addresses.contains(&address.ip())) {
+    if FREEBIND_ADDRESSES.get().is_some_and(|addresses| addresses.contains(&address.ip())) {
         // Linux applies this option to IPv6 sockets too.
         socket.set_freebind_v4(true)?;
     }

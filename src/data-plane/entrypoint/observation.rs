@@ -29,7 +29,7 @@ const CLIENT_CLOSED: u16 = 499;
 /// What Traefik writes to it, and counts.
 const CLIENT_CLOSED_TEXT: &str = "Client Closed Request";
 /// A request's body up to this size is not watched where its client tells the size.
-const TOLD_BYTES_MAX: u64 = 64 * 1024;
+const DECLARED_BYTES_MAX: u64 = 64 * 1024;
 
 /// A request that is observed. Its end is its drop: whatever ends the request, it is told once.
 pub(super) struct Observation {
@@ -110,7 +110,7 @@ impl Observation {
         let Some(inner) = &mut self.inner else { return body };
         match body.size_hint().exact() {
             Some(0) => body,
-            Some(bytes @ 1..=TOLD_BYTES_MAX) => {
+            Some(bytes @ 1..=DECLARED_BYTES_MAX) => {
                 inner.told_bytes = bytes;
                 body
             }
@@ -176,7 +176,7 @@ impl Observation {
     }
 
     /// The response as the client gets it: the observation ends with its body, or with the tunnel that it opens.
-    pub(super) fn answered(mut self, mut response: Response) -> Response {
+    pub(super) fn responded(mut self, mut response: Response) -> Response {
         // It would keep the client's read buffer from being used again.
         self.head = None;
         if let Some(recorded) = &mut self.recorded {
@@ -218,7 +218,7 @@ impl Observation {
                 let has_trailers =
                     self.inner.as_ref().is_some_and(|it| it.protocol.has_grpc_status());
                 let length = response.body().size_hint().exact().filter(|_| !has_trailers);
-                response.map(|body| body.counted(move |piece| self.see(piece, length)))
+                response.map(|body| body.counted(move |piece| self.count_response(piece, length)))
             }
         }
     }
@@ -231,7 +231,7 @@ impl Observation {
 
     /// Counts what is taken of the response's body. The observation ends with it, at the latest when it is dropped; where its
     /// `length` is known, with the last byte.
-    fn see(&mut self, piece: Option<&Result<Piece, BodyError>>, length: Option<u64>) {
+    fn count_response(&mut self, piece: Option<&Result<Piece, BodyError>>, length: Option<u64>) {
         let Some(Ok(piece)) = piece else {
             if let (Some(Err(error)), Some(inner)) = (piece, &mut self.inner) {
                 inner.failure.get_or_insert_with(|| Box::new(Failure::of_body(error)));

@@ -59,14 +59,14 @@ impl Pipeline {
         connection: &Connection,
         trusted: bool,
     ) -> Result<Prepared, ProxyError> {
-        make_room(&mut parts.headers)?;
+        reserve_headers(&mut parts.headers)?;
         if matches!(parts.version, Version::HTTP_2 | Version::HTTP_3) {
             join_cookies(&mut parts.headers);
         }
         if let Some(aliases) = self.aliases {
-            aliases.treat(&mut parts.headers)?;
+            aliases.enforce(&mut parts.headers)?;
         }
-        let host = settle_host(parts, connection)?;
+        let host = normalize_host(parts, connection)?;
         self.clean_target(parts)?;
         Ok(Prepared {
             host,
@@ -135,7 +135,7 @@ fn target(path: &str, query: Option<&str>) -> Result<PathAndQuery, ProxyError> {
 
 /// Room for what is added. At once, while there is little to move, and in a new map where that is cheaper than to let the
 /// old one grow. HTTP/1 has left room already.
-fn make_room(headers: &mut HeaderMap) -> Result<(), ProxyError> {
+fn reserve_headers(headers: &mut HeaderMap) -> Result<(), ProxyError> {
     if headers.len() > FEW_FIELDS {
         let room = headers.try_reserve(ADDED_FIELDS);
         return room.map_err(|_full| ProxyError::BadRequest("too many headers"));
@@ -167,7 +167,7 @@ fn denied(options: &EncodedCharacters) -> Vec<&'static str> {
 
 /// Makes `Host` the one place that names the host: an authority in the target (HTTP/2, absolute form) wins, and the
 /// target becomes path and query. An empty one is none: then the server's own goes to it.
-fn settle_host(
+fn normalize_host(
     parts: &mut Parts,
     connection: &Connection,
 ) -> Result<Option<HeaderValue>, ProxyError> {

@@ -15,21 +15,21 @@ fn open() -> MutexGuard<'static, BTreeSet<String>> {
 }
 
 /// The name of an entry point that is no more than a port.
-fn name_of(port: u16, udp: bool) -> String {
+fn entry_point_name(port: u16, udp: bool) -> String {
     format!(":{port}{}", if udp { "/udp" } else { "" })
 }
 
 /// The options of the entry point of such a name; `None` for all other names.
 pub fn options_for(name: &str) -> Option<Options> {
     let address: Address = name.parse().ok()?;
-    let is_port = *name == name_of(address.port, address.protocol == Protocol::Udp);
+    let is_port = *name == entry_point_name(address.port, address.protocol == Protocol::Udp);
     let options = Options { address: name.to_owned(), ..Options::default() };
     (is_port && address.port > 0).then_some(options)
 }
 
 /// The name of a port that this process has, or could open; or why it cannot.
 pub fn check_available(port: u16, udp: bool) -> Result<String, String> {
-    let name = name_of(port, udp);
+    let name = entry_point_name(port, udp);
     if open().contains(&name) {
         return Ok(name);
     }
@@ -69,7 +69,7 @@ mod tests {
     fn a_port_of_somebody_else_cannot_be_had() {
         let other = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
         let port = other.local_addr().unwrap().port();
-        let name = name_of(port, false);
+        let name = entry_point_name(port, false);
         assert!(check_available(port, false).is_err());
         set_open(&name, true);
         assert_eq!(check_available(port, false).as_ref(), Ok(&name), "it is ours");

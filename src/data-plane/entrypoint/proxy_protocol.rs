@@ -25,7 +25,7 @@ impl Policy {
         options.proxies().map(Self)
     }
 
-    pub(super) fn believes(&self, sender: IpAddr) -> bool {
+    pub(super) fn trusts(&self, sender: IpAddr) -> bool {
         self.0.trusts(sender)
     }
 }
@@ -74,14 +74,14 @@ fn version_1(first: &[u8]) -> Parsed {
     if line == "UNKNOWN" || line.starts_with("UNKNOWN ") {
         return Parsed::Header { bytes, ends: None };
     }
-    match version_1_ends(line) {
+    match version_1_addresses(line) {
         Some(ends) => Parsed::Header { bytes, ends: Some(ends) },
         None => Parsed::Malformed,
     }
 }
 
 /// `TCP4 source destination source-port destination-port`
-fn version_1_ends(line: &str) -> Option<Addresses> {
+fn version_1_addresses(line: &str) -> Option<Addresses> {
     let mut words = line.split(' ');
     let family = words.next()?;
     let mut address = || -> Option<IpAddr> {
@@ -119,8 +119,8 @@ fn version_2(first: &[u8]) -> Parsed {
         return Parsed::Header { bytes, ends: None };
     }
     let ends = match family {
-        0x11 => version_2_ends::<4>(addresses),
-        0x21 => version_2_ends::<16>(addresses),
+        0x11 => version_2_addresses::<4>(addresses),
+        0x21 => version_2_addresses::<16>(addresses),
         // Unspecified, datagrams, Unix sockets: as if the sender spoke for itself.
         0x00 | 0x12 | 0x22 | 0x31 | 0x32 => return Parsed::Header { bytes, ends: None },
         // "Other values … must be rejected as invalid by receivers."
@@ -133,7 +133,7 @@ fn version_2(first: &[u8]) -> Parsed {
 }
 
 /// Both addresses of `N` bytes, then both ports.
-fn version_2_ends<const N: usize>(addresses: &[u8]) -> Option<Addresses>
+fn version_2_addresses<const N: usize>(addresses: &[u8]) -> Option<Addresses>
 where
     IpAddr: From<[u8; N]>,
 {
@@ -250,8 +250,8 @@ mod tests {
         let options =
             options::ProxyProtocol { insecure: false, trusted_ips: vec!["10.0.0.0/8".into()] };
         let policy = Policy::new(&options).unwrap();
-        assert!(policy.believes("10.1.1.1".parse().unwrap()));
-        assert!(!policy.believes("11.1.1.1".parse().unwrap()));
+        assert!(policy.trusts("10.1.1.1".parse().unwrap()));
+        assert!(!policy.trusts("11.1.1.1".parse().unwrap()));
     }
 
     proptest! {

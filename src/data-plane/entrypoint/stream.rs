@@ -22,25 +22,25 @@ use super::connection_limit::Batch;
 pub(super) struct Stream {
     first: Bytes,
     rest: TcpStream,
-    _open: Open,
+    _open: ConnectionGuard,
 }
 
 impl Stream {
-    pub(super) fn new(first: Bytes, rest: TcpStream, open: Open) -> Self {
+    pub(super) fn new(first: Bytes, rest: TcpStream, open: ConnectionGuard) -> Self {
         Self { first, rest, _open: open }
     }
 }
 
 /// An open connection: holds its place under the limit, keeps a drain waiting, and tells the observer of its
 /// beginning and end.
-pub(super) struct Open {
+pub(super) struct ConnectionGuard {
     entry: Arc<Entry>,
     _permit: OwnedSemaphorePermit,
     batch: Arc<Batch>,
     _held: TaskTrackerToken,
 }
 
-impl Open {
+impl ConnectionGuard {
     pub(super) fn new(
         entry: &Arc<Entry>,
         permit: OwnedSemaphorePermit,
@@ -63,7 +63,7 @@ impl Open {
     }
 }
 
-impl Drop for Open {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         if let Some(observer) = &self.entry.observer {
             observer.connection_closed(&self.entry.name);

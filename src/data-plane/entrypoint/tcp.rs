@@ -23,29 +23,29 @@ use tracing::debug;
 
 use super::Entry;
 use super::dispatch::{self, Step};
-use super::exchange::{Ends, Requests};
+use super::exchange::{Endpoints, RequestHandler};
 use super::proxy_protocol::{self, Parsed};
-use super::stream::{Open, Stream};
+use super::stream::{ConnectionGuard, Stream};
 
 /// Room for the rest of an incomplete PROXY header or `ClientHello`.
 const READ_BYTES: usize = 2048;
 
 /// HTTP on a connection, from its first request to its last.
-type Conversation = Pin<Box<dyn Future<Output = ()> + Send>>;
+type ServeFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A connection, from its first byte to its last. Its two halves are boxed each: an idle connection holds no memory
 /// for a handshake, nor a plain one for TLS.
 pub(super) fn connection(
     socket: TcpStream,
-    ends: Ends,
-    open: Open,
+    ends: Endpoints,
+    open: ConnectionGuard,
 ) -> impl Future<Output = ()> + Send {
     let begin = pinned(|| async move {
         let (peer, mut timer) = (ends.remote, Timer::default());
         timer.set_after(Some(open.entry().read_timeout));
         tokio::select! {
             biased;
-            begun = begin(socket, ends, open) => match begun {
+            begun = set_up(socket, ends, open) => match begun {
                 Ok(conversation) => return conversation,
                 Err(error) => debug!(%error, %peer, "connection rejected"),
             },
@@ -54,7 +54,7 @@ pub(super) fn connection(
         None
     });
     // Smaller than an `async` block, so that the task fits into 128 bytes.
-    let mut half: Either<_, Conversation> = Either::Left(begin);
+    let mut half: Either<_, ServeFuture> = Either::Left(begin);
     poll_fn(move |cx| {
         loop {
             match &mut half {
@@ -70,7 +70,7 @@ pub(super) fn connection(
 
 /// Why a connection did not get as far as HTTP.
 #[derive(Debug, thiserror::Error)]
-enum BeginError {
+enum SetupError {
     #[error("reading the first bytes: {0}")]
     Read(#[from] io::Error),
     #[error("malformed PROXY header")]
@@ -84,33 +84,33 @@ enum BeginError {
 }
 
 /// Who the client is, what it speaks, and TLS. `None`: the client left without a word, or a drain came first.
-async fn begin(
+async fn set_up(
     socket: TcpStream,
-    ends: Ends,
-    open: Open,
-) -> Result<Option<Conversation>, BeginError> {
+    ends: Endpoints,
+    open: ConnectionGuard,
+) -> Result<Option<ServeFuture>, SetupError> {
     let (entry, drain) = (open.entry().clone(), open.drain());
     let streams = entry.streams(ends.local.ip());
     let opened = tokio::select! {
         biased;
-        opened = opening(socket, ends, &entry, streams.as_deref()) => opened?,
+        opened = read_preamble(socket, ends, &entry, streams.as_deref()) => opened?,
         () = drain.first_request_expired() => None,
     };
-    let Some(Opening { socket, first, speaks, ends }) = opened else { return Ok(None) };
+    let Some(Dispatched { socket, first, speaks, ends }) = opened else { return Ok(None) };
     Ok(Some(match speaks {
-        Speaks::Http(Protocol::Http1) => {
+        Destination::Http(Protocol::Http1) => {
             let stream = Stream::new(Bytes::new(), socket, open);
-            http1(stream, first, Requests::new(entry, ends, None), drain)
+            http1(stream, first, RequestHandler::new(entry, ends, None), drain)
         }
-        Speaks::Http(Protocol::Http2) => {
+        Destination::Http(Protocol::Http2) => {
             let stream = Stream::new(first, socket, open);
-            http2(stream, Requests::new(entry, ends, None), drain)
+            http2(stream, RequestHandler::new(entry, ends, None), drain)
         }
         // A handshake takes several kilobytes, which only the connections that have one allocate.
-        Speaks::Http(Protocol::Tls) => {
+        Destination::Http(Protocol::Tls) => {
             pinned(|| https(entry, Stream::new(first, socket, open), ends, drain)).await?
         }
-        Speaks::Other { route, starttls } => {
+        Destination::Other { route, starttls } => {
             pinned(|| routed(&route, Stream::new(first, socket, open), ends, starttls)).await?
         }
     }))
@@ -120,13 +120,13 @@ async fn begin(
 async fn https(
     entry: Arc<Entry>,
     stream: Stream,
-    ends: Ends,
+    ends: Endpoints,
     drain: Drain,
-) -> Result<Conversation, BeginError> {
+) -> Result<ServeFuture, SetupError> {
     let local = ends.local.ip();
     let tls::Accepted { stream, session, http2: is_http2 } =
         tls::accept(stream, &entry.tls(local), entry.proofs.as_deref(), local).await?;
-    let requests = Requests::new(entry, ends, Some(session));
+    let requests = RequestHandler::new(entry, ends, Some(session));
     Ok(if is_http2 {
         http2(stream, requests, drain)
     } else {
@@ -144,7 +144,7 @@ enum Protocol {
 }
 
 /// Who gets a connection.
-enum Speaks {
+enum Destination {
     Http(Protocol),
     /// A TCP router. `starttls`: the client has been promised TLS, as `PostgreSQL` does it.
     Other {
@@ -154,22 +154,22 @@ enum Speaks {
 }
 
 /// A connection whose client is known, and who gets it.
-struct Opening {
+struct Dispatched {
     socket: TcpStream,
     /// What was read in order to know it, without a PROXY header.
     first: Bytes,
-    speaks: Speaks,
-    ends: Ends,
+    speaks: Destination,
+    ends: Endpoints,
 }
 
 /// Reads a PROXY header where the entry point wants one, and as much as tells who gets the connection. `None`: the
 /// client left without a word.
-async fn opening(
+async fn read_preamble(
     mut socket: TcpStream,
-    mut ends: Ends,
+    mut ends: Endpoints,
     entry: &Entry,
     streams: Option<&Streams>,
-) -> Result<Option<Opening>, BeginError> {
+) -> Result<Option<Dispatched>, SetupError> {
     let mut first = BytesMut::new();
     let mut header_awaited = entry.proxy_protocol.is_some();
     let (mut streams, mut starttls) = (streams, false);
@@ -186,18 +186,18 @@ async fn opening(
                     continue;
                 }
                 Step::Stream(route) => {
-                    let speaks = Speaks::Other { route, starttls };
-                    return Ok(Some(Opening { socket, first: first.freeze(), speaks, ends }));
+                    let speaks = Destination::Other { route, starttls };
+                    return Ok(Some(Dispatched { socket, first: first.freeze(), speaks, ends }));
                 }
-                Step::Close => return Err(BeginError::NoRoute),
+                Step::Close => return Err(SetupError::NoRoute),
             }
         }
         if streams.is_none()
             && !header_awaited
             && let Some(protocol) = protocol(&first)
         {
-            let speaks = Speaks::Http(protocol);
-            return Ok(Some(Opening { socket, first: first.freeze(), speaks, ends }));
+            let speaks = Destination::Http(protocol);
+            return Ok(Some(Dispatched { socket, first: first.freeze(), speaks, ends }));
         }
         let count = if first.is_empty() {
             poll_fn(|cx| h1::poll_first_bytes(&mut socket, cx, &mut first)).await?
@@ -215,12 +215,12 @@ async fn opening(
                 Parsed::Header { bytes, ends: named } => {
                     header_awaited = false;
                     first.advance(bytes);
-                    if let Some(named) = named.filter(|_| policy.believes(ends.remote.ip())) {
+                    if let Some(named) = named.filter(|_| policy.trusts(ends.remote.ip())) {
                         ends.remote = canonical(named.source);
                         ends.local = canonical(named.destination);
                     }
                 }
-                Parsed::Malformed => return Err(BeginError::ProxyHeader),
+                Parsed::Malformed => return Err(SetupError::ProxyHeader),
             }
         }
     }
@@ -230,13 +230,13 @@ async fn opening(
 async fn routed(
     route: &tcp::Route,
     stream: Stream,
-    ends: Ends,
+    ends: Endpoints,
     starttls: bool,
-) -> Result<Conversation, BeginError> {
+) -> Result<ServeFuture, SetupError> {
     let mut guards = Vec::new();
     for middleware in &route.middlewares {
         match middleware.admit(ends.remote.ip()) {
-            Admission::Refused => return Err(BeginError::Refused(route.name.clone())),
+            Admission::Refused => return Err(SetupError::Refused(route.name.clone())),
             Admission::Admitted(guard) => guards.extend(guard),
         }
     }
@@ -248,8 +248,8 @@ async fn routed(
     };
     // Where we end TLS, the server hears nothing of it.
     let starttls = starttls && matches!(route.ending, Ending::PassedThrough);
-    let service = route.service.clone().ok_or(BeginError::NoRoute)?;
-    let (router, Ends { remote, local }) = (route.name.clone(), ends);
+    let service = route.service.clone().ok_or(SetupError::NoRoute)?;
+    let (router, Endpoints { remote, local }) = (route.name.clone(), ends);
     Ok(Box::pin(async move {
         let connection = tcp::Connection { client, remote, local, starttls };
         if let Err(error) = service.serve(connection).await {
@@ -274,7 +274,7 @@ pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-fn http1<IO>(io: IO, first: Bytes, requests: Requests, drain: Drain) -> Conversation
+fn http1<IO>(io: IO, first: Bytes, requests: RequestHandler, drain: Drain) -> ServeFuture
 where
     IO: Socket + Send + 'static,
 {
@@ -285,7 +285,7 @@ where
     })
 }
 
-fn http2<IO>(io: IO, requests: Requests, drain: Drain) -> Conversation
+fn http2<IO>(io: IO, requests: RequestHandler, drain: Drain) -> ServeFuture
 where
     IO: Socket + Send + 'static,
 {

@@ -30,13 +30,13 @@ const DATAGRAM_BYTES_MAX: usize = 65_535;
 /// Sessions that a core has on one entry point, at most; fewer where the process may open few files.
 pub(super) const SESSIONS_MAX: usize = 8192;
 /// Datagrams of a client that wait for its session, at most.
-const WAITING_MAX: usize = 64;
+const QUEUED_MAX: usize = 64;
 /// Bytes of datagrams that wait on one core and entry point, at most.
-const WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
+const QUEUED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long the name of a server may take to be found.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause when a socket fails again and again.
-const PAUSE: Duration = Duration::from_millis(5);
+const ERROR_BACKOFF: Duration = Duration::from_millis(5);
 
 thread_local! {
     /// What servers say is read into it; taken while a session reads.
@@ -57,7 +57,7 @@ pub(super) struct Core {
 }
 
 /// A datagram that waits, and its share of the bytes that may.
-struct Waiting {
+struct QueuedDatagram {
     bytes: Bytes,
     _share: OwnedSemaphorePermit,
 }
@@ -67,7 +67,7 @@ struct Waiting {
 struct Sessions(Arc<Shared>);
 
 struct Shared {
-    by_client: Mutex<HashMap<Client, mpsc::Sender<Waiting>>>,
+    by_client: Mutex<HashMap<Client, mpsc::Sender<QueuedDatagram>>>,
     /// Told when a session has ended.
     ended: Notify,
     waiting_bytes: Arc<Semaphore>,
@@ -75,11 +75,11 @@ struct Shared {
 
 impl Sessions {
     fn new() -> Self {
-        let waiting_bytes = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
+        let waiting_bytes = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
         Self(Arc::new(Shared { by_client: Mutex::default(), ended: Notify::new(), waiting_bytes }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<Client, mpsc::Sender<Waiting>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Client, mpsc::Sender<QueuedDatagram>>> {
         self.0.by_client.lock()
     }
 
@@ -88,31 +88,31 @@ impl Sessions {
     }
 
     /// Hands a datagram to the session of `client`. False where it has none.
-    fn pass(&self, client: Client, bytes: &[u8]) -> bool {
+    fn enqueue(&self, client: Client, bytes: &[u8]) -> bool {
         let all = self.lock();
         let Some(session) = all.get(&client) else { return false };
-        if let Some(waiting) = self.waiting(bytes) {
+        if let Some(waiting) = self.reserve(bytes) {
             // A session that does not keep up misses it.
             drop(session.try_send(waiting));
         }
         true
     }
 
-    fn waiting(&self, bytes: &[u8]) -> Option<Waiting> {
+    fn reserve(&self, bytes: &[u8]) -> Option<QueuedDatagram> {
         let count = u32::try_from(bytes.len()).ok()?;
         let share = self.0.waiting_bytes.clone().try_acquire_many_owned(count).ok()?;
-        Some(Waiting { bytes: Bytes::copy_from_slice(bytes), _share: share })
+        Some(QueuedDatagram { bytes: Bytes::copy_from_slice(bytes), _share: share })
     }
 }
 
 /// Takes a session off the list when it ends.
-struct Listed {
+struct SessionGuard {
     client: Client,
     sessions: Sessions,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for Listed {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         self.sessions.lock().remove(&self.client);
         self.sessions.0.ended.notify_one();
@@ -141,11 +141,11 @@ pub(super) async fn receive(socket: Datagrams, core: Arc<Core>, stop: Cancellati
             Err(error) => {
                 // Such as the news that an answer did not reach its client.
                 debug!(%error, entry_point = %core.name, "receiving failed");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ERROR_BACKOFF).await;
                 continue;
             }
         };
-        if !sessions.pass(client, bytes) && !stopping {
+        if !sessions.enqueue(client, bytes) && !stopping {
             begin(&core, &sessions, &socket, client, bytes);
         }
     }
@@ -173,10 +173,10 @@ fn begin(
         debug!(client = %client.address, entry_point = %core.name, "datagram dropped: connection limit reached");
         return;
     };
-    let Some(first) = sessions.waiting(first) else { return };
-    let (sender, queue) = mpsc::channel(WAITING_MAX);
+    let Some(first) = sessions.reserve(first) else { return };
+    let (sender, queue) = mpsc::channel(QUEUED_MAX);
     sessions.lock().insert(client, sender);
-    let listed = Listed { client, sessions: sessions.clone(), _permit: permit };
+    let listed = SessionGuard { client, sessions: sessions.clone(), _permit: permit };
     let session = Session { socket: socket.clone(), queue, idle: core.idle, listed };
     core.sessions.spawn(async move {
         let Some(server) = route.service.pick() else {
@@ -193,14 +193,14 @@ fn begin(
 struct Session {
     /// Answers leave through it.
     socket: Arc<Datagrams>,
-    queue: mpsc::Receiver<Waiting>,
+    queue: mpsc::Receiver<QueuedDatagram>,
     idle: Duration,
-    listed: Listed,
+    listed: SessionGuard,
 }
 
 impl Session {
     /// Until both have been silent for long enough, or the server cannot be reached.
-    async fn run(mut self, server: &Server, first: Waiting) -> io::Result<()> {
+    async fn run(mut self, server: &Server, first: QueuedDatagram) -> io::Result<()> {
         let upstream = connect(server).await?;
         upstream.send(&first.bytes).await?;
         drop(first);
@@ -217,7 +217,7 @@ impl Session {
                 },
                 ready = upstream.readable() => {
                     ready?;
-                    if let Some(bytes) = answer(&upstream, &self.socket, client)? {
+                    if let Some(bytes) = forward_reply(&upstream, &self.socket, client)? {
                         self.socket.send(&bytes, client).await?;
                     }
                 }
@@ -235,7 +235,11 @@ impl Session {
 }
 
 /// Passes on one answer, if there is one. What cannot be sent at once is given back.
-fn answer(upstream: &UdpSocket, socket: &Datagrams, client: Client) -> io::Result<Option<Vec<u8>>> {
+fn forward_reply(
+    upstream: &UdpSocket,
+    socket: &Datagrams,
+    client: Client,
+) -> io::Result<Option<Vec<u8>>> {
     let mut buffer = BUFFER.take();
     buffer.resize(DATAGRAM_BYTES_MAX, 0);
     let result = match upstream.try_recv(&mut buffer) {
@@ -381,9 +385,9 @@ mod tests {
     fn what_waits_is_bounded_in_bytes() {
         let sessions = Sessions::new();
         let datagram = vec![0; DATAGRAM_BYTES_MAX];
-        let waiting: Vec<_> = (0..1000).map_while(|_| sessions.waiting(&datagram)).collect();
-        assert_eq!(waiting.len(), WAITING_BYTES_MAX / DATAGRAM_BYTES_MAX);
+        let waiting: Vec<_> = (0..1000).map_while(|_| sessions.reserve(&datagram)).collect();
+        assert_eq!(waiting.len(), QUEUED_BYTES_MAX / DATAGRAM_BYTES_MAX);
         drop(waiting);
-        assert!(sessions.waiting(&datagram).is_some());
+        assert!(sessions.reserve(&datagram).is_some());
     }
 }

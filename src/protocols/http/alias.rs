@@ -3,7 +3,8 @@
 
 /// True for one name in two spellings: every byte but letters and digits counts as `-`, and capitals do not count.
 pub fn is_same(one: &str, other: &str) -> bool {
-    one.len() == other.len() && one.bytes().zip(other.bytes()).all(|(a, b)| plain(a) == plain(b))
+    one.len() == other.len()
+        && one.bytes().zip(other.bytes()).all(|(a, b)| normalize_byte(a) == normalize_byte(b))
 }
 
 /// True for a name that some servers take for another one.
@@ -13,10 +14,10 @@ pub fn is_alias(name: &str) -> bool {
 
 /// `name` in the spelling that stands for all of its aliases: small letters, digits and `-`.
 pub fn normalize(name: &str) -> String {
-    name.bytes().map(|byte| char::from(plain(byte))).collect()
+    name.bytes().map(|byte| char::from(normalize_byte(byte))).collect()
 }
 
-fn plain(byte: u8) -> u8 {
+fn normalize_byte(byte: u8) -> u8 {
     if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'-' }
 }
 

@@ -25,9 +25,9 @@ use super::socket::Socket;
 /// A batch is sent once it has so many bytes.
 const BYTES_MAX: usize = 64 * 1024;
 /// After so many batches of one message in a row, batching only delays them.
-const LONE_BATCHES_MAX: usize = 8;
+const SINGLETON_BATCHES_MAX: usize = 8;
 /// So many messages are then written at once. The batches after them show whether the load has grown.
-const UNBATCHED: usize = 128;
+const UNBATCHED_MESSAGES: usize = 128;
 
 thread_local! {
     static QUEUE: OnceCell<Arc<Mutex<Queue>>> = const { OnceCell::new() };
@@ -74,7 +74,7 @@ impl Queue {
         wakers
     }
 
-    fn waiting(&mut self, number: u64) -> Option<&mut Message> {
+    fn queued_message(&mut self, number: u64) -> Option<&mut Message> {
         self.messages.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 }
@@ -88,7 +88,7 @@ fn flush(queue: &Mutex<Queue>) {
 ///
 /// Boxed, so that it is compiled with this crate's optimization level and not with its caller's.
 pub fn run() -> BoxFuture<'static, ()> {
-    Box::pin(async { run_with(Sender::new(), UNBATCHED).await })
+    Box::pin(async { run_with(Sender::new(), UNBATCHED_MESSAGES).await })
 }
 
 async fn run_with(sender: Sender, unbatched: usize) {
@@ -107,7 +107,7 @@ async fn run_with(sender: Sender, unbatched: usize) {
         flush(&queue);
         let before = std::mem::replace(&mut sent, queue.lock().first);
         lone_batches = if sent - before == 1 { lone_batches + 1 } else { 0 };
-        if lone_batches == LONE_BATCHES_MAX {
+        if lone_batches == SINGLETON_BATCHES_MAX {
             lone_batches = 0;
             UNBATCHED_LEFT.set(unbatched);
         }
@@ -123,7 +123,7 @@ struct Ticket(Option<(Arc<Mutex<Queue>>, u64)>);
 impl Ticket {
     fn settle(&mut self) -> Option<Unsent> {
         let (queue, number) = self.0.take()?;
-        if queue.lock().waiting(number).is_some() {
+        if queue.lock().queued_message(number).is_some() {
             flush(&queue);
         }
         queue.lock().unsent.remove(&number)
@@ -171,7 +171,7 @@ impl<IO> Batched<IO> {
     pub fn unsent(&mut self, cx: &Context<'_>) -> Option<Unsent> {
         let (queue, number) = self.ticket.0.as_ref()?;
         let mut queue = queue.lock();
-        if let Some(message) = queue.waiting(*number) {
+        if let Some(message) = queue.queued_message(*number) {
             message.waker.clone_from(cx.waker());
             return None;
         }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::TokenBucket;
 
 /// A request that is canceled later has occupied a stream for this long, so the limit on streams already bounds its rate.
-const RAPID: Duration = Duration::from_millis(50);
+const RAPID_RESET_WINDOW: Duration = Duration::from_millis(50);
 /// Rapid cancels that a client may send at once, at least. A browser cancels all its streams when the user leaves a page.
 const CLIENT_BURST_MIN: u32 = 1000;
 /// Time after which a client may send one more.
@@ -26,7 +26,7 @@ impl CancelLimit {
 
     /// Counts the cancel of a client's request that began at `begun`, if it is a rapid one.
     pub(crate) fn allows_request(&mut self, begun: Instant, now: Instant) -> bool {
-        now.saturating_duration_since(begun) >= RAPID || self.0.take(now)
+        now.saturating_duration_since(begun) >= RAPID_RESET_WINDOW || self.0.take(now)
     }
 
     /// A request that got its response makes up for one cancel.
@@ -58,7 +58,7 @@ mod tests {
         let start = Instant::now();
         let mut limit = CancelLimit::for_client(250, start);
         for _ in 0..100_000 {
-            assert!(limit.allows_request(start, start + RAPID));
+            assert!(limit.allows_request(start, start + RAPID_RESET_WINDOW));
             assert!(limit.allows_request(start, start));
             limit.refund();
         }

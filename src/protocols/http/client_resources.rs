@@ -6,13 +6,13 @@ use std::sync::OnceLock;
 use parking_lot::Mutex;
 
 /// More than so many things are not kept: the first one goes.
-const THINGS_MAX: usize = 8;
+const RESOURCES_MAX: usize = 8;
 
 /// Costs nothing for clients that have nothing.
 #[derive(Default)]
-pub struct ClientResources(OnceLock<Box<Things>>);
+pub struct ClientResources(OnceLock<Box<Resources>>);
 
-type Things = Mutex<Vec<Box<dyn Any + Send>>>;
+type Resources = Mutex<Vec<Box<dyn Any + Send>>>;
 
 impl ClientResources {
     /// From now on the client may have things of its own.
@@ -24,18 +24,19 @@ impl ClientResources {
         self.0.get().is_some()
     }
 
-    pub fn put(&self, thing: impl Any + Send) {
-        let mut things = self.0.get_or_init(Box::default).lock();
+    pub fn put(&self, resource: impl Any + Send) {
+        let mut resources = self.0.get_or_init(Box::default).lock();
         // Dropped behind the lock.
-        let _first = (things.len() >= THINGS_MAX).then(|| things.remove(0));
-        things.push(Box::new(thing));
+        let _first = (resources.len() >= RESOURCES_MAX).then(|| resources.remove(0));
+        resources.push(Box::new(resource));
     }
 
     /// Takes the newest thing of a kind that fits.
     pub fn take<T: Any>(&self, fits: impl Fn(&T) -> bool) -> Option<T> {
-        let mut things = self.0.get()?.lock();
-        let place = things.iter().rposition(|thing| thing.downcast_ref().is_some_and(&fits))?;
-        things.remove(place).downcast().ok().map(|thing| *thing)
+        let mut resources = self.0.get()?.lock();
+        let place =
+            resources.iter().rposition(|resource| resource.downcast_ref().is_some_and(&fits))?;
+        resources.remove(place).downcast().ok().map(|resource| *resource)
     }
 }
 
@@ -54,7 +55,7 @@ mod tests {
         let own = ClientResources::default();
         assert!(!own.is_used() && own.take(|_: &usize| true).is_none());
         own.put("a text");
-        for number in 0..THINGS_MAX {
+        for number in 0..RESOURCES_MAX {
             own.put(number);
         }
         assert_eq!(own.take(|_: &&str| true), None, "it was the first");

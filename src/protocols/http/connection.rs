@@ -28,8 +28,8 @@ pub struct Connection {
     /// Connections to servers that know this client by its connection.
     pub own: ClientResources,
     /// The host and the port that its first request has named: the next ones nearly always name the same.
-    host: Remembered,
-    port: Remembered,
+    host: CachedValue,
+    port: CachedValue,
 }
 
 impl Connection {
@@ -45,8 +45,8 @@ impl Connection {
             defers_forwarded: false,
             noted: CapturedFields::default(),
             own: ClientResources::default(),
-            host: Remembered::default(),
-            port: Remembered::default(),
+            host: CachedValue::default(),
+            port: CachedValue::default(),
         }
     }
 
@@ -88,9 +88,9 @@ impl CapturedFields {
 
 /// The first valid value, for others that are the same.
 #[derive(Debug, Default)]
-struct Remembered(OnceLock<Box<HeaderValue>>);
+struct CachedValue(OnceLock<Box<HeaderValue>>);
 
-impl Remembered {
+impl CachedValue {
     fn value(&self, text: &[u8], is_valid: impl FnOnce(&[u8]) -> bool) -> Option<HeaderValue> {
         match self.0.get() {
             Some(known) if known.as_bytes() == text => Some(HeaderValue::clone(known)),

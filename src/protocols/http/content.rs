@@ -35,7 +35,7 @@ impl Content {
     /// A copy of `parts`. `guard` is dropped when no response refers to it any more.
     pub fn in_memory<G: Send + 'static>(parts: &[&[u8]], page_size: PageSize, guard: G) -> Self {
         let is_large = parts.iter().map(|part| part.len()).sum::<usize>() >= PAGES_BYTES_MIN;
-        let pages = if is_large { Pages::of(parts, page_size, guard) } else { Err(guard) };
+        let pages = if is_large { Pages::copy_from(parts, page_size, guard) } else { Err(guard) };
         pages.map_or_else(
             |guard| Self::Heap(Bytes::from_owner(Guarded(parts.concat(), guard))),
             Self::Pages,
@@ -69,11 +69,13 @@ pub(crate) enum Part {
 pub fn of(content: &Content, range: Range<u64>) -> Body {
     match content {
         Content::Heap(bytes) => slice(bytes, &range).into(),
-        Content::Pages(_) | Content::Disk(_) => of_parts(content, [Part::Range(range)].into()),
+        Content::Pages(_) | Content::Disk(_) => {
+            body_from_parts(content, [Part::Range(range)].into())
+        }
     }
 }
 
-pub(crate) fn of_parts(content: &Content, parts: VecDeque<Part>) -> Body {
+pub(crate) fn body_from_parts(content: &Content, parts: VecDeque<Part>) -> Body {
     Body::stream(Reader { content: content.clone(), parts, reading: None })
 }
 
@@ -113,7 +115,7 @@ impl Reader {
         let bytes = match &self.content {
             Content::Heap(bytes) => slice(bytes, &range),
             Content::Pages(pages) => match splices
-                .then(|| Piped::of_pages(pages, within(pages.bytes(), &range)))
+                .then(|| Piped::from_pages(pages, within(pages.bytes(), &range)))
                 .flatten()
             {
                 Some(piped) => return Poll::Ready(Ok(Piece::Piped(piped))),

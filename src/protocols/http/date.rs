@@ -11,17 +11,17 @@ use time::format_description::well_known::Rfc2822;
 
 thread_local! {
     /// The second for which it was made.
-    static TODAY: RefCell<Option<(u64, HeaderValue)>> = const { RefCell::new(None) };
+    static CACHED_DATE: RefCell<Option<(u64, HeaderValue)>> = const { RefCell::new(None) };
 }
 
 /// The value for now.
-pub(super) fn today() -> Option<HeaderValue> {
-    with_today(HeaderValue::clone)
+pub(super) fn current() -> Option<HeaderValue> {
+    with_current(HeaderValue::clone)
 }
 
 /// Writes the line for now, its end included.
 pub(super) fn put(out: &mut Vec<u8>) {
-    with_today(|value| {
+    with_current(|value| {
         out.extend_from_slice(b"Date: ");
         out.extend_from_slice(value.as_bytes());
         out.extend_from_slice(b"\r\n");
@@ -29,9 +29,9 @@ pub(super) fn put(out: &mut Vec<u8>) {
 }
 
 /// Hands the value for now to `take`.
-pub(super) fn with_today<T>(take: impl FnOnce(&HeaderValue) -> T) -> Option<T> {
+pub(super) fn with_current<T>(take: impl FnOnce(&HeaderValue) -> T) -> Option<T> {
     let second = clock::coarse_seconds();
-    TODAY.with_borrow_mut(|today| match today {
+    CACHED_DATE.with_borrow_mut(|today| match today {
         Some((made_for, value)) if *made_for == second => Some(take(value)),
         _ => {
             let value = HeaderValue::try_from(text(second)).ok()?;
@@ -84,6 +84,6 @@ mod tests {
         let line = String::from_utf8(line).unwrap();
         let value = line.strip_prefix("Date: ").and_then(|rest| rest.strip_suffix("\r\n"));
         assert_eq!(value.map(str::len), Some("Sun, 06 Nov 1994 08:49:37 GMT".len()));
-        assert_eq!(today().unwrap().len(), line.len() - "Date: \r\n".len());
+        assert_eq!(current().unwrap().len(), line.len() - "Date: \r\n".len());
     }
 }

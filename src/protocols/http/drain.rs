@@ -14,12 +14,12 @@ use super::linger;
 
 /// How long a client that has only just come may take for its first request: it is on its way, and would be lost. Go's
 /// `http.Server` waits as long.
-const FIRST_REQUEST_MAX: Duration = Duration::from_secs(5);
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(5);
 /// How long a client may take at least for the request with whose response it hears of the end. One that asks less often
 /// has hardly sent its next request in the moment in which its connection ends.
-const NEXT_REQUEST_MAX: Duration = Duration::from_secs(1);
+const NEXT_REQUEST_GRACE: Duration = Duration::from_secs(1);
 /// How long a client may accept nothing of its last responses while others wait for its place.
-const HURRIED_DELIVERY_MAX: Duration = Duration::from_secs(1);
+const URGENT_DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// When an entry point takes no more connections. Known once it is told to end; clones share it.
 #[derive(Clone, Default)]
@@ -36,11 +36,11 @@ impl AcceptDeadline {
 #[derive(Clone, Default)]
 pub struct Drain {
     begun: CancellationToken,
-    terms: Arc<Terms>,
+    terms: Arc<Policy>,
 }
 
 #[derive(Default)]
-struct Terms {
+struct Policy {
     /// Others wait for the place.
     hurried: AtomicBool,
     closing: AcceptDeadline,
@@ -49,7 +49,7 @@ struct Terms {
 impl Drain {
     /// Begins with `stop`, or before.
     pub fn with(stop: &CancellationToken, closing: &AcceptDeadline) -> Self {
-        let terms = Terms { closing: closing.clone(), ..Terms::default() };
+        let terms = Policy { closing: closing.clone(), ..Policy::default() };
         Self { begun: stop.child_token(), terms: Arc::new(terms) }
     }
 
@@ -77,37 +77,37 @@ impl Drain {
     }
 
     /// How long a client's first request is waited for, once it has begun.
-    pub(super) fn patience_for_first(&self) -> Duration {
-        if self.is_hurried() { Duration::ZERO } else { FIRST_REQUEST_MAX }
+    pub(super) fn first_request_timeout(&self) -> Duration {
+        if self.is_urgent() { Duration::ZERO } else { FIRST_REQUEST_GRACE }
     }
 
     /// How long a further request is waited for: as long as others may still come, and for a moment at least.
-    pub(super) fn patience_for_next(&self) -> Duration {
-        if self.is_hurried() {
+    pub(super) fn next_request_timeout(&self) -> Duration {
+        if self.is_urgent() {
             return Duration::ZERO;
         }
         let closing = self.terms.closing.0.get();
         let open =
             closing.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()));
-        open.max(NEXT_REQUEST_MAX)
+        open.max(NEXT_REQUEST_GRACE)
     }
 
     /// How long a connection that is being closed waits for a client that accepts nothing of its last responses.
-    pub(super) fn patience_for_delivery(&self, write_timeout: Option<Duration>) -> Duration {
-        let most = if self.is_hurried() { HURRIED_DELIVERY_MAX } else { linger::STALL_MAX };
+    pub(super) fn delivery_timeout(&self, write_timeout: Option<Duration>) -> Duration {
+        let most = if self.is_urgent() { URGENT_DELIVERY_TIMEOUT } else { linger::STALL_MAX };
         write_timeout.map_or(most, |limit| limit.min(most))
     }
 
-    fn is_hurried(&self) -> bool {
+    fn is_urgent(&self) -> bool {
         self.terms.hurried.load(Ordering::Relaxed)
     }
 
     /// As [`Drain::begun`], for a client that has not said anything yet.
     pub async fn first_request_expired(&self) {
         self.begun().await;
-        let patience = self.patience_for_first();
-        if !patience.is_zero() {
-            tokio::time::sleep(patience).await;
+        let grace = self.first_request_timeout();
+        if !grace.is_zero() {
+            tokio::time::sleep(grace).await;
         }
     }
 }
@@ -119,17 +119,17 @@ mod tests {
     #[test]
     fn who_has_asked_before_is_waited_for_until_the_port_closes() {
         let hour = Duration::from_hours(1);
-        for (from_now, least) in [(Some(hour), hour / 2), (None, NEXT_REQUEST_MAX)] {
+        for (from_now, least) in [(Some(hour), hour / 2), (None, NEXT_REQUEST_GRACE)] {
             let closing = AcceptDeadline::default();
             let drain = Drain::with(&CancellationToken::new(), &closing);
             if let Some(from_now) = from_now {
                 closing.set(Instant::now() + from_now);
                 closing.set(Instant::now());
             }
-            let patience = drain.patience_for_next();
-            assert!(patience >= least && patience <= hour, "{patience:?}");
+            let grace = drain.next_request_timeout();
+            assert!(grace >= least && grace <= hour, "{grace:?}");
             drain.begin_urgent();
-            assert_eq!(drain.patience_for_next(), Duration::ZERO);
+            assert_eq!(drain.next_request_timeout(), Duration::ZERO);
         }
     }
 }

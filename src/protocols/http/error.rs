@@ -201,13 +201,13 @@ impl ProxyError {
             Self::NoServer => plain_text(StatusCode::SERVICE_UNAVAILABLE, "no available server\n"),
             Self::BadRequest(_) => plain_text(StatusCode::BAD_REQUEST, "Bad Request\n"),
             Self::Unread { status, reason } => plain_text(status, reason + "\n"),
-            Self::EncodedCharacter => bare(StatusCode::BAD_REQUEST, ""),
+            Self::EncodedCharacter => untyped_text(StatusCode::BAD_REQUEST, ""),
             Self::Misdirected => {
                 plain_text(StatusCode::MISDIRECTED_REQUEST, "Misdirected Request\n")
             }
             other => {
                 let status = other.status();
-                bare(status, reason(status).unwrap_or_default())
+                untyped_text(status, reason(status).unwrap_or_default())
             }
         }
     }
@@ -225,7 +225,7 @@ pub fn reason(status: StatusCode) -> Option<&'static str> {
 }
 
 /// A response that holds a text and no content type, as Traefik's proxy writes its errors.
-fn bare(status: StatusCode, text: &'static str) -> Response {
+fn untyped_text(status: StatusCode, text: &'static str) -> Response {
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = status;
     response

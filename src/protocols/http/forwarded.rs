@@ -60,7 +60,7 @@ impl Forwarded {
     /// Brings the headers of a request into the state in which routers and servers see them. True where ours are deferred, and
     /// left to [`insert`] or [`put`].
     pub fn apply(&self, headers: &mut HeaderMap, connection: &Connection, trusted: bool) -> bool {
-        let mut seen = Seen::default();
+        let mut seen = HeaderScan::default();
         for name in headers.keys() {
             seen.note(name);
         }
@@ -88,7 +88,7 @@ impl Forwarded {
 
     /// Drops the headers that `Connection` lists, and `Connection` but for what goes on.
     fn remove_listed(&self, headers: &mut HeaderMap) {
-        if let Some(usual) = usual_option(headers).filter(|_| self.kept.is_empty()) {
+        if let Some(usual) = common_connection_option(headers).filter(|_| self.kept.is_empty()) {
             headers.remove(CONNECTION);
             headers.remove(usual);
             return;
@@ -104,7 +104,7 @@ impl Forwarded {
                 upgrade = headers.contains_key(UPGRADE);
             } else if self.kept.contains(&name) {
                 stay.push(name);
-            } else if !is_managed(&name) && !frames_the_message(&name) {
+            } else if !is_managed(&name) && !is_framing_header(&name) {
                 headers.remove(name);
             }
         }
@@ -119,17 +119,17 @@ impl Forwarded {
 }
 
 /// What `Connection` lists, where that is no more than what nearly all clients say.
-fn usual_option(headers: &HeaderMap) -> Option<&'static HeaderName> {
-    static USUAL: [HeaderName; 2] =
+fn common_connection_option(headers: &HeaderMap) -> Option<&'static HeaderName> {
+    static COMMON: [HeaderName; 2] =
         [HeaderName::from_static("keep-alive"), HeaderName::from_static("close")];
     let mut lines = headers.get_all(CONNECTION).iter();
     let only = lines.next().filter(|_| lines.next().is_none())?;
-    USUAL.iter().find(|usual| only.as_bytes().eq_ignore_ascii_case(usual.as_ref()))
+    COMMON.iter().find(|usual| only.as_bytes().eq_ignore_ascii_case(usual.as_ref()))
 }
 
 /// Puts deferred headers into the map after all.
 pub(super) fn insert(headers: &mut HeaderMap, connection: &Connection) {
-    rewrite(headers, connection, Seen::default());
+    rewrite(headers, connection, HeaderScan::default());
 }
 
 /// Writes deferred headers, `X-Forwarded-For` among them, as lines of HTTP/1.
@@ -153,7 +153,7 @@ pub fn put(out: &mut Vec<u8>, host: &HeaderValue, connection: &Connection) {
 }
 
 /// True for what says where a message goes and where it ends: a client cannot take that away.
-fn frames_the_message(name: &str) -> bool {
+fn is_framing_header(name: &str) -> bool {
     [HOST.as_str(), CONTENT_LENGTH.as_str(), TRANSFER_ENCODING.as_str()].contains(&name)
 }
 
@@ -171,13 +171,13 @@ pub fn is_managed(name: &str) -> bool {
 
 /// What one pass over the names of a request finds. Most have none of these, and then nothing is looked up.
 #[derive(Debug, Clone, Copy, Default)]
-struct Seen {
+struct HeaderScan {
     managed: bool,
     connection: bool,
     upgrade: bool,
 }
 
-impl Seen {
+impl HeaderScan {
     fn note(&mut self, name: &HeaderName) {
         if *name == CONNECTION {
             self.connection = true;
@@ -194,7 +194,7 @@ fn remove_managed(headers: &mut HeaderMap) {
 }
 
 /// Sets what is missing.
-fn rewrite(headers: &mut HeaderMap, connection: &Connection, seen: Seen) {
+fn rewrite(headers: &mut HeaderMap, connection: &Connection, seen: HeaderScan) {
     let tls = connection.tls.is_some();
     let is_unset = |headers: &HeaderMap, name| !seen.managed || is_unset(headers, name);
     if is_unset(headers, &REAL_IP) {

@@ -12,20 +12,20 @@ use parking_lot::{Mutex, MutexGuard};
 use super::{Deadline, Deadlines, h2};
 
 /// Heads that may wait; nearly always there is none.
-const WAITING_MAX: usize = 32;
+const QUEUED_HEADS_MAX: usize = 32;
 
 /// Time limits that may wait; they go with their requests.
-const LIMITS_MAX: usize = 1024;
+const QUEUED_DEADLINES_MAX: usize = 1024;
 
 /// What waits.
 #[derive(Default)]
-pub(crate) struct Interims {
+pub(crate) struct InterimQueue {
     any: AtomicBool,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<Queued>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct Queued {
     heads: Vec<Head>,
     limits: Vec<(u64, Deadlines)>,
 }
@@ -36,26 +36,26 @@ struct Head {
     headers: HeaderMap,
 }
 
-impl Waiting {
+impl Queued {
     fn is_empty(&self) -> bool {
         self.heads.is_empty() && self.limits.is_empty()
     }
 }
 
-impl Interims {
+impl InterimQueue {
     /// For one request of the connection.
-    pub(crate) fn of(self: &Arc<Self>, request: u64) -> Interim {
+    pub(crate) fn for_stream(self: &Arc<Self>, request: u64) -> Interim {
         Interim { interims: self.clone(), request }
     }
 
     /// Forgets what requests have left that have ended.
     pub(crate) fn clear(&self) {
         if self.any.swap(false, Ordering::Relaxed) {
-            *self.lock() = Waiting::default();
+            *self.lock() = Queued::default();
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, Queued> {
         self.waiting.lock()
     }
 }
@@ -63,7 +63,7 @@ impl Interims {
 /// A request's way to send interim responses.
 #[derive(Clone)]
 pub struct Interim {
-    interims: Arc<Interims>,
+    interims: Arc<InterimQueue>,
     request: u64,
 }
 
@@ -71,9 +71,9 @@ impl Interim {
     /// Sent once the request's future has been polled, which is what calls this.
     pub fn send(&self, status: StatusCode, headers: &HeaderMap) {
         let heads = &mut self.interims.lock().heads;
-        if heads.len() < WAITING_MAX {
+        if heads.len() < QUEUED_HEADS_MAX {
             let mut headers = headers.clone();
-            h2::remove_foreign(&mut headers);
+            h2::remove_connection_specific(&mut headers);
             headers.remove(CONTENT_LENGTH);
             heads.push(Head { request: self.request, status, headers });
             self.interims.any.store(true, Ordering::Relaxed);
@@ -102,7 +102,7 @@ impl Interim {
     pub(crate) fn set_deadlines(&self, deadlines: Deadlines) {
         let limits = &mut self.interims.lock().limits;
         limits.retain(|(request, _)| *request != self.request);
-        if limits.len() < LIMITS_MAX {
+        if limits.len() < QUEUED_DEADLINES_MAX {
             limits.push((self.request, deadlines));
             self.interims.any.store(true, Ordering::Relaxed);
         }

@@ -18,7 +18,7 @@ const FAILURES_MIN: u32 = 3;
 /// After so many successes in a row, it works again.
 const RECOVERED_AFTER: u32 = 5;
 /// Without further failures, those before are forgotten after this time.
-const MEMORY: Duration = Duration::from_mins(5);
+const FAILURE_TTL: Duration = Duration::from_mins(5);
 
 /// All that have failed at least once.
 static TRACKED: Mutex<Vec<Weak<Tracked>>> = Mutex::new(Vec::new());
@@ -108,7 +108,7 @@ impl Outcomes {
         });
         let mut window = Window(tracked.window.load(Relaxed));
         if let Some(mut last) = tracked.last.try_lock() {
-            if now.saturating_duration_since(last.0) >= MEMORY {
+            if now.saturating_duration_since(last.0) >= FAILURE_TTL {
                 window = Window::default();
             }
             *last = (now, failure.clone());
@@ -124,7 +124,7 @@ pub fn failing() -> Vec<Failing> {
         let (failures, requests) = Window(tracked.window.load(Relaxed)).failing()?;
         let (at, last) = tracked.last.lock().clone();
         let subject = tracked.subject.clone();
-        (at.elapsed() < MEMORY).then_some(Failing { subject, failures, requests, last })
+        (at.elapsed() < FAILURE_TTL).then_some(Failing { subject, failures, requests, last })
     };
     let mut failing: Vec<_> = all.iter().filter_map(Weak::upgrade).filter_map(judge).collect();
     failing.sort_by(|one, other| one.subject.cmp(&other.subject));
@@ -171,9 +171,9 @@ mod tests {
         };
         fail(3, Duration::ZERO);
         assert!(is_listed());
-        fail(1, MEMORY);
+        fail(1, FAILURE_TTL);
         assert!(!is_listed());
-        fail(2, MEMORY);
+        fail(2, FAILURE_TTL);
         assert!(is_listed());
         drop(outcomes);
         assert!(!is_listed());

@@ -54,7 +54,7 @@ struct Owner<G> {
 
 impl Pages {
     /// A copy of `parts`. `guard` is dropped with the last clone, or returned if there is no mapping to be had.
-    pub(crate) fn of<G: Send + 'static>(
+    pub(crate) fn copy_from<G: Send + 'static>(
         parts: &[&[u8]],
         page_size: PageSize,
         guard: G,
@@ -79,7 +79,7 @@ impl Pages {
     }
 
     /// Lends `pipe` as much of `range` as it takes, and says how much that is.
-    pub(crate) fn lend(&self, pipe: BorrowedFd<'_>, range: Range<usize>) -> Option<usize> {
+    pub(crate) fn splice_into(&self, pipe: BorrowedFd<'_>, range: Range<usize>) -> Option<usize> {
         let part = self.0.get(range)?;
         let vector = libc::iovec { iov_base: part.as_ptr().cast_mut().cast(), iov_len: part.len() };
         // SAFETY: `vector` describes valid memory, which the kernel only reads, since `pipe` is the end for writing.
@@ -160,19 +160,19 @@ mod tests {
 
     #[test]
     fn bytes_in_a_pipe_stay_as_they_were_when_their_pages_are_replaced() {
-        let pages = Pages::of(&[&[1; 5000], &[2; 5000]], PageSize::Normal, ()).unwrap();
-        let piped = Piped::of_pages(&pages, 4999..5001).unwrap();
+        let pages = Pages::copy_from(&[&[1; 5000], &[2; 5000]], PageSize::Normal, ()).unwrap();
+        let piped = Piped::from_pages(&pages, 4999..5001).unwrap();
         drop(pages);
-        let _successor = Pages::of(&[&[3; 10_000]], PageSize::Normal, ()).unwrap();
+        let _successor = Pages::copy_from(&[&[3; 10_000]], PageSize::Normal, ()).unwrap();
         assert_eq!(piped.into_bytes().unwrap(), [1, 2][..]);
-        assert!(Pages::of(&[], PageSize::Normal, ()).is_err());
+        assert!(Pages::copy_from(&[], PageSize::Normal, ()).is_err());
     }
 
     #[test]
     fn huge_pages_are_aligned_and_their_padding_is_bounded() {
         let content = vec![7; 1 << 20];
         let all: Vec<_> =
-            (0..40).map(|_| Pages::of(&[&content], PageSize::Huge, ()).unwrap()).collect();
+            (0..40).map(|_| Pages::copy_from(&[&content], PageSize::Huge, ()).unwrap()).collect();
         assert!(all.iter().all(|pages| *pages.bytes() == content));
         assert_eq!(all[0].bytes().as_ptr().addr() % HUGE_PAGE_BYTES, 0);
         assert_eq!(PADDING.load(Relaxed), PADDING_BYTES_MAX);

@@ -51,11 +51,11 @@ const ESCAPED_BY_GO: &AsciiSet = &UNRESERVED_IS_PLAIN
 
 /// The path was taken off as a whole, which `Uri` cannot say.
 #[derive(Clone, Copy)]
-pub(super) struct Emptied;
+pub(super) struct EmptyPath;
 
 /// The path that middlewares go on from: empty where one has taken it off as a whole. Servers get `/` then.
 pub fn left(request: &Request) -> &str {
-    let emptied = request.extensions().get::<Emptied>().is_some();
+    let emptied = request.extensions().get::<EmptyPath>().is_some();
     if emptied { "" } else { request.uri().path() }
 }
 
@@ -87,9 +87,9 @@ pub fn replace(request: &mut Request, path: &str) -> Result<(), ProxyError> {
     };
     *request.uri_mut() = rewritten;
     if is_empty {
-        request.extensions_mut().insert(Emptied);
+        request.extensions_mut().insert(EmptyPath);
     } else {
-        request.extensions_mut().remove::<Emptied>();
+        request.extensions_mut().remove::<EmptyPath>();
     }
     Ok(())
 }

@@ -92,7 +92,7 @@ pub fn partial(
                 StatusCode::PARTIAL_CONTENT,
                 CONTENT_TYPE,
                 format!("multipart/byteranges; boundary={boundary}"),
-                content::of_parts(content, parts),
+                content::body_from_parts(content, parts),
             )
         }
     };

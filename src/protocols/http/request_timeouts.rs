@@ -12,7 +12,7 @@ use super::{
 };
 
 /// How long a client may take for the 504 that stands for its response.
-const REFUSAL_TIME: time::Duration = time::Duration::from_secs(5);
+const ERROR_WRITE_TIMEOUT: time::Duration = time::Duration::from_secs(5);
 
 /// Sends requests on to another handler, with time limits of their own from now on. Those that switch protocols have none.
 pub struct TimeoutHandler {
@@ -39,18 +39,18 @@ impl Handler for TimeoutHandler {
         let at = |timeout: Option<Duration>| timeout.map(|timeout| deadline(now, timeout));
         let (read, write) = (at(self.read), at(self.write));
         let exchange = Arc::clone(request.exchange());
-        tell(&exchange, Deadlines { read, write });
+        apply_deadlines(&exchange, Deadlines { read, write });
         let Some(Deadline::At(end)) = write else { return self.inner.handle(request).await };
         let answer = tokio::time::timeout_at(end, self.inner.handle(request)).await;
         answer.unwrap_or_else(|_elapsed| {
-            let write = Some(Deadline::At(end + REFUSAL_TIME));
-            tell(&exchange, Deadlines { read: None, write });
+            let write = Some(Deadline::At(end + ERROR_WRITE_TIMEOUT));
+            apply_deadlines(&exchange, Deadlines { read: None, write });
             Err(ProxyError::Late)
         })
     }
 }
 
-fn tell(exchange: &Exchange, deadlines: Deadlines) {
+fn apply_deadlines(exchange: &Exchange, deadlines: Deadlines) {
     if let Some(client) = &exchange.informational {
         client.set_deadlines(deadlines);
     }

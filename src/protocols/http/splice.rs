@@ -35,7 +35,7 @@ static OPEN: AtomicUsize = AtomicUsize::new(0);
 static LARGE: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    static IDLE: RefCell<Vec<Ends>> = const { RefCell::new(Vec::new()) };
+    static IDLE: RefCell<Vec<Pipe>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Lets the process have no more than `pipes`.
@@ -43,13 +43,13 @@ pub fn limit(pipes: usize) {
     LIMIT.store(pipes, Relaxed);
 }
 
-struct Ends {
+struct Pipe {
     read: OwnedFd,
     write: OwnedFd,
     is_large: bool,
 }
 
-impl Ends {
+impl Pipe {
     fn open() -> Option<Self> {
         let one_more = |open| (open < LIMIT.load(Relaxed)).then_some(open + 1);
         OPEN.fetch_update(Relaxed, Relaxed, one_more).ok()?;
@@ -74,7 +74,7 @@ impl Ends {
     }
 
     /// Only for an empty pipe: whoever takes it next would get another client's bytes.
-    fn put_back(self) {
+    fn recycle(self) {
         IDLE.with_borrow_mut(|idle| {
             if idle.len() < IDLE_MAX {
                 idle.push(self);
@@ -83,7 +83,7 @@ impl Ends {
     }
 }
 
-impl Drop for Ends {
+impl Drop for Pipe {
     fn drop(&mut self) {
         OPEN.fetch_sub(1, Relaxed);
         if self.is_large {
@@ -94,7 +94,7 @@ impl Drop for Ends {
 
 /// Bytes of a body that wait in a pipe. Dropping them closes it.
 pub struct Piped {
-    ends: Ends,
+    ends: Pipe,
     bytes: usize,
     /// More follows at once, so the last packet need not go out half full.
     has_more: bool,
@@ -106,7 +106,7 @@ impl Piped {
     pub fn poll_fill(socket: &TcpStream, cx: &mut Context<'_>, most: u64) -> Poll<Option<Self>> {
         let most = usize::try_from(most).unwrap_or(FILL_MAX).min(FILL_MAX);
         while ready!(socket.poll_read_ready(cx)).is_ok()
-            && let Some(ends) = IDLE.with_borrow_mut(Vec::pop).or_else(Ends::open)
+            && let Some(ends) = IDLE.with_borrow_mut(Vec::pop).or_else(Pipe::open)
         {
             let filled = socket.try_io(Interest::READABLE, || {
                 Ok(splice(socket, None, &ends.write, None, most, SpliceFlags::NONBLOCK)?)
@@ -114,7 +114,7 @@ impl Piped {
             if let Ok(bytes @ 1..) = filled {
                 return Poll::Ready(Some(Self { ends, bytes, has_more: false }));
             }
-            ends.put_back();
+            ends.recycle();
             if !filled.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
                 break;
             }
@@ -123,15 +123,15 @@ impl Piped {
     }
 
     /// Takes the first bytes of `range`. `None` where they have to be copied.
-    pub(crate) fn of_pages(pages: &Pages, range: Range<usize>) -> Option<Self> {
-        let (mut ends, wanted) = (IDLE.with_borrow_mut(Vec::pop).or_else(Ends::open)?, range.len());
+    pub(crate) fn from_pages(pages: &Pages, range: Range<usize>) -> Option<Self> {
+        let (mut ends, wanted) = (IDLE.with_borrow_mut(Vec::pop).or_else(Pipe::open)?, range.len());
         if wanted > PIPE_SIZE {
             ends.enlarge();
         }
-        if let Some(bytes @ 1..) = pages.lend(ends.write.as_fd(), range) {
+        if let Some(bytes @ 1..) = pages.splice_into(ends.write.as_fd(), range) {
             return Some(Self { ends, bytes, has_more: bytes < wanted });
         }
-        ends.put_back();
+        ends.recycle();
         None
     }
 
@@ -162,7 +162,7 @@ impl Piped {
         };
         *bytes -= count;
         if let Some(empty) = slot.take_if(|piped| piped.bytes == 0) {
-            empty.ends.put_back();
+            empty.ends.recycle();
         }
         Poll::Ready(Ok(count))
     }
@@ -173,7 +173,7 @@ impl Piped {
         if rustix::io::read(&self.ends.read, &mut bytes)? < self.bytes {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.ends.put_back();
+        self.ends.recycle();
         Ok(bytes.into())
     }
 }

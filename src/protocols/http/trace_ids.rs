@@ -12,7 +12,7 @@ const LENGTH: usize = 55;
 const VALUES: usize = 64;
 
 thread_local! {
-    static ROOM: RefCell<BytesMut> = RefCell::default();
+    static BUFFER: RefCell<BytesMut> = RefCell::default();
 }
 
 /// Where in which trace a request stands.
@@ -58,7 +58,7 @@ impl Ids {
 
     /// As `traceparent`. One allocation serves many values.
     pub fn header(&self) -> HeaderValue {
-        let value = ROOM.with_borrow_mut(|room| {
+        let value = BUFFER.with_borrow_mut(|room| {
             if room.capacity() < LENGTH {
                 *room = BytesMut::with_capacity(LENGTH * VALUES);
             }

@@ -1,9 +1,10 @@
-//! Makes connections: name lookup, TCP, TLS.
+//! Makes connections: name lookup, TCP, egress proxy, TLS.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::io_timeout::TimeoutStream;
 use super::lookup::{Lookup, LookupError};
+use super::outbound::Proxy;
 use super::tls::Configs;
 use super::tls_records::Records;
 
@@ -70,6 +72,8 @@ pub enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<Records>>),
     Unix(UnixStream),
+    /// TLS to the server, inside TLS to an egress proxy.
+    NestedTls(Box<TlsStream<Stream>>),
     /// One of them, which may not be silent for ever.
     Limited(Box<TimeoutStream>),
 }
@@ -104,6 +108,7 @@ pub(super) struct Target {
     pub(super) server_name: Option<ServerName<'static>>,
     /// A Unix socket, which is connected to in the place of all of this.
     pub(super) socket: Option<Box<Path>>,
+    pub(super) proxy: Option<Arc<Proxy>>,
 }
 
 impl Target {
@@ -116,7 +121,7 @@ impl Target {
     ) -> Self {
         let address = host.parse().ok().map(|ip| SocketAddr::new(ip, port));
         let (host, lookup) = (host.to_owned(), Lookup::default());
-        Self { scheme, host, port, address, lookup, server_name, socket: None }
+        Self { scheme, host, port, address, lookup, server_name, socket: None, proxy: None }
     }
 
     /// A server at a Unix socket.
@@ -131,11 +136,22 @@ impl Target {
         tls: &Configs,
         http1_only: bool,
     ) -> Result<(Stream, Protocol), ConnectError> {
+        let stream = match &self.proxy {
+            Some(proxy) => Box::pin(proxy.connect(self)).await?,
+            None => self.connect_directly(dial).await?,
+        };
+        self.negotiate(stream, tls, http1_only).await
+    }
+
+    pub(super) async fn connect_directly(
+        &self,
+        dial: Option<Duration>,
+    ) -> Result<Stream, ConnectError> {
         if let Some(path) = &self.socket {
             let connected = timeout(SOCKET_TIMEOUT, UnixStream::connect(path)).await;
             let connected = connected.map_err(|_elapsed| ConnectError::Timeout)?;
             let refused = |error: io::Error| ConnectError::Refused(error.into());
-            return Ok((Stream::Unix(connected.map_err(refused)?), Protocol::Http1));
+            return Ok(Stream::Unix(connected.map_err(refused)?));
         }
         let tcp = match dial {
             Some(limit) => timeout(limit, self.dial(Some(Instant::now() + limit)))
@@ -145,13 +161,29 @@ impl Target {
         };
         let tcp = tcp.map_err(ConnectError::of_io)?;
         prepare(&tcp).map_err(|error| ConnectError::Refused(error.into()))?;
+        Ok(Stream::Plain(tcp))
+    }
+
+    /// Performs the TLS handshake, if any, and chooses the HTTP version.
+    pub(super) async fn negotiate(
+        &self,
+        stream: Stream,
+        tls: &Configs,
+        http1_only: bool,
+    ) -> Result<(Stream, Protocol), ConnectError> {
         let Some(name) = &self.server_name else {
             let is_h2 = self.scheme == Scheme::H2c && !http1_only;
             let protocol = if is_h2 { Protocol::Http2 } else { Protocol::Http1 };
-            return Ok((Stream::Plain(tcp), protocol));
+            return Ok((stream, protocol));
         };
         let config = if http1_only { &tls.http1 } else { &tls.any };
-        handshake(tcp, TlsConnector::from(config.clone()), name.clone()).await
+        let (connector, name) = (TlsConnector::from(config.clone()), name.clone());
+        if let Stream::Plain(tcp) = stream {
+            let (stream, protocol) = handshake(Records::new(tcp), connector, name).await?;
+            return Ok((Stream::Tls(stream), protocol));
+        }
+        let (stream, protocol) = handshake(stream, connector, name).await?;
+        Ok((Stream::NestedTls(stream), protocol))
     }
 
     /// The first address that answers before `deadline`.
@@ -252,12 +284,12 @@ fn prepare(tcp: &TcpStream) -> io::Result<()> {
     SockRef::from(tcp).set_tcp_keepalive(&keepalive)
 }
 
-async fn handshake(
-    tcp: TcpStream,
+async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
     connector: TlsConnector,
     name: ServerName<'static>,
-) -> Result<(Stream, Protocol), ConnectError> {
-    let stream = timeout(TLS_HANDSHAKE_TIMEOUT, connector.connect(name, Records::new(tcp)))
+) -> Result<(Box<TlsStream<S>>, Protocol), ConnectError> {
+    let stream = timeout(TLS_HANDSHAKE_TIMEOUT, connector.connect(name, stream))
         .await
         .map_err(|_elapsed| ConnectError::Timeout)?
         .map_err(|error| {
@@ -274,14 +306,14 @@ async fn handshake(
         Some(b"h2") => Protocol::Http2,
         _ => Protocol::Http1,
     };
-    Ok((Stream::Tls(Box::new(stream)), protocol))
+    Ok((Box::new(stream), protocol))
 }
 
 impl Socket for Stream {
     fn plain_tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Plain(socket) => Some(socket),
-            Self::Tls(_) | Self::Unix(_) | Self::Limited(_) => None,
+            Self::Tls(_) | Self::Unix(_) | Self::NestedTls(_) | Self::Limited(_) => None,
         }
     }
 
@@ -289,7 +321,7 @@ impl Socket for Stream {
         match self {
             Self::Plain(socket) => Some(socket),
             Self::Tls(stream) => Some(stream.get_ref().0.tcp()),
-            Self::Unix(_) => None,
+            Self::Unix(_) | Self::NestedTls(_) => None,
             Self::Limited(limited) => limited.stream.tcp(),
         }
     }
@@ -305,7 +337,7 @@ impl Socket for Stream {
         match self {
             Self::Plain(_) => batch::copy(parts, out),
             Self::Tls(stream) => batch::encrypt(stream.get_mut().1, parts, out),
-            Self::Unix(_) | Self::Limited(_) => false,
+            Self::Unix(_) | Self::NestedTls(_) | Self::Limited(_) => false,
         }
     }
 }
@@ -321,13 +353,14 @@ impl AsyncRead for Stream {
             Self::Tls(stream) => match Pin::new(stream.as_mut()).poll_read(cx, buffer) {
                 Poll::Ready(Err(error))
                     if error.kind() == io::ErrorKind::UnexpectedEof
-                        && stream.get_ref().0.are_whole() =>
+                        && stream.get_ref().0.is_at_boundary() =>
                 {
                     Poll::Ready(Ok(()))
                 }
                 polled => polled,
             },
             Self::Unix(stream) => Pin::new(stream).poll_read(cx, buffer),
+            Self::NestedTls(stream) => Pin::new(stream.as_mut()).poll_read(cx, buffer),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_read(cx, buffer),
         }
     }
@@ -343,6 +376,7 @@ impl AsyncWrite for Stream {
             Self::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
             Self::Unix(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::NestedTls(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
         }
     }
@@ -356,6 +390,7 @@ impl AsyncWrite for Stream {
             Self::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_write_vectored(cx, slices),
             Self::Unix(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Self::NestedTls(stream) => Pin::new(stream.as_mut()).poll_write_vectored(cx, slices),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_write_vectored(cx, slices),
         }
     }
@@ -365,6 +400,7 @@ impl AsyncWrite for Stream {
             Self::Plain(stream) => stream.is_write_vectored(),
             Self::Tls(stream) => stream.is_write_vectored(),
             Self::Unix(stream) => stream.is_write_vectored(),
+            Self::NestedTls(stream) => stream.is_write_vectored(),
             Self::Limited(stream) => stream.is_write_vectored(),
         }
     }
@@ -374,6 +410,7 @@ impl AsyncWrite for Stream {
             Self::Plain(stream) => Pin::new(stream).poll_flush(cx),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_flush(cx),
             Self::Unix(stream) => Pin::new(stream).poll_flush(cx),
+            Self::NestedTls(stream) => Pin::new(stream.as_mut()).poll_flush(cx),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_flush(cx),
         }
     }
@@ -383,6 +420,7 @@ impl AsyncWrite for Stream {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
             Self::Unix(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::NestedTls(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
             Self::Limited(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
         }
     }

@@ -23,15 +23,15 @@ use pontoon_http::{
 use pontoon_observe::trace::{Context, Kind, RequestHead, Span};
 use tokio::time::Instant;
 
-use super::connector::Scheme;
+use super::connector::{Scheme, Target};
 use super::hedged_connect::Dial;
 use super::outgoing::{ConnectionChoice, Established, Outgoing};
-use super::pinned::{self, Home};
+use super::pinned::{self, Owner};
 use super::pool::{Lease, Pool, Requirement};
 use super::{BuildError, Transport, empty_body, gzip, h1, h2, headers, tunnel};
 
 /// Connections that a request tries before it gives up, where the ones before had not taken it.
-const ATTEMPTS: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 /// The size of `sun_path`, without its terminator.
 const SOCKET_PATH_MAX: usize = 107;
 
@@ -191,6 +191,10 @@ impl Server {
         &self.address
     }
 
+    pub(super) fn target(&self) -> &Target {
+        self.pool.target()
+    }
+
     pub(super) fn transport(&self) -> &Arc<Transport> {
         &self.transport
     }
@@ -238,7 +242,7 @@ impl Server {
     pub fn connect(&self, outgoing: &Outgoing) -> Dial<'_, Established, ProxyError> {
         let leaves_http = outgoing.upgrade.is_some();
         let client = Some(&outgoing.request.exchange().connection);
-        let (want, _) = self.needs(outgoing.request.headers(), leaves_http, client);
+        let (want, _) = self.requirement(outgoing.request.headers(), leaves_http, client);
         self.dial(want)
     }
 
@@ -250,7 +254,7 @@ impl Server {
     }
 
     /// Makes a request ready for this server.
-    fn aim(&self, outgoing: &mut Outgoing) -> Result<(), ProxyError> {
+    fn prepare(&self, outgoing: &mut Outgoing) -> Result<(), ProxyError> {
         let Outgoing { request, is_prepared, upgrade, target, .. } = outgoing;
         let is_first = !std::mem::replace(is_prepared, true);
         if is_first {
@@ -278,7 +282,7 @@ impl Server {
         } else if self.base_path.is_some() {
             *target = Some(Box::new(parts.uri.clone()));
         }
-        self.retarget(parts)
+        self.prepend_base_path(parts)
     }
 
     async fn forward(
@@ -294,7 +298,7 @@ impl Server {
             probed.map_err(|error| ProxyError::client_body(&error))?;
         }
         let is_first = !outgoing.is_prepared;
-        self.aim(outgoing)?;
+        self.prepare(outgoing)?;
         let Outgoing { request, upgrade, unpacks, started, .. } = outgoing;
         let defers_forwarded = request.defers_forwarded;
         let (parts, body, exchange) = request.parts_mut();
@@ -306,9 +310,9 @@ impl Server {
             ConnectionChoice::Ready if parts.extensions.get::<Context>().is_none() => (None, false),
             // There is no try to record where there is no connection.
             ConnectionChoice::Ready => {
-                let (want, owner) = self.needs(&parts.headers, leaves_http, client);
-                let lease = self.at_hand(want, owner, started);
-                (Some(lease.ok_or_else(|| self.unconnected(String::new()))?), false)
+                let (want, owner) = self.requirement(&parts.headers, leaves_http, client);
+                let lease = self.existing_connection(want, owner, started);
+                (Some(lease.ok_or_else(|| self.connect_error(String::new()))?), false)
             }
         };
         let silent = parts.extensions.get::<SuppressInterim>().is_some();
@@ -317,7 +321,7 @@ impl Server {
             SendOptions { leaves_http, informational, started, client, defers_forwarded, dials };
         let span = self.span(parts);
         if is_first {
-            *unpacks = gzip::ask(&parts.method, &mut parts.headers);
+            *unpacks = gzip::offer(&parts.method, &mut parts.headers);
         }
         let answer = self.round_trip(parts, body, way, lease).await;
         if let Some(mut span) = span {
@@ -332,11 +336,11 @@ impl Server {
         let mut response = answer.response;
         let Some(upgraded) = answer.upgraded else {
             headers::clean_response(response.headers_mut());
-            return Ok(if *unpacks { gzip::unpacked(response) } else { response });
+            return Ok(if *unpacks { gzip::decompressed(response) } else { response });
         };
-        self.check_switch(upgrade.as_ref(), response.headers())?;
+        self.check_upgrade(upgrade.as_ref(), response.headers())?;
         let on_upgrade = parts.extensions.remove::<OnUpgrade>().ok_or_else(|| {
-            self.broken(
+            self.upstream_error(
                 "it upgraded the protocol, which the client's connection does not support"
                     .to_owned(),
             )
@@ -373,7 +377,7 @@ impl Server {
     }
 
     /// A server may only switch to what the client asked for.
-    fn check_switch(
+    fn check_upgrade(
         &self,
         asked: Option<&HeaderValue>,
         headers: &HeaderMap,
@@ -382,11 +386,12 @@ impl Server {
         if asked.is_some_and(|asked| asked.as_bytes().eq_ignore_ascii_case(got)) {
             return Ok(());
         }
-        Err(self.not_http("it switched to a protocol that was not requested".to_owned()))
+        Err(self
+            .invalid_response_error("it switched to a protocol that was not requested".to_owned()))
     }
 
     /// Puts the server's path before the request's, where it is preserved.
-    fn retarget(&self, parts: &mut Parts) -> Result<(), ProxyError> {
+    fn prepend_base_path(&self, parts: &mut Parts) -> Result<(), ProxyError> {
         let Some(base) = &self.base_path else { return Ok(()) };
         let target = parts.uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let joined = join(base, target);
@@ -397,13 +402,13 @@ impl Server {
     }
 
     /// What connection a request needs, and whose it has to be where servers may know their clients by it.
-    fn needs<'a>(
+    fn requirement<'a>(
         &self,
         headers: &HeaderMap,
         leaves_http: bool,
         client: Option<&'a Arc<Client>>,
     ) -> (Requirement, Option<&'a Arc<Client>>) {
-        let signs_in = client.is_some() && pinned::signs_in(headers);
+        let signs_in = client.is_some() && pinned::authenticates_connection(headers);
         let owner = client.filter(|client| signs_in || client.own.is_used());
         // Over HTTP/2 nobody signs in by connection; some servers speak nothing else.
         let needs_http1 = leaves_http || (signs_in && self.scheme != Scheme::H2c);
@@ -411,7 +416,7 @@ impl Server {
     }
 
     /// A connection that is there already.
-    fn at_hand(
+    fn existing_connection(
         &self,
         want: Requirement,
         owner: Option<&Arc<Client>>,
@@ -441,17 +446,18 @@ impl Server {
         }
         let head_timeout = self.transport.response_header_timeout();
         let mut reason = String::new();
-        let (mut want, owner) = self.needs(&parts.headers, leaves_http, client);
+        let (mut want, owner) = self.requirement(&parts.headers, leaves_http, client);
         let needs_http1 = want == Requirement::Http1;
-        for _ in 0..ATTEMPTS {
-            let lease = match leased.take().or_else(|| self.at_hand(want, owner, started)) {
-                Some(lease) => lease,
-                None if !dials => return Err(self.unconnected(reason)),
-                None => self.dial(want).await?.0,
-            };
+        for _ in 0..ATTEMPTS_MAX {
+            let lease =
+                match leased.take().or_else(|| self.existing_connection(want, owner, started)) {
+                    Some(lease) => lease,
+                    None if !dials => return Err(self.connect_error(reason)),
+                    None => self.dial(want).await?.0,
+                };
             match lease {
                 Lease::Http2(lease) => {
-                    let sent = Box::pin(self.multiplexed(lease, parts, body, head_timeout)).await?;
+                    let sent = Box::pin(self.send_http2(lease, parts, body, head_timeout)).await?;
                     match sent {
                         Ok(response) => return Ok(RawResponse { response, upgraded: None }),
                         Err(why) => reason = why,
@@ -459,8 +465,8 @@ impl Server {
                 }
                 Lease::Http1(connection, cell) => {
                     let home = match owner {
-                        Some(client) => Home::Client(client.clone(), self.pool.clone()),
-                        None => Home::Pool(cell),
+                        Some(client) => Owner::Client(client.clone(), self.pool.clone()),
+                        None => Owner::Pool(cell),
                     };
                     let extras = h1::Extras {
                         body: std::mem::take(body),
@@ -471,15 +477,18 @@ impl Server {
                     };
                     let sent = connection.send(parts, extras, move |it| home.put_back(it)).await;
                     let failure = match sent {
-                        Ok(h1::Answer::Response(response)) => {
+                        Ok(h1::Outcome::Response(response)) => {
                             if let Some(client) = client
-                                && pinned::asks_to_sign_in(response.status(), response.headers())
+                                && pinned::has_connection_challenge(
+                                    response.status(),
+                                    response.headers(),
+                                )
                             {
                                 client.own.begin();
                             }
                             return Ok(RawResponse { response, upgraded: None });
                         }
-                        Ok(h1::Answer::Switched(response, upgraded)) => {
+                        Ok(h1::Outcome::Upgraded(response, upgraded)) => {
                             return Ok(RawResponse { response, upgraded: Some(upgraded) });
                         }
                         Err(failure) => failure,
@@ -489,18 +498,18 @@ impl Server {
                 }
             }
         }
-        Err(self.unconnected(reason))
+        Err(self.connect_error(reason))
     }
 
     /// Sends a request over HTTP/2; the reason, where another connection has to be tried.
-    async fn multiplexed(
+    async fn send_http2(
         &self,
         lease: h2::Lease,
         parts: &mut Parts,
         body: &mut Body,
         head_timeout: Option<Duration>,
     ) -> Result<Result<Response, String>, ProxyError> {
-        let host = self.absolute(parts)?;
+        let host = self.make_absolute(parts)?;
         set_length(parts, body);
         let head = std::mem::replace(parts, ::http::Request::new(()).into_parts().0);
         let request = ::http::Request::from_parts(head, std::mem::take(body));
@@ -512,9 +521,9 @@ impl Server {
                 Ok(Err(why))
             }
             Err(h2::Failure::RequestBody(error)) => Err(ProxyError::client_body(&error)),
-            Err(h2::Failure::Timeout) => Err(self.late()),
-            Err(h2::Failure::Broken(why)) => Err(self.broken(why)),
-            Err(h2::Failure::Foreign(reason)) => Err(self.not_http(reason)),
+            Err(h2::Failure::Timeout) => Err(self.timeout_error()),
+            Err(h2::Failure::Broken(why)) => Err(self.upstream_error(why)),
+            Err(h2::Failure::Protocol(reason)) => Err(self.invalid_response_error(reason)),
         }
     }
 
@@ -522,21 +531,21 @@ impl Server {
     fn unsent(&self, failure: h1::Failure) -> Result<(Body, String), ProxyError> {
         let h1::Failure { error, unsent } = failure;
         match (error, unsent) {
-            (h1::Error::HeadTimeout, _) => Err(self.late()),
+            (h1::Error::HeadTimeout, _) => Err(self.timeout_error()),
             (h1::Error::Read(error) | h1::Error::Write(error), _)
                 if error.kind() == io::ErrorKind::TimedOut =>
             {
-                Err(self.late())
+                Err(self.timeout_error())
             }
             (h1::Error::RequestBody(error), _) => Err(ProxyError::client_body(&error)),
-            (error @ h1::Error::Head(_), _) => Err(self.not_http(error.to_string())),
+            (error @ h1::Error::Head(_), _) => Err(self.invalid_response_error(error.to_string())),
             (error, Some(body)) => Ok((body, error.to_string())),
-            (error, None) => Err(self.broken(error.to_string())),
+            (error, None) => Err(self.upstream_error(error.to_string())),
         }
     }
 
     /// Makes the URI what HTTP/2 sends: scheme and authority instead of the `Host` header, which is given back.
-    fn absolute(&self, parts: &mut Parts) -> Result<HeaderValue, ProxyError> {
+    fn make_absolute(&self, parts: &mut Parts) -> Result<HeaderValue, ProxyError> {
         let host = parts.headers.remove(HOST).unwrap_or_else(|| self.host.clone());
         let authority = if host == self.host {
             self.authority.clone()
@@ -559,19 +568,19 @@ impl Server {
     }
 
     /// There is no connection: nothing was sent.
-    fn unconnected(&self, reason: String) -> ProxyError {
+    fn connect_error(&self, reason: String) -> ProxyError {
         ProxyError::Connect { server: self.address.to_string(), reason: reason.into() }
     }
 
-    fn broken(&self, reason: String) -> ProxyError {
+    fn upstream_error(&self, reason: String) -> ProxyError {
         ProxyError::Upstream { server: self.address.to_string(), reason }
     }
 
-    fn not_http(&self, reason: String) -> ProxyError {
+    fn invalid_response_error(&self, reason: String) -> ProxyError {
         ProxyError::NotHttp { server: self.address.to_string(), reason }
     }
 
-    fn late(&self) -> ProxyError {
+    fn timeout_error(&self) -> ProxyError {
         ProxyError::UpstreamTimeout { server: self.address.to_string() }
     }
 }
@@ -649,7 +658,7 @@ mod tests {
             ("http://a.test/", true, "/", "/"),
         ] {
             let mut parts = parts(Method::GET, target, None);
-            server(url, preserve).unwrap().retarget(&mut parts).unwrap();
+            server(url, preserve).unwrap().prepend_base_path(&mut parts).unwrap();
             assert_eq!(parts.uri, expected);
         }
     }
@@ -674,10 +683,10 @@ mod tests {
         let server = server("https://a.test:8443", false).unwrap();
         let mut parts = parts(Method::GET, "/x", None);
         parts.headers.insert(HOST, HeaderValue::from_static("public.test"));
-        assert_eq!(server.absolute(&mut parts).unwrap(), "public.test");
+        assert_eq!(server.make_absolute(&mut parts).unwrap(), "public.test");
         assert_eq!(parts.uri, "https://public.test/x");
         assert!(!parts.headers.contains_key(HOST));
         parts.headers.insert(HOST, HeaderValue::from_static("a b"));
-        assert!(server.absolute(&mut parts).is_err());
+        assert!(server.make_absolute(&mut parts).is_err());
     }
 }

@@ -1,6 +1,7 @@
 //! A whole small response: health probes, `forwardAuth`, documents of providers.
 
 use std::borrow::Cow;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use pontoon_http::{Body, ConnectReason, Connection as Client, Exchange, ProxyError, pinned};
 
+use super::connector::{Scheme, Target};
 use super::exchange::{RawResponse, SendOptions};
 use super::{Server, gzip, headers};
 
@@ -85,7 +87,7 @@ impl Server {
 
     /// Asks this server for a response that may go on for ever: its head comes within `timeout`, its body as it is read.
     /// Otherwise as [`Self::fetch`], without redirects.
-    pub async fn open(
+    pub(super) async fn open(
         &self,
         request: ::http::Request<Bytes>,
         timeout: Duration,
@@ -112,7 +114,7 @@ impl Server {
             .map_or_else(ProxyError::status, |answer| answer.response.status())
             .as_u16();
         record.origin_duration = way.started.elapsed();
-        Ok(gzip::unpacked(answer?.response))
+        Ok(gzip::decompressed(answer?.response))
     }
 
     /// Boxed, because each crate that awaits an `async fn` compiles it again, here with the whole HTTP client.
@@ -122,7 +124,18 @@ impl Server {
         body: Bytes,
         way: SendOptions<'a>,
     ) -> BoxFuture<'a, Result<RawResponse, ProxyError>> {
-        pinned(|| async move { self.round_trip(parts, &mut Body::from(body), way, None).await })
+        pinned(move || async move {
+            let Target { proxy, scheme, .. } = self.target();
+            if let Some(proxy) = proxy {
+                proxy.prepare(*scheme, self.address(), parts);
+            }
+            let reply = self.round_trip(parts, &mut Body::from(body), way, None).await?;
+            if let Some(proxy) = proxy {
+                let checked = proxy.check(*scheme, reply.response.status());
+                checked.map_err(|error| error.into_proxy_error(self.address()))?;
+            }
+            Ok(reply)
+        })
     }
 
     /// The response, its body not read, and the server that gave it.
@@ -148,7 +161,9 @@ impl Server {
             if let Some(origin) = origin {
                 let next = Self::new(&origin, false, true, server.transport().clone())
                     .map_err(|_error| refused("it is not a valid server URL"))?;
-                if next.address() != server.address() {
+                let loses_tls = server.target().scheme == Scheme::Https
+                    && next.target().scheme != Scheme::Https;
+                if loses_tls || next.address() != server.address() {
                     for name in [AUTHORIZATION, COOKIE] {
                         parts.headers.remove(name);
                     }
@@ -181,7 +196,7 @@ impl Server {
         if client.is_none() {
             parts.headers.entry(USER_AGENT).or_insert(OUR_NAME);
         }
-        let is_ours = gzip::ask(&parts.method, &mut parts.headers);
+        let is_ours = gzip::offer(&parts.method, &mut parts.headers);
         let answer = self.own_round_trip(&mut parts, body, way).await;
         let mut response = answer.map_err(from_proxy_error)?.response;
         let challenges = response.headers().get_all(PROXY_AUTHENTICATE).iter().cloned();
@@ -190,7 +205,7 @@ impl Server {
         for challenge in challenges {
             response.headers_mut().append(PROXY_AUTHENTICATE, challenge);
         }
-        Ok(if is_ours { gzip::unpacked(response) } else { response })
+        Ok(if is_ours { gzip::decompressed(response) } else { response })
     }
 
     /// Reads the body of what this server has answered.
@@ -229,7 +244,7 @@ fn from_proxy_error(error: ProxyError) -> FetchError {
             FetchError::Connect { server, reason: reason.into() }
         }
         ProxyError::ConnectTimeout { server } => {
-            FetchError::Connect { server, reason: "timed out".into() }
+            FetchError::Connect { server, reason: io::Error::from(io::ErrorKind::TimedOut).into() }
         }
         ProxyError::UpstreamTimeout { server } => {
             FetchError::Broken { server, reason: "timed out".to_owned() }

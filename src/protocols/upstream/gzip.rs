@@ -12,12 +12,12 @@ use http_body::{Body as HttpBody, Frame};
 use pontoon_http::{Body, BodyError, Response};
 
 /// Largest piece that is unpacked at once: whatever a body grows to, no more of it is held.
-const PIECE: usize = 16 * 1024;
+const CHUNK_BYTES_MAX: usize = 16 * 1024;
 /// The largest window that there is (RFC 1951: 32 KiB).
 const WINDOW_BITS: u8 = 15;
 
-/// Asks for gzip where the client says nothing of encodings. True if so: then the response is for [`unpacked`].
-pub(super) fn ask(method: &Method, headers: &mut HeaderMap) -> bool {
+/// Asks for gzip where the client says nothing of encodings. True if so: then the response is for [`decompressed`].
+pub(super) fn offer(method: &Method, headers: &mut HeaderMap) -> bool {
     let names = |name| headers.get(name).is_some_and(|value| !value.is_empty());
     if names(ACCEPT_ENCODING) || names(RANGE) || *method == Method::HEAD {
         return false;
@@ -27,7 +27,7 @@ pub(super) fn ask(method: &Method, headers: &mut HeaderMap) -> bool {
 }
 
 /// A response that was asked for in gzip only by us, as its client takes it.
-pub(super) fn unpacked(mut response: Response) -> Response {
+pub(super) fn decompressed(mut response: Response) -> Response {
     let encoding = response.headers().get(CONTENT_ENCODING);
     let is_packed = encoding.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"gzip"));
     if !is_packed || response.body().is_end_stream() {
@@ -35,11 +35,11 @@ pub(super) fn unpacked(mut response: Response) -> Response {
     }
     response.headers_mut().remove(CONTENT_ENCODING);
     response.headers_mut().remove(CONTENT_LENGTH);
-    response.map(|body| Body::stream(Unpacking::new(body)))
+    response.map(|body| Body::stream(GzipBody::new(body)))
 }
 
 /// A packed body that is unpacked as it comes.
-struct Unpacking {
+struct GzipBody {
     body: Body,
     /// Came, not unpacked yet.
     packed: Bytes,
@@ -52,20 +52,20 @@ struct Unpacking {
     is_whole: bool,
 }
 
-impl Unpacking {
+impl GzipBody {
     fn new(body: Body) -> Self {
         Self {
             body,
             packed: Bytes::new(),
             unpacker: Decompress::new_gzip(WINDOW_BITS),
-            room: vec![0; PIECE].into(),
+            room: vec![0; CHUNK_BYTES_MAX].into(),
             is_full: false,
             is_whole: true,
         }
     }
 
     /// The next piece; `None` where more input is needed.
-    fn unpack(&mut self) -> Result<Option<Bytes>, BodyError> {
+    fn next_chunk(&mut self) -> Result<Option<Bytes>, BodyError> {
         while self.is_full || !self.packed.is_empty() {
             if self.is_whole && self.unpacker.total_in() > 0 {
                 self.unpacker = Decompress::new_gzip(WINDOW_BITS);
@@ -89,7 +89,7 @@ impl Unpacking {
     }
 }
 
-impl HttpBody for Unpacking {
+impl HttpBody for GzipBody {
     type Data = Bytes;
     type Error = BodyError;
 
@@ -98,7 +98,7 @@ impl HttpBody for Unpacking {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         loop {
-            if let Some(data) = self.unpack()? {
+            if let Some(data) = self.next_chunk()? {
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
             match ready!(Pin::new(&mut self.body).poll_frame(cx)?).map(Frame::into_data) {
@@ -144,7 +144,7 @@ mod tests {
         let response = ::http::Response::builder()
             .header(CONTENT_ENCODING, "GZip")
             .header(CONTENT_LENGTH, packed.len());
-        let response = unpacked(response.body(body(packed, size)).unwrap());
+        let response = decompressed(response.body(body(packed, size)).unwrap());
         assert!(response.headers().is_empty());
         let read = response.into_body().collect().await.map_err(|error| error.to_string())?;
         assert!(read.trailers().unwrap().contains_key(RANGE));
@@ -157,7 +157,7 @@ mod tests {
             let value = HeaderValue::from_static(value);
             let mut headers = HeaderMap::from_iter([(name.parse().unwrap(), value)]);
             let before = headers.clone();
-            let asks = ask(&method, &mut headers);
+            let asks = offer(&method, &mut headers);
             assert_eq!(asks, headers != before);
             assert_eq!(asks, headers.get_all(ACCEPT_ENCODING).iter().any(|value| value == "gzip"));
             asks
@@ -191,7 +191,7 @@ mod tests {
         let part = Bytes::from(packer.get_ref().clone());
         let first = stream::iter([Ok::<_, BodyError>(Frame::data(part))]);
         let open = stream::StreamExt::chain(first, stream::pending());
-        let mut body = Unpacking::new(Body::stream(StreamBody::new(open)));
+        let mut body = GzipBody::new(Body::stream(StreamBody::new(open)));
         let frame = body.frame().await.unwrap().unwrap();
         assert_eq!(frame.into_data().unwrap(), "data: 1\n\n");
     }
@@ -200,11 +200,11 @@ mod tests {
     #[tokio::test]
     async fn a_bomb_comes_in_small_pieces() {
         let bomb = packed(&vec![0; 10_000_000]);
-        let mut body = Unpacking::new(body(&bomb, usize::MAX));
+        let mut body = GzipBody::new(body(&bomb, usize::MAX));
         let mut bytes = 0;
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame.unwrap().into_data() else { break };
-            assert!(data.len() <= PIECE);
+            assert!(data.len() <= CHUNK_BYTES_MAX);
             bytes += data.len();
         }
         assert_eq!(bytes, 10_000_000);

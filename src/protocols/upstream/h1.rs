@@ -30,7 +30,7 @@ use pontoon_http::{
 use tokio::time::Instant;
 
 use self::cancelable::Cancelable;
-use self::send::Sending;
+use self::send::RequestWriter;
 
 /// Heads of responses.
 ///
@@ -42,14 +42,14 @@ const INTERIM_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the body is held back for a server's 100; then it is sent all the same, as Go does.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// What is left of a request when it is answered is sent for at most so long.
-const SEND_ON_TIME_MAX: Duration = Duration::from_secs(30);
+const REMAINING_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// And at most so much of it.
-const SEND_ON_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const REMAINING_BODY_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// A connection is used again where its request was whole so soon after the answer (Go's value).
-const REUSE_MAX: Duration = Duration::from_millis(50);
+const REUSE_TIMEOUT: Duration = Duration::from_millis(50);
 const READ: usize = 16 * 1024;
 /// A body without a length that comes in smaller reads, as events do, holds no buffer while it waits.
-const TRICKLE: usize = 2048;
+const SMALL_READ_BYTES: usize = 2048;
 const READ_LARGE: usize = 64 * 1024;
 /// Reads grow to this while the server fills them and the client takes them.
 const READ_MAX: usize = 256 * 1024;
@@ -98,10 +98,10 @@ pub(crate) struct Extras<'a> {
 }
 
 /// What a server answers.
-pub(crate) enum Answer {
+pub(crate) enum Outcome {
     Response(Response),
     /// The protocol changes: 101. The response has no body.
-    Switched(Response, Upgraded),
+    Upgraded(Response, Upgraded),
 }
 
 /// A connection on which nothing is under way.
@@ -137,27 +137,31 @@ impl<IO: Socket + Send + 'static> Connection<IO> {
         parts: &Parts,
         extras: Extras<'_>,
         give_back: G,
-    ) -> Result<Answer, Failure>
+    ) -> Result<Outcome, Failure>
     where
         G: FnOnce(Self) + Send + Unpin + 'static,
     {
         let Extras { body, informational, head_timeout, may_go_on, forwarded } = extras;
         let repeats = self.used || may_go_on;
-        let mut talk = Talk {
+        let mut round_trip = RoundTrip {
             wire: self.wire,
-            sending: Sending::new(parts, body),
+            sending: RequestWriter::new(parts, body),
             scanned: 0,
             received: false,
         };
-        talk.wire.written = 0;
-        talk.sending.put_head(&mut talk.wire, parts, forwarded);
-        let head = talk.final_head(parts, informational, head_timeout).await;
-        talk.sending.settle(&mut talk.wire);
+        round_trip.wire.written = 0;
+        round_trip.sending.put_head(&mut round_trip.wire, parts, forwarded);
+        let head = round_trip.final_head(parts, informational, head_timeout).await;
+        round_trip.sending.settle(&mut round_trip.wire);
         match head {
-            Ok(head) => talk.answer(head, parts, give_back),
+            Ok(head) => round_trip.into_outcome(head, parts, give_back),
             Err(error) => {
-                let safe = talk.wire.written == 0 || (repeats && may_be_repeated(parts));
-                let unsent = if safe && !talk.received { talk.sending.whole_body() } else { None };
+                let safe = round_trip.wire.written == 0 || (repeats && is_replayable(parts));
+                let unsent = if safe && !round_trip.received {
+                    round_trip.sending.replayable_body()
+                } else {
+                    None
+                };
                 Err(Failure { error, unsent })
             }
         }
@@ -171,22 +175,22 @@ impl<IO> fmt::Debug for Connection<IO> {
 }
 
 /// Go's rule for a request that a server may or may not have seen.
-fn may_be_repeated(parts: &Parts) -> bool {
+fn is_replayable(parts: &Parts) -> bool {
     matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE)
         || parts.headers.contains_key("idempotency-key")
         || parts.headers.contains_key("x-idempotency-key")
 }
 
 /// A request and its response under way.
-struct Talk<IO> {
+struct RoundTrip<IO> {
     wire: Box<Wire<IO>>,
-    sending: Sending,
+    sending: RequestWriter,
     scanned: usize,
     /// Some byte of a response has come.
     received: bool,
 }
 
-impl<IO: Socket + Send + 'static> Talk<IO> {
+impl<IO: Socket + Send + 'static> RoundTrip<IO> {
     /// The head that is not an interim one.
     async fn final_head(
         &mut self,
@@ -203,13 +207,15 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
                 let head = poll_fn(|cx| {
                     self.poll_timers(cx, &mut timer, &mut stage, head_timeout)?;
                     match self.poll_head(cx, &parts.method) {
-                        Poll::Pending => self.poll_late(cx, &mut timer, &mut stage, head_timeout),
+                        Poll::Pending => {
+                            self.poll_timeout(cx, &mut timer, &mut stage, head_timeout)
+                        }
                         ready @ Poll::Ready(_) => ready,
                     }
                 })
                 .await?;
                 match head.status {
-                    StatusCode::CONTINUE => self.sending.go_on(),
+                    StatusCode::CONTINUE => self.sending.resume_body(),
                     StatusCode::SWITCHING_PROTOCOLS => return Ok(head),
                     status if status.is_informational() => {
                         if let Some(informational) = informational {
@@ -254,7 +260,7 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
     }
 
     /// What happens when nothing has come.
-    fn poll_late(
+    fn poll_timeout(
         &mut self,
         cx: &mut Context<'_>,
         timer: &mut Timer,
@@ -266,7 +272,7 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
                 return Poll::Ready(Err(Error::HeadTimeout));
             }
             timer.set(None);
-            self.sending.go_on();
+            self.sending.resume_body();
             self.poll_timers(cx, timer, stage, head_timeout)?;
         }
         Poll::Pending
@@ -299,17 +305,17 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
     }
 
     /// True where the connection is ready for another request.
-    fn is_over(&self) -> bool {
+    fn is_reusable(&self) -> bool {
         self.sending.is_sent() && self.wire.is_written() && self.wire.read.is_empty()
     }
 
     /// Makes the response of its head and what has come behind it.
-    fn answer<G>(
+    fn into_outcome<G>(
         mut self,
         head: ResponseHead,
         parts: &Parts,
         give_back: G,
-    ) -> Result<Answer, Failure>
+    ) -> Result<Outcome, Failure>
     where
         G: FnOnce(Connection<IO>) + Send + Unpin + 'static,
     {
@@ -327,30 +333,33 @@ impl<IO: Socket + Send + 'static> Talk<IO> {
                 return Err(fail(Error::Head("protocol switch before the end of the request")));
             }
             let (io, read) = self.wire.into_parts();
-            return Ok(Answer::Switched(response, Upgraded::new(io, read)));
+            return Ok(Outcome::Upgraded(response, Upgraded::new(io, read)));
         }
         // An upstream may accept a request without a 100, and then read its body (RFC 9110, 10.1.1).
         if status.is_client_error() || status.is_server_error() {
             self.sending.stop_if_held();
         } else {
-            self.sending.go_on();
+            self.sending.resume_body();
         }
-        let mut receiving = Receiving {
+        let mut receiving = ResponseBody {
             decoder: Decoder::new(framing),
             ahead: VecDeque::new(),
-            talk: Some(self),
+            round_trip: Some(self),
             give_back: keep_alive.then_some(give_back),
             fault: None,
             last_read: 0,
         };
-        *response.body_mut() = receiving.whole().map_err(|error| fail(Error::Body(error)))?;
+        *response.body_mut() =
+            receiving.take_complete().map_err(|error| fail(Error::Body(error)))?;
         if matches!(response.body(), Body::Empty) && !receiving.has_ended() {
-            *response.body_mut() = match &receiving.talk {
-                Some(talk) if talk.sending.goes_on() => early_response::receive(receiving),
+            *response.body_mut() = match &receiving.round_trip {
+                Some(round_trip) if round_trip.sending.is_sending() => {
+                    early_response::receive(receiving)
+                }
                 _ => Body::stream(Cancelable(receiving)),
             };
         }
-        Ok(Answer::Response(response))
+        Ok(Outcome::Response(response))
     }
 }
 
@@ -364,12 +373,12 @@ enum Stage {
 }
 
 /// The body of a response whose end had not come with its head.
-struct Receiving<IO, G> {
+struct ResponseBody<IO, G> {
     decoder: Decoder,
     /// Decoded, not taken yet.
     ahead: VecDeque<Frame<Bytes>>,
     /// Until the connection is given back or found useless.
-    talk: Option<Talk<IO>>,
+    round_trip: Option<RoundTrip<IO>>,
     give_back: Option<G>,
     /// Why the request could not be sent to its end, until it is told.
     fault: Option<BodyError>,
@@ -377,20 +386,20 @@ struct Receiving<IO, G> {
     last_read: usize,
 }
 
-impl<IO, G> Receiving<IO, G>
+impl<IO, G> ResponseBody<IO, G>
 where
     IO: Socket + Send + 'static,
     G: FnOnce(Connection<IO>) + Send + Unpin + 'static,
 {
     /// The body where all of it is here: most responses are short, and cost no stream. Otherwise what is here is
     /// laid by, and the result is empty.
-    fn whole(&mut self) -> Result<Body, h1::DecodeError> {
-        let Some(talk) = &mut self.talk else {
+    fn take_complete(&mut self) -> Result<Body, h1::DecodeError> {
+        let Some(round_trip) = &mut self.round_trip else {
             return Ok(Body::Empty);
         };
-        let first = self.decoder.decode(&mut talk.wire.read)?;
+        let first = self.decoder.decode(&mut round_trip.wire.read)?;
         let second = match first {
-            Some(_) if !self.decoder.is_done() => self.decoder.decode(&mut talk.wire.read)?,
+            Some(_) if !self.decoder.is_done() => self.decoder.decode(&mut round_trip.wire.read)?,
             _ => None,
         };
         if self.decoder.is_done() {
@@ -410,29 +419,29 @@ where
 
     /// The response is through: the connection goes back or ends, once the request is sent too.
     fn release(&mut self) {
-        let Some(talk) = self.talk.take() else { return };
+        let Some(round_trip) = self.round_trip.take() else { return };
         let give_back = self.give_back.take();
-        if talk.sending.goes_on() {
-            super::spawn(early_response::send_on(talk, give_back));
+        if round_trip.sending.is_sending() {
+            super::spawn(early_response::finish_request(round_trip, give_back));
         } else if let Some(give_back) = give_back
-            && talk.is_over()
+            && round_trip.is_reusable()
         {
-            give_back(Connection::idle(talk.wire));
+            give_back(Connection::idle(round_trip.wire));
         }
     }
 
     /// Sends what can be sent, whatever becomes of the response.
     fn poll_send(&mut self, cx: &mut Context<'_>) {
-        if let Some(talk) = &mut self.talk
-            && let Err(error) = talk.sending.poll(cx, &mut talk.wire)
+        if let Some(round_trip) = &mut self.round_trip
+            && let Err(error) = round_trip.sending.poll(cx, &mut round_trip.wire)
         {
-            self.talk = None;
+            self.round_trip = None;
             self.fault = Some(error.into());
         }
     }
 }
 
-impl<IO, G> Source for Receiving<IO, G>
+impl<IO, G> Source for ResponseBody<IO, G>
 where
     IO: Socket + Send + 'static,
     G: FnOnce(Connection<IO>) + Send + Unpin + 'static,
@@ -448,13 +457,15 @@ where
         }
         loop {
             this.poll_send(cx);
-            let Some(talk) = &mut this.talk else {
+            let Some(round_trip) = &mut this.round_trip else {
                 return Poll::Ready(this.fault.take().map(Err));
             };
             let mut piece =
-                this.decoder.decode(&mut talk.wire.read).map(|frame| frame.map(Piece::Frame));
+                this.decoder.decode(&mut round_trip.wire.read).map(|frame| frame.map(Piece::Frame));
             if splices && matches!(piece, Ok(None)) {
-                piece = Ok(ready!(talk.wire.poll_splice(cx, &mut this.decoder)).map(Piece::Piped));
+                piece =
+                    Ok(ready!(round_trip.wire.poll_splice(cx, &mut this.decoder))
+                        .map(Piece::Piped));
             }
             if this.decoder.is_done() || piece.is_err() {
                 if piece.is_err() {
@@ -467,12 +478,14 @@ where
                 return Poll::Ready(Some(Ok(piece)));
             }
             let read = match this.decoder.left() {
-                None if this.last_read < TRICKLE => {
-                    talk.wire.park();
-                    talk.wire.poll_fill_lazy(cx)
+                None if this.last_read < SMALL_READ_BYTES => {
+                    round_trip.wire.park();
+                    round_trip.wire.poll_fill_lazy(cx)
                 }
-                Some(left) if left <= READ as u64 => talk.wire.poll_fill(cx, READ),
-                _ => talk.wire.poll_fill(cx, (2 * this.last_read).clamp(READ_LARGE, READ_MAX)),
+                Some(left) if left <= READ as u64 => round_trip.wire.poll_fill(cx, READ),
+                _ => {
+                    round_trip.wire.poll_fill(cx, (2 * this.last_read).clamp(READ_LARGE, READ_MAX))
+                }
             };
             let result = match ready!(read) {
                 Ok(count @ 1..) => {
@@ -486,13 +499,13 @@ where
             if result.is_ok() {
                 this.release();
             }
-            this.talk = None;
+            this.round_trip = None;
             return Poll::Ready(result.err().map(|error| Err(error.into())));
         }
     }
 
     fn has_ended(&self) -> bool {
-        self.ahead.is_empty() && self.talk.is_none() && self.fault.is_none()
+        self.ahead.is_empty() && self.round_trip.is_none() && self.fault.is_none()
     }
 
     fn left(&self) -> SizeHint {

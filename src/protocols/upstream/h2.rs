@@ -22,13 +22,13 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use self::bodies::Upload;
-use self::usage::{Awaited, Slot, Usage};
+use self::usage::{CancelGuard, Slot, Usage};
 use super::connector::{ConnectError, Stream};
 use super::spawn;
-use super::write_coalescing::Gathering;
+use super::write_coalescing::CoalescingStream;
 
 /// Streams before the server has said how many it takes (RFC 9113, 6.5.2: servers should take 100).
-const STREAMS_AT_FIRST: usize = 100;
+const INITIAL_STREAMS_MAX: usize = 100;
 /// Streams on one connection, whatever the server takes.
 const STREAMS_MAX: usize = 1000;
 /// Bytes of a request's body that wait in front of the server's window.
@@ -77,7 +77,7 @@ pub(super) enum Failure {
     /// The connection or the stream broke.
     Broken(String),
     /// What came is no HTTP/2, or the server thinks so of ours.
-    Foreign(String),
+    Protocol(String),
     /// The request's body ended early.
     RequestBody(BodyError),
     /// No head in time.
@@ -94,7 +94,7 @@ impl Multiplexed {
         let mut builder = Builder::new(Executor);
         builder
             .timer(TokioTimer::new())
-            .initial_max_send_streams(STREAMS_AT_FIRST)
+            .initial_max_send_streams(INITIAL_STREAMS_MAX)
             .initial_stream_window_size(stream_window(connecting))
             .initial_connection_window_size(CONNECTION_WINDOW)
             // Frames that were in flight when a client canceled count as errors.
@@ -105,10 +105,10 @@ impl Multiplexed {
             .keep_alive_timeout(settings.ping_timeout)
             .keep_alive_while_idle(true);
         let (sender, mut connection) = builder
-            .handshake(TokioIo::new(Gathering::new(stream)))
+            .handshake(TokioIo::new(CoalescingStream::new(stream)))
             .await
             .map_err(|error| ConnectError::Refused(describe(&error).into()))?;
-        let streams_max = Arc::new(AtomicUsize::new(STREAMS_AT_FIRST));
+        let streams_max = Arc::new(AtomicUsize::new(INITIAL_STREAMS_MAX));
         let told = streams_max.clone();
         spawn(async move {
             let driven = std::future::poll_fn(|cx| {
@@ -142,7 +142,7 @@ impl Multiplexed {
     }
 
     /// When it was used last; `None` while it is in use.
-    pub(super) fn unused_since(&self) -> Option<Instant> {
+    pub(super) fn idle_since(&self) -> Option<Instant> {
         (Arc::strong_count(&self.usage) == 1).then_some(self.last_used)
     }
 }
@@ -160,9 +160,9 @@ impl Lease {
         let again = copy(&request);
         let (head, body) = request.into_parts();
         let (upload, ended) = Upload::new(body, &self.slot);
-        let mut awaited = Awaited::new(self.slot);
+        let mut awaited = CancelGuard::new(self.slot);
         let sent = self.sender.try_send_request(Request::from_parts(head, upload));
-        let mut failed = match within(head_timeout, ended, sent).await? {
+        let mut failed = match with_response_timeout(head_timeout, ended, sent).await? {
             Ok(response) => return Ok(response.map(|body| bodies::download(body, awaited))),
             Err(failed) => failed,
         };
@@ -170,9 +170,9 @@ impl Lease {
         let unsent = failed.take_message().map(|request| request.map(Upload::into_body));
         let error = failed.into_error();
         let reason = describe(&error);
-        Err(match unsent.or_else(|| again.filter(|_| is_unseen(&error))) {
+        Err(match unsent.or_else(|| again.filter(|_| is_unprocessed(&error))) {
             Some(request) => Failure::NotSent(Box::new(request), reason),
-            None if is_foreign(&error) => Failure::Foreign(reason),
+            None if is_connection_error(&error) => Failure::Protocol(reason),
             None => Failure::Broken(reason),
         })
     }
@@ -199,7 +199,7 @@ fn copy(request: &Request<Body>) -> Option<Request<Body>> {
 }
 
 /// True where the server says that it has not looked at the request (RFC 9113, 8.7).
-fn is_unseen(error: &hyper::Error) -> bool {
+fn is_unprocessed(error: &hyper::Error) -> bool {
     cause(error).is_some_and(|cause| {
         let refused = cause.reason() == Some(::h2::Reason::REFUSED_STREAM);
         cause.is_remote() && (refused || cause.is_go_away())
@@ -207,7 +207,7 @@ fn is_unseen(error: &hyper::Error) -> bool {
 }
 
 /// True where one side has ended the connection since it did not understand the other.
-fn is_foreign(error: &hyper::Error) -> bool {
+fn is_connection_error(error: &hyper::Error) -> bool {
     cause(error).is_some_and(::h2::Error::is_go_away)
 }
 
@@ -216,7 +216,7 @@ fn cause(error: &hyper::Error) -> Option<&::h2::Error> {
 }
 
 /// Waits for an answer, at most `limit` from the moment that the request's body has `ended`.
-async fn within<T>(
+async fn with_response_timeout<T>(
     limit: Option<Duration>,
     ended: Option<oneshot::Receiver<BodyError>>,
     answer: impl Future<Output = T>,

@@ -14,11 +14,11 @@ pub(super) fn clean_request(headers: &mut HeaderMap) -> Result<Option<HeaderValu
     if !has_hop_by_hop(headers) {
         return Ok(None);
     }
-    let upgrade = requested_upgrade(headers).filter(|protocol| !names_http(protocol));
+    let upgrade = requested_upgrade(headers).filter(|protocol| !is_http_upgrade(protocol));
     if upgrade.as_ref().is_some_and(|protocol| protocol.to_str().is_err()) {
         return Err(ProxyError::BadRequest("the Upgrade header is not printable"));
     }
-    let takes_trailers = lists(headers, &TE, "trailers");
+    let takes_trailers = has_token(headers, &TE, "trailers");
     remove_hop_by_hop(headers);
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
@@ -41,7 +41,7 @@ pub(super) fn clean_response(headers: &mut HeaderMap) {
 /// the same connection (RFC 2817). A server that knows them would read the next requests past all routers and middlewares.
 ///
 /// Differs: Traefik passes on the one to TLS.
-fn names_http(protocol: &HeaderValue) -> bool {
+fn is_http_upgrade(protocol: &HeaderValue) -> bool {
     protocol.as_bytes().split(|&byte| byte == b',').any(|name| {
         let name = name.split(|&byte| byte == b'/').next().unwrap_or_default().trim_ascii();
         [&b"h2c"[..], b"h2", b"http", b"tls"].iter().any(|it| name.eq_ignore_ascii_case(it))
@@ -50,7 +50,7 @@ fn names_http(protocol: &HeaderValue) -> bool {
 
 /// The protocol in `Upgrade`, where `Connection` lists it.
 pub(super) fn requested_upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
-    if lists(headers, &CONNECTION, "upgrade") { headers.get(UPGRADE).cloned() } else { None }
+    if has_token(headers, &CONNECTION, "upgrade") { headers.get(UPGRADE).cloned() } else { None }
 }
 
 /// Adds the client's address to `X-Forwarded-For`, folding several lines into one. An empty line stands for an address, too, as
@@ -109,7 +109,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
 }
 
 /// True if a comma-separated header has `token`, in any case.
-fn lists(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
+fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
     headers
         .get_all(name)
         .iter()

@@ -10,7 +10,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::timeout;
 
 /// How long one server may be silent before the next is asked too; two get twice as long, and so on.
-const PATIENCE: Duration = Duration::from_millis(250);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// A connection in the making.
 pub type Dial<'a, C, E> = Pin<Box<dyn Future<Output = Result<C, E>> + Send + 'a>>;
@@ -32,8 +32,9 @@ pub async fn race<'a, T: Copy, C, E>(
             dials.push(async move { (number, dial.await) });
         }
         let ended = if has_more {
-            let patience = PATIENCE.saturating_mul(u32::try_from(dials.len()).unwrap_or(u32::MAX));
-            let Ok(ended) = timeout(patience, dials.next()).await else { continue };
+            let delay =
+                ATTEMPT_DELAY.saturating_mul(u32::try_from(dials.len()).unwrap_or(u32::MAX));
+            let Ok(ended) = timeout(delay, dials.next()).await else { continue };
             ended
         } else {
             dials.next().await

@@ -39,7 +39,7 @@ impl Limits {
 }
 
 /// Passes on what there is, and starts the clock where there is nothing.
-fn within<T>(
+fn poll_with_timeout<T>(
     polled: Poll<io::Result<T>>,
     limit: Option<Duration>,
     timer: &mut Timer,
@@ -63,7 +63,7 @@ impl AsyncRead for TimeoutStream {
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         let polled = Pin::new(&mut this.stream).poll_read(cx, buffer);
-        within(polled, this.limits.read, &mut this.reading, cx)
+        poll_with_timeout(polled, this.limits.read, &mut this.reading, cx)
     }
 }
 
@@ -79,7 +79,7 @@ impl AsyncWrite for TimeoutStream {
             // It has something new to answer.
             this.reading.set(None);
         }
-        within(polled, this.limits.write, &mut this.writing, cx)
+        poll_with_timeout(polled, this.limits.write, &mut this.writing, cx)
     }
 
     fn poll_write_vectored(
@@ -92,7 +92,7 @@ impl AsyncWrite for TimeoutStream {
         if polled.is_ready() {
             this.reading.set(None);
         }
-        within(polled, this.limits.write, &mut this.writing, cx)
+        poll_with_timeout(polled, this.limits.write, &mut this.writing, cx)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -102,7 +102,7 @@ impl AsyncWrite for TimeoutStream {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         let polled = Pin::new(&mut this.stream).poll_flush(cx);
-        within(polled, this.limits.write, &mut this.writing, cx)
+        poll_with_timeout(polled, this.limits.write, &mut this.writing, cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

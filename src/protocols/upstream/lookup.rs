@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 /// More addresses of one name than this are not tried.
 const ADDRESSES_MAX: usize = 16;
 
-type Answer = Result<Arc<[SocketAddr]>, Arc<io::Error>>;
-type Question = Pin<Box<dyn Future<Output = Answer> + Send>>;
+type LookupResult = Result<Arc<[SocketAddr]>, Arc<io::Error>>;
+type PendingLookup = Pin<Box<dyn Future<Output = LookupResult> + Send>>;
 
 /// The source of the `io::Error` of a failed lookup.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,7 @@ pub(super) struct LookupError(Arc<io::Error>);
 
 /// The question that is under way, if there is one. It goes with the last who waits for it: an answer is never kept.
 #[derive(Default)]
-pub(super) struct Lookup(Mutex<Option<WeakShared<Question>>>);
+pub(super) struct Lookup(Mutex<Option<WeakShared<PendingLookup>>>);
 
 impl std::fmt::Debug for Lookup {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -36,7 +36,7 @@ impl std::fmt::Debug for Lookup {
 impl Lookup {
     /// The addresses of a name, in the resolver's order.
     pub(super) async fn addresses(&self, host: &str, port: u16) -> io::Result<Arc<[SocketAddr]>> {
-        let asked = self.ask(|| {
+        let asked = self.resolve(|| {
             let host = host.to_owned();
             Box::pin(async move {
                 let found = tokio::net::lookup_host((host, port)).await.map_err(Arc::new)?;
@@ -46,7 +46,7 @@ impl Lookup {
         asked.await.map_err(|error| io::Error::new(error.kind(), LookupError(error)))
     }
 
-    fn ask(&self, question: impl FnOnce() -> Question) -> Shared<Question> {
+    fn resolve(&self, question: impl FnOnce() -> PendingLookup) -> Shared<PendingLookup> {
         let mut asked = self.0.lock();
         let same = asked.as_ref().and_then(WeakShared::upgrade);
         if let Some(same) = same.filter(|same| same.peek().is_none()) {
@@ -70,7 +70,7 @@ mod tests {
         let (answer, wait) = tokio::sync::oneshot::channel::<()>();
         let mut wait = Some(wait);
         let mut question = || {
-            lookup.ask(|| {
+            lookup.resolve(|| {
                 asked.fetch_add(1, Ordering::Relaxed);
                 let wait = wait.take();
                 Box::pin(async move {

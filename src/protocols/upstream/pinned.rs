@@ -10,7 +10,7 @@ use pontoon_http::Connection as Client;
 
 use super::connector::Stream;
 use super::h1::Connection;
-use super::pool::{Cell, Lease, Pool};
+use super::pool::{Lease, LocalPool, Pool};
 
 /// A connection that only its client gets.
 struct Pinned {
@@ -19,26 +19,29 @@ struct Pinned {
     connection: Connection<Stream>,
 }
 
-fn is_of_connection(value: &[u8]) -> bool {
+fn is_connection_scheme(value: &[u8]) -> bool {
     let scheme = value.split(|&byte| byte == b' ').next().unwrap_or_default();
     scheme.eq_ignore_ascii_case(b"ntlm") || scheme.eq_ignore_ascii_case(b"negotiate")
 }
 
-fn names_one(headers: &HeaderMap, name: HeaderName) -> bool {
-    headers.get_all(name).iter().any(|value| is_of_connection(value.as_bytes()))
+fn has_connection_scheme(headers: &HeaderMap, name: HeaderName) -> bool {
+    headers.get_all(name).iter().any(|value| is_connection_scheme(value.as_bytes()))
 }
 
 /// True where the server may take all that comes on the connection from now on for this user's. An authenticator is told
 /// what the client says to proxies, too.
-pub(super) fn signs_in(headers: &HeaderMap) -> bool {
-    names_one(headers, AUTHORIZATION) || names_one(headers, PROXY_AUTHORIZATION)
+pub(super) fn authenticates_connection(headers: &HeaderMap) -> bool {
+    has_connection_scheme(headers, AUTHORIZATION)
+        || has_connection_scheme(headers, PROXY_AUTHORIZATION)
 }
 
 /// True where the server asks for such a sign-in: what follows belongs on one connection.
-pub(super) fn asks_to_sign_in(status: StatusCode, headers: &HeaderMap) -> bool {
+pub(super) fn has_connection_challenge(status: StatusCode, headers: &HeaderMap) -> bool {
     match status {
-        StatusCode::UNAUTHORIZED => names_one(headers, WWW_AUTHENTICATE),
-        StatusCode::PROXY_AUTHENTICATION_REQUIRED => names_one(headers, PROXY_AUTHENTICATE),
+        StatusCode::UNAUTHORIZED => has_connection_scheme(headers, WWW_AUTHENTICATE),
+        StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
+            has_connection_scheme(headers, PROXY_AUTHENTICATE)
+        }
         _ => false,
     }
 }
@@ -47,16 +50,16 @@ pub(super) fn asks_to_sign_in(status: StatusCode, headers: &HeaderMap) -> bool {
 pub(super) fn take(client: &Client, pool: &Arc<Pool>) -> Option<Lease> {
     let pinned = client.own.take(|pinned: &Pinned| Arc::ptr_eq(&pinned.pool, pool))?;
     let mut connection = pinned.connection;
-    connection.is_alive().then(|| pool.lease_of(connection))
+    connection.is_alive().then(|| pool.adopt(connection))
 }
 
 /// Where a connection goes once its response is through.
-pub(super) enum Home {
-    Pool(Arc<Cell>),
+pub(super) enum Owner {
+    Pool(Arc<LocalPool>),
     Client(Arc<Client>, Arc<Pool>),
 }
 
-impl Home {
+impl Owner {
     pub(super) fn put_back(self, connection: Connection<Stream>) {
         match self {
             Self::Pool(cell) => cell.put_back(connection),

@@ -23,9 +23,9 @@ use super::tls::Configs;
 const SHARED_DIALS_MAX: usize = 4;
 /// A connection above the limit is closed once it has been idle for so long. At once would be too soon: requests that
 /// end together would close most of their connections, and those that follow would open them again.
-const SPARE: Duration = Duration::from_secs(1);
+const SURPLUS_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Idle connections for however short a time, as a multiple of the limit.
-const SPARE_TIMES_MAX: usize = 16;
+const SURPLUS_FACTOR_MAX: usize = 16;
 /// How often idle connections are checked for whether the upstream has closed them. This takes no system call for open ones.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -48,7 +48,7 @@ pub(super) struct Pool {
     settings: Settings,
     /// One per core, and the last for threads that are none: health probes and the like keep their connections to
     /// themselves, since a connection wakes the runtime on which it was made.
-    cells: Box<[Arc<Cell>]>,
+    cells: Box<[Arc<LocalPool>]>,
 }
 
 /// What a request needs.
@@ -65,47 +65,51 @@ pub(super) enum Requirement {
 /// A connection for one request.
 pub(super) enum Lease {
     /// It goes back to the cell.
-    Http1(Connection<Stream>, Arc<Cell>),
+    Http1(Connection<Stream>, Arc<LocalPool>),
     Http2(h2::Lease),
 }
 
 impl Pool {
     pub(super) fn new(target: Target, settings: Settings) -> Self {
-        let cells = (0..=cores::count()).map(|_| Cell::new(&settings)).collect();
+        let cells = (0..=cores::count()).map(|_| LocalPool::new(&settings)).collect();
         Self { cells, target: Arc::new(target), settings }
     }
 
     /// A pool of the same server that keeps no connections for others.
     pub(super) fn unpooled(&self) -> Self {
         let settings = Settings { idle_timeout: None, idle_per_core: 0, ..self.settings.clone() };
-        Self { cells: Box::new([Cell::new(&settings)]), target: Arc::clone(&self.target), settings }
+        Self {
+            cells: Box::new([LocalPool::new(&settings)]),
+            target: Arc::clone(&self.target),
+            settings,
+        }
     }
 
     /// A connection of the calling core that is there already: an idle one, or a stream on a shared one.
     pub(super) fn ready(&self, want: Requirement, now: Instant) -> Option<Lease> {
         let home = self.local();
-        home.lock().take(self.possible(want), now, home)
+        home.lock().take(self.effective_requirement(want), now, home)
     }
 
     /// A lease of a connection that was kept elsewhere.
-    pub(super) fn lease_of(&self, connection: Connection<Stream>) -> Lease {
+    pub(super) fn adopt(&self, connection: Connection<Stream>) -> Lease {
         Lease::Http1(connection, self.local().clone())
     }
 
     /// As [`Self::ready`], or a new one.
     pub(super) async fn lease(&self, want: Requirement) -> Result<Lease, ConnectError> {
-        let (want, home) = (self.possible(want), self.local());
+        let (want, home) = (self.effective_requirement(want), self.local());
         for _ in 0..SHARED_DIALS_MAX {
-            match self.way(want, home) {
-                Way::Ready(lease) => return Ok(lease),
-                Way::Alone => break,
-                Way::First(sender) => {
+            match self.checkout(want, home) {
+                Checkout::Ready(lease) => return Ok(lease),
+                Checkout::Alone => break,
+                Checkout::First(sender) => {
                     let ending = DialGuard { home, sender };
                     let result = self.connect(want, home).await;
                     ending.end(result.as_ref().err());
                     return result;
                 }
-                Way::Wait(mut dial) => {
+                Checkout::Wait(mut dial) => {
                     // An error here means that whoever dialled has gone: look again.
                     if let Ok(ended) = dial.wait_for(Option::is_some).await
                         && let Some(Err(error)) = &*ended
@@ -119,7 +123,7 @@ impl Pool {
     }
 
     /// An h2c server is asked over HTTP/2, and only for upgrades over HTTP/1.1: what is left idle of those is for the next.
-    fn possible(&self, want: Requirement) -> Requirement {
+    fn effective_requirement(&self, want: Requirement) -> Requirement {
         if self.target.scheme == Scheme::H2c && want == Requirement::Any {
             Requirement::Fresh
         } else {
@@ -127,24 +131,24 @@ impl Pool {
         }
     }
 
-    fn way(&self, want: Requirement, home: &Arc<Cell>) -> Way {
+    fn checkout(&self, want: Requirement, home: &Arc<LocalPool>) -> Checkout {
         let mut state = home.lock();
         if let Some(lease) = state.take(want, Instant::now(), home) {
-            return Way::Ready(lease);
+            return Checkout::Ready(lease);
         }
-        if !self.shares(want, state.speaks) {
-            return Way::Alone;
+        if !self.expects_multiplexing(want, state.speaks) {
+            return Checkout::Alone;
         }
         if let Some(dial) = &state.dial {
-            return Way::Wait(dial.clone());
+            return Checkout::Wait(dial.clone());
         }
         let (sender, receiver) = watch::channel(None);
         state.dial = Some(receiver);
-        Way::First(sender)
+        Checkout::First(sender)
     }
 
     /// True where a new connection will probably serve many requests, so that one dial at a time is enough.
-    fn shares(&self, want: Requirement, speaks: Option<Protocol>) -> bool {
+    fn expects_multiplexing(&self, want: Requirement, speaks: Option<Protocol>) -> bool {
         match self.target.scheme {
             Scheme::Http => false,
             Scheme::H2c => want != Requirement::Http1,
@@ -156,7 +160,11 @@ impl Pool {
         }
     }
 
-    async fn connect(&self, want: Requirement, home: &Arc<Cell>) -> Result<Lease, ConnectError> {
+    async fn connect(
+        &self,
+        want: Requirement,
+        home: &Arc<LocalPool>,
+    ) -> Result<Lease, ConnectError> {
         let settings = &self.settings;
         let http1_only = want == Requirement::Http1;
         let started = Instant::now();
@@ -194,7 +202,11 @@ impl Pool {
         state.http2.clear();
     }
 
-    fn local(&self) -> &Arc<Cell> {
+    pub(super) fn target(&self) -> &Target {
+        &self.target
+    }
+
+    fn local(&self) -> &Arc<LocalPool> {
         let cell = cores::here().and_then(|core| self.cells.get(core)).or(self.cells.last());
         cell.expect("there is at least one core")
     }
@@ -210,7 +222,7 @@ impl std::fmt::Debug for Pool {
 type Dial = Option<Result<(), ConnectError>>;
 
 /// What a request has to do for its connection.
-enum Way {
+enum Checkout {
     Ready(Lease),
     /// Others dial already.
     Wait(watch::Receiver<Dial>),
@@ -222,7 +234,7 @@ enum Way {
 
 /// Tells those who wait how the dial ended, even if it was given up.
 struct DialGuard<'a> {
-    home: &'a Arc<Cell>,
+    home: &'a Arc<LocalPool>,
     sender: watch::Sender<Dial>,
 }
 
@@ -245,7 +257,7 @@ impl Drop for DialGuard<'_> {
 
 /// One core's connections to the server.
 #[repr(align(64))] // The cells of all cores are allocated side by side.
-pub(super) struct Cell {
+pub(super) struct LocalPool {
     state: Mutex<State>,
     idle_timeout: Option<Duration>,
 }
@@ -277,7 +289,7 @@ impl State {
         }
     }
 
-    fn take(&mut self, want: Requirement, now: Instant, home: &Arc<Cell>) -> Option<Lease> {
+    fn take(&mut self, want: Requirement, now: Instant, home: &Arc<LocalPool>) -> Option<Lease> {
         if want != Requirement::Http1 && !self.http2.is_empty() {
             self.http2.retain(Multiplexed::open_for_requests);
             if let Some(lease) = self.http2.iter_mut().find_map(|shared| shared.lease(now)) {
@@ -302,8 +314,8 @@ impl State {
         let mut next = now + SWEEP_INTERVAL;
         if let Some(timeout) = timeout {
             self.http1.expire(now, timeout);
-            self.http2.retain(|it| it.unused_since().is_none_or(|since| now < since + timeout));
-            let shared = self.http2.iter().map(|shared| shared.unused_since().unwrap_or(now));
+            self.http2.retain(|it| it.idle_since().is_none_or(|since| now < since + timeout));
+            let shared = self.http2.iter().map(|shared| shared.idle_since().unwrap_or(now));
             let oldest = shared.chain(self.http1.oldest()).min();
             next = oldest.map_or(next, |since| next.min(since + timeout));
         }
@@ -311,7 +323,7 @@ impl State {
     }
 }
 
-impl Cell {
+impl LocalPool {
     fn new(settings: &Settings) -> Arc<Self> {
         let state = Mutex::new(State::new(settings.idle_per_core));
         Arc::new(Self { state, idle_timeout: settings.idle_timeout })
@@ -325,7 +337,7 @@ impl Cell {
     pub(super) fn put_back(self: &Arc<Self>, connection: Connection<Stream>) {
         let mut state = self.lock();
         let refused = state.http1.push(connection, timer::coarse_now());
-        let (watched, trimmed) = (state.watched, state.trimmed || !state.http1.is_over());
+        let (watched, trimmed) = (state.watched, state.trimmed || !state.http1.exceeds_limit());
         drop(state);
         // One too many is closed, outside of the lock.
         if refused.is_none() && !watched {
@@ -345,11 +357,11 @@ impl Cell {
         let cell = Arc::downgrade(self);
         super::spawn(async move {
             loop {
-                sleep_until(Instant::now() + SPARE).await;
+                sleep_until(Instant::now() + SURPLUS_IDLE_TIMEOUT).await;
                 let Some(cell) = cell.upgrade() else { return };
                 let mut state = cell.lock();
                 state.http1.trim(Instant::now());
-                if !state.http1.is_over() {
+                if !state.http1.exceeds_limit() {
                     state.trimmed = false;
                     return;
                 }
@@ -396,20 +408,22 @@ impl<C> Idle<C> {
 
     /// Gives the connection back where there are more than enough.
     fn push(&mut self, connection: C, now: Instant) -> Option<C> {
-        if self.entries.len() >= self.max.saturating_mul(SPARE_TIMES_MAX) {
+        if self.entries.len() >= self.max.saturating_mul(SURPLUS_FACTOR_MAX) {
             return Some(connection);
         }
         self.entries.push_back((connection, now));
         None
     }
 
-    fn is_over(&self) -> bool {
+    fn exceeds_limit(&self) -> bool {
         self.entries.len() > self.max
     }
 
     /// Closes what is above the limit and was not used for a while.
     fn trim(&mut self, now: Instant) {
-        while self.is_over() && self.oldest().is_some_and(|since| since + SPARE <= now) {
+        while self.exceeds_limit()
+            && self.oldest().is_some_and(|since| since + SURPLUS_IDLE_TIMEOUT <= now)
+        {
             self.entries.pop_front();
         }
     }
@@ -457,17 +471,17 @@ mod tests {
         let start = Instant::now();
         let mut idle = Idle::new(2);
         for name in 0..4 {
-            assert_eq!(idle.push(name, start + SPARE * name), None);
+            assert_eq!(idle.push(name, start + SURPLUS_IDLE_TIMEOUT * name), None);
         }
         idle.trim(start);
         assert_eq!(idle.entries.len(), 4);
-        idle.trim(start + SPARE);
-        assert_eq!(idle.oldest(), Some(start + SPARE));
-        idle.trim(start + SPARE * 9);
+        idle.trim(start + SURPLUS_IDLE_TIMEOUT);
+        assert_eq!(idle.oldest(), Some(start + SURPLUS_IDLE_TIMEOUT));
+        idle.trim(start + SURPLUS_IDLE_TIMEOUT * 9);
         assert_eq!(idle.entries.len(), 2, "not below the limit");
-        assert!(!idle.is_over());
+        assert!(!idle.exceeds_limit());
         let refused = (0..100).filter(|&name| idle.push(name, start).is_some()).count();
-        assert_eq!(refused, 100 + 2 - 2 * SPARE_TIMES_MAX);
+        assert_eq!(refused, 100 + 2 - 2 * SURPLUS_FACTOR_MAX);
         assert_eq!(Idle::new(0).push("a", start), Some("a"), "none are kept at all");
     }
 

@@ -49,7 +49,7 @@ pub async fn copy_bidirectional(
             up.poll(cx, client, server, down.was_reset);
             down.poll(cx, server, client, up.was_reset);
             let is_broken = up.state == State::Broken || down.state == State::Broken;
-            if is_broken || up.is_over() && down.is_over() {
+            if is_broken || up.is_finished() && down.is_finished() {
                 return Poll::Ready(is_broken);
             }
             let has_ended = up.state == State::Ended || down.state == State::Ended;
@@ -114,7 +114,7 @@ enum State {
 }
 
 impl Direction {
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         matches!(self.state, State::Ended | State::Refused)
     }
 

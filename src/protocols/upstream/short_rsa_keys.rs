@@ -29,16 +29,17 @@ pub(super) fn verify(
     scheme: SignatureScheme,
     signature: &[u8],
 ) -> Result<HandshakeSignatureValid, Error> {
-    let is_valid = opened(certificate, signature).is_some_and(|(block, bits)| match scheme {
-        SignatureScheme::RSA_PKCS1_SHA1 => is_pkcs1::<Sha1>(message, &block, SHA1),
-        SignatureScheme::RSA_PKCS1_SHA256 => is_pkcs1::<Sha256>(message, &block, SHA256),
-        SignatureScheme::RSA_PKCS1_SHA384 => is_pkcs1::<Sha384>(message, &block, SHA384),
-        SignatureScheme::RSA_PKCS1_SHA512 => is_pkcs1::<Sha512>(message, &block, SHA512),
-        SignatureScheme::RSA_PSS_SHA256 => is_pss::<Sha256>(message, &block, bits).is_some(),
-        SignatureScheme::RSA_PSS_SHA384 => is_pss::<Sha384>(message, &block, bits).is_some(),
-        SignatureScheme::RSA_PSS_SHA512 => is_pss::<Sha512>(message, &block, bits).is_some(),
-        _ => false,
-    });
+    let is_valid =
+        recover_message(certificate, signature).is_some_and(|(block, bits)| match scheme {
+            SignatureScheme::RSA_PKCS1_SHA1 => is_pkcs1::<Sha1>(message, &block, SHA1),
+            SignatureScheme::RSA_PKCS1_SHA256 => is_pkcs1::<Sha256>(message, &block, SHA256),
+            SignatureScheme::RSA_PKCS1_SHA384 => is_pkcs1::<Sha384>(message, &block, SHA384),
+            SignatureScheme::RSA_PKCS1_SHA512 => is_pkcs1::<Sha512>(message, &block, SHA512),
+            SignatureScheme::RSA_PSS_SHA256 => is_pss::<Sha256>(message, &block, bits).is_some(),
+            SignatureScheme::RSA_PSS_SHA384 => is_pss::<Sha384>(message, &block, bits).is_some(),
+            SignatureScheme::RSA_PSS_SHA512 => is_pss::<Sha512>(message, &block, bits).is_some(),
+            _ => false,
+        });
     if is_valid {
         Ok(HandshakeSignatureValid::assertion())
     } else {
@@ -47,7 +48,7 @@ pub(super) fn verify(
 }
 
 /// What was signed, as long as the key, and the key's length in bits.
-fn opened(certificate: &CertificateDer<'_>, signature: &[u8]) -> Option<(Vec<u8>, u64)> {
+fn recover_message(certificate: &CertificateDer<'_>, signature: &[u8]) -> Option<(Vec<u8>, u64)> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let PublicKey::RSA(key) = certificate.public_key().parsed().ok()? else { return None };
     let modulus = BigUint::from_bytes_be(key.modulus);

@@ -23,16 +23,16 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub(super) use self::id::Allowed;
+pub(super) use self::id::Authorizer;
 
 use pontoon_base::backoff::Backoff;
 use pontoon_tls::certificate::provider;
 
 use self::workload::Endpoint;
 
-/// Exponential backoff after failures of the Workload API: the first wait, up to [`WAIT_MAX`].
-const WAIT_MIN: Duration = Duration::from_secs(1);
-const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Exponential backoff after failures of the Workload API: the first wait, up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Who we are, as the Workload API says last; nobody before it has said something. Clones share it.
 #[derive(Clone, Default)]
@@ -62,7 +62,7 @@ impl Identity {
                 return;
             }
         };
-        let mut backoff = Backoff::new(WAIT_MIN, WAIT_MAX);
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let mut delivered = false;
             let stream = workload::follow(&endpoint, |svid, id| {
@@ -100,7 +100,7 @@ impl ResolvesClientCert for Identity {
 #[derive(Debug)]
 pub(super) struct Verifier {
     pub(super) identity: Identity,
-    pub(super) allowed: Allowed,
+    pub(super) allowed: Authorizer,
 }
 
 fn refused() -> Error {
@@ -116,7 +116,7 @@ impl ServerCertVerifier for Verifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let id = id::of_certificate(leaf).ok_or_else(refused)?;
+        let id = id::from_certificate(leaf).ok_or_else(refused)?;
         let svid = self.identity.0.load_full();
         let svid = svid.ok_or_else(|| {
             Error::General(

@@ -1,11 +1,11 @@
 //! TLS to servers: whom to trust, what to show.
 //!
-//! Authorities are those of the options, else the system's bundle (`SSL_CERT_FILE` names another), else Mozilla's list.
+//! Servers are verified with the CAs of the options, or else with the system's.
 //!
 //! Differs: rustls has no TLS 1.0 and 1.1 and no CBC, RC4 and RSA-key-exchange suites. RSA keys of servers have at least 2048
 //! bits; with `insecureSkipVerify` shorter ones are taken, too.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use pontoon_config::value::FileOrContent;
 use pontoon_tls::Pair;
@@ -29,17 +29,10 @@ use tracing::error;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::options::PeerName;
-use super::spiffe::{self, Allowed, Identity};
+use super::spiffe::{self, Authorizer, Identity};
 use super::transport::BuildError;
+use super::trust_store::TrustStore;
 use super::{Certificate, Options, short_rsa_keys};
-
-/// Where systems keep their authorities; the first that has some is used.
-const BUNDLES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 
 /// The client side of a transport's handshakes, once with and once without HTTP/2.
 #[derive(Debug)]
@@ -108,7 +101,7 @@ fn spiffe_config(
         BuildError::option("spiffe", problem)
     })?;
     let allowed =
-        Allowed::parse(servers).map_err(|problem| BuildError::option("spiffe", problem))?;
+        Authorizer::parse(servers).map_err(|problem| BuildError::option("spiffe", problem))?;
     let verifier = spiffe::Verifier { identity: identity.clone(), allowed };
     let mut config = ClientConfig::builder_with_provider(provider().clone())
         .with_safe_default_protocol_versions()
@@ -177,54 +170,12 @@ fn suited_provider(options: &Options) -> Result<CryptoProvider, BuildError> {
     Ok(suited)
 }
 
-/// The authorities of the machine, read once.
-fn system_roots() -> Arc<RootCertStore> {
-    static ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
-    let read = |path: &str| {
-        let text = std::fs::read(path).ok()?;
-        let mut roots = RootCertStore::empty();
-        let certificates = CertificateDer::pem_slice_iter(&text).filter_map(Result::ok);
-        let (added, _ignored) = roots.add_parsable_certificates(certificates);
-        (added > 0).then_some(roots)
-    };
-    let mozilla = || RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-    let make = || {
-        let named = std::env::var("SSL_CERT_FILE").ok();
-        let found = named.iter().map(String::as_str).chain(BUNDLES).find_map(read);
-        Arc::new(found.unwrap_or_else(mozilla))
-    };
-    ROOTS.get_or_init(make).clone()
-}
-
-/// The authorities of the machine as text, for lists that add to them; `None` where it has none.
-pub fn system_authorities() -> Option<FileOrContent> {
-    let named = std::env::var("SSL_CERT_FILE").ok();
-    let mut files = named.iter().map(String::as_str).chain(BUNDLES);
-    files.find_map(|path| std::fs::read_to_string(path).ok()).map(FileOrContent)
-}
-
-/// Checks servers for commands: by Mozilla's list and by `more`, as the authorities of a transport are. One of them may be the
-/// server's own certificate.
-pub fn verifier_of_commands(
-    more: Vec<CertificateDer<'static>>,
-) -> Result<Arc<dyn ServerCertVerifier>, Error> {
-    let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-    more.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
-    Ok(Arc::new(Verifier {
-        roots: Arc::new(roots),
-        authorities: more,
-        names: Vec::new(),
-        skip: false,
-        provider: provider().clone(),
-    }))
-}
-
 /// Checks servers' certificates.
 #[derive(Debug)]
 struct Verifier {
-    roots: Arc<RootCertStore>,
-    /// Authorities of the options, whole: a server may show one of them as its own certificate.
-    authorities: Vec<CertificateDer<'static>>,
+    /// The CAs of the options.
+    own: TrustStore,
+    trusts_system: bool,
     /// One of them must be among the alternative names, whatever else is checked; none: all will do.
     names: Vec<PeerName>,
     skip: bool,
@@ -256,15 +207,13 @@ impl Verifier {
                 Err(error) => error!(%error, "servers are verified without this CA"),
             }
         }
-        let roots = if options.root_cas.is_empty() {
-            system_roots()
-        } else {
-            let mut own = RootCertStore::empty();
-            let (_added, _ignored) = own.add_parsable_certificates(authorities.iter().cloned());
-            Arc::new(own)
-        };
-        let skip = options.insecure_skip_verify;
-        Self { roots, authorities, names: Vec::new(), skip, provider: provider().clone() }
+        Self {
+            own: TrustStore::new(authorities),
+            trusts_system: options.root_cas.is_empty() || options.adds_system_cas,
+            names: Vec::new(),
+            skip: options.insecure_skip_verify,
+            provider: provider().clone(),
+        }
     }
 
     /// True where nothing of a certificate is checked.
@@ -279,17 +228,23 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        // Go trusts an authority that stands for itself; webpki would refuse it as a leaf.
-        if self.authorities.iter().any(|known| known.as_ref() == leaf.as_ref()) {
-            return check_validity(leaf, now);
+        let check = |store: &TrustStore| {
+            // Go accepts a trusted CA as the server's own certificate; webpki would reject it as a leaf.
+            if store.certificates.iter().any(|known| known.as_ref() == leaf.as_ref()) {
+                return check_validity(leaf, now);
+            }
+            verify_server_cert_signed_by_trust_anchor(
+                &ParsedCertificate::try_from(leaf)?,
+                &store.roots,
+                intermediates,
+                now,
+                self.provider.signature_verification_algorithms.all,
+            )
+        };
+        if !self.trusts_system {
+            return check(&self.own);
         }
-        verify_server_cert_signed_by_trust_anchor(
-            &ParsedCertificate::try_from(leaf)?,
-            &self.roots,
-            intermediates,
-            now,
-            self.provider.signature_verification_algorithms.all,
-        )
+        check(TrustStore::system()).or_else(|error| check(&self.own).map_err(|_own| error))
     }
 }
 
@@ -509,7 +464,11 @@ mod tests {
             Options { root_cas: vec![FileOrContent("missing.pem".into())], ..Options::default() };
         assert!(check_files(&options).unwrap_err().to_string().contains("file name"));
         assert!(Configs::build(&options, None).is_ok());
-        assert!(Verifier::build(&options).roots.is_empty(), "nor are others trusted for it");
+        let verifier = Verifier::build(&options);
+        assert!(
+            verifier.own.roots.is_empty() && !verifier.trusts_system,
+            "nor are others trusted for it"
+        );
     }
 
     fn checked(options: &Options, name: &str, leaf: &CertificateDer<'_>) -> Result<(), Error> {
@@ -565,15 +524,13 @@ mod tests {
         let mut parameters = rcgen::CertificateParams::new(["a.test".to_owned()]).unwrap();
         parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let leaf = parameters.self_signed(&key).unwrap();
-        let now = UnixTime::since_unix_epoch(pontoon_base::clock::now());
-        for (more, name, is_taken) in [
-            (vec![leaf.der().clone()], "a.test", true),
-            (vec![leaf.der().clone()], "b.test", false),
+        for (root_cas, name, is_taken) in [
+            (vec![FileOrContent(leaf.pem())], "a.test", true),
+            (vec![FileOrContent(leaf.pem())], "b.test", false),
             (Vec::new(), "a.test", false),
         ] {
-            let verifier = verifier_of_commands(more).unwrap();
-            let name = ServerName::try_from(name).unwrap();
-            let checked = verifier.verify_server_cert(leaf.der(), &[], &name, &[], now);
+            let options = Options { root_cas, adds_system_cas: true, ..Options::default() };
+            let checked = checked(&options, name, leaf.der());
             assert_eq!(checked.is_ok(), is_taken, "{name:?}: {checked:?}");
         }
     }

@@ -17,13 +17,13 @@ const HEADER: u8 = 5;
 #[derive(Debug)]
 pub struct Records {
     tcp: TcpStream,
-    place: Place,
+    place: RecordPosition,
 }
 
 impl Records {
     /// `tcp`, of which no TLS was read yet.
     pub(super) fn new(tcp: TcpStream) -> Self {
-        Self { tcp, place: Place::default() }
+        Self { tcp, place: RecordPosition::default() }
     }
 
     pub(super) fn tcp(&self) -> &TcpStream {
@@ -31,22 +31,22 @@ impl Records {
     }
 
     /// True where all that has come are whole records.
-    pub(super) fn are_whole(&self) -> bool {
+    pub(super) fn is_at_boundary(&self) -> bool {
         self.place.header == 0
     }
 }
 
 /// How far the last record has come.
 #[derive(Debug, Default)]
-struct Place {
+struct RecordPosition {
     /// Bytes of its header.
     header: u8,
     /// What is missing behind its header.
     left: usize,
 }
 
-impl Place {
-    fn pass(&mut self, mut bytes: &[u8]) {
+impl RecordPosition {
+    fn advance(&mut self, mut bytes: &[u8]) {
         while let Some((&first, rest)) = bytes.split_first() {
             if self.header < HEADER {
                 self.header += 1;
@@ -75,7 +75,7 @@ impl AsyncRead for Records {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.tcp).poll_read(cx, buffer))?;
-        self.place.pass(buffer.filled().get(before..).unwrap_or_default());
+        self.place.advance(buffer.filled().get(before..).unwrap_or_default());
         Poll::Ready(Ok(()))
     }
 }
@@ -121,9 +121,9 @@ mod tests {
         let all = records.concat();
         let ends = [0, long.len(), long.len() + 5, all.len()];
         for piece in 1..=all.len() {
-            let (mut place, mut read) = (Place::default(), 0);
+            let (mut place, mut read) = (RecordPosition::default(), 0);
             for bytes in all.chunks(piece) {
-                place.pass(bytes);
+                place.advance(bytes);
                 read += bytes.len();
                 assert_eq!(place.header == 0, ends.contains(&read), "{read} in pieces of {piece}");
             }

@@ -11,17 +11,17 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// No more is taken while so much waits.
-const GATHERED_MAX: usize = 64 * 1024;
+const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
 /// A stream whose writes wait for its next read.
-pub(super) struct Gathering<IO> {
+pub(super) struct CoalescingStream<IO> {
     io: IO,
     gathered: BytesMut,
     /// A flush was put off.
     owes_flush: bool,
 }
 
-impl<IO: AsyncWrite + Unpin> Gathering<IO> {
+impl<IO: AsyncWrite + Unpin> CoalescingStream<IO> {
     pub(super) fn new(io: IO) -> Self {
         Self { io, gathered: BytesMut::new(), owes_flush: false }
     }
@@ -39,7 +39,7 @@ impl<IO: AsyncWrite + Unpin> Gathering<IO> {
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gathering<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for CoalescingStream<IO> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -54,7 +54,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gathering<IO> {
     }
 }
 
-impl<IO: AsyncWrite + Unpin> AsyncWrite for Gathering<IO> {
+impl<IO: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<IO> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -68,12 +68,12 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Gathering<IO> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.gathered.len() >= GATHERED_MAX {
+        if self.gathered.len() >= BUFFERED_BYTES_MAX {
             ready!(self.poll_drain(cx))?;
         }
         let before = self.gathered.len();
         for slice in slices {
-            let room = GATHERED_MAX - self.gathered.len();
+            let room = BUFFERED_BYTES_MAX - self.gathered.len();
             self.gathered.extend_from_slice(slice.get(..room).unwrap_or(slice));
         }
         Poll::Ready(Ok(self.gathered.len() - before))
@@ -105,8 +105,8 @@ mod tests {
 
     #[tokio::test]
     async fn flushed_frames_leave_together_with_the_next_read() {
-        let (near, mut far) = duplex(GATHERED_MAX);
-        let (mut near, mut room) = (Gathering::new(near), [0; 4096]);
+        let (near, mut far) = duplex(BUFFERED_BYTES_MAX);
+        let (mut near, mut room) = (CoalescingStream::new(near), [0; 4096]);
         for _ in 0..3 {
             near.write_all(&[7; 300]).await.unwrap();
             near.flush().await.unwrap();
@@ -119,8 +119,8 @@ mod tests {
     #[tokio::test]
     async fn a_server_that_takes_nothing_stops_the_writer() {
         let (near, _far) = duplex(100);
-        let mut near = Gathering::new(near);
-        assert!(near.write_all(&vec![7; 2 * GATHERED_MAX]).now_or_never().is_none());
-        assert!(near.gathered.len() <= GATHERED_MAX);
+        let mut near = CoalescingStream::new(near);
+        assert!(near.write_all(&vec![7; 2 * BUFFERED_BYTES_MAX]).now_or_never().is_none());
+        assert!(near.gathered.len() <= BUFFERED_BYTES_MAX);
     }
 }

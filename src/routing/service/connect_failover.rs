@@ -12,18 +12,18 @@ use super::cooldown::RECONNECT_DELAY;
 use super::load_balancer::{Choice, LoadBalancer, Server};
 
 /// The server that was asked last, and what came of it.
-type Redirected<'a> = (Choice<'a>, Option<InFlight>, Result<Response, ProxyError>);
+type LastAttempt<'a> = (Choice<'a>, Option<InFlight>, Result<Response, ProxyError>);
 
 impl LoadBalancer {
     /// Asks the server that was chosen, then others, none of them twice. Nothing was sent so far, as `result` says.
-    pub(super) async fn redirect<'a>(
+    pub(super) async fn fail_over<'a>(
         &'a self,
         outgoing: &mut Outgoing,
         chosen: Choice<'a>,
         result: Result<Response, ProxyError>,
-    ) -> Redirected<'a> {
+    ) -> LastAttempt<'a> {
         if self.servers.len() == 1 {
-            return self.look_again(outgoing, chosen, result).await;
+            return self.reconnect(outgoing, chosen, result).await;
         }
         let (mut given, mut asked) = (Some(chosen.clone()), Vec::new());
         let mut failure = None;
@@ -37,7 +37,7 @@ impl LoadBalancer {
                 Some((server, server.upstream.connect(whole)))
             };
             let lost = |server: &'a Server, error: Option<ProxyError>| {
-                self.pass_over(server, error.as_ref());
+                self.start_cooldown(server, error.as_ref());
                 failure = failure.take().or(error);
             };
             let Some((server, made)) = race(next, lost).await else { break };
@@ -45,11 +45,11 @@ impl LoadBalancer {
             let in_flight = self.enter(server);
             match server.upstream.send(outgoing, ConnectionChoice::Established(made)).await {
                 Err(error) if error.nothing_sent() => {
-                    self.pass_over(server, Some(&error));
+                    self.start_cooldown(server, Some(&error));
                     failure.get_or_insert(error);
                 }
                 result => {
-                    self.judge(server, &result);
+                    self.record_outcome(server, &result);
                     let choice = asked.into_iter().find(|(known, _)| std::ptr::eq(*known, server));
                     return (choice.unwrap_or((server, None)), in_flight, result);
                 }
@@ -61,12 +61,12 @@ impl LoadBalancer {
     }
 
     /// The only server has refused.
-    async fn look_again<'a>(
+    async fn reconnect<'a>(
         &'a self,
         outgoing: &mut Outgoing,
         chosen: Choice<'a>,
         result: Result<Response, ProxyError>,
-    ) -> Redirected<'a> {
+    ) -> LastAttempt<'a> {
         let in_flight = self.enter(chosen.0);
         let result = match result {
             Err(ProxyError::Connect { .. }) => {
@@ -75,12 +75,12 @@ impl LoadBalancer {
             }
             other => other,
         };
-        self.judge(chosen.0, &result);
+        self.record_outcome(chosen.0, &result);
         (chosen, in_flight, result)
     }
 
     /// `server` took no connection; without an `error`, others were sooner.
-    fn pass_over(&self, server: &Server, error: Option<&ProxyError>) {
+    fn start_cooldown(&self, server: &Server, error: Option<&ProxyError>) {
         let slow =
             || Failure::new(FailureKind::ConnectTimeout, "other servers accept connections sooner");
         self.report(server, &error.map_or_else(slow, Failure::from));

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Long enough to cost hardly any request a second look, short enough for a server that only starts anew.
-const TIME: Duration = Duration::from_secs(2);
+const DURATION: Duration = Duration::from_secs(2);
 /// A server without others gets so long before it is asked once more: it may just be starting anew.
 pub const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
@@ -24,7 +24,7 @@ pub struct Cooldown {
 impl Cooldown {
     /// The server took no connection. True where it did before: that is news.
     pub fn begin(&self) -> bool {
-        *self.until.lock() = Some(Instant::now() + TIME);
+        *self.until.lock() = Some(Instant::now() + DURATION);
         !self.begun.swap(true, Relaxed)
     }
 
@@ -37,10 +37,10 @@ impl Cooldown {
 
     /// True while others should be asked.
     pub fn is_active(&self) -> bool {
-        self.begun.load(Relaxed) && self.lasts_at(Instant::now())
+        self.begun.load(Relaxed) && self.is_active_at(Instant::now())
     }
 
-    fn lasts_at(&self, now: Instant) -> bool {
+    fn is_active_at(&self, now: Instant) -> bool {
         self.until.lock().is_some_and(|until| now < until)
     }
 }
@@ -51,12 +51,12 @@ mod tests {
 
     #[test]
     fn a_server_is_passed_over_for_a_moment() {
-        let rest = Cooldown::default();
-        assert!(!rest.is_active());
-        assert!(rest.begin() && rest.is_active());
-        assert!(!rest.lasts_at(Instant::now() + TIME));
-        assert!(!rest.begin() && rest.is_active(), "it is told once, until it has worked");
-        rest.end();
-        assert!(!rest.is_active() && rest.begin());
+        let cooldown = Cooldown::default();
+        assert!(!cooldown.is_active());
+        assert!(cooldown.begin() && cooldown.is_active());
+        assert!(!cooldown.is_active_at(Instant::now() + DURATION));
+        assert!(!cooldown.begin() && cooldown.is_active(), "it is told once, until it has worked");
+        cooldown.end();
+        assert!(!cooldown.is_active() && cooldown.begin());
     }
 }

@@ -20,7 +20,7 @@ use pontoon_options::options;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use self::store::{File, Found, Root};
+use self::store::{File, Resolved, Root};
 use super::{BuildError, Service};
 
 /// Content codings with the suffixes of their files, best first.
@@ -56,7 +56,7 @@ pub(super) struct Site {
 }
 
 /// A file with the name that it was found under.
-struct Chosen {
+struct SelectedFile {
     name: PathBuf,
     file: Arc<File>,
 }
@@ -110,13 +110,13 @@ impl Site {
         })
     }
 
-    async fn first_of(
+    async fn find_first(
         &self,
         names: impl Iterator<Item = PathBuf>,
-    ) -> Result<Option<Chosen>, ProxyError> {
+    ) -> Result<Option<SelectedFile>, ProxyError> {
         for name in names {
-            if let Found::File(file) = self.root.find(&name).await? {
-                return Ok(Some(Chosen { name, file }));
+            if let Resolved::File(file) = self.root.find(&name).await? {
+                return Ok(Some(SelectedFile { name, file }));
             }
         }
         Ok(None)
@@ -137,7 +137,8 @@ impl Site {
             self.codings.iter().filter(|(coding, _)| weight(coding) > 0.0).collect();
         accepted.sort_by(|(one, _), (other, _)| weight(other).total_cmp(&weight(one)));
         for (coding, suffix) in accepted {
-            if let Found::File(file) = self.root.find(&name.with_added_extension(suffix)).await? {
+            if let Resolved::File(file) = self.root.find(&name.with_added_extension(suffix)).await?
+            {
                 return Ok(Some((file, coding)));
             }
         }
@@ -146,11 +147,11 @@ impl Site {
 
     async fn serve(
         &self,
-        chosen: Chosen,
+        chosen: SelectedFile,
         method: &Method,
         headers: &HeaderMap,
     ) -> Result<Response, ProxyError> {
-        let Chosen { name, file } = chosen;
+        let SelectedFile { name, file } = chosen;
         if self.codings.is_empty() {
             return Ok(conditions::respond(&file, &file.media_type, method, headers));
         }
@@ -218,21 +219,21 @@ impl Handler for Site {
             return Ok(not_found());
         };
         let chosen = match self.root.find(&name).await? {
-            Found::File(file) if !path.ends_with('/') => Some(Chosen { name, file }),
-            Found::Directory => {
-                match self.first_of(self.index.iter().map(|index| name.join(index))).await? {
+            Resolved::File(file) if !path.ends_with('/') => Some(SelectedFile { name, file }),
+            Resolved::Directory => {
+                match self.find_first(self.index.iter().map(|index| name.join(index))).await? {
                     Some(_) if !path.ends_with('/') && !path.is_empty() => {
                         return Ok(add_slash(&head.uri));
                     }
                     index => index,
                 }
             }
-            Found::File(_) | Found::Nothing => None,
+            Resolved::File(_) | Resolved::Missing => None,
         };
         if let Some(chosen) = chosen {
             return self.serve(chosen, &head.method, &head.headers).await;
         }
-        let Some(fallback) = self.first_of(self.fallback.iter().cloned()).await? else {
+        let Some(fallback) = self.find_first(self.fallback.iter().cloned()).await? else {
             return Ok(not_found());
         };
         let mut response = self.serve(fallback, &head.method, &head.headers).await?;

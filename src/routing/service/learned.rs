@@ -18,20 +18,20 @@ use super::BuildError;
 use super::options::Learn;
 
 /// Places on the ring of a server of average weight: shares then differ by some 10 %.
-const PLACES: u64 = 128;
+const VIRTUAL_NODES: u64 = 128;
 /// Most places of one server.
-const PLACES_MAX: u64 = 16 * PLACES;
+const VIRTUAL_NODES_MAX: u64 = 16 * VIRTUAL_NODES;
 /// Places that are tried for one that can be used.
-const TRIES: u32 = 32;
+const ATTEMPTS_MAX: u32 = 32;
 /// Most entries that may be configured.
 const ENTRIES_MAX: i64 = pontoon_state::SESSIONS_MAX as i64;
 
 /// Knows sessions by what clients send.
-pub(crate) struct Learned {
+pub(crate) struct LearnedSessions {
     source: Source,
     scope: Arc<Scope>,
     limits: Limits,
-    ring: HashRing<Place>,
+    ring: HashRing<VirtualNode>,
     /// Hash of each server's name, and its index; rising.
     servers: Box<[(u64, usize)]>,
 }
@@ -47,13 +47,13 @@ enum Source {
 
 /// One of the places that a server has on the ring.
 #[derive(Debug, Clone)]
-struct Place {
+struct VirtualNode {
     server: u64,
     number: u64,
     index: usize,
 }
 
-impl Hash for Place {
+impl Hash for VirtualNode {
     /// The index is this peer's own: servers are shuffled.
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.server, self.number).hash(state);
@@ -68,7 +68,7 @@ fn id(server: &str) -> u64 {
 }
 
 impl Source {
-    fn of(options: &Learn) -> Result<Self, BuildError> {
+    fn from_options(options: &Learn) -> Result<Self, BuildError> {
         let problem = |problem: &str| Err(BuildError::option("sticky.learn", problem));
         let Learn { header, query, cookie, client_ip, .. } = options;
         match (header.as_str(), query.as_str(), cookie.as_str(), client_ip) {
@@ -105,7 +105,7 @@ fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a [u8]> {
     pontoon_http::cookies::get(headers, name).map(str::as_bytes)
 }
 
-impl Learned {
+impl LearnedSessions {
     /// `servers` are names and weights in the balancer's order; `service` is the qualified name.
     pub(crate) fn new<'a>(
         options: &Learn,
@@ -113,7 +113,7 @@ impl Learned {
         servers: impl Iterator<Item = (&'a str, u32)>,
         sessions: &Sessions,
     ) -> Result<Self, BuildError> {
-        let source = Source::of(options)?;
+        let source = Source::from_options(options)?;
         let ttl = options.ttl.positive().filter(|ttl| ttl.as_secs() > 0);
         let ttl =
             ttl.ok_or_else(|| BuildError::option("sticky.learn.ttl", "must be at least 1s"))?;
@@ -162,7 +162,7 @@ impl Learned {
     }
 
     /// An answer of `server` that sets the cookie by which sessions are known: the session began there.
-    pub(crate) fn note_answer(&self, headers: &HeaderMap, server: &str) {
+    pub(crate) fn learn_from_response(&self, headers: &HeaderMap, server: &str) {
         let Source::Cookie(name) = &self.source else { return };
         for line in headers.get_all(header::SET_COOKIE) {
             let pair = line.to_str().ok().and_then(|line| line.split(';').next()?.split_once('='));
@@ -198,7 +198,7 @@ impl Learned {
 
     /// All peers with the same servers choose alike.
     fn first_choice(&self, value: &[u8], usable: &dyn Fn(usize) -> bool) -> Option<usize> {
-        for number in 0..TRIES {
+        for number in 0..ATTEMPTS_MAX {
             let place = self.ring.get(&(value, number))?;
             if usable(place.index) {
                 return Some(place.index);
@@ -214,14 +214,14 @@ impl Learned {
 }
 
 /// Places by weight. With equal weights, other servers change none of them.
-fn ring(servers: &[(u64, usize, u32)]) -> HashRing<Place> {
+fn ring(servers: &[(u64, usize, u32)]) -> HashRing<VirtualNode> {
     let used = || servers.iter().filter(|(_, _, weight)| *weight > 0);
     let sum: u64 = used().map(|(_, _, weight)| u64::from(*weight)).sum();
     let mut places = Vec::new();
     for (server, index, weight) in used() {
-        let share = PLACES * u64::from(*weight) * used().count() as u64 / sum.max(1);
-        let numbers = 0..share.clamp(1, PLACES_MAX);
-        places.extend(numbers.map(|number| Place { server: *server, number, index: *index }));
+        let share = VIRTUAL_NODES * u64::from(*weight) * used().count() as u64 / sum.max(1);
+        let numbers = 0..share.clamp(1, VIRTUAL_NODES_MAX);
+        places.extend(numbers.map(|number| VirtualNode { server: *server, number, index: *index }));
     }
     let mut ring = HashRing::new();
     ring.batch_add(places);

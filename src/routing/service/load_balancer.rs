@@ -24,7 +24,7 @@ use tracing::warn;
 use super::balancer::{self, Balancer, InFlight, Load, Member, Phases};
 use super::cooldown::Cooldown;
 use super::health::{Checker, Health, Passive};
-use super::learned::Learned;
+use super::learned::LearnedSessions;
 use super::state::{AdminState, ServerStatus, State};
 use super::sticky::Sticky;
 use super::{BuildError, Service, options};
@@ -36,7 +36,7 @@ pub(crate) struct LoadBalancer {
     /// What clients are told apart by, where it is not their address.
     hash_by: Option<Template>,
     sticky: Option<Sticky>,
-    learned: Option<Box<Learned>>,
+    learned: Option<Box<LearnedSessions>>,
     passive: Option<Passive>,
     checker: Option<Arc<Checker>>,
     warnings: Box<[String]>,
@@ -52,7 +52,7 @@ pub(super) struct Server {
     fenced: bool,
     health: Arc<Health>,
     load: Arc<Load>,
-    ruling: AdminState,
+    admin_state: AdminState,
     pub(super) rest: Cooldown,
     outcomes: Outcomes,
 }
@@ -77,12 +77,21 @@ impl LoadBalancer {
         let mut servers = Vec::with_capacity(order.len());
         let mut members = Vec::with_capacity(order.len());
         for (server, upstream) in order {
-            let (health, load) = states.of(upstream.url());
+            let (health, load) = states.for_url(upstream.url());
             let member = Member::new(Arc::clone(upstream.url()), server.weight, Arc::clone(&load));
-            let (ruling, rest) = (AdminState::default(), Cooldown::default());
+            let (admin_state, rest) = (AdminState::default(), Cooldown::default());
             let (used, fenced) = (member.weight > 0, server.fenced);
             let outcomes = Outcomes::default();
-            servers.push(Server { upstream, used, fenced, health, load, ruling, rest, outcomes });
+            servers.push(Server {
+                upstream,
+                used,
+                fenced,
+                health,
+                load,
+                admin_state,
+                rest,
+                outcomes,
+            });
             members.push(member);
         }
         let phases = previous.map_or_else(Phases::new, |previous| previous.balancer.phases());
@@ -120,7 +129,7 @@ impl LoadBalancer {
     }
 
     /// Adds `sticky.learn`, if that is configured.
-    pub(super) fn learning(
+    pub(super) fn with_learned_sessions(
         mut self,
         options: &options::LoadBalancer,
         sessions: &Sessions,
@@ -136,19 +145,22 @@ impl LoadBalancer {
             let weight = configured.and_then(|one| one.weight).unwrap_or(1);
             (url, u32::try_from(weight).unwrap_or(0))
         });
-        self.learned = Some(Box::new(Learned::new(learn, &self.name, servers, sessions)?));
+        self.learned = Some(Box::new(LearnedSessions::new(learn, &self.name, servers, sessions)?));
         Ok(self)
     }
 
     /// True for a server on which sessions may begin.
     fn usable(&self, index: usize) -> bool {
-        let takes_new = |server: &Server| !server.fenced && server.ruling.accepts_new_sessions();
-        self.servers.get(index).is_some_and(|server| server.works() && takes_new(server))
+        let takes_new =
+            |server: &Server| !server.fenced && server.admin_state.accepts_new_sessions();
+        self.servers.get(index).is_some_and(|server| server.is_available() && takes_new(server))
     }
 
     /// True for a server that may go on with the sessions that it has.
-    fn keeps(&self, index: usize) -> bool {
-        self.servers.get(index).is_some_and(|server| server.works() && server.ruling.keeps())
+    fn keeps_sessions(&self, index: usize) -> bool {
+        self.servers
+            .get(index)
+            .is_some_and(|server| server.is_available() && server.admin_state.keeps_sessions())
     }
 
     /// The server for a request, and the cookie to set: none of those that were `asked` before, and one that was out of
@@ -166,7 +178,7 @@ impl LoadBalancer {
                 .servers
                 .iter()
                 .position(|server| Pinned::to(server.upstream.url()) == *pinned && may(server))
-            && self.keeps(index)
+            && self.keeps_sessions(index)
         {
             return Some((self.servers.get(index)?, None));
         }
@@ -174,7 +186,7 @@ impl LoadBalancer {
             && let Some(value) = learned.value(request)
         {
             let among = |index: usize| self.servers.get(index).is_some_and(may);
-            let keeps = |index| self.keeps(index) && among(index);
+            let keeps = |index| self.keeps_sessions(index) && among(index);
             let usable = |index| self.usable(index) && among(index);
             return Some((self.servers.get(learned.choose(&value, &keeps, &usable)?)?, None));
         }
@@ -195,7 +207,7 @@ impl LoadBalancer {
         let among = |index: usize| self.servers.get(index).is_some_and(may);
         let usable = |index| self.usable(index) && among(index);
         let pick = || self.balancer.pick(client, &usable);
-        let keeps = |index| self.keeps(index) && among(index);
+        let keeps = |index| self.keeps_sessions(index) && among(index);
         let (index, cookie) = Sticky::choose(self.sticky.as_ref(), headers, &keeps, pick)?;
         Some((self.servers.get(index)?, cookie))
     }
@@ -206,7 +218,7 @@ impl LoadBalancer {
     }
 
     /// Why no server can be asked.
-    fn nobody(&self) -> ProxyError {
+    fn no_server_error(&self) -> ProxyError {
         match &self.unusable {
             Some((url, problem)) if self.servers.is_empty() => {
                 ProxyError::Connect { server: url.clone(), reason: problem.as_str().into() }
@@ -225,7 +237,7 @@ impl LoadBalancer {
     }
 
     /// Records the outcome of a request to `server`.
-    pub(super) fn judge(&self, server: &Server, result: &Result<Response, ProxyError>) {
+    pub(super) fn record_outcome(&self, server: &Server, result: &Result<Response, ProxyError>) {
         let failure = match result {
             Ok(response) if response.status().is_server_error() => {
                 Failure::of_status(response.status().as_u16())
@@ -268,7 +280,7 @@ impl Handler for LoadBalancer {
         's: 'f,
         Self: 'f,
     {
-        pinned(move || self.answer(request))
+        pinned(move || self.forward(request))
     }
 
     fn reads_forwarded(&self) -> bool {
@@ -277,12 +289,12 @@ impl Handler for LoadBalancer {
 }
 
 impl LoadBalancer {
-    async fn answer(&self, mut request: Request) -> Result<Response, ProxyError> {
+    async fn forward(&self, mut request: Request) -> Result<Response, ProxyError> {
         request.exchange().record().start_attempt(&self.name);
         // They end with the head of the response.
         let _spans = self.spans(&mut request);
         let Some(mut choice) = self.choose(&request, &[]) else {
-            return Err(self.nobody());
+            return Err(self.no_server_error());
         };
         let mut in_flight = self.enter(choice.0);
         let mut outgoing = Outgoing::new(request);
@@ -290,15 +302,15 @@ impl LoadBalancer {
             if self.servers.len() > 1 { ConnectionChoice::Ready } else { ConnectionChoice::Any };
         let mut result = choice.0.upstream.send(&mut outgoing, over).await;
         if result.as_ref().is_err_and(ProxyError::nothing_sent) {
-            let redirected = Box::pin(self.redirect(&mut outgoing, choice, result)).await;
+            let redirected = Box::pin(self.fail_over(&mut outgoing, choice, result)).await;
             (choice, in_flight, result) = redirected;
         } else {
-            self.judge(choice.0, &result);
+            self.record_outcome(choice.0, &result);
         }
         let (server, cookie) = choice;
         let mut response = result?;
         if self.balancer.uses_latency() {
-            server.load.answered_after(outgoing.started().elapsed());
+            server.load.record_latency(outgoing.started().elapsed());
         }
         if let Some(in_flight) = in_flight {
             response = guarded(response, in_flight);
@@ -306,7 +318,7 @@ impl LoadBalancer {
         if let Some(cookie) = cookie {
             response.headers_mut().append(header::SET_COOKIE, cookie);
         } else if let Some(learned) = &self.learned {
-            learned.note_answer(response.headers(), server.upstream.url());
+            learned.learn_from_response(response.headers(), server.upstream.url());
         }
         Ok(response)
     }
@@ -328,7 +340,7 @@ impl Service for LoadBalancer {
         let status = |server: &Server| ServerStatus {
             server: Arc::clone(server.upstream.url()),
             healthy: server.health.is_up(),
-            state: server.ruling.state(),
+            state: server.admin_state.state(),
             checked: server.health.checked(),
         };
         self.servers.iter().map(status).collect()
@@ -342,7 +354,7 @@ impl Service for LoadBalancer {
 
     fn set_server_state(&self, server: &str, state: State) {
         let named = self.servers.iter().filter(|known| **known.upstream.url() == *server);
-        named.for_each(|known| known.ruling.set(state));
+        named.for_each(|known| known.admin_state.set(state));
     }
 
     fn checkers(&self) -> Vec<Arc<Checker>> {
@@ -362,16 +374,16 @@ impl Service for LoadBalancer {
 pub(super) type Choice<'a> = (&'a Server, Option<HeaderValue>);
 
 /// A server with its options.
-type Configured<'a> = (&'a options::Server, upstream::Server);
+type ConfiguredServer<'a> = (&'a options::Server, upstream::Server);
 /// Those that can be asked, warnings, and one that cannot be asked.
-type Usable<'a> = (Vec<Configured<'a>>, Box<[String]>, Option<(String, String)>);
+type UsableServers<'a> = (Vec<ConfiguredServer<'a>>, Box<[String]>, Option<(String, String)>);
 
 /// The servers that can be asked, in their order, and what is wrong with the options otherwise.
 fn usable<'a>(
     options: &options::LoadBalancer,
     order: Vec<&'a options::Server>,
     transport: &Arc<upstream::Transport>,
-) -> Result<Usable<'a>, BuildError> {
+) -> Result<UsableServers<'a>, BuildError> {
     let pass_host = options.pass_host_header.unwrap_or(true);
     let (mut usable, mut refused) = (Vec::with_capacity(order.len()), Vec::new());
     for server in order {
@@ -385,7 +397,7 @@ fn usable<'a>(
     // Servers were shuffled, and all peers tell the same.
     refused.sort_unstable();
     let first = refused.first().map(|(url, problem)| (String::clone(url), problem.clone()));
-    let broken = refused.iter().position(|(url, _)| is_no_url(url));
+    let broken = refused.iter().position(|(url, _)| is_invalid_url(url));
     let mut refused =
         refused.into_iter().map(|(url, problem)| BuildError::Server { url: url.clone(), problem });
     if let Some(error) = broken.and_then(|place| refused.nth(place)) {
@@ -397,7 +409,7 @@ fn usable<'a>(
 }
 
 /// What Go's `url.Parse` refuses, and with it Traefik the whole service: mostly an address without a scheme.
-fn is_no_url(text: &str) -> bool {
+fn is_invalid_url(text: &str) -> bool {
     let first = |text: &str| text.split(['/', '?', '#']).next().unwrap_or_default().to_owned();
     let Some((scheme, _)) = first(text).split_once(':').map(|(a, b)| (a.to_owned(), b.to_owned()))
     else {
@@ -417,7 +429,7 @@ fn is_no_url(text: &str) -> bool {
 }
 
 impl Server {
-    fn works(&self) -> bool {
+    fn is_available(&self) -> bool {
         self.used && self.health.is_up()
     }
 }
@@ -448,7 +460,7 @@ impl<'a> States<'a> {
     }
 
     /// Servers with the same URL share a state.
-    fn of(&mut self, url: &Arc<str>) -> (Arc<Health>, Arc<Load>) {
+    fn for_url(&mut self, url: &Arc<str>) -> (Arc<Health>, Arc<Load>) {
         if let Some((health, load)) = self.by_url.get(url) {
             return (Arc::clone(health), Arc::clone(load));
         }
@@ -548,12 +560,12 @@ mod tests {
         for url in
             ["whoami:8000", "//h:1", "ws://h", "http://", "", "/x", "localhost", "http://a:99999"]
         {
-            assert!(!is_no_url(url), "{url}");
+            assert!(!is_invalid_url(url), "{url}");
             let service = built(json!({"servers": [{"url": url}]}), None);
             assert_eq!((picked(&service), service.warnings().len()), (None, 1), "{url}");
         }
         for url in ["10.0.0.1:80", ":80", "http://[::1", "http://a b", "http://a:b", "1x://a"] {
-            assert!(is_no_url(url), "{url}");
+            assert!(is_invalid_url(url), "{url}");
         }
     }
 
@@ -689,12 +701,12 @@ mod tests {
             *response.status_mut() = status.try_into().unwrap();
             Ok(response)
         };
-        service.judge(a, &refused());
-        service.judge(a, &answered(404));
-        service.judge(a, &answered(500));
-        service.judge(a, &Err(ProxyError::ClientBody(String::new())));
+        service.record_outcome(a, &refused());
+        service.record_outcome(a, &answered(404));
+        service.record_outcome(a, &answered(500));
+        service.record_outcome(a, &Err(ProxyError::ClientBody(String::new())));
         assert!(service.up(), "a success in between clears, the client says nothing");
-        service.judge(a, &refused());
+        service.record_outcome(a, &refused());
         assert!(!service.up());
         assert!(a.health.is_up_at(Instant::now() + Duration::from_secs(10)));
     }

@@ -64,7 +64,7 @@ impl AdminState {
     }
 
     /// True if sessions that it has may go on.
-    pub(crate) fn keeps(&self) -> bool {
+    pub(crate) fn keeps_sessions(&self) -> bool {
         self.0.load(Relaxed) != State::Down as u8
     }
 }
@@ -95,13 +95,17 @@ mod tests {
 
     #[test]
     fn a_drained_server_keeps_what_it_has_and_one_that_is_down_nothing() {
-        let ruling = AdminState::default();
+        let admin_state = AdminState::default();
         for (state, takes_new, keeps) in
             [(State::Ready, true, true), (State::Drain, false, true), (State::Down, false, false)]
         {
-            ruling.set(state);
+            admin_state.set(state);
             assert_eq!(
-                (ruling.state(), ruling.accepts_new_sessions(), ruling.keeps()),
+                (
+                    admin_state.state(),
+                    admin_state.accepts_new_sessions(),
+                    admin_state.keeps_sessions()
+                ),
                 (state, takes_new, keeps)
             );
             assert_eq!(State::named(state.as_str()), Some(state));

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use tracing::warn;
 
 use super::BuildError;
-use super::balancer::{FNV_START, fnv1a};
+use super::balancer::{FNV_OFFSET_BASIS, fnv1a};
 use super::options::Cookie;
 
 /// Finds the target that a request's cookie names, and makes cookies.
@@ -54,8 +54,8 @@ impl Sticky {
             cookies.push(cookie.map_err(|error| {
                 BuildError::option("sticky.cookie", format!("is not a valid header: {error}"))
             })?);
-            let hash = format!("{:x}", fnv1a(FNV_START, target.as_bytes()));
-            let twice = format!("{:x}", fnv1a(FNV_START, hash.as_bytes()));
+            let hash = format!("{:x}", fnv1a(FNV_OFFSET_BASIS, target.as_bytes()));
+            let twice = format!("{:x}", fnv1a(FNV_OFFSET_BASIS, hash.as_bytes()));
             for (value, current) in
                 [(value, true), (target.to_owned(), false), (hash, false), (twice, false)]
             {
@@ -218,8 +218,8 @@ mod tests {
         assert_eq!(found("s=e100fbce008c04ec"), Some((1, true)));
         assert_eq!(found("a=b; s=\"e100fbce008c04ec\"; c=d"), Some((1, true)));
         assert_eq!(found("s=http://127.0.0.1:19002"), Some((2, false)));
-        let hash = format!("{:x}", fnv1a(FNV_START, b"canary"));
-        let twice = format!("{:x}", fnv1a(FNV_START, hash.as_bytes()));
+        let hash = format!("{:x}", fnv1a(FNV_OFFSET_BASIS, b"canary"));
+        let twice = format!("{:x}", fnv1a(FNV_OFFSET_BASIS, hash.as_bytes()));
         assert_eq!(found(&format!("s={hash}")), Some((1, false)));
         assert_eq!(found(&format!("s={twice}")), Some((1, false)));
         assert_eq!(found("s=0123456789abcdef"), None);

@@ -36,7 +36,7 @@ impl Weighted {
         let (mut children, mut members) = (Vec::new(), Vec::new());
         for part in &options.services {
             let service = child(lookup, &part.name, name, watched)
-                .map_err(|error| of_part(error, &part.name))?;
+                .map_err(|error| child_error(error, &part.name))?;
             let member = Member::new(part.name.as_str().into(), part.weight, Arc::default());
             children.push(Part { service, used: member.weight > 0 });
             members.push(member);
@@ -62,7 +62,7 @@ impl Weighted {
 }
 
 /// Traefik's words for a part that cannot be had. Parts in a circle all have the same error, wherever it is entered.
-fn of_part(error: BuildError, name: &str) -> BuildError {
+fn child_error(error: BuildError, name: &str) -> BuildError {
     match error {
         BuildError::Other(reason) if !reason.is_circle() => {
             let text = format!("building HTTP service \"{name}\": {reason}");

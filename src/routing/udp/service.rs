@@ -82,40 +82,40 @@ pub fn build(
 struct LoadBalancer {
     servers: Box<[Server]>,
     /// Address as configured, and what an operator says, of each server.
-    rulings: Box<[(Arc<str>, AdminState)]>,
+    admin_states: Box<[(Arc<str>, AdminState)]>,
     turns: Wrr,
 }
 
 impl LoadBalancer {
     fn new(options: &options::LoadBalancer, previous: Option<&Self>) -> Result<Self, BuildError> {
-        let (mut servers, mut rulings, mut members) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut servers, mut admin_states, mut members) = (Vec::new(), Vec::new(), Vec::new());
         for options::Server { address } in &options.servers {
             let (host, port) =
                 host_and_port(address).ok_or_else(|| BuildError::Server(address.clone()))?;
             servers.push(Server { host: host.to_owned(), port });
             let address: Arc<str> = address.as_str().into();
-            rulings.push((address.clone(), AdminState::default()));
+            admin_states.push((address.clone(), AdminState::default()));
             members.push(Member::new(address, None, Arc::default()));
         }
         let phases = previous.map_or_else(Phases::new, |previous| previous.turns.phases());
         let turns = Wrr::new(&members, &phases);
-        Ok(Self { servers: servers.into(), rulings: rulings.into(), turns })
+        Ok(Self { servers: servers.into(), admin_states: admin_states.into(), turns })
     }
 }
 
 impl Service for LoadBalancer {
     fn pick(&self) -> Option<&Server> {
         let usable = |index| {
-            self.rulings
-                .get(index)
-                .is_some_and(|(_, ruling): &(_, AdminState)| ruling.accepts_new_sessions())
+            self.admin_states.get(index).is_some_and(|(_, admin_state): &(_, AdminState)| {
+                admin_state.accepts_new_sessions()
+            })
         };
         self.servers.get(self.turns.next(&usable)?)
     }
 
     fn set_server_state(&self, server: &str, state: State) {
-        let named = self.rulings.iter().filter(|(address, _)| **address == *server);
-        named.for_each(|(_, ruling)| ruling.set(state));
+        let named = self.admin_states.iter().filter(|(address, _)| **address == *server);
+        named.for_each(|(_, admin_state)| admin_state.set(state));
     }
 
     fn as_any(&self) -> &dyn Any {

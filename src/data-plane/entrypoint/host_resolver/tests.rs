@@ -7,13 +7,13 @@ use tokio::runtime::Handle;
 use super::*;
 
 /// Knows aliases by heart, and counts the questions.
-struct Book(HashMap<&'static str, Result<Answer, String>>, Arc<AtomicUsize>);
+struct Book(HashMap<&'static str, Result<CnameRecord, String>>, Arc<AtomicUsize>);
 
 #[async_trait]
-impl Names for Book {
-    async fn alias(&self, name: &str) -> Result<Answer, String> {
+impl CnameSource for Book {
+    async fn alias(&self, name: &str) -> Result<CnameRecord, String> {
         self.1.fetch_add(1, Ordering::Relaxed);
-        self.0.get(name).cloned().unwrap_or(Ok((None, REMEMBERED_MAX)))
+        self.0.get(name).cloned().unwrap_or(Ok((None, TTL_MAX)))
     }
 }
 
@@ -32,9 +32,9 @@ fn book(depth: i64) -> (HostResolver, Arc<AtomicUsize>) {
 }
 
 async fn flat(resolver: &HostResolver, host: &str) -> String {
-    match resolver.flat(host) {
-        Flat::Known(flat) => flat.to_string(),
-        Flat::Soon(answer) => answer.await.unwrap().to_string(),
+    match resolver.flatten(host) {
+        CanonicalName::Cached(flat) => flat.to_string(),
+        CanonicalName::Pending(answer) => answer.await.unwrap().to_string(),
     }
 }
 
@@ -57,7 +57,7 @@ async fn what_is_known_is_not_asked_again() {
         assert_eq!(flat(&resolver, "c.test").await, "d.test");
     }
     assert_eq!(asked.load(Ordering::Relaxed), 2);
-    assert!(matches!(resolver.flat("c.test"), Flat::Known(_)));
+    assert!(matches!(resolver.flatten("c.test"), CanonicalName::Cached(_)));
     assert_eq!(flat(&resolver, "down.test").await, "down.test");
     assert_eq!(flat(&resolver, "down.test").await, "down.test");
     assert_eq!(asked.load(Ordering::Relaxed), 3);
@@ -77,12 +77,14 @@ async fn addresses_and_nonsense_are_not_asked_for() {
 async fn too_many_lookups_are_not_waited_for() {
     let (resolver, _) = book(5);
     let _all = resolver.0.waiting.clone().acquire_many_owned(1024).await.unwrap();
-    assert!(matches!(resolver.flat("a.test"), Flat::Known(host) if &*host == "a.test"));
+    assert!(
+        matches!(resolver.flatten("a.test"), CanonicalName::Cached(host) if &*host == "a.test")
+    );
 }
 
 #[test]
 fn the_memory_has_an_end() {
-    let (mut known, now) = (Known::default(), Instant::now());
+    let (mut known, now) = (Cache::default(), Instant::now());
     let (soon, late) = (now + Duration::from_secs(1), now + Duration::from_secs(9));
     for number in 0..HOSTS_MAX {
         let end = if number % 2 == 0 { soon } else { late };

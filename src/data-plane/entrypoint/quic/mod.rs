@@ -18,11 +18,11 @@ use quinn::{Runtime as _, crypto};
 use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
-use self::steer::{Generator, Ids, Mailbox, Steered};
+use self::steer::{ConnectionIds, Generator, Mailbox, SteeringSocket};
 use super::Entry;
-use super::connection_limit::{Intake, Places};
-use super::exchange::{Ends, Requests};
-use super::stream::Open;
+use super::connection_limit::{Batcher, ConnectionLimit};
+use super::exchange::{Endpoints, RequestHandler};
+use super::stream::ConnectionGuard;
 use super::tcp::canonical;
 
 /// The one version (RFC 9000).
@@ -39,7 +39,7 @@ const INCOMING_BYTES_EACH: u64 = 64 * 1024;
 /// What clients are told whose requests took longer than a drain (RFC 9114, 8.1).
 const NO_ERROR: VarInt = VarInt::from_u32(0x100);
 /// For telling it.
-const FAREWELL: Duration = Duration::from_millis(200);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The sockets of an entry point, one for each core.
 pub(super) struct Sockets {
@@ -65,7 +65,7 @@ impl Sockets {
 
 /// What the cores' endpoints share.
 pub(super) struct Shared {
-    ids: Ids,
+    ids: ConnectionIds,
     mailboxes: Arc<[Mailbox]>,
     endpoint: EndpointConfig,
     base: ServerConfig,
@@ -85,7 +85,7 @@ impl Shared {
             .incoming_buffer_size(INCOMING_BYTES_EACH)
             .incoming_buffer_size_total(INCOMING_BYTES_MAX);
         Self {
-            ids: Ids::default(),
+            ids: ConnectionIds::default(),
             mailboxes: sockets.by_core.iter().map(|_| Mailbox::default()).collect(),
             endpoint,
             base,
@@ -101,7 +101,7 @@ impl Shared {
         // With more cores than that, those behind do not take part in steering.
         let core = u8::try_from(core).unwrap_or(u8::MAX);
         let runtime = Arc::new(TokioRuntime);
-        let steered = Steered {
+        let steered = SteeringSocket {
             socket: runtime.wrap_udp_socket(socket)?,
             core,
             ids: self.ids.clone(),
@@ -120,7 +120,7 @@ pub(super) struct Core {
     pub(super) entry: Arc<Entry>,
     pub(super) shared: Arc<Shared>,
     /// Bounds the core's connections over all entry points.
-    pub(super) places: Arc<Places>,
+    pub(super) slots: Arc<ConnectionLimit>,
     /// The connections, and who accepts them; its stop token tells them to drain.
     pub(super) connections: Group,
     /// Held by each handshake under way.
@@ -133,7 +133,7 @@ pub(super) struct Core {
 pub(super) async fn accept(endpoint: Endpoint, core: Arc<Core>, acceptors: Group) {
     let (stop, accepting) = (acceptors.stop_token(), acceptors.hold());
     let connections = core.connections.stop_token();
-    let mut intake = Intake::new(core.places.clone(), connections, core.entry.closing.clone());
+    let mut intake = Batcher::new(core.slots.clone(), connections, core.entry.closing.clone());
     while let Some(Some(incoming)) = stop.run_until_cancelled(endpoint.accept()).await {
         start(&core, incoming, &mut intake);
     }
@@ -149,32 +149,32 @@ pub(super) async fn accept(endpoint: Endpoint, core: Arc<Core>, acceptors: Group
 }
 
 /// Tells the clients of a drain that took too long.
-pub(super) async fn cut_off(endpoint: &Endpoint) {
+pub(super) async fn force_close(endpoint: &Endpoint) {
     endpoint.close(NO_ERROR, b"");
     // Clients that have not heard it find out by themselves.
-    drop(tokio::time::timeout(FAREWELL, endpoint.wait_idle()).await);
+    drop(tokio::time::timeout(CLOSE_TIMEOUT, endpoint.wait_idle()).await);
 }
 
-fn start(core: &Arc<Core>, incoming: Incoming, intake: &mut Intake) {
+fn start(core: &Arc<Core>, incoming: Incoming, intake: &mut Batcher) {
     let under_way = Arc::strong_count(&core.handshakes) - 1;
     if under_way >= HANDSHAKES_MAX && !incoming.remote_address_validated() {
         // Who may not be told to retry is refused.
         drop(incoming.retry());
         return;
     }
-    let Ok(permit) = core.places.free().clone().try_acquire_owned() else {
+    let Ok(permit) = core.slots.free().clone().try_acquire_owned() else {
         debug!(entry_point = %core.entry.name, "QUIC connection rejected: connection limit reached");
         incoming.refuse();
         return;
     };
-    let open = Open::new(&core.entry, permit, intake.next(), &core.connections);
+    let open = ConnectionGuard::new(&core.entry, permit, intake.next(), &core.connections);
     let local = incoming.local_ip().unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
-    let ends = Ends {
+    let ends = Endpoints {
         remote: canonical(incoming.remote_address()),
         local: canonical(SocketAddr::new(local, core.shared.port)),
     };
     let mut config = core.shared.base.clone();
-    config.crypto = crypto_of(core, ends.local.ip());
+    config.crypto = crypto_config(core, ends.local.ip());
     match incoming.accept_with(Arc::new(config)) {
         Ok(connecting) => {
             let handshake = core.handshakes.clone();
@@ -186,7 +186,7 @@ fn start(core: &Arc<Core>, incoming: Incoming, intake: &mut Intake) {
 }
 
 /// TLS for a connection to `local`: by the plan that is in force when the client has said whom it wants.
-fn crypto_of(core: &Core, local: IpAddr) -> Arc<dyn crypto::ServerConfig> {
+fn crypto_config(core: &Core, local: IpAddr) -> Arc<dyn crypto::ServerConfig> {
     let entry = core.entry.clone();
     let common = core.shared.common.clone();
     let tables = move || entry.tls(local);
@@ -198,8 +198,8 @@ async fn connection(
     core: Arc<Core>,
     handshake: Arc<()>,
     connecting: Connecting,
-    ends: Ends,
-    open: Open,
+    ends: Endpoints,
+    open: ConnectionGuard,
 ) {
     let is_on_demand = core.entry.tls(ends.local.ip()).is_on_demand();
     let ordering = if is_on_demand { tls::issued::WAIT_MAX } else { Duration::ZERO };
@@ -220,7 +220,7 @@ async fn connection(
     let Some(session) = session else {
         return debug!(peer = %ends.remote, "the handshake negotiated no parameters");
     };
-    let requests = Requests::over_quic(core.entry.clone(), ends, session);
+    let requests = RequestHandler::over_quic(core.entry.clone(), ends, session);
     let settings = core.shared.settings.clone();
     drop(core);
     let service = move |parts, body, interim| requests.exchange(parts, body, interim);

@@ -22,13 +22,13 @@ const ID_BYTES: usize = 8;
 /// Set in the first byte of packets that do not end a handshake or begin one.
 const LONG_HEADER: u8 = 0x80;
 /// Buffers that wait for a core, at most. Others are dropped, as networks do.
-const WAITING_MAX: usize = 256;
+const QUEUED_MAX: usize = 256;
 
 /// Which core an id belongs to. The same on all cores of an entry point.
 #[derive(Clone, Default)]
-pub(super) struct Ids(Arc<RandomState>);
+pub(super) struct ConnectionIds(Arc<RandomState>);
 
-impl Ids {
+impl ConnectionIds {
     fn mask(&self, rest: &[u8]) -> u8 {
         let [mask, ..] = self.0.hash_one(rest).to_be_bytes();
         mask
@@ -47,7 +47,7 @@ impl Ids {
 
 /// Makes ids that name `core`.
 pub(super) struct Generator {
-    pub(super) ids: Ids,
+    pub(super) ids: ConnectionIds,
     pub(super) core: u8,
 }
 
@@ -71,22 +71,22 @@ impl ConnectionIdGenerator for Generator {
 
 /// What other cores have received for one of them.
 #[derive(Default)]
-pub(super) struct Mailbox(Mutex<Waiting>);
+pub(super) struct Mailbox(Mutex<Queue>);
 
 #[derive(Default)]
-struct Waiting {
+struct Queue {
     buffers: VecDeque<(Box<[u8]>, RecvMeta)>,
     reader: Option<Waker>,
 }
 
 impl Mailbox {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, Queue> {
         self.0.lock()
     }
 
     fn put(&self, bytes: &[u8], meta: RecvMeta) {
         let mut waiting = self.lock();
-        if waiting.buffers.len() < WAITING_MAX {
+        if waiting.buffers.len() < QUEUED_MAX {
             waiting.buffers.push_back((bytes.into(), meta));
         }
         let reader = waiting.reader.take();
@@ -121,29 +121,29 @@ impl Mailbox {
 }
 
 /// A core's socket.
-pub(super) struct Steered {
+pub(super) struct SteeringSocket {
     pub(super) socket: Arc<dyn AsyncUdpSocket>,
     pub(super) core: u8,
-    pub(super) ids: Ids,
+    pub(super) ids: ConnectionIds,
     /// By core.
     pub(super) mailboxes: Arc<[Mailbox]>,
 }
 
-impl Steered {
+impl SteeringSocket {
     /// The mailbox of the core that `datagrams` belong to, where it is another one.
-    fn elsewhere(&self, datagrams: &[u8]) -> Option<&Mailbox> {
+    fn owner_mailbox(&self, datagrams: &[u8]) -> Option<&Mailbox> {
         let core = self.ids.core(datagrams).filter(|&core| core != self.core)?;
         self.mailboxes.get(usize::from(core))
     }
 }
 
-impl fmt::Debug for Steered {
+impl fmt::Debug for SteeringSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Steered").field("socket", &self.socket).finish_non_exhaustive()
     }
 }
 
-impl AsyncUdpSocket for Steered {
+impl AsyncUdpSocket for SteeringSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         self.socket.clone().create_io_poller()
     }
@@ -168,7 +168,7 @@ impl AsyncUdpSocket for Steered {
             for (buffer, meta) in buffers.iter().zip(metas.iter_mut()).take(count) {
                 // What came together has one sender, and nearly always one connection.
                 let datagrams = buffer.get(..meta.len).unwrap_or_default();
-                if let Some(mailbox) = self.elsewhere(datagrams) {
+                if let Some(mailbox) = self.owner_mailbox(datagrams) {
                     mailbox.put(datagrams, *meta);
                     meta.len = 0;
                 }
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn ids_name_their_core_and_hide_it() {
-        let ids = Ids::default();
+        let ids = ConnectionIds::default();
         let mut generator = Generator { ids: ids.clone(), core: 3 };
         let made: Vec<ConnectionId> = (0..100).map(|_| generator.generate_cid()).collect();
         assert!(made.iter().all(|id| ids.core(&datagram(id)) == Some(3)));
@@ -245,14 +245,14 @@ mod tests {
 
     #[test]
     fn datagrams_of_other_cores_are_handed_over() {
-        let ids = Ids::default();
+        let ids = ConnectionIds::default();
         let mailboxes: Arc<[Mailbox]> = (0..2).map(|_| Mailbox::default()).collect();
         let mine = datagram(&Generator { ids: ids.clone(), core: 0 }.generate_cid());
         let theirs = datagram(&Generator { ids: ids.clone(), core: 1 }.generate_cid());
         let read = |core, arriving: &[u8]| {
             let socket = Arc::new(Arriving(arriving.to_vec()));
             let (ids, mailboxes) = (ids.clone(), mailboxes.clone());
-            let steered = Steered { socket, core, ids, mailboxes };
+            let steered = SteeringSocket { socket, core, ids, mailboxes };
             let mut buffer = [0; 64];
             let mut metas = [RecvMeta::default()];
             let mut cx = Context::from_waker(Waker::noop());
@@ -264,9 +264,9 @@ mod tests {
         assert_eq!(read(0, &mine), mine);
         assert_eq!(read(0, &theirs), b"");
         assert_eq!(read(1, b"\x40of nobody at all"), theirs, "what was handed over comes first");
-        for _ in 0..2 * WAITING_MAX {
+        for _ in 0..2 * QUEUED_MAX {
             read(0, &theirs);
         }
-        assert_eq!(mailboxes[1].lock().buffers.len(), WAITING_MAX);
+        assert_eq!(mailboxes[1].lock().buffers.len(), QUEUED_MAX);
     }
 }

@@ -35,7 +35,7 @@ pub(super) struct Message {
 }
 
 impl Message {
-    fn within<'a>(&self, batch: &'a [u8]) -> &'a [u8] {
+    fn payload<'a>(&self, batch: &'a [u8]) -> &'a [u8] {
         batch.get(self.range.clone()).unwrap_or_default()
     }
 
@@ -73,7 +73,7 @@ impl Sender {
         for message in messages.iter_mut().skip(taken) {
             // SAFETY: the socket of a message is open.
             let socket = unsafe { BorrowedFd::borrow_raw(message.socket) };
-            let (bytes, flags) = (message.within(batch), message.flags());
+            let (bytes, flags) = (message.payload(batch), message.flags());
             let sent = SockRef::from(&socket).send_with_flags(bytes, flags);
             message.written = sent.unwrap_or(0);
         }
@@ -101,7 +101,7 @@ fn open_ring() -> io::Result<IoUring> {
 fn submit(ring: &mut IoUring, batch: &[u8], messages: &mut [Message]) -> usize {
     let mut entries = ring.submission();
     for (place, message) in (0..).zip(messages.iter()) {
-        let bytes = message.within(batch);
+        let bytes = message.payload(batch);
         let length = u32::try_from(bytes.len()).unwrap_or(0);
         let send = opcode::Send::new(types::Fd(message.socket), bytes.as_ptr(), length);
         // SAFETY: socket and bytes outlive this function, which waits for the end of all that the kernel takes.

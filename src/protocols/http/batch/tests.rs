@@ -79,7 +79,7 @@ async fn lone_messages_bypass_the_batch_for_a_while() {
     let mut near = Batched::new(near);
     let sending = async {
         let mut outcomes = Vec::new();
-        for _ in 0..=LONE_BATCHES_MAX + UNBATCHED {
+        for _ in 0..=SINGLETON_BATCHES_MAX + UNBATCHED_MESSAGES {
             let is_queued =
                 near.queue(&Context::from_waker(Waker::noop()), &[IoSlice::new(b"x")], false);
             if is_queued {
@@ -90,7 +90,8 @@ async fn lone_messages_bypass_the_batch_for_a_while() {
         }
         outcomes
     };
-    let expected = [vec![true; LONE_BATCHES_MAX], vec![false; UNBATCHED], vec![true]].concat();
+    let expected =
+        [vec![true; SINGLETON_BATCHES_MAX], vec![false; UNBATCHED_MESSAGES], vec![true]].concat();
     let tasks = pontoon_base::task::Group::new(tokio::runtime::Handle::current());
     tasks.spawn(run());
     tokio::task::yield_now().await;

@@ -52,7 +52,7 @@ impl Chunked {
                         return Ok(None);
                     };
                     let size = parse_size(&line)?;
-                    self.charge(line.len(), size)?;
+                    self.count_overhead(line.len(), size)?;
                     self.state = if size == 0 { State::Trailers } else { State::Data(size) };
                 }
                 State::Data(left) => {
@@ -88,7 +88,7 @@ impl Chunked {
     }
 
     /// Bytes that a body needs for its framing grow with its data; a body that is nearly all framing is an attack.
-    fn charge(&mut self, line: usize, size: u64) -> Result<(), DecodeError> {
+    fn count_overhead(&mut self, line: usize, size: u64) -> Result<(), DecodeError> {
         let excused = usize::try_from(size).unwrap_or(usize::MAX).saturating_mul(2);
         self.overhead = (self.overhead + line).saturating_sub(excused.saturating_add(16));
         if self.overhead > OVERHEAD_MAX {
@@ -123,7 +123,7 @@ pub(crate) fn clean_trailers(trailers: &mut HeaderMap) {
 /// False for fields that decide framing, routing or authentication, and for those of which only trusted clients are
 /// believed: RFC 9110, section 6.5.1.
 pub(crate) fn may_be_trailer(name: &HeaderName) -> bool {
-    const NEVER: [HeaderName; 11] = [
+    const FORBIDDEN: [HeaderName; 11] = [
         header::CONTENT_LENGTH,
         header::TRAILER,
         header::HOST,
@@ -136,7 +136,7 @@ pub(crate) fn may_be_trailer(name: &HeaderName) -> bool {
         header::AUTHORIZATION,
         header::COOKIE,
     ];
-    !NEVER.contains(name)
+    !FORBIDDEN.contains(name)
         && !fields::is_connection_specific(name.as_str())
         && !is_managed(name.as_str())
 }

@@ -48,23 +48,26 @@ pub struct Rejection {
     pub status: StatusCode,
     pub reason: &'static str,
     /// The client gets the reason, too, where Go tells it.
-    pub is_told: bool,
+    pub shows_reason: bool,
 }
 
-const fn refused(status: StatusCode, reason: &'static str) -> Rejection {
-    Rejection { status, reason, is_told: false }
+const fn rejection(status: StatusCode, reason: &'static str) -> Rejection {
+    Rejection { status, reason, shows_reason: false }
 }
 
-const fn bad(reason: &'static str) -> Rejection {
-    refused(StatusCode::BAD_REQUEST, reason)
+const fn bad_request(reason: &'static str) -> Rejection {
+    rejection(StatusCode::BAD_REQUEST, reason)
 }
 
 const TOO_LARGE: Rejection =
-    refused(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the request headers are too large");
+    rejection(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the request headers are too large");
 /// Its connection ends: a client that has not waited may have sent what was meant for the tunnel.
-const NO_TUNNEL: Rejection = refused(StatusCode::NOT_IMPLEMENTED, "CONNECT is not supported");
-const NO_HOST: Rejection = Rejection { is_told: true, ..bad("missing required Host header") };
-const BAD_HOST: Rejection = Rejection { is_told: true, ..bad("malformed Host header") };
+const CONNECT_REJECTED: Rejection =
+    rejection(StatusCode::NOT_IMPLEMENTED, "CONNECT is not supported");
+const NO_HOST: Rejection =
+    Rejection { shows_reason: true, ..bad_request("missing required Host header") };
+const BAD_HOST: Rejection =
+    Rejection { shows_reason: true, ..bad_request("malformed Host header") };
 
 /// A request's head and what it says of the connection.
 #[derive(Debug)]
@@ -99,22 +102,22 @@ thread_local! {
 }
 
 /// Where `part` is in `whole`, of which it is a part.
-fn place(whole: &[u8], part: &[u8]) -> (usize, usize) {
+fn range_in(whole: &[u8], part: &[u8]) -> (usize, usize) {
     let start = part.as_ptr().addr().saturating_sub(whole.as_ptr().addr());
     (start, start + part.len())
 }
 
-fn note_fields(input: &[u8], headers: &[httparse::Header<'_>], fields: &mut Vec<Field>) {
+fn record_fields(input: &[u8], headers: &[httparse::Header<'_>], fields: &mut Vec<Field>) {
     fields.clear();
     fields.extend(headers.iter().map(|header| Field {
-        name: place(input, header.name.as_bytes()),
-        value: place(input, header.value),
+        name: range_in(input, header.name.as_bytes()),
+        value: range_in(input, header.value),
     }));
 }
 
 /// True unless it is known that the end of the head is still missing. `scanned` is how much of `input` had been seen
 /// before; so a head that comes byte by byte is not parsed anew with each.
-fn may_be_whole(input: &[u8], scanned: &mut usize) -> bool {
+fn may_be_complete(input: &[u8], scanned: &mut usize) -> bool {
     let from = scanned.saturating_sub(3);
     let first = *scanned == 0;
     *scanned = input.len();
@@ -143,10 +146,10 @@ pub fn request(
     match input.first() {
         None => return Ok(None),
         Some(b'\r') if input.len() == 1 => return Ok(None),
-        Some(b'\r' | b'\n') => return Err(bad("empty request line")),
+        Some(b'\r' | b'\n') => return Err(bad_request("empty request line")),
         Some(_) => {}
     }
-    let line = if may_be_whole(input, scanned) {
+    let line = if may_be_complete(input, scanned) {
         FIELDS.with_borrow_mut(|fields| match request_line(input, limits, fields) {
             Err(_) if escape_target(input) => request_line(input, limits, fields),
             line => line,
@@ -191,12 +194,12 @@ fn request_line(
     fields: &mut Vec<Field>,
 ) -> Result<Option<RequestLine>, Rejection> {
     let mut note = |parsed: &httparse::Request<'_, '_>, used: usize| {
-        note_fields(input, parsed.headers, fields);
+        record_fields(input, parsed.headers, fields);
         let method = parsed.method.unwrap_or_default().as_bytes();
         let target = parsed.path.unwrap_or_default().as_bytes();
-        let method = Method::from_bytes(method).map_err(|_error| bad("invalid method"))?;
-        let version = version_of(parsed.version);
-        Ok(RequestLine { used, method, target: place(input, target), version })
+        let method = Method::from_bytes(method).map_err(|_error| bad_request("invalid method"))?;
+        let version = parse_version(parsed.version);
+        Ok(RequestLine { used, method, target: range_in(input, target), version })
     };
     let mut space = [const { MaybeUninit::uninit() }; HEADERS_ON_STACK];
     let mut parsed = httparse::Request::new(&mut []);
@@ -207,7 +210,7 @@ fn request_line(
         }
         Ok(httparse::Status::Complete(_)) => return Err(TOO_LARGE),
         Err(httparse::Error::TooManyHeaders) => {}
-        Err(error) => return Err(refusal_of(error, input)),
+        Err(error) => return Err(rejection_for(error, input)),
     }
     let mut space = vec![httparse::EMPTY_HEADER; limits.headers_max.min(HEADERS_MAX)];
     let mut parsed = httparse::Request::new(&mut space);
@@ -215,32 +218,32 @@ fn request_line(
         Ok(httparse::Status::Partial) => Ok(None),
         Ok(httparse::Status::Complete(used)) => note(&parsed, used).map(Some),
         Err(httparse::Error::TooManyHeaders) => Err(TOO_LARGE),
-        Err(error) => Err(refusal_of(error, input)),
+        Err(error) => Err(rejection_for(error, input)),
     }
 }
 
-fn version_of(minor: Option<u8>) -> Version {
+fn parse_version(minor: Option<u8>) -> Version {
     if minor == Some(0) { Version::HTTP_10 } else { Version::HTTP_11 }
 }
 
-fn refusal_of(error: httparse::Error, input: &[u8]) -> Rejection {
+fn rejection_for(error: httparse::Error, input: &[u8]) -> Rejection {
     match error {
-        httparse::Error::Version if names_other_version(input) => Rejection {
+        httparse::Error::Version if has_other_version(input) => Rejection {
             status: StatusCode::HTTP_VERSION_NOT_SUPPORTED,
             reason: "unsupported protocol version",
-            is_told: true,
+            shows_reason: true,
         },
-        httparse::Error::Version => bad("invalid protocol version"),
-        httparse::Error::HeaderName => bad("invalid header name"),
-        httparse::Error::HeaderValue => bad("invalid header value"),
-        httparse::Error::NewLine => bad("invalid line end"),
+        httparse::Error::Version => bad_request("invalid protocol version"),
+        httparse::Error::HeaderName => bad_request("invalid header name"),
+        httparse::Error::HeaderValue => bad_request("invalid header value"),
+        httparse::Error::NewLine => bad_request("invalid line end"),
         httparse::Error::TooManyHeaders => TOO_LARGE,
-        httparse::Error::Status | httparse::Error::Token => bad("invalid request line"),
+        httparse::Error::Status | httparse::Error::Token => bad_request("invalid request line"),
     }
 }
 
 /// True where the request line has three parts, of which the last is `HTTP/`, a digit, a point, a digit.
-fn names_other_version(input: &[u8]) -> bool {
+fn has_other_version(input: &[u8]) -> bool {
     let line = input.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
     let mut parts = line.split(|&byte| byte == b' ').skip(2);
     let version = parts.next().and_then(|part| part.strip_prefix(b"HTTP/"));
@@ -251,7 +254,7 @@ fn names_other_version(input: &[u8]) -> bool {
 
 /// What the fields say of framing and connection.
 #[derive(Default)]
-struct Facts {
+struct FramingHeaders {
     hosts: usize,
     lengths: usize,
     length: u64,
@@ -267,8 +270,8 @@ struct Facts {
     bad_length: bool,
 }
 
-impl Facts {
-    fn note(&mut self, name: &HeaderName, value: &HeaderValue) {
+impl FramingHeaders {
+    fn record(&mut self, name: &HeaderName, value: &HeaderValue) {
         if *name == header::HOST {
             self.hosts += 1;
         } else if *name == header::CONTENT_LENGTH {
@@ -314,7 +317,7 @@ pub fn parse_length(value: &HeaderValue) -> Option<u64> {
 }
 
 /// A value of several lines in one (RFC 9112, section 5.2). Only responses get here with one.
-fn unfolded(value: &[u8]) -> Vec<u8> {
+fn unfold(value: &[u8]) -> Vec<u8> {
     let lines = value.split(|&byte| byte == b'\n').map(<[u8]>::trim_ascii);
     lines.collect::<Vec<_>>().join(b" ".as_slice())
 }
@@ -324,10 +327,10 @@ fn collect(
     head: &Bytes,
     fields: &[Field],
     room: usize,
-) -> Result<(HeaderMap, Facts), &'static str> {
+) -> Result<(HeaderMap, FramingHeaders), &'static str> {
     let mut map = HeaderMap::try_with_capacity(fields.len() + room)
         .map_err(|_error| "the request has too many headers")?;
-    let mut facts = Facts::default();
+    let mut facts = FramingHeaders::default();
     for field in fields {
         let name = head.get(field.name.0..field.name.1).unwrap_or_default();
         let name = common::parse(name)
@@ -337,9 +340,9 @@ fn collect(
         let value = head.get(field.value.0..field.value.1).unwrap_or_default();
         let end = field.value.0 + value.trim_ascii_end().len();
         let value = super::value::parse(head.slice(field.value.0..end))
-            .or_else(|| HeaderValue::from_bytes(&unfolded(value)).ok())
+            .or_else(|| HeaderValue::from_bytes(&unfold(value)).ok())
             .ok_or("invalid header value")?;
-        facts.note(&name, &value);
+        facts.record(&name, &value);
         map.try_append(name, value).map_err(|_error| "the request has too many headers")?;
     }
     Ok((map, facts))
@@ -351,16 +354,16 @@ fn build_request(
     fields: &[Field],
 ) -> Result<RequestHead, Rejection> {
     if has_bare_line_feed(head, fields) {
-        return Err(bad("line feed without carriage return"));
+        return Err(bad_request("line feed without carriage return"));
     }
     if line.method == Method::CONNECT {
-        return Err(NO_TUNNEL);
+        return Err(CONNECT_REJECTED);
     }
-    let (mut headers, facts) = collect(head, fields, ADDED_FIELDS).map_err(bad)?;
+    let (mut headers, facts) = collect(head, fields, ADDED_FIELDS).map_err(bad_request)?;
     let framing = request_framing(&facts, &line)?;
     check_host(&headers, &facts, line.version)?;
     if facts.expect_other {
-        return Err(refused(StatusCode::EXPECTATION_FAILED, "unknown expectation"));
+        return Err(rejection(StatusCode::EXPECTATION_FAILED, "unknown expectation"));
     }
     let target = head.slice(line.target.0..line.target.1);
     let uri = parse_target(&target, &line.method, &mut headers)?;
@@ -379,19 +382,19 @@ fn build_request(
 }
 
 /// RFC 9112, section 6.3, without any of its leave to repair.
-fn request_framing(facts: &Facts, line: &RequestLine) -> Result<Framing, Rejection> {
+fn request_framing(facts: &FramingHeaders, line: &RequestLine) -> Result<Framing, Rejection> {
     if facts.bad_length || facts.lengths > 1 {
-        return Err(bad("invalid Content-Length"));
+        return Err(bad_request("invalid Content-Length"));
     }
     Ok(if facts.codings > 0 {
         if facts.lengths > 0 {
-            return Err(bad("both Content-Length and Transfer-Encoding"));
+            return Err(bad_request("both Content-Length and Transfer-Encoding"));
         }
         if line.version == Version::HTTP_10 {
-            return Err(bad("Transfer-Encoding in HTTP/1.0"));
+            return Err(bad_request("Transfer-Encoding in HTTP/1.0"));
         }
         if facts.codings > 1 || !facts.chunked {
-            return Err(refused(StatusCode::NOT_IMPLEMENTED, "unsupported Transfer-Encoding"));
+            return Err(rejection(StatusCode::NOT_IMPLEMENTED, "unsupported Transfer-Encoding"));
         }
         Framing::Chunked
     } else if facts.length > 0 {
@@ -401,13 +404,17 @@ fn request_framing(facts: &Facts, line: &RequestLine) -> Result<Framing, Rejecti
     })
 }
 
-fn check_host(headers: &HeaderMap, facts: &Facts, version: Version) -> Result<(), Rejection> {
+fn check_host(
+    headers: &HeaderMap,
+    facts: &FramingHeaders,
+    version: Version,
+) -> Result<(), Rejection> {
     match facts.hosts {
         0 if version == Version::HTTP_10 => Ok(()),
         0 => Err(NO_HOST),
         1 if crate::fields::host(headers).is_some_and(|host| is_host(host.as_bytes())) => Ok(()),
         1 => Err(BAD_HOST),
-        _ => Err(bad("duplicate Host header")),
+        _ => Err(bad_request("duplicate Host header")),
     }
 }
 
@@ -441,18 +448,18 @@ fn parse_target(
     headers: &mut HeaderMap,
 ) -> Result<Uri, Rejection> {
     if path::is_too_long(target) {
-        return Err(refused(StatusCode::URI_TOO_LONG, "the request path is too long"));
+        return Err(rejection(StatusCode::URI_TOO_LONG, "the request path is too long"));
     }
     // A fragment is never sent; `Uri` would cut it in silence, and others would not.
     if target.contains(&b'#') {
-        return Err(bad("fragment in the request target"));
+        return Err(bad_request("fragment in the request target"));
     }
     if target.starts_with(b"/") {
-        let origin = origin_form(target).ok_or(bad("invalid request target"))?;
+        let origin = origin_form(target).ok_or(bad_request("invalid request target"))?;
         return Ok(Uri::from(origin));
     }
     let uri = Uri::from_maybe_shared(target.clone());
-    let uri = uri.map_err(|_error| bad("invalid request target"))?;
+    let uri = uri.map_err(|_error| bad_request("invalid request target"))?;
     match uri.path() {
         "*" if *method == Method::OPTIONS && target.starts_with(b"*") => Ok(uri),
         _ => origin_of_absolute(uri, headers),
@@ -479,14 +486,15 @@ fn origin_of_absolute(uri: Uri, headers: &mut HeaderMap) -> Result<Uri, Rejectio
     });
     let authority = parts.authority.filter(|it| known && is_host(it.as_str().as_bytes()));
     let Some(authority) = authority else {
-        return Err(bad("invalid request target"));
+        return Err(bad_request("invalid request target"));
     };
-    let host = HeaderValue::from_str(authority.as_str()).map_err(|_error| bad("invalid Host"))?;
+    let host =
+        HeaderValue::from_str(authority.as_str()).map_err(|_error| bad_request("invalid Host"))?;
     headers.insert(header::HOST, host);
     let path = parts.path_and_query.unwrap_or(PathAndQuery::from_static("/"));
     if !path.as_str().starts_with('/') {
         let path = format!("/{}", path.as_str());
-        return Uri::try_from(path).map_err(|_error| bad("invalid request target"));
+        return Uri::try_from(path).map_err(|_error| bad_request("invalid request target"));
     }
     Ok(Uri::from(path))
 }
@@ -498,7 +506,7 @@ pub fn response(
     limits: &Limits,
     method: &Method,
 ) -> Result<Option<ResponseHead>, &'static str> {
-    let line = if may_be_whole(input, scanned) {
+    let line = if may_be_complete(input, scanned) {
         FIELDS.with_borrow_mut(|fields| status_line(input, limits, fields))?
     } else {
         None
@@ -528,10 +536,10 @@ fn status_line(
     fields: &mut Vec<Field>,
 ) -> Result<Option<(usize, StatusCode, Version)>, &'static str> {
     let mut note = |parsed: &httparse::Response<'_, '_>, used: usize| {
-        note_fields(input, parsed.headers, fields);
+        record_fields(input, parsed.headers, fields);
         let status = StatusCode::from_u16(parsed.code.unwrap_or_default())
             .map_err(|_error| "invalid status code")?;
-        Ok(Some((used, status, version_of(parsed.version))))
+        Ok(Some((used, status, parse_version(parsed.version))))
     };
     // As Go's client: what nginx makes of a long policy in several lines is read, what is no field is left out.
     let mut config = httparse::ParserConfig::default();
@@ -568,7 +576,7 @@ fn response_error(error: httparse::Error) -> &'static str {
 
 fn response_framing(
     headers: &mut HeaderMap,
-    facts: &Facts,
+    facts: &FramingHeaders,
     method: &Method,
     status: StatusCode,
     version: Version,

@@ -22,41 +22,41 @@ const INTERIM_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a request's body ends early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Fault {
+pub(crate) enum ReadError {
     #[error(transparent)]
     Decode(DecodeError),
     #[error("{Late}")]
-    TooSlow,
+    Timeout,
     #[error("the request has already completed")]
-    Over,
+    Closed,
 }
 
-impl Fault {
+impl ReadError {
     /// As readers get it: that a body is late is the same error over all protocols.
-    fn told(self) -> BodyError {
+    fn to_body_error(self) -> BodyError {
         match self {
-            Self::TooSlow => Late.into(),
-            Self::Decode(_) | Self::Over => self.into(),
+            Self::Timeout => Late.into(),
+            Self::Decode(_) | Self::Closed => self.into(),
         }
     }
 }
 
 #[derive(Default)]
-pub(super) struct Cell(Mutex<State>);
+pub(super) struct SharedState(Mutex<State>);
 
 /// The connection's own hold on the cell: handles that outlive the connection learn of its end.
 #[derive(Default)]
-pub(super) struct Owned(pub(super) Arc<Cell>);
+pub(super) struct StateOwner(pub(super) Arc<SharedState>);
 
-impl Deref for Owned {
-    type Target = Cell;
+impl Deref for StateOwner {
+    type Target = SharedState;
 
-    fn deref(&self) -> &Cell {
+    fn deref(&self) -> &SharedState {
         &self.0
     }
 }
 
-impl Drop for Owned {
+impl Drop for StateOwner {
     fn drop(&mut self) {
         self.0.lock().begin(false);
     }
@@ -77,7 +77,7 @@ pub(super) struct State {
     /// The response is through, and the connection waits for whoever still reads the body.
     pub(super) lingers: bool,
     ready: Option<Piece>,
-    end: Option<Result<(), Fault>>,
+    end: Option<Result<(), ReadError>>,
     /// Interim responses are possible: the client speaks HTTP/1.1 and the final head is not written yet.
     interim_open: bool,
     pub(super) interim: Vec<u8>,
@@ -85,7 +85,7 @@ pub(super) struct State {
     pub(super) deadlines: Option<Box<Deadlines>>,
 }
 
-impl Cell {
+impl SharedState {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
@@ -114,7 +114,7 @@ impl State {
     }
 
     /// Notes who is to be woken when a handle wants something.
-    pub(super) fn attend(&mut self, cx: &Context<'_>) {
+    pub(super) fn register_waker(&mut self, cx: &Context<'_>) {
         if !self.connection.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
             self.connection = Some(cx.waker().clone());
         }
@@ -126,7 +126,7 @@ impl State {
         self.wake_reader();
     }
 
-    pub(super) fn finish(&mut self, end: Result<(), Fault>) {
+    pub(super) fn finish(&mut self, end: Result<(), ReadError>) {
         self.wanted = false;
         if self.end.is_none() {
             self.end = Some(end);
@@ -142,7 +142,7 @@ impl State {
         }
     }
 
-    fn let_go(&mut self) {
+    fn release(&mut self) {
         self.is_read = false;
         self.reader = None;
         if self.lingers {
@@ -161,7 +161,7 @@ impl State {
 
 /// The body of a request whose end had not come with its head.
 pub struct Incoming {
-    cell: Arc<Cell>,
+    cell: Arc<SharedState>,
     request: u64,
     /// What is still to come, by `Content-Length`.
     left: Option<u64>,
@@ -169,7 +169,7 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    pub(super) fn new(cell: Arc<Cell>, request: u64, length: Option<u64>) -> Self {
+    pub(super) fn new(cell: Arc<SharedState>, request: u64, length: Option<u64>) -> Self {
         cell.lock().is_read = true;
         Self { cell, request, left: length, ended: false }
     }
@@ -188,7 +188,7 @@ impl Source for Incoming {
         let mut state = cell.lock();
         if state.request != self.request {
             self.ended = true;
-            return Poll::Ready(Some(Err(Fault::Over.into())));
+            return Poll::Ready(Some(Err(ReadError::Closed.into())));
         }
         if let Some(piece) = state.ready.take() {
             if let Some(left) = &mut self.left {
@@ -197,14 +197,14 @@ impl Source for Incoming {
             }
             self.ended |= piece.trailers().is_some();
             if self.ended {
-                state.let_go();
+                state.release();
             }
             return Poll::Ready(Some(Ok(piece)));
         }
         if let Some(end) = state.end {
             self.ended = true;
-            state.let_go();
-            return Poll::Ready(end.err().map(|fault| Err(fault.told())));
+            state.release();
+            return Poll::Ready(end.err().map(|fault| Err(fault.to_body_error())));
         }
         state.wanted = true;
         state.splices = splices;
@@ -226,7 +226,7 @@ impl Drop for Incoming {
     fn drop(&mut self) {
         let mut state = self.cell.lock();
         if state.request == self.request {
-            state.let_go();
+            state.release();
         }
     }
 }
@@ -240,12 +240,12 @@ impl fmt::Debug for Incoming {
 /// A request's way to send interim responses.
 #[derive(Clone)]
 pub struct Interim {
-    cell: Arc<Cell>,
+    cell: Arc<SharedState>,
     request: u64,
 }
 
 impl Interim {
-    pub(super) fn new(cell: Arc<Cell>, request: u64) -> Self {
+    pub(super) fn new(cell: Arc<SharedState>, request: u64) -> Self {
         Self { cell, request }
     }
 

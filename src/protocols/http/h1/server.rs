@@ -23,7 +23,7 @@ use self::idle::{Event, Session};
 use super::encode::put_length;
 use super::framing::Decoder;
 use super::head::{self, Limits, Rejection, RequestHead};
-use super::incoming::Owned;
+use super::incoming::StateOwner;
 use super::wire::Wire;
 use crate::batch::Batched;
 use crate::socket::Socket;
@@ -33,20 +33,20 @@ use crate::{Body, Drain, Informational, Response, linger, pinned, reason};
 /// Body of a request that nobody reads is thrown away up to this size, to keep the connection.
 const DISCARD_BYTES_MAX: u64 = 256 * 1024;
 /// In such pieces.
-const DISCARD_READ: usize = 16 * 1024;
+const DISCARD_READ_BYTES: usize = 16 * 1024;
 /// For at most so long.
-const DISCARD_TIME_MAX: Duration = Duration::from_secs(5);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// A body that a server still reads when it has answered is given to it for at most so long.
-const HAND_ON_TIME_MAX: Duration = Duration::from_secs(30);
+const FORWARD_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// So long before a connection that ends tells the client so: some then stop sending.
-const HAND_ON_OPEN: Duration = Duration::from_millis(100);
+const HALF_CLOSE_DELAY: Duration = Duration::from_millis(100);
 /// A client that may still be sending when it gets its last response is listened to until it closes: a reset would take the
 /// response away from it (RFC 9112, 9.6). At most so long without a byte.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// And so long in all; some clients look at the response only when all is sent.
-const LINGER_MAX: Duration = Duration::from_secs(30);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 /// And so long in all once connections are to end.
-const LINGER_MAX_DRAINING: Duration = Duration::from_secs(5);
+const DRAIN_LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a response of this size, the send queue may hold more than one round trip delivers.
 const QUEUED_MIN: u64 = 16 * 1024;
 
@@ -112,7 +112,7 @@ pub enum CloseReason {
 }
 
 /// What comes after a response.
-enum After {
+enum Disposition {
     KeepAlive,
     Close,
     Upgrade(upgrade::Sender),
@@ -169,9 +169,9 @@ async fn serve_until_idle<IO: Socket + Send + 'static>(
     while ended.is_none() && !(connection.wire.read.is_empty() && connection.wire.is_written()) {
         match poll_fn(|cx| connection.poll_head(cx, drain)).await {
             Ok(head) => match connection.exchange(head, service, drain).await? {
-                After::KeepAlive => connection.begin_wait(),
-                After::Close => ended = Some(CloseReason::Closed),
-                After::Upgrade(sender) => {
+                Disposition::KeepAlive => connection.begin_wait(),
+                Disposition::Close => ended = Some(CloseReason::Closed),
+                Disposition::Upgrade(sender) => {
                     let (io, read) = connection.wire.into_parts();
                     sender.give(Upgraded::new(io, read));
                     return Err(CloseReason::Upgraded);
@@ -179,9 +179,9 @@ async fn serve_until_idle<IO: Socket + Send + 'static>(
             },
             Err(NoRequest::Idle) => {}
             Err(NoRequest::Ended(reason)) => ended = Some(reason),
-            Err(NoRequest::Refused(refusal)) => {
-                connection.refuse(refusal, drain).await;
-                return Err(CloseReason::Refused(refusal.status.as_u16()));
+            Err(NoRequest::Refused(rejection)) => {
+                connection.reject(rejection, drain).await;
+                return Err(CloseReason::Refused(rejection.status.as_u16()));
             }
         }
     }
@@ -206,7 +206,7 @@ struct Connection<'s, IO> {
     wire: Wire<IO>,
     session: &'s mut Session,
     /// Shared with the handles of the request in flight.
-    cell: Owned,
+    cell: StateOwner,
     /// How much of an incomplete head was looked at.
     scanned: usize,
     /// Of the body of the request in flight.
@@ -225,7 +225,7 @@ impl<'s, IO> Connection<'s, IO> {
         Self {
             wire: Wire::resume(io),
             session,
-            cell: Owned::default(),
+            cell: StateOwner::default(),
             scanned: 0,
             decoder: Decoder::Done,
             expects_continue: false,
@@ -248,7 +248,7 @@ impl<'s, IO> Connection<'s, IO> {
                 }
             }
             Event::Unsent(unsent) => {
-                self.wire.take_back(unsent);
+                self.wire.requeue(unsent);
                 self.session.timer.set(self.session.write_deadline);
             }
             Event::Ended(ended) => return Ok(Some(ended)),
@@ -300,7 +300,7 @@ impl<IO: Socket> Connection<'_, IO> {
         };
         self.begin_wait();
         if self.session.hurried {
-            self.session.hurry(drain.patience_for_next());
+            self.session.shorten_timeout(drain.next_request_timeout());
         }
         Poll::Ready(flushed.map_err(|_error| CloseReason::ClientGone))
     }
@@ -318,7 +318,7 @@ impl<IO: Socket> Connection<'_, IO> {
                 Ok(Some(head)) => return Poll::Ready(Ok(head)),
                 Ok(None) if self.wire.read.is_empty() => return Poll::Ready(Err(NoRequest::Idle)),
                 Ok(None) => {}
-                Err(refusal) => return Poll::Ready(Err(NoRequest::Refused(refusal))),
+                Err(rejection) => return Poll::Ready(Err(NoRequest::Refused(rejection))),
             }
             let ended = match self.wire.poll_fill_lazy(cx) {
                 Poll::Ready(Ok(1..)) => continue,
@@ -334,8 +334,8 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 
     /// Answers what cannot be understood, and ends the connection.
-    async fn refuse(&mut self, refusal: Rejection, drain: &Drain) {
-        let text = refusal_text(refusal);
+    async fn reject(&mut self, rejection: Rejection, drain: &Drain) {
+        let text = rejection_text(rejection);
         let out = self.wire.flat();
         out.extend_from_slice(b"HTTP/1.1 ");
         out.extend_from_slice(text.as_bytes());
@@ -344,8 +344,8 @@ impl<IO: Socket> Connection<'_, IO> {
         out.extend_from_slice(b"Connection: close\r\n\r\n");
         out.extend_from_slice(text.as_bytes());
         tracing::debug!(
-            status = refusal.status.as_u16(),
-            reason = refusal.reason,
+            status = rejection.status.as_u16(),
+            reason = rejection.reason,
             "request rejected"
         );
         self.close(true, drain).await;
@@ -357,22 +357,22 @@ impl<IO: Socket> Connection<'_, IO> {
         let is_queued = may_be_queued && linger::unacknowledged(self.wire.socket()) > 0;
         let begun = coarse_now();
         let mut shut = false;
-        self.session.timer.set_after(Some(SILENCE_MAX));
+        self.session.timer.set_after(Some(LINGER_IDLE_TIMEOUT));
         poll_fn(|cx| {
             if !shut {
-                match self.poll_shut(cx) {
+                match self.poll_half_close(cx) {
                     Poll::Ready(Ok(())) if unread => shut = true,
                     Poll::Ready(_) => return Poll::Ready(()),
                     Poll::Pending => return self.session.timer.poll(cx),
                 }
             }
-            while let Poll::Ready(read) = self.wire.poll_fill(cx, DISCARD_READ) {
+            while let Poll::Ready(read) = self.wire.poll_fill(cx, DISCARD_READ_BYTES) {
                 self.wire.read.clear();
-                let max = if drain.has_begun() { LINGER_MAX_DRAINING } else { LINGER_MAX };
+                let max = if drain.has_begun() { DRAIN_LINGER_TIMEOUT } else { LINGER_TIMEOUT };
                 if !matches!(read, Ok(1..)) || begun.elapsed() > max {
                     return Poll::Ready(());
                 }
-                self.session.timer.set_after(Some(SILENCE_MAX));
+                self.session.timer.set_after(Some(LINGER_IDLE_TIMEOUT));
             }
             self.wire.park();
             self.session.timer.poll(cx)
@@ -380,24 +380,24 @@ impl<IO: Socket> Connection<'_, IO> {
         .await;
         if is_queued {
             let limit = self.session.settings.write_timeout;
-            let stall_max = || drain.patience_for_delivery(limit);
+            let stall_max = || drain.delivery_timeout(limit);
             // The FIN counts as one byte.
             Box::pin(linger::until_delivered(self.wire.socket(), 1, stall_max)).await;
         }
     }
 
-    fn poll_shut(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_half_close(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
         ready!(self.wire.poll_flush(cx))?;
         self.wire.poll_shutdown(cx)
     }
 }
 
 /// The status line and the body, which Go's server makes the same.
-fn refusal_text(refusal: Rejection) -> String {
-    let status = refusal.status.as_str();
-    let meaning = reason(refusal.status).unwrap_or_default();
-    if refusal.is_told {
-        format!("{status} {meaning}: {}", refusal.reason)
+fn rejection_text(rejection: Rejection) -> String {
+    let status = rejection.status.as_str();
+    let meaning = reason(rejection.status).unwrap_or_default();
+    if rejection.shows_reason {
+        format!("{status} {meaning}: {}", rejection.reason)
     } else {
         format!("{status} {meaning}")
     }

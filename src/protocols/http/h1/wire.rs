@@ -91,15 +91,15 @@ impl<IO> Wire<IO> {
 
     /// True where a deferred message has come back, and has to be flushed. The task is woken for that.
     pub fn has_unsent(&mut self, cx: &Context<'_>) -> bool {
-        self.io.unsent(cx).map(|unsent| self.take_back(unsent)).is_some()
+        self.io.unsent(cx).map(|unsent| self.requeue(unsent)).is_some()
     }
 
     /// Has a deferred message sent now at the latest. True where it has come back, and has to be flushed.
     pub fn settle(&mut self) -> bool {
-        self.io.settle().map(|unsent| self.take_back(unsent)).is_some()
+        self.io.settle().map(|unsent| self.requeue(unsent)).is_some()
     }
 
-    pub(super) fn take_back(&mut self, Unsent { mut bytes, written }: Unsent) {
+    pub(super) fn requeue(&mut self, Unsent { mut bytes, written }: Unsent) {
         self.encoded = bytes.len();
         bytes.append(&mut self.flat);
         (self.flat, self.flat_written, self.written) = (bytes, written, written as u64);
@@ -200,7 +200,7 @@ impl<IO: Socket> Wire<IO> {
     pub fn has_input(&mut self) -> bool {
         let cx = &mut Context::from_waker(Waker::noop());
         !self.read.is_empty()
-            || silent_socket(self.io.get()).is_none() && self.poll_fill_lazy(cx).is_ready()
+            || unreadable_socket(self.io.get()).is_none() && self.poll_fill_lazy(cx).is_ready()
     }
 
     pub(super) fn socket(&mut self) -> &mut IO {
@@ -212,7 +212,7 @@ impl<IO: Socket> Wire<IO> {
     }
 
     /// True where a head waits with what came in the same, full read: more is likely to be there, and can share its packet.
-    pub(super) fn hopes_for_pipe(&self) -> bool {
+    pub(super) fn expects_splice(&self) -> bool {
         self.written == 0
             && (SCRATCH_BYTES / 2..=SCRATCH_BYTES).contains(&self.body.len())
             && self.tail.is_empty()
@@ -326,7 +326,7 @@ pub fn poll_first_bytes(
     cx: &mut Context<'_>,
     read: &mut BytesMut,
 ) -> Poll<io::Result<usize>> {
-    if silent_socket(io).is_some_and(|socket| socket.poll_read_ready(cx).is_pending()) {
+    if unreadable_socket(io).is_some_and(|socket| socket.poll_read_ready(cx).is_pending()) {
         return Poll::Pending;
     }
     let mut scratch = SCRATCH.take().unwrap_or_else(|| BytesMut::with_capacity(SCRATCH_BYTES));
@@ -345,6 +345,6 @@ pub fn poll_first_bytes(
 
 /// The socket, if a read would certainly wait for it. Most reads do, and this is much cheaper than to try one.
 #[inline]
-fn silent_socket(io: &impl Socket) -> Option<&TcpStream> {
+fn unreadable_socket(io: &impl Socket) -> Option<&TcpStream> {
     io.unbuffered_tcp().filter(|socket| socket.try_io(Interest::READABLE, || Ok(())).is_err())
 }

@@ -11,9 +11,9 @@ use crate::socket::Socket;
 use crate::{Drain, linger};
 
 /// What arrives after our last frame is discarded for so long, because a reset could take that frame away from the client.
-const FAREWELL: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// And no more than this: bodies that were in flight.
-const FAREWELL_BYTES: u64 = 4 * 1024 * 1024;
+const LINGER_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Two GOAWAY frames, a PING and the end of TLS. A client that has vanished never acknowledges them, and misses no response.
 const CLOSING_BYTES: usize = 256;
 
@@ -24,10 +24,10 @@ pub(super) async fn gracefully<IO: Socket>(
     drain: &Drain,
     write_timeout: Option<Duration>,
 ) {
-    let stall_max = || drain.patience_for_delivery(write_timeout);
+    let stall_max = || drain.delivery_timeout(write_timeout);
     if let Ok(Ok(())) = timeout(stall_max(), shut_down(&mut io, &mut output)).await {
         linger::until_delivered(&mut io, CLOSING_BYTES, stall_max).await;
-        drop(timeout(FAREWELL, discard(io)).await);
+        drop(timeout(LINGER_TIMEOUT, discard(io)).await);
     }
 }
 
@@ -37,7 +37,7 @@ pub(super) async fn after_error<IO: Socket>(mut io: IO, mut output: Output) {
         shut_down(&mut io, &mut output).await?;
         discard(io).await
     };
-    drop(timeout(FAREWELL, farewell).await);
+    drop(timeout(LINGER_TIMEOUT, farewell).await);
 }
 
 async fn shut_down<IO: Socket>(io: &mut IO, output: &mut Output) -> std::io::Result<()> {
@@ -46,5 +46,5 @@ async fn shut_down<IO: Socket>(io: &mut IO, output: &mut Output) -> std::io::Res
 }
 
 async fn discard<IO: Socket>(io: IO) -> std::io::Result<u64> {
-    tokio::io::copy(&mut io.take(FAREWELL_BYTES), &mut tokio::io::sink()).await
+    tokio::io::copy(&mut io.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await
 }

@@ -19,15 +19,15 @@ use tokio::time::Instant;
 use tracing::error;
 
 use super::Settings;
-use super::flow::Allowance;
+use super::flow::SendWindow;
 use super::frame::{self, Code};
 use super::hpack::{self, Decoder};
-use super::line::{FIRST_WINDOW, Line};
 use super::output::Output;
-use super::stream::{Need, Progress, Stream};
+use super::shared::{DEFAULT_WINDOW, Shared};
+use super::stream::{BlockedOn, Progress, Stream};
 use super::streams::Streams;
 use super::upload;
-use crate::interim::Interims;
+use crate::interim::InterimQueue;
 use crate::{Body, Informational, Response};
 
 /// Its answer shows that the client knows of the end, and that all requests have come that it sent before.
@@ -35,7 +35,7 @@ pub(super) const SHUTDOWN_PING: [u8; 8] = *b"goodbye!";
 /// How long that answer is awaited while no request is in flight. An idle connection in a client's pool is not read, so it never comes.
 const SHUTDOWN_PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Times that requests and client are looked at before other connections get their turn.
-const TURNS_MAX: usize = 32;
+const ITERATIONS_MAX: usize = 32;
 /// Times that requests are polled which others have woken, before all of it is written.
 const PASSES_MAX: usize = 4;
 
@@ -57,18 +57,18 @@ pub(super) struct Connection<IO, S, F> {
     pub(super) input: BytesMut,
     /// The client's settings have come.
     pub(super) has_begun: bool,
-    pub(super) unfinished: Option<Unfinished>,
+    pub(super) unfinished: Option<PartialHeaders>,
     /// Bodies come: more is read at once.
     pub(super) has_bodies: bool,
     pub(super) decoder: Decoder,
-    pub(super) line: Line,
+    pub(super) shared: Shared,
     /// What the client takes of each new response.
-    pub(super) first_allowance: Allowance,
+    pub(super) first_allowance: SendWindow,
     pub(super) service: S,
     pub(super) settings: Arc<Settings>,
     pub(super) streams: Streams<F>,
     pub(super) streams_max: usize,
-    pub(super) interims: Arc<Interims>,
+    pub(super) interims: Arc<InterimQueue>,
     /// The highest stream of the client's.
     pub(super) last: u32,
     /// The stream ids that the client has left out last.
@@ -86,25 +86,25 @@ pub(super) struct Connection<IO, S, F> {
     pub(super) ending: Option<Instant>,
     timer: Timer,
     /// Requests that are being polled.
-    places: Vec<usize>,
+    slots: Vec<usize>,
 }
 
 /// A request that was removed.
-pub(super) struct Ended {
+pub(super) struct ClosedStream {
     pub(super) begun: Instant,
     /// It had no response yet.
     pub(super) was_awaited: bool,
 }
 
 /// A head whose end has not come.
-pub(super) struct Unfinished {
-    pub(super) opening: Opening,
+pub(super) struct PartialHeaders {
+    pub(super) opening: HeadersInfo,
     pub(super) block: Vec<u8>,
 }
 
 /// What a HEADERS frame says beside its fields.
 #[derive(Clone, Copy)]
-pub(super) struct Opening {
+pub(super) struct HeadersInfo {
     pub(super) stream: u32,
     pub(super) ends: bool,
     pub(super) depends_on_itself: bool,
@@ -119,15 +119,15 @@ where
     /// `input`: what has come behind the preface.
     pub(super) fn new(io: IO, input: BytesMut, service: S, settings: Arc<Settings>) -> Self {
         let now = Instant::now();
-        let mut line = Line::new(settings.streams_max, now);
+        let mut shared = Shared::new(settings.streams_max, now);
         let table_bytes = settings.decoder_table_bytes;
-        line.output.put_settings(&[
+        shared.output.put_settings(&[
             (frame::HEADER_TABLE_SIZE, table_bytes),
             (frame::MAX_CONCURRENT_STREAMS, settings.streams_max),
             (frame::INITIAL_WINDOW_SIZE, upload::WINDOW_BYTES),
             (frame::MAX_HEADER_LIST_SIZE, settings.head_bytes_max),
         ]);
-        line.output.put_window(0, line.intake.window() - FIRST_WINDOW);
+        shared.output.put_window(0, shared.receive_window.window() - DEFAULT_WINDOW);
         Self {
             io,
             input,
@@ -135,8 +135,8 @@ where
             unfinished: None,
             has_bodies: false,
             decoder: Decoder::new(usize::try_from(table_bytes).unwrap_or(hpack::TABLE_BYTES)),
-            line,
-            first_allowance: Allowance(FIRST_WINDOW.into()),
+            shared,
+            first_allowance: SendWindow(DEFAULT_WINDOW.into()),
             service,
             streams: Streams::new(),
             streams_max: usize::try_from(settings.streams_max).unwrap_or(usize::MAX),
@@ -151,31 +151,31 @@ where
             idle_since: now,
             ending: None,
             timer: Timer::default(),
-            places: Vec::new(),
+            slots: Vec::new(),
         }
     }
 
     /// Ready once the client was told of the end and has no request in flight.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        self.streams.attend();
-        for _ in 0..TURNS_MAX {
+        self.streams.begin_poll();
+        for _ in 0..ITERATIONS_MAX {
             let has_more = self.receive(cx)?;
             self.poll_streams();
             if self.has_bodies {
                 self.resize_upload_windows();
             }
             while self.poll_timer(cx).is_ready() {
-                self.look_at_the_clock();
+                self.on_timeout();
             }
             if self.last_taken.is_some() && self.streams.is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            _ = self.line.output.poll_flush(&mut self.io, cx)?;
-            if self.streams.has_queued(&self.line) {
+            _ = self.shared.output.poll_flush(&mut self.io, cx)?;
+            if self.streams.has_queued(&self.shared) {
                 continue;
             }
-            let reads_on = has_more && self.line.output.is_heard();
-            if !reads_on && self.streams.sleep(cx) {
+            let reads_on = has_more && self.shared.output.allows_reading();
+            if !reads_on && self.streams.try_sleep(cx) {
                 self.park();
                 return Poll::Pending;
             }
@@ -189,7 +189,7 @@ where
         if self.streams.is_empty() {
             self.has_bodies = false;
             self.streams.park();
-            self.line.output.park();
+            self.shared.output.park();
             self.decoder.park();
             if self.input.is_empty() {
                 self.input = BytesMut::new();
@@ -203,22 +203,22 @@ where
         // be polled in vain again and again.
         let polls = pin!(tokio::task::unconstrained(poll_fn(|_| {
             for _ in 0..PASSES_MAX {
-                let mut places = std::mem::take(&mut self.places);
-                self.streams.take_ready(&mut places);
-                let are_none = places.is_empty();
-                let mut upcoming = places.iter();
-                while let Some(&place) = upcoming.next() {
+                let mut slots = std::mem::take(&mut self.slots);
+                self.streams.take_ready(&mut slots);
+                let are_none = slots.is_empty();
+                let mut upcoming = slots.iter();
+                while let Some(&slot) = upcoming.next() {
                     self.streams.prefetch(upcoming.as_slice());
-                    self.poll_stream(place, false);
+                    self.poll_stream(slot, false);
                 }
-                places.clear();
-                self.places = places;
+                slots.clear();
+                self.slots = slots;
                 if are_none {
                     break;
                 }
             }
-            while let Some((place, need)) = self.streams.next_queued(&self.line) {
-                self.poll_stream(place, need == Need::Turn);
+            while let Some((slot, need)) = self.streams.next_queued(&self.shared) {
+                self.poll_stream(slot, need == BlockedOn::Turn);
             }
             Poll::Ready(())
         })));
@@ -226,37 +226,37 @@ where
         debug_assert!(polled.is_ready(), "it does not wait");
     }
 
-    fn poll_stream(&mut self, place: usize, has_turn: bool) {
-        self.line.quota = match (self.streams.is_contended(), has_turn) {
+    fn poll_stream(&mut self, slot: usize, has_turn: bool) {
+        self.shared.quota = match (self.streams.is_contended(), has_turn) {
             (false, _) => usize::MAX,
             (true, true) => frame::PAYLOAD_MAX,
             (true, false) => 0,
         };
-        let Some((stream, waker)) = self.streams.at(place) else { return };
-        let (id, line) = (stream.id, &mut self.line);
+        let Some((stream, waker)) = self.streams.at(slot) else { return };
+        let (id, shared) = (stream.id, &mut self.shared);
         let mut cx = Context::from_waker(waker);
         // A request that panics ends alone.
-        let polled = catch_unwind(AssertUnwindSafe(|| stream.poll(&mut cx, line)));
+        let polled = catch_unwind(AssertUnwindSafe(|| stream.poll(&mut cx, shared)));
         match polled {
-            Ok(Progress::Waits) => return,
-            Ok(Progress::Queued(need)) => return self.streams.enqueue(place, need),
-            Ok(Progress::Answered) => {
+            Ok(Progress::Pending) => return,
+            Ok(Progress::Queued(need)) => return self.streams.enqueue(slot, need),
+            Ok(Progress::Completed) => {
                 self.remove(id);
             }
-            Ok(Progress::Broken(code)) => self.reset(id, code),
+            Ok(Progress::Failed(code)) => self.reset(id, code),
             Err(_panic) => {
                 error!("a request handler panicked");
                 self.reset(id, Code::INTERNAL_ERROR);
             }
         }
-        self.line.guard.answered();
+        self.shared.guard.responded();
     }
 
     /// Ends a request; `None` if there is no such request.
-    pub(super) fn remove(&mut self, id: u32) -> Option<Ended> {
+    pub(super) fn remove(&mut self, id: u32) -> Option<ClosedStream> {
         let mut stream = self.streams.remove(id)?;
-        stream.upload.close(&mut self.line);
-        let ended = Ended { begun: stream.begun, was_awaited: stream.is_awaited() };
+        stream.upload.close(&mut self.shared);
+        let ended = ClosedStream { begun: stream.begun, was_awaited: stream.awaits_response() };
         drop(stream);
         if self.streams.is_empty() {
             self.interims.clear();
@@ -267,20 +267,20 @@ where
 
     /// Shrinks the windows of all uploads while much of them is unread, so that stalled ones cannot use up the connection's.
     fn resize_upload_windows(&mut self) {
-        if let Some(window) = self.line.new_upload_window() {
-            self.line.output.put_settings(&[(frame::INITIAL_WINDOW_SIZE, window)]);
+        if let Some(window) = self.shared.new_upload_window() {
+            self.shared.output.put_settings(&[(frame::INITIAL_WINDOW_SIZE, window)]);
             for Stream { id, upload, .. } in self.streams.iter_mut() {
-                upload.announce_room(*id, 0, &mut self.line);
+                upload.update_window(*id, 0, &mut self.shared);
             }
         }
     }
 
-    /// Ends, but where the client has not asked anything yet: it has come for something, and `patience` is left to it.
-    pub(super) fn drain(&mut self, patience: Duration) {
+    /// Ends, but where the client has not asked anything yet: it has come for something, and `grace` is left to it.
+    pub(super) fn drain(&mut self, grace: Duration) {
         if self.begun > 0 {
             return self.end();
         }
-        let latest = Instant::now() + patience;
+        let latest = Instant::now() + grace;
         self.until = Some(self.until.map_or(latest, |until| until.min(latest)));
     }
 
@@ -288,16 +288,16 @@ where
     pub(super) fn end(&mut self) {
         if self.ending.is_none() {
             self.ending = Some(Instant::now());
-            self.line.output.put_goaway(u32::MAX >> 1, Code::NO_ERROR);
-            self.line.output.put_ping(SHUTDOWN_PING);
+            self.shared.output.put_goaway(u32::MAX >> 1, Code::NO_ERROR);
+            self.shared.output.put_ping(SHUTDOWN_PING);
         }
     }
 
     /// The client knows of the end: what has come by now was the last.
-    pub(super) fn close_door(&mut self) {
+    pub(super) fn send_final_goaway(&mut self) {
         if self.ending.is_some() && self.last_taken.is_none() {
             self.last_taken = Some(self.last);
-            self.line.output.put_goaway(self.last, Code::NO_ERROR);
+            self.shared.output.put_goaway(self.last, Code::NO_ERROR);
         }
     }
 
@@ -321,9 +321,9 @@ where
     }
 
     /// Takes the step whose [`Self::deadline`] has passed.
-    fn look_at_the_clock(&mut self) {
+    fn on_timeout(&mut self) {
         if self.ending.is_some() {
-            self.close_door();
+            self.send_final_goaway();
         } else {
             self.end();
         }
@@ -331,6 +331,6 @@ where
 
     /// Drops the requests, and gives the socket with what is still to be written to it.
     pub(super) fn into_output(self) -> (IO, Output) {
-        (self.io, self.line.output)
+        (self.io, self.shared.output)
     }
 }

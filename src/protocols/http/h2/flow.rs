@@ -4,38 +4,38 @@ use super::frame::WINDOW_MAX;
 
 /// What we may still send. A setting of the client's can make it negative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Allowance(pub(super) i64);
+pub(super) struct SendWindow(pub(super) i64);
 
 /// It would hold more than a window can.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Overflow;
 
-impl Allowance {
+impl SendWindow {
     pub(super) fn change(&mut self, by: i64) -> Result<(), Overflow> {
         self.0 = self.0.saturating_add(by);
         if self.0 > WINDOW_MAX { Err(Overflow) } else { Ok(()) }
     }
 
     /// Bytes that can be sent now.
-    pub(super) fn room(self) -> usize {
+    pub(super) fn available(self) -> usize {
         usize::try_from(self.0).unwrap_or(0)
     }
 
-    pub(super) fn spend(&mut self, bytes: usize) {
+    pub(super) fn consume(&mut self, bytes: usize) {
         self.0 -= i64::try_from(bytes).unwrap_or(WINDOW_MAX);
     }
 }
 
 /// What the client may still send. It is told of room in large steps, not for each frame.
 #[derive(Debug)]
-pub(super) struct Intake {
+pub(super) struct ReceiveWindow {
     window: u32,
     left: u32,
     /// Used up on our side; the client does not know it yet.
     owed: u32,
 }
 
-impl Intake {
+impl ReceiveWindow {
     pub(super) const fn new(window: u32) -> Self {
         Self { window, left: window, owed: 0 }
     }
@@ -57,7 +57,7 @@ impl Intake {
     }
 
     /// Notes what was used up. Gives what the client is to be told, once that is at least `step`.
-    pub(super) fn give_back(&mut self, bytes: usize, step: u32) -> Option<u32> {
+    pub(super) fn release_capacity(&mut self, bytes: usize, step: u32) -> Option<u32> {
         self.owed = self.owed.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
         if self.owed < step {
             return None;
@@ -73,23 +73,23 @@ mod tests {
 
     #[test]
     fn the_client_is_told_of_room_in_steps_and_held_to_it() {
-        let mut intake = Intake::new(100);
-        assert_eq!(intake.take(100), Ok(()));
-        assert_eq!(intake.take(1), Err(Overflow));
-        assert_eq!(intake.give_back(24, 25), None);
-        assert_eq!(intake.take(1), Err(Overflow), "it does not know yet");
-        assert_eq!(intake.give_back(6, 25), Some(30));
-        assert_eq!(intake.take(30), Ok(()));
-        assert_eq!(intake.take(1), Err(Overflow));
+        let mut receive_window = ReceiveWindow::new(100);
+        assert_eq!(receive_window.take(100), Ok(()));
+        assert_eq!(receive_window.take(1), Err(Overflow));
+        assert_eq!(receive_window.release_capacity(24, 25), None);
+        assert_eq!(receive_window.take(1), Err(Overflow), "it does not know yet");
+        assert_eq!(receive_window.release_capacity(6, 25), Some(30));
+        assert_eq!(receive_window.take(30), Ok(()));
+        assert_eq!(receive_window.take(1), Err(Overflow));
     }
 
     #[test]
     fn a_window_may_shrink_below_nothing_and_not_overflow() {
-        let mut allowance = Allowance(10);
-        allowance.spend(10);
-        assert_eq!(allowance.change(-5), Ok(()));
-        assert_eq!(allowance.room(), 0);
-        assert_eq!(allowance.change(WINDOW_MAX), Ok(()));
-        assert_eq!(allowance.change(6), Err(Overflow));
+        let mut send_window = SendWindow(10);
+        send_window.consume(10);
+        assert_eq!(send_window.change(-5), Ok(()));
+        assert_eq!(send_window.available(), 0);
+        assert_eq!(send_window.change(WINDOW_MAX), Ok(()));
+        assert_eq!(send_window.change(6), Err(Overflow));
     }
 }

@@ -58,7 +58,7 @@ impl fmt::Debug for Code {
 
 /// What a client has done wrong, and what ends because of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum ProtocolError {
     Connection(Code, &'static str),
     Stream(Code, &'static str),
 }
@@ -83,7 +83,7 @@ impl Head {
         Some(Self { length, kind, flags, stream })
     }
 
-    pub(super) fn written(self) -> [u8; HEAD_BYTES] {
+    pub(super) fn to_bytes(self) -> [u8; HEAD_BYTES] {
         let [.., high, middle, low] = self.length.to_be_bytes();
         let [a, b, c, d] = self.stream.to_be_bytes();
         [high, middle, low, self.kind, self.flags, a, b, c, d]
@@ -94,9 +94,9 @@ impl Head {
     }
 
     /// Where the content of a payload is, between padding and priority (RFC 9113, 6.1 and 6.2).
-    pub(super) fn content(self, payload: &[u8]) -> Result<Range<usize>, Fault> {
-        const TOO_SHORT: Fault =
-            Fault::Connection(Code::PROTOCOL_ERROR, "a frame is shorter than its padding");
+    pub(super) fn content(self, payload: &[u8]) -> Result<Range<usize>, ProtocolError> {
+        const TOO_SHORT: ProtocolError =
+            ProtocolError::Connection(Code::PROTOCOL_ERROR, "a frame is shorter than its padding");
         let (mut start, mut padding) = (0, 0);
         if self.has(PADDED) {
             padding = usize::from(*payload.first().ok_or(TOO_SHORT)?);
@@ -111,7 +111,7 @@ impl Head {
 }
 
 /// Four bytes at `at`; zero where they are not there.
-pub(super) fn number(payload: &[u8], at: usize) -> u32 {
+pub(super) fn read_u32(payload: &[u8], at: usize) -> u32 {
     let bytes = payload.get(at..).and_then(<[u8]>::first_chunk::<4>);
     bytes.map_or(0, |bytes| u32::from_be_bytes(*bytes))
 }
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn heads_are_read_as_they_are_written() {
         let head = Head { length: 0x01_02_03, kind: HEADERS, flags: 5, stream: 0x7fff_fffe };
-        let bytes = head.written();
+        let bytes = head.to_bytes();
         assert_eq!(bytes, [1, 2, 3, 1, 5, 0x7f, 0xff, 0xff, 0xfe]);
         assert_eq!(Head::read(&bytes), Some(head));
         assert_eq!(Head::read(&bytes[..8]), None);

@@ -113,10 +113,10 @@ fn check(mut rest: &[u8]) {
 #[cfg(test)]
 pub fn frames(frames: &[(u8, u8, u32, Vec<u8>)]) -> Vec<u8> {
     let mut bytes =
-        Head { length: 0, kind: frame::SETTINGS, flags: 0, stream: 0 }.written().to_vec();
+        Head { length: 0, kind: frame::SETTINGS, flags: 0, stream: 0 }.to_bytes().to_vec();
     for (kind, flags, stream, payload) in frames {
         let (length, kind, flags, stream) = (payload.len(), *kind, *flags, *stream);
-        bytes.extend(Head { length, kind, flags, stream }.written());
+        bytes.extend(Head { length, kind, flags, stream }.to_bytes());
         bytes.extend(payload);
     }
     bytes

@@ -24,14 +24,14 @@ const BYTES_PER_UPDATE: usize = 64;
 pub(super) struct Flood;
 
 /// What a client has cost.
-pub(super) struct Guard {
+pub(super) struct FloodGuard {
     idle_frames: u32,
     since: Instant,
     updates_due: u32,
     cancels: CancelLimit,
 }
 
-impl Guard {
+impl FloodGuard {
     pub(super) fn new(streams_max: u32, now: Instant) -> Self {
         let cancels = CancelLimit::for_client(streams_max, now);
         Self { idle_frames: 0, since: now, updates_due: 0, cancels }
@@ -83,7 +83,7 @@ impl Guard {
         if self.cancels.allows_request(begun, coarse_now()) { Ok(()) } else { Err(Flood) }
     }
 
-    pub(super) fn answered(&mut self) {
+    pub(super) fn responded(&mut self) {
         self.cancels.refund();
     }
 }
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn floods_are_told_from_long_lives() {
         let start = Instant::now();
-        let mut guard = Guard::new(250, start);
+        let mut guard = FloodGuard::new(250, start);
         // A hundred a second, for an hour.
         for second in 0..3600 {
             let now = start + Duration::from_secs(second);
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_late_reader_may_acknowledge_each_small_frame_but_not_dribble() {
-        let mut guard = Guard::new(250, Instant::now());
+        let mut guard = FloodGuard::new(250, Instant::now());
         for _ in 0..100_000 {
             guard.sent_data(25, true);
         }

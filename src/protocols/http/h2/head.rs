@@ -7,14 +7,14 @@ use crate::fields::{HTTP1_RESPONSE_FIELDS, is_http1_response_field};
 
 /// What the head of a response has already.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Known {
+pub(super) struct PresentHeaders {
     pub(super) is_dated: bool,
     pub(super) is_measured: bool,
 }
 
 /// Removes what is only for HTTP/1 (RFC 9113, 8.2.2; RFC 9114, 4.2), and tells what is there.
-pub(super) fn survey(headers: &mut HeaderMap) -> Known {
-    let (mut known, mut has_foreign) = (Known::default(), false);
+pub(super) fn sanitize(headers: &mut HeaderMap) -> PresentHeaders {
+    let (mut known, mut has_foreign) = (PresentHeaders::default(), false);
     for name in headers.keys() {
         match name.as_str() {
             "date" => known.is_dated = true,
@@ -24,26 +24,26 @@ pub(super) fn survey(headers: &mut HeaderMap) -> Known {
         }
     }
     if has_foreign {
-        remove_foreign(headers);
+        remove_connection_specific(headers);
     }
     known
 }
 
 /// Removes what is only for HTTP/1, and adds `Date` and, where `length` is known, `Content-Length`, unless they are there.
 pub(crate) fn complete(headers: &mut HeaderMap, length: Option<u64>) {
-    let known = survey(headers);
+    let known = sanitize(headers);
     if let Some(length) = length.filter(|_| !known.is_measured) {
         headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
     }
     if !known.is_dated
-        && let Some(date) = date::today()
+        && let Some(date) = date::current()
     {
         headers.insert(DATE, date);
     }
 }
 
 /// Removes what is only for HTTP/1.
-pub(crate) fn remove_foreign(headers: &mut HeaderMap) {
+pub(crate) fn remove_connection_specific(headers: &mut HeaderMap) {
     let listed: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()

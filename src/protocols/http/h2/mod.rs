@@ -22,11 +22,11 @@ pub mod fuzzing;
 mod guard;
 mod head;
 mod hpack;
-mod line;
 mod output;
 mod ready;
 mod receive;
 mod request;
+mod shared;
 mod stream;
 mod streams;
 mod upload;
@@ -48,7 +48,7 @@ use tracing::debug;
 
 use self::connection::{Connection, Error};
 
-pub(super) use self::head::{complete, remove_foreign};
+pub(super) use self::head::{complete, remove_connection_specific};
 
 use pontoon_base::timer::Timer;
 
@@ -104,11 +104,11 @@ where
     }
     let write_timeout = settings.write_timeout;
     let mut connection = Connection::new(io, input, service, settings);
-    let mut is_told = false;
+    let mut is_draining = false;
     let ended = poll_fn(|cx| {
-        if !is_told && drained.as_mut().poll(cx).is_ready() {
-            is_told = true;
-            connection.drain(drain.patience_for_next());
+        if !is_draining && drained.as_mut().poll(cx).is_ready() {
+            is_draining = true;
+            connection.drain(drain.next_request_timeout());
         }
         connection.poll(cx)
     });
@@ -121,7 +121,7 @@ where
         Err(error) => {
             debug!(%error, "HTTP/2 connection failed");
             if let Error::Client(code, _) = error {
-                connection.line.output.put_goaway(connection.last, code);
+                connection.shared.output.put_goaway(connection.last, code);
                 let (io, output) = connection.into_output();
                 Box::pin(close::after_error(io, output)).await;
             }

@@ -14,20 +14,20 @@ use super::frame::{self, Code, HEAD_BYTES, Head};
 /// Bodies up to this size are copied behind the head of their frame: cheaper than a slice of their own.
 const COPIED_MAX: usize = 1024;
 /// No more is taken from responses while so much waits.
-const FULL: usize = 64 * 1024;
+const HIGH_WATER_MARK: usize = 64 * 1024;
 /// The client is not read while so much waits, because its frames ask for more: acknowledgements, resets, window updates.
-const READ_MAX: usize = 2 * FULL;
+const READ_MAX: usize = 2 * HIGH_WATER_MARK;
 /// A buffer that has grown over this is freed once it is empty.
 const KEPT_MAX: usize = READ_MAX;
 const SLICES_MAX: usize = 32;
 
 thread_local! {
     /// Passes from one connection to the next, so that it stays in the cache and does not grow again each time.
-    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
 /// A large piece of a body.
-struct Piece {
+struct Chunk {
     /// How much of `flat` comes before it.
     behind: usize,
     data: Bytes,
@@ -39,7 +39,7 @@ pub(super) struct Output {
     /// Heads of frames, and small payloads.
     flat: Vec<u8>,
     flat_written: usize,
-    pieces: VecDeque<Piece>,
+    pieces: VecDeque<Chunk>,
     /// Bytes of all of that which are not written yet.
     waiting: usize,
     unflushed: bool,
@@ -47,12 +47,12 @@ pub(super) struct Output {
 
 impl Output {
     /// True where a response may go on.
-    pub(super) fn has_room(&self) -> bool {
-        self.waiting < FULL
+    pub(super) fn has_capacity(&self) -> bool {
+        self.waiting < HIGH_WATER_MARK
     }
 
     /// True where the client takes the answers that it asks for.
-    pub(super) fn is_heard(&self) -> bool {
+    pub(super) fn allows_reading(&self) -> bool {
         self.waiting < READ_MAX
     }
 
@@ -69,7 +69,7 @@ impl Output {
 
     fn buffer(&mut self) -> &mut Vec<u8> {
         if self.flat.capacity() == 0 {
-            self.flat = SPARE.take();
+            self.flat = SPARE_BUFFER.take();
         }
         &mut self.flat
     }
@@ -80,7 +80,7 @@ impl Output {
     }
 
     fn put_frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        self.put(&Head { length: payload.len(), kind, flags, stream }.written());
+        self.put(&Head { length: payload.len(), kind, flags, stream }.to_bytes());
         self.put(payload);
     }
 
@@ -90,9 +90,9 @@ impl Output {
         if data.len() <= COPIED_MAX {
             return self.put_frame(frame::DATA, flags, stream, &data);
         }
-        self.put(&Head { length: data.len(), kind: frame::DATA, flags, stream }.written());
+        self.put(&Head { length: data.len(), kind: frame::DATA, flags, stream }.to_bytes());
         self.waiting += data.len();
-        self.pieces.push_back(Piece { behind: self.flat.len(), data });
+        self.pieces.push_back(Chunk { behind: self.flat.len(), data });
     }
 
     /// A head, or trailers: `fill` writes the fields. Where they are longer than a frame, others follow.
@@ -104,7 +104,7 @@ impl Output {
         let ends = if ends { frame::END_STREAM } else { 0 };
         if length <= frame::PAYLOAD_MAX {
             let flags = ends | frame::END_HEADERS;
-            let head = Head { length, kind: frame::HEADERS, flags, stream }.written();
+            let head = Head { length, kind: frame::HEADERS, flags, stream }.to_bytes();
             if let Some(place) = self.flat.get_mut(start..start + HEAD_BYTES) {
                 place.copy_from_slice(&head);
             }
@@ -174,9 +174,9 @@ impl Output {
             self.flat.clear();
             let flat = std::mem::take(&mut self.flat);
             if flat.capacity() <= KEPT_MAX {
-                SPARE.set(flat);
+                SPARE_BUFFER.set(flat);
             }
-        } else if self.flat_written >= FULL {
+        } else if self.flat_written >= HIGH_WATER_MARK {
             // For a slow client, something is always waiting.
             let written = std::mem::take(&mut self.flat_written);
             self.flat.drain(..written);
@@ -292,7 +292,7 @@ mod tests {
                 let data = vec![number; size];
                 let stream = number.into();
                 let head = Head { length: size, kind: frame::DATA, flags: 0, stream };
-                wanted.extend(head.written());
+                wanted.extend(head.to_bytes());
                 wanted.extend(&data);
                 output.put_data(stream, data.into(), false);
             }
@@ -310,16 +310,16 @@ mod tests {
         let mut cx = Context::from_waker(std::task::Waker::noop());
         let mut wanted = Vec::new();
         for size in [100, 100, 1000, 2000].into_iter().cycle().take(4000) {
-            wanted.extend(Head { length: size, kind: frame::DATA, flags: 0, stream: 1 }.written());
+            wanted.extend(Head { length: size, kind: frame::DATA, flags: 0, stream: 1 }.to_bytes());
             wanted.extend(vec![7; size]);
             output.put_data(1, vec![7; size].into(), false);
-            if !output.has_room() {
+            if !output.has_capacity() {
                 let Poll::Ready(Ok(count)) = output.poll_write(&mut slow, &mut cx) else {
                     panic!()
                 };
                 output.advance(count);
             }
-            assert!(output.flat.len() < 3 * FULL);
+            assert!(output.flat.len() < 3 * HIGH_WATER_MARK);
         }
         assert!(output.poll_flush(&mut slow, &mut cx).is_ready());
         assert!(slow.0 == wanted);

@@ -9,64 +9,64 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// Places that were woken.
 #[derive(Default)]
-pub(super) struct Ready(Mutex<State>);
+pub(super) struct ReadyQueue(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    places: Vec<usize>,
+    slots: Vec<usize>,
     /// `None` while the connection is being polled: it looks here again before it goes to sleep.
     connection: Option<Waker>,
 }
 
-impl Ready {
+impl ReadyQueue {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
 
     /// The connection is being polled.
-    pub(super) fn attend(&self) {
+    pub(super) fn begin_poll(&self) {
         self.lock().connection = None;
     }
 
     /// Gives all places that were woken, in exchange for an empty list.
-    pub(super) fn take(&self, places: &mut Vec<usize>) {
-        debug_assert!(places.is_empty(), "they were looked at");
-        std::mem::swap(&mut self.lock().places, places);
+    pub(super) fn take(&self, slots: &mut Vec<usize>) {
+        debug_assert!(slots.is_empty(), "they were looked at");
+        std::mem::swap(&mut self.lock().slots, slots);
     }
 
     /// False where there is something to do already. Otherwise the connection is woken with the next place.
-    pub(super) fn sleep(&self, cx: &Context<'_>) -> bool {
+    pub(super) fn try_sleep(&self, cx: &Context<'_>) -> bool {
         let mut state = self.lock();
-        if state.places.is_empty() {
+        if state.slots.is_empty() {
             state.connection = Some(cx.waker().clone());
         }
-        state.places.is_empty()
+        state.slots.is_empty()
     }
 }
 
 /// Wakes one place.
-pub(super) struct Bell {
-    place: usize,
+pub(super) struct StreamWaker {
+    slot: usize,
     has_rung: AtomicBool,
-    ready: Arc<Ready>,
+    ready: Arc<ReadyQueue>,
 }
 
-impl Bell {
-    pub(super) fn new(place: usize, ready: Arc<Ready>) -> Arc<Self> {
-        Arc::new(Self { place, has_rung: AtomicBool::new(false), ready })
+impl StreamWaker {
+    pub(super) fn new(slot: usize, ready: Arc<ReadyQueue>) -> Arc<Self> {
+        Arc::new(Self { slot, has_rung: AtomicBool::new(false), ready })
     }
 
     /// It can ring again. Before the place is looked at, so that nothing is missed.
-    pub(super) fn rearm(&self) {
+    pub(super) fn clear_notified(&self) {
         self.has_rung.store(false, Ordering::Release);
     }
 
-    pub(super) fn ring(&self) {
+    pub(super) fn notify(&self) {
         if self.has_rung.swap(true, Ordering::AcqRel) {
             return;
         }
         let mut state = self.ready.lock();
-        state.places.push(self.place);
+        state.slots.push(self.slot);
         let connection = state.connection.take();
         drop(state);
         if let Some(connection) = connection {
@@ -75,13 +75,13 @@ impl Bell {
     }
 }
 
-impl Wake for Bell {
+impl Wake for StreamWaker {
     fn wake(self: Arc<Self>) {
-        self.ring();
+        self.notify();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.ring();
+        self.notify();
     }
 }
 
@@ -102,22 +102,22 @@ mod tests {
         let woken = Arc::new(Count(Mutex::new(0)));
         let waker = Waker::from(woken.clone());
         let cx = Context::from_waker(&waker);
-        let ready = Arc::new(Ready::default());
-        let bells = [0, 1].map(|place| Bell::new(place, ready.clone()));
-        ready.attend();
-        bells[1].ring();
-        bells[1].ring();
-        assert!(!ready.sleep(&cx), "one was woken meanwhile");
-        let mut places = Vec::new();
-        ready.take(&mut places);
-        assert_eq!(places, [1]);
-        bells[1].rearm();
-        assert!(ready.sleep(&cx));
-        bells[1].ring();
-        bells[0].ring();
+        let ready = Arc::new(ReadyQueue::default());
+        let stream_wakers = [0, 1].map(|slot| StreamWaker::new(slot, ready.clone()));
+        ready.begin_poll();
+        stream_wakers[1].notify();
+        stream_wakers[1].notify();
+        assert!(!ready.try_sleep(&cx), "one was woken meanwhile");
+        let mut slots = Vec::new();
+        ready.take(&mut slots);
+        assert_eq!(slots, [1]);
+        stream_wakers[1].clear_notified();
+        assert!(ready.try_sleep(&cx));
+        stream_wakers[1].notify();
+        stream_wakers[0].notify();
         assert_eq!(*woken.0.lock(), 1);
-        places.clear();
-        ready.take(&mut places);
-        assert_eq!(places, [1, 0]);
+        slots.clear();
+        ready.take(&mut slots);
+        assert_eq!(slots, [1, 0]);
     }
 }

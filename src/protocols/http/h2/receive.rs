@@ -12,12 +12,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::io::poll_read_buf;
 use tracing::{debug, error};
 
-use super::connection::{Connection, Ended, Error, Opening, SHUTDOWN_PING, Unfinished};
-use super::flow::Allowance;
-use super::frame::{self, Code, Fault, HEAD_BYTES, Head, WINDOW_MAX};
+use super::connection::{
+    ClosedStream, Connection, Error, HeadersInfo, PartialHeaders, SHUTDOWN_PING,
+};
+use super::flow::SendWindow;
+use super::frame::{self, Code, HEAD_BYTES, Head, ProtocolError, WINDOW_MAX};
 use super::guard::Flood;
 use super::hpack::Malformed;
-use super::request::{Fields, Refusal, Request};
+use super::request::{Fields, Rejection, Request};
 use super::stream::Stream;
 use super::upload::Upload;
 use crate::validation::Name;
@@ -28,20 +30,21 @@ const BODY_READ: usize = 32 * 1024;
 /// Read at once through the stack otherwise, so that a connection that waits holds no buffer.
 const HEAD_READ: usize = 4096;
 /// Bytes after which the requests get their turn.
-const TURN_BYTES: usize = 256 * 1024;
+const READ_BUDGET_BYTES: usize = 256 * 1024;
 /// A part of a head that is smaller than this brings it no further than an empty one.
-const PART_MIN: usize = 512;
+const FRAGMENT_BYTES_MIN: usize = 512;
 /// Streams that were reset a moment ago: the client may not know it yet.
-const RESETS_KEPT: usize = 256;
+const RECENT_RESETS_MAX: usize = 256;
 
-const fn protocol(reason: &'static str) -> Fault {
-    Fault::Connection(Code::PROTOCOL_ERROR, reason)
+const fn protocol_error(reason: &'static str) -> ProtocolError {
+    ProtocolError::Connection(Code::PROTOCOL_ERROR, reason)
 }
 
-const WRONG_SIZE: Fault = Fault::Connection(Code::FRAME_SIZE_ERROR, "invalid frame size");
-const IDLE: Fault = protocol("frame on an idle stream");
+const WRONG_SIZE: ProtocolError =
+    ProtocolError::Connection(Code::FRAME_SIZE_ERROR, "invalid frame size");
+const IDLE: ProtocolError = protocol_error("frame on an idle stream");
 
-impl From<Flood> for Fault {
+impl From<Flood> for ProtocolError {
     fn from(Flood: Flood) -> Self {
         Self::Connection(Code::ENHANCE_YOUR_CALM, "excessive load from the client")
     }
@@ -58,7 +61,7 @@ where
         self.read_frames()?;
         let mut bytes = 0;
         // Who does not take our answers is not asked for more.
-        while self.line.output.is_heard() && bytes < TURN_BYTES {
+        while self.shared.output.allows_reading() && bytes < READ_BUDGET_BYTES {
             match self.poll_fill(cx)? {
                 Poll::Pending => return Ok(false),
                 Poll::Ready(0) => return Err(Error::Closed),
@@ -87,12 +90,12 @@ where
 
     fn read_frames(&mut self) -> Result<(), Error> {
         let mut input = std::mem::take(&mut self.input);
-        let read = self.read_frames_of(&mut input);
+        let read = self.read_frames_from(&mut input);
         self.input = input;
         read
     }
 
-    fn read_frames_of(&mut self, input: &mut BytesMut) -> Result<(), Error> {
+    fn read_frames_from(&mut self, input: &mut BytesMut) -> Result<(), Error> {
         while let Some(head) = Head::read(input) {
             if head.length > frame::PAYLOAD_MAX {
                 return Err(Error::Client(Code::FRAME_SIZE_ERROR, "frame too large"));
@@ -103,32 +106,36 @@ where
             input.advance(HEAD_BYTES);
             let read = if head.kind == frame::DATA {
                 let payload = input.split_to(head.length).freeze();
-                self.check_place(head).and_then(|()| self.data(head, payload))
+                self.check_sequence(head).and_then(|()| self.data(head, payload))
             } else {
                 let payload = input.get(..head.length).unwrap_or_default();
-                let read = self.check_place(head).and_then(|()| self.frame(head, payload));
+                let read = self.check_sequence(head).and_then(|()| self.frame(head, payload));
                 input.advance(head.length);
                 read
             };
             match read {
                 Ok(()) => {}
-                Err(Fault::Connection(code, reason)) => return Err(Error::Client(code, reason)),
-                Err(Fault::Stream(code, reason)) => self.give_up(head.stream, code, reason)?,
+                Err(ProtocolError::Connection(code, reason)) => {
+                    return Err(Error::Client(code, reason));
+                }
+                Err(ProtocolError::Stream(code, reason)) => {
+                    self.on_stream_error(head.stream, code, reason)?
+                }
             }
         }
         Ok(())
     }
 
     /// The client has done something wrong with one stream: it alone ends.
-    fn give_up(&mut self, id: u32, code: Code, reason: &'static str) -> Result<(), Error> {
+    fn on_stream_error(&mut self, id: u32, code: Code, reason: &'static str) -> Result<(), Error> {
         debug!(stream = id, ?code, reason, "request reset");
         let cost = match self.remove(id) {
-            Some(Ended { begun, was_awaited: true }) => self.line.guard.canceled(begun),
-            _ => self.line.guard.idle_frame(),
+            Some(ClosedStream { begun, was_awaited: true }) => self.shared.guard.canceled(begun),
+            _ => self.shared.guard.idle_frame(),
         };
         self.reset(id, code);
-        cost.map_err(|flood| match Fault::from(flood) {
-            Fault::Connection(code, reason) | Fault::Stream(code, reason) => {
+        cost.map_err(|flood| match ProtocolError::from(flood) {
+            ProtocolError::Connection(code, reason) | ProtocolError::Stream(code, reason) => {
                 Error::Client(code, reason)
             }
         })
@@ -136,30 +143,30 @@ where
 
     /// Tells the client that a stream is over.
     pub(super) fn reset(&mut self, id: u32, code: Code) {
-        self.line.output.put_reset(id, code);
+        self.shared.output.put_reset(id, code);
         self.remove(id);
-        if self.resets.len() >= RESETS_KEPT {
+        if self.resets.len() >= RECENT_RESETS_MAX {
             self.resets.pop_front();
         }
         self.resets.push_back(id);
     }
 
     /// Whether the frame may come now.
-    fn check_place(&mut self, head: Head) -> Result<(), Fault> {
+    fn check_sequence(&mut self, head: Head) -> Result<(), ProtocolError> {
         if !std::mem::replace(&mut self.has_begun, true)
             && (head.kind != frame::SETTINGS || head.has(frame::ACK))
         {
-            return Err(protocol("the first frame is not SETTINGS"));
+            return Err(protocol_error("the first frame is not SETTINGS"));
         }
         let awaits = self.unfinished.as_ref().map(|unfinished| unfinished.opening.stream);
         match (awaits, head.kind) {
             (Some(stream), frame::CONTINUATION) if stream == head.stream => Ok(()),
             (None, kind) if kind != frame::CONTINUATION => Ok(()),
-            _ => Err(protocol("expected a CONTINUATION frame")),
+            _ => Err(protocol_error("expected a CONTINUATION frame")),
         }
     }
 
-    fn frame(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
+    fn frame(&mut self, head: Head, payload: &[u8]) -> Result<(), ProtocolError> {
         let (is_for_stream, size) = match head.kind {
             frame::HEADERS => return self.headers(head, payload),
             frame::CONTINUATION => return self.continuation(head, payload),
@@ -169,11 +176,11 @@ where
             frame::GOAWAY => (Some(false), None),
             frame::RST_STREAM => (Some(true), Some(4)),
             frame::WINDOW_UPDATE => (None, Some(4)),
-            frame::PUSH_PROMISE => return Err(protocol("PUSH_PROMISE from a client")),
-            _ => return self.line.guard.idle_frame().map_err(Into::into),
+            frame::PUSH_PROMISE => return Err(protocol_error("PUSH_PROMISE from a client")),
+            _ => return self.shared.guard.idle_frame().map_err(Into::into),
         };
         if is_for_stream.is_some_and(|wanted| wanted != (head.stream != 0)) {
-            return Err(protocol("frame on an invalid stream"));
+            return Err(protocol_error("frame on an invalid stream"));
         }
         if size.is_some_and(|size| payload.len() != size) {
             return Err(WRONG_SIZE);
@@ -186,12 +193,12 @@ where
             frame::PING => self.ping(head, payload),
             frame::GOAWAY if payload.len() < 8 => Err(WRONG_SIZE),
             frame::GOAWAY => {
-                debug!(code = frame::number(payload, 4), "the client is closing the connection");
+                debug!(code = frame::read_u32(payload, 4), "the client is closing the connection");
                 self.end();
                 Ok(())
             }
-            frame::RST_STREAM => self.taken_back(head.stream),
-            _ => self.window(head.stream, frame::number(payload, 0) & 0x7fff_ffff),
+            frame::RST_STREAM => self.on_reset(head.stream),
+            _ => self.window(head.stream, frame::read_u32(payload, 0) & 0x7fff_ffff),
         }
     }
 
@@ -200,9 +207,9 @@ where
         id > self.last || id.is_multiple_of(2)
     }
 
-    fn data(&mut self, head: Head, mut payload: Bytes) -> Result<(), Fault> {
+    fn data(&mut self, head: Head, mut payload: Bytes) -> Result<(), ProtocolError> {
         if head.stream == 0 {
-            return Err(protocol("DATA on stream 0"));
+            return Err(protocol_error("DATA on stream 0"));
         }
         if self.is_idle(head.stream) {
             return Err(IDLE);
@@ -210,65 +217,72 @@ where
         let content = head.content(&payload)?;
         let ends = head.has(frame::END_STREAM);
         if content.is_empty() && !ends {
-            self.line.guard.idle_frame()?;
+            self.shared.guard.idle_frame()?;
         } else {
-            self.line.guard.useful_frame(1);
+            self.shared.guard.useful_frame(1);
         }
-        let too_much = Fault::Connection(Code::FLOW_CONTROL_ERROR, "flow control window exceeded");
-        self.line.intake.take(head.length).map_err(|_overflow| too_much)?;
+        let too_much =
+            ProtocolError::Connection(Code::FLOW_CONTROL_ERROR, "flow control window exceeded");
+        self.shared.receive_window.take(head.length).map_err(|_overflow| too_much)?;
         self.has_bodies = true;
         let Some(stream) = self.streams.get(head.stream).filter(|stream| stream.upload.is_open)
         else {
-            self.line.give_back(head.length);
+            self.shared.release_capacity(head.length);
             if self.resets.contains(&head.stream) {
                 return Ok(());
             }
-            return Err(Fault::Stream(Code::STREAM_CLOSED, "DATA after the end of the stream"));
+            return Err(ProtocolError::Stream(
+                Code::STREAM_CLOSED,
+                "DATA after the end of the stream",
+            ));
         };
         payload.truncate(content.end);
         payload.advance(content.start);
-        stream.upload.receive(head.stream, payload, head.length, &mut self.line)?;
+        stream.upload.receive(head.stream, payload, head.length, &mut self.shared)?;
         if ends {
             stream.upload.end(None)?;
         }
         if stream.is_sent() {
-            stream.has_sent();
-            if ends || stream.upload.is_endless() {
+            stream.on_upload_progress();
+            if ends || stream.upload.exceeds_discard_limit() {
                 self.streams.wake(head.stream);
             }
         }
         Ok(())
     }
 
-    fn headers(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
+    fn headers(&mut self, head: Head, payload: &[u8]) -> Result<(), ProtocolError> {
         if head.stream.is_multiple_of(2) {
-            return Err(protocol("HEADERS on a server-initiated stream"));
+            return Err(protocol_error("HEADERS on a server-initiated stream"));
         }
         let content = head.content(payload)?;
-        let opening = Opening {
+        let opening = HeadersInfo {
             stream: head.stream,
             ends: head.has(frame::END_STREAM),
             // The priority is the five bytes in front of the content.
             depends_on_itself: head.has(frame::PRIORITIZED)
-                && frame::number(payload, content.start - 5) & 0x7fff_ffff == head.stream,
+                && frame::read_u32(payload, content.start - 5) & 0x7fff_ffff == head.stream,
         };
         let block = payload.get(content).unwrap_or_default();
         if head.has(frame::END_HEADERS) {
             return self.head(opening, block);
         }
-        self.unfinished = Some(Unfinished { opening, block: block.to_vec() });
+        self.unfinished = Some(PartialHeaders { opening, block: block.to_vec() });
         Ok(())
     }
 
-    fn continuation(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
-        if payload.len() < PART_MIN {
-            self.line.guard.idle_frame()?;
+    fn continuation(&mut self, head: Head, payload: &[u8]) -> Result<(), ProtocolError> {
+        if payload.len() < FRAGMENT_BYTES_MIN {
+            self.shared.guard.idle_frame()?;
         }
         let Some(mut unfinished) = self.unfinished.take() else { return Ok(()) };
         // Fields count more than they are long. A head that is too long is read to its end, for the table; not for ever.
         let most = self.settings.head_bytes_max.saturating_mul(2);
         if unfinished.block.len() + payload.len() > usize::try_from(most).unwrap_or(usize::MAX) {
-            return Err(Fault::Connection(Code::ENHANCE_YOUR_CALM, "unterminated header block"));
+            return Err(ProtocolError::Connection(
+                Code::ENHANCE_YOUR_CALM,
+                "unterminated header block",
+            ));
         }
         unfinished.block.extend_from_slice(payload);
         if head.has(frame::END_HEADERS) {
@@ -279,8 +293,8 @@ where
     }
 
     /// A head that is whole: of a new request, or behind a body.
-    fn head(&mut self, opening: Opening, block: &[u8]) -> Result<(), Fault> {
-        let Opening { stream: id, ends, depends_on_itself } = opening;
+    fn head(&mut self, opening: HeadersInfo, block: &[u8]) -> Result<(), ProtocolError> {
+        let HeadersInfo { stream: id, ends, depends_on_itself } = opening;
         if id <= self.last {
             return self.trailers(id, ends, block);
         }
@@ -291,24 +305,24 @@ where
         let mut fields = Fields::new();
         let is_whole = self.decode(block, |name, value| fields.take(name, value))?;
         if self.last_taken.is_some() || self.streams.len() >= self.streams_max {
-            self.line.guard.idle_frame()?;
+            self.shared.guard.idle_frame()?;
             self.reset(id, Code::REFUSED_STREAM);
             return Ok(());
         }
         let is_head = fields.is_head();
         let request = if depends_on_itself {
-            Err(Refusal::bad("the stream depends on itself"))
+            Err(Rejection::bad_request("the stream depends on itself"))
         } else if is_whole {
             fields.build(!ends, self.settings.header_values_max)
         } else {
-            Err(Refusal::TOO_LARGE)
+            Err(Rejection::TOO_LARGE)
         };
-        self.line.guard.useful_frame(4);
+        self.shared.guard.useful_frame(4);
         self.begin(id, request, !ends, is_head);
         Ok(())
     }
 
-    fn trailers(&mut self, id: u32, ends: bool, block: &[u8]) -> Result<(), Fault> {
+    fn trailers(&mut self, id: u32, ends: bool, block: &[u8]) -> Result<(), ProtocolError> {
         let mut trailers = HeaderMap::new();
         let mut is_valid = true;
         let is_whole = self.decode(block, |name, value| match (name, value) {
@@ -322,15 +336,21 @@ where
                 return Ok(());
             }
             if self.skipped.contains(&id) {
-                return Err(protocol("a stream id below that of an earlier stream"));
+                return Err(protocol_error("a stream id below that of an earlier stream"));
             }
-            return Err(Fault::Connection(Code::STREAM_CLOSED, "HEADERS on a closed stream"));
+            return Err(ProtocolError::Connection(
+                Code::STREAM_CLOSED,
+                "HEADERS on a closed stream",
+            ));
         };
         if !stream.upload.is_open {
-            return Err(Fault::Stream(Code::STREAM_CLOSED, "HEADERS after the end of the stream"));
+            return Err(ProtocolError::Stream(
+                Code::STREAM_CLOSED,
+                "HEADERS after the end of the stream",
+            ));
         }
         if !ends || !is_valid || !is_whole {
-            return Err(Fault::Stream(
+            return Err(ProtocolError::Stream(
                 Code::PROTOCOL_ERROR,
                 "HEADERS in a body that are not trailers",
             ));
@@ -347,21 +367,27 @@ where
         &mut self,
         block: &[u8],
         take: impl FnMut(Name, Option<::http::HeaderValue>),
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, ProtocolError> {
         let bytes_max = usize::try_from(self.settings.head_bytes_max).unwrap_or(usize::MAX);
         self.decoder.decode(block, bytes_max, take).map_err(|Malformed| {
-            Fault::Connection(Code::COMPRESSION_ERROR, "cannot decode the header block")
+            ProtocolError::Connection(Code::COMPRESSION_ERROR, "cannot decode the header block")
         })
     }
 
-    fn begin(&mut self, id: u32, request: Result<Request, Refusal>, has_body: bool, is_head: bool) {
+    fn begin(
+        &mut self,
+        id: u32,
+        request: Result<Request, Rejection>,
+        has_body: bool,
+        is_head: bool,
+    ) {
         self.begun += 1;
         let settings = &self.settings;
         let limit = settings.write_timeout;
         let (place, waker) = self.streams.reserve();
         let mut stream = match request {
             Ok(Request { parts, length, expects }) => {
-                let interim = self.interims.of(self.begun);
+                let interim = self.interims.for_stream(self.begun);
                 let (upload, body) = if has_body {
                     let mut timer = Timer::default();
                     timer.set_after(settings.read_timeout);
@@ -380,7 +406,7 @@ where
                     |_panic| {
                         error!("a request handler panicked");
                         let status = StatusCode::INTERNAL_SERVER_ERROR;
-                        Stream::refused(id, Refusal { status, reason: "panic" }, is_head, limit)
+                        Stream::rejected(id, Rejection { status, reason: "panic" }, is_head, limit)
                     },
                     |response| Stream::new(id, response, interim, is_head, limit),
                 );
@@ -389,10 +415,10 @@ where
             Err(refusal) => {
                 debug!(stream = id, status = %refusal.status, reason = refusal.reason, "request rejected");
                 let upload = if has_body { Upload::unread() } else { Upload::none() };
-                Stream::refused(id, refusal, is_head, limit).with(upload)
+                Stream::rejected(id, refusal, is_head, limit).with(upload)
             }
         };
-        stream.allowance = self.first_allowance;
+        stream.send_window = self.first_allowance;
         self.streams.insert(place, stream);
         if self.settings.requests_max.is_some_and(|max| self.begun >= max) {
             self.end();
@@ -400,92 +426,94 @@ where
     }
 
     /// The client does not want a response any more.
-    fn taken_back(&mut self, id: u32) -> Result<(), Fault> {
+    fn on_reset(&mut self, id: u32) -> Result<(), ProtocolError> {
         match self.remove(id) {
-            Some(Ended { begun, was_awaited: true }) => self.line.guard.canceled(begun)?,
-            Some(_) => self.line.guard.answered(),
-            None => self.line.guard.idle_frame()?,
+            Some(ClosedStream { begun, was_awaited: true }) => self.shared.guard.canceled(begun)?,
+            Some(_) => self.shared.guard.responded(),
+            None => self.shared.guard.idle_frame()?,
         }
         Ok(())
     }
 
     /// RFC 9113, 5.3: priorities are read and mean nothing.
-    fn priority(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
-        self.line.guard.idle_frame()?;
-        if head.stream == 0 || frame::number(payload, 0) & 0x7fff_ffff == head.stream {
-            return Err(protocol("invalid PRIORITY frame"));
+    fn priority(&mut self, head: Head, payload: &[u8]) -> Result<(), ProtocolError> {
+        self.shared.guard.idle_frame()?;
+        if head.stream == 0 || frame::read_u32(payload, 0) & 0x7fff_ffff == head.stream {
+            return Err(protocol_error("invalid PRIORITY frame"));
         }
         match payload.len() {
             5 => Ok(()),
             _ if head.stream > self.last => Err(WRONG_SIZE),
-            _ => Err(Fault::Stream(Code::FRAME_SIZE_ERROR, "invalid PRIORITY frame size")),
+            _ => Err(ProtocolError::Stream(Code::FRAME_SIZE_ERROR, "invalid PRIORITY frame size")),
         }
     }
 
-    fn settings(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
+    fn settings(&mut self, head: Head, payload: &[u8]) -> Result<(), ProtocolError> {
         if head.has(frame::ACK) {
             return if payload.is_empty() { Ok(()) } else { Err(WRONG_SIZE) };
         }
         if !payload.len().is_multiple_of(6) {
             return Err(WRONG_SIZE);
         }
-        self.line.guard.idle_frame()?;
+        self.shared.guard.idle_frame()?;
         let mut window = None;
         for (name, value) in frame::settings(payload) {
             match name {
-                frame::HEADER_TABLE_SIZE => self.line.has_table_set = true,
-                frame::ENABLE_PUSH if value > 1 => return Err(protocol("ENABLE_PUSH")),
+                frame::HEADER_TABLE_SIZE => self.shared.has_table_set = true,
+                frame::ENABLE_PUSH if value > 1 => return Err(protocol_error("ENABLE_PUSH")),
                 frame::INITIAL_WINDOW_SIZE if i64::from(value) > WINDOW_MAX => {
                     let reason = "a window beyond all windows";
-                    return Err(Fault::Connection(Code::FLOW_CONTROL_ERROR, reason));
+                    return Err(ProtocolError::Connection(Code::FLOW_CONTROL_ERROR, reason));
                 }
                 frame::INITIAL_WINDOW_SIZE => window = Some(i64::from(value)),
                 frame::MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
-                    return Err(protocol("MAX_FRAME_SIZE"));
+                    return Err(protocol_error("MAX_FRAME_SIZE"));
                 }
                 _ => {}
             }
         }
         if let Some(window) = window {
-            let Allowance(before) = std::mem::replace(&mut self.first_allowance, Allowance(window));
+            let SendWindow(before) =
+                std::mem::replace(&mut self.first_allowance, SendWindow(window));
             for stream in self.streams.iter_mut() {
-                let changed = stream.allowance.change(window - before);
+                let changed = stream.send_window.change(window - before);
                 changed.map_err(|_overflow| OVERFLOW)?;
             }
             self.streams.wake_all();
         }
-        self.line.output.put_ack(frame::SETTINGS, &[]);
+        self.shared.output.put_ack(frame::SETTINGS, &[]);
         Ok(())
     }
 
-    fn ping(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
-        self.line.guard.idle_frame()?;
+    fn ping(&mut self, head: Head, payload: &[u8]) -> Result<(), ProtocolError> {
+        self.shared.guard.idle_frame()?;
         if !head.has(frame::ACK) {
-            self.line.output.put_ack(frame::PING, payload);
+            self.shared.output.put_ack(frame::PING, payload);
         } else if payload == SHUTDOWN_PING {
-            self.close_door();
+            self.send_final_goaway();
         }
         Ok(())
     }
 
-    fn window(&mut self, id: u32, by: u32) -> Result<(), Fault> {
-        self.line.guard.window_update(by)?;
+    fn window(&mut self, id: u32, by: u32) -> Result<(), ProtocolError> {
+        self.shared.guard.window_update(by)?;
         if id == 0 {
             if by == 0 {
-                return Err(protocol("WINDOW_UPDATE with an increment of 0"));
+                return Err(protocol_error("WINDOW_UPDATE with an increment of 0"));
             }
-            return self.line.allowance.change(by.into()).map_err(|_overflow| OVERFLOW);
+            return self.shared.send_window.change(by.into()).map_err(|_overflow| OVERFLOW);
         }
         let Some(stream) = self.streams.get(id) else { return Ok(()) };
         if by == 0 {
-            return Err(Fault::Stream(
+            return Err(ProtocolError::Stream(
                 Code::PROTOCOL_ERROR,
                 "WINDOW_UPDATE with an increment of 0",
             ));
         }
-        let had_room = stream.allowance.room() > 0;
-        let too_much = Fault::Stream(Code::FLOW_CONTROL_ERROR, "flow control window overflow");
-        stream.allowance.change(by.into()).map_err(|_overflow| too_much)?;
+        let had_room = stream.send_window.available() > 0;
+        let too_much =
+            ProtocolError::Stream(Code::FLOW_CONTROL_ERROR, "flow control window overflow");
+        stream.send_window.change(by.into()).map_err(|_overflow| too_much)?;
         if !had_room {
             self.streams.wake(id);
         }
@@ -493,4 +521,5 @@ where
     }
 }
 
-const OVERFLOW: Fault = Fault::Connection(Code::FLOW_CONTROL_ERROR, "flow control window overflow");
+const OVERFLOW: ProtocolError =
+    ProtocolError::Connection(Code::FLOW_CONTROL_ERROR, "flow control window overflow");

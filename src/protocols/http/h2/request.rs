@@ -16,13 +16,13 @@ const USUAL_FIELDS: usize = 16;
 
 /// A request that is answered without a handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct Rejection {
     pub(super) status: StatusCode,
     pub(super) reason: &'static str,
 }
 
-impl Refusal {
-    pub(super) const fn bad(reason: &'static str) -> Self {
+impl Rejection {
+    pub(super) const fn bad_request(reason: &'static str) -> Self {
         Self { status: StatusCode::BAD_REQUEST, reason }
     }
 
@@ -37,9 +37,9 @@ impl Refusal {
     };
 }
 
-impl From<Malformed> for Refusal {
+impl From<Malformed> for Rejection {
     fn from(malformed: Malformed) -> Self {
-        Self::bad(malformed.reason(Version::HTTP_2))
+        Self::bad_request(malformed.reason(Version::HTTP_2))
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Fields {
     length: Option<u64>,
     expects: bool,
     /// What is wrong with it first.
-    problem: Option<Refusal>,
+    problem: Option<Rejection>,
 }
 
 impl Fields {
@@ -128,28 +128,28 @@ impl Fields {
     }
 
     /// The request that the fields are. `has_body`: more follows.
-    pub(super) fn build(self, has_body: bool, values_max: usize) -> Result<Request, Refusal> {
+    pub(super) fn build(self, has_body: bool, values_max: usize) -> Result<Request, Rejection> {
         if let Some(problem) = self.problem {
             return Err(problem);
         }
         if values(&self.headers) > values_max {
-            return Err(Refusal { reason: "too many headers", ..Refusal::TOO_LARGE });
+            return Err(Rejection { reason: "too many headers", ..Rejection::TOO_LARGE });
         }
         let method = self.method.ok_or(Malformed::NoMethod)?;
         if method == Method::CONNECT {
             // As Traefik, which knows of no tunnels: a router without a path would open one past all others.
             let status = StatusCode::NOT_IMPLEMENTED;
-            return Err(Refusal { status, reason: "CONNECT" });
+            return Err(Rejection { status, reason: "CONNECT" });
         }
         let scheme = self.scheme.ok_or(Malformed::NoScheme)?;
         validation::check_scheme(scheme.as_bytes())?;
         if !has_body && self.length.is_some_and(|length| length > 0) {
-            return Err(Refusal::bad("`content-length` without a body"));
+            return Err(Rejection::bad_request("`content-length` without a body"));
         }
         let path = self.path.ok_or(Malformed::NoPath)?;
         if path::is_too_long(path.as_bytes()) {
             let status = StatusCode::URI_TOO_LONG;
-            return Err(Refusal { status, reason: "the request path is too long" });
+            return Err(Rejection { status, reason: "the request path is too long" });
         }
         let target = target(path.as_bytes(), &method)?;
         let mut headers = self.headers;
@@ -189,7 +189,7 @@ mod tests {
     const GET: [(&str, &str); 4] =
         [(":method", "GET"), (":scheme", "https"), (":authority", "a.test"), (":path", "/x?y")];
 
-    fn read(fields: &[(&str, &str)], values_max: usize) -> Result<Request, Refusal> {
+    fn read(fields: &[(&str, &str)], values_max: usize) -> Result<Request, Rejection> {
         let mut block = Vec::new();
         for (name, value) in fields {
             block.push(0);
@@ -207,12 +207,12 @@ mod tests {
     }
 
     /// The request of `GET` with `more` behind it.
-    fn with(more: &[(&str, &str)]) -> Result<Request, Refusal> {
+    fn with(more: &[(&str, &str)]) -> Result<Request, Rejection> {
         read(&[&GET, more].concat(), 500)
     }
 
     /// Without one of the pseudo-header fields, and with `more` behind the others.
-    fn without(name: &str, more: &[(&str, &str)]) -> Result<Request, Refusal> {
+    fn without(name: &str, more: &[(&str, &str)]) -> Result<Request, Rejection> {
         let mut fields: Vec<_> = GET.into_iter().filter(|(known, _)| *known != name).collect();
         fields.extend(more);
         read(&fields, 500)

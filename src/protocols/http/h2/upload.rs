@@ -14,16 +14,16 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::{Mutex, MutexGuard};
 use pontoon_base::timer::Timer;
 
-use super::flow::Intake;
-use super::frame::{Code, Fault};
-use super::line::Line;
+use super::flow::ReceiveWindow;
+use super::frame::{Code, ProtocolError};
+use super::shared::Shared;
 use crate::interim::Interim;
 use crate::{BodyError, Late};
 
 /// Bytes of a request's body that a client may send ahead.
 pub(super) const WINDOW_BYTES: u32 = 1024 * 1024;
 /// The reader has taken so much that the client should know.
-const TAKEN_MIN: usize = WINDOW_BYTES as usize / 4;
+const WINDOW_UPDATE_MIN: usize = WINDOW_BYTES as usize / 4;
 /// Smaller pieces are copied together: each would hold the memory of all that was read with it.
 const COPIED_MAX: usize = 4096;
 /// Of a body that nobody reads, no more is taken.
@@ -31,16 +31,16 @@ const DISCARDED_MAX: usize = 64 * 1024 * 1024;
 
 /// Why a body ends early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Broken {
+pub(super) enum ReadError {
     #[error("the client aborted the request")]
     Client,
     #[error("the request has already completed")]
-    Over,
+    Closed,
 }
 
 /// What connection and reader share.
 #[derive(Default)]
-pub(super) struct Cell(Mutex<State>);
+pub(super) struct SharedState(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -48,7 +48,7 @@ struct State {
     /// Small pieces, behind `data`.
     small: BytesMut,
     trailers: Option<HeaderMap>,
-    end: Option<Result<(), Broken>>,
+    end: Option<Result<(), ReadError>>,
     reader: Option<Waker>,
     /// Bytes that were read since the connection has looked.
     taken: usize,
@@ -57,7 +57,7 @@ struct State {
     is_dropped: bool,
 }
 
-impl Cell {
+impl SharedState {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
@@ -100,10 +100,10 @@ impl State {
 }
 
 /// Tells the reader of the end, whatever comes.
-struct Writer(Arc<Cell>);
+struct Writer(Arc<SharedState>);
 
 impl Writer {
-    fn end(&self, end: Result<(), Broken>, trailers: Option<HeaderMap>) {
+    fn end(&self, end: Result<(), ReadError>, trailers: Option<HeaderMap>) {
         self.0.change(|state| {
             if state.end.is_none() {
                 if end.is_err() {
@@ -118,7 +118,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.end(Err(Broken::Client), None);
+        self.end(Err(ReadError::Client), None);
     }
 }
 
@@ -130,7 +130,7 @@ pub(super) struct Upload {
     pub(super) is_open: bool,
     /// What is to come, by `Content-Length`.
     left: Option<u64>,
-    intake: Intake,
+    receive_window: ReceiveWindow,
     /// Bytes that the connection's window has not got back.
     held: usize,
     discarded: usize,
@@ -141,12 +141,12 @@ pub(super) struct Upload {
 impl Upload {
     /// Of a request without a body.
     pub(super) fn none() -> Self {
-        let intake = Intake::new(0);
+        let receive_window = ReceiveWindow::new(0);
         Self {
             writer: None,
             is_open: false,
             left: None,
-            intake,
+            receive_window,
             held: 0,
             discarded: 0,
             expects: false,
@@ -155,7 +155,7 @@ impl Upload {
 
     /// Of a request whose body nobody will read.
     pub(super) fn unread() -> Self {
-        Self { is_open: true, intake: Intake::new(WINDOW_BYTES), ..Self::none() }
+        Self { is_open: true, receive_window: ReceiveWindow::new(WINDOW_BYTES), ..Self::none() }
     }
 
     /// With the reader's end. `waker`: of the request.
@@ -165,10 +165,10 @@ impl Upload {
         timer: Timer,
         interim: Interim,
         waker: &Waker,
-    ) -> (Self, Received) {
-        let cell = Arc::new(Cell::default());
+    ) -> (Self, RequestBody) {
+        let cell = Arc::new(SharedState::default());
         let (request, left) = (waker.clone(), length);
-        let received = Received { cell: cell.clone(), request, expects, left, timer, interim };
+        let received = RequestBody { cell: cell.clone(), request, expects, left, timer, interim };
         (Self { writer: Some(Writer(cell)), left: length, expects, ..Self::unread() }, received)
     }
 
@@ -178,14 +178,14 @@ impl Upload {
         id: u32,
         data: Bytes,
         size: usize,
-        line: &mut Line,
-    ) -> Result<(), Fault> {
-        const TOO_MUCH: Fault =
-            Fault::Stream(Code::FLOW_CONTROL_ERROR, "flow control window exceeded");
-        const TOO_LONG: Fault =
-            Fault::Stream(Code::PROTOCOL_ERROR, "the body is longer than `content-length`");
+        shared: &mut Shared,
+    ) -> Result<(), ProtocolError> {
+        const WINDOW_EXCEEDED: ProtocolError =
+            ProtocolError::Stream(Code::FLOW_CONTROL_ERROR, "flow control window exceeded");
+        const TOO_LONG: ProtocolError =
+            ProtocolError::Stream(Code::PROTOCOL_ERROR, "the body is longer than `content-length`");
         self.held += size;
-        self.intake.take(size).map_err(|_overflow| TOO_MUCH)?;
+        self.receive_window.take(size).map_err(|_overflow| WINDOW_EXCEEDED)?;
         if let Some(left) = &mut self.left {
             *left = left.checked_sub(data.len() as u64).ok_or(TOO_LONG)?;
         }
@@ -194,18 +194,18 @@ impl Upload {
             if length > 0 {
                 cell.change(|state| state.push(data));
             }
-            self.give_back(id, size - length, line);
+            self.release_capacity(id, size - length, shared);
         } else {
             self.discarded += length;
-            self.give_back(id, size, line);
+            self.release_capacity(id, size, shared);
         }
         Ok(())
     }
 
     /// The client has sent all of it.
-    pub(super) fn end(&mut self, trailers: Option<HeaderMap>) -> Result<(), Fault> {
+    pub(super) fn end(&mut self, trailers: Option<HeaderMap>) -> Result<(), ProtocolError> {
         if self.left.is_some_and(|left| left > 0) {
-            return Err(Fault::Stream(
+            return Err(ProtocolError::Stream(
                 Code::PROTOCOL_ERROR,
                 "the body is shorter than `content-length`",
             ));
@@ -218,27 +218,27 @@ impl Upload {
     }
 
     /// The client has room again for `bytes`.
-    fn give_back(&mut self, id: u32, bytes: usize, line: &mut Line) {
+    fn release_capacity(&mut self, id: u32, bytes: usize, shared: &mut Shared) {
         if bytes == 0 {
             return;
         }
         self.held = self.held.saturating_sub(bytes);
-        line.give_back(bytes);
-        self.announce_room(id, bytes, line);
+        shared.release_capacity(bytes);
+        self.update_window(id, bytes, shared);
     }
 
     /// Adds `bytes` to the stream's window, and tells the client once there is enough to tell.
-    pub(super) fn announce_room(&mut self, id: u32, bytes: usize, line: &mut Line) {
+    pub(super) fn update_window(&mut self, id: u32, bytes: usize, shared: &mut Shared) {
         if self.is_open
             && self.discarded < DISCARDED_MAX
-            && let Some(room) = self.intake.give_back(bytes, line.upload_step())
+            && let Some(room) = self.receive_window.release_capacity(bytes, shared.upload_step())
         {
-            line.output.put_window(id, room);
+            shared.output.put_window(id, room);
         }
     }
 
     /// Looks what the reader has done. True where the client is to get a 100.
-    pub(super) fn settle(&mut self, id: u32, line: &mut Line) -> bool {
+    pub(super) fn sync_with_reader(&mut self, id: u32, shared: &mut Shared) -> bool {
         let Some(Writer(cell)) = &self.writer else { return false };
         let mut state = cell.lock();
         let taken = std::mem::take(&mut state.taken);
@@ -247,27 +247,27 @@ impl Upload {
         if is_dropped {
             self.writer = None;
             self.discarded += self.held;
-            self.give_back(id, self.held, line);
+            self.release_capacity(id, self.held, shared);
             return false;
         }
-        self.give_back(id, taken, line);
+        self.release_capacity(id, taken, shared);
         is_wanted && self.is_open && std::mem::take(&mut self.expects)
     }
 
     /// The request is over: what the reader has not got yet it gets no more, unless all of it is there.
-    pub(super) fn close(&mut self, line: &mut Line) {
+    pub(super) fn close(&mut self, shared: &mut Shared) {
         if let Some(writer) = self.writer.take() {
-            writer.end(Err(Broken::Over), None);
+            writer.end(Err(ReadError::Closed), None);
         }
-        line.give_back(std::mem::take(&mut self.held));
+        shared.release_capacity(std::mem::take(&mut self.held));
     }
 
     /// The response is on its way, and the client goes on sending: what comes is thrown away from now on.
-    pub(super) fn abandon(&mut self, id: u32, line: &mut Line) {
+    pub(super) fn abandon(&mut self, id: u32, shared: &mut Shared) {
         let held = self.held;
-        self.close(line);
+        self.close(shared);
         self.discarded += held;
-        self.announce_room(id, held, line);
+        self.update_window(id, held, shared);
     }
 
     /// True while somebody may still read it.
@@ -276,14 +276,14 @@ impl Upload {
     }
 
     /// True where more was thrown away than is reasonable.
-    pub(super) fn is_endless(&self) -> bool {
+    pub(super) fn exceeds_discard_limit(&self) -> bool {
         self.discarded >= DISCARDED_MAX
     }
 }
 
 /// The reader's end: a body that must come within its time.
-pub(super) struct Received {
-    cell: Arc<Cell>,
+pub(super) struct RequestBody {
+    cell: Arc<SharedState>,
     /// Wakes the connection for this request.
     request: Waker,
     /// The client sends only after a 100.
@@ -295,16 +295,16 @@ pub(super) struct Received {
     interim: Interim,
 }
 
-impl Received {
+impl RequestBody {
     /// Has the connection look, unless it does so by itself when the one who reads has been polled.
-    fn tell(&self, cx: &Context<'_>) {
+    fn wake_connection(&self, cx: &Context<'_>) {
         if !self.request.will_wake(cx.waker()) {
             self.request.wake_by_ref();
         }
     }
 }
 
-impl HttpBody for Received {
+impl HttpBody for RequestBody {
     type Data = Bytes;
     type Error = BodyError;
 
@@ -323,11 +323,11 @@ impl HttpBody for Received {
         let mut state = cell.lock();
         if let Some(data) = state.pop() {
             state.taken += data.len();
-            let is_much = state.taken >= TAKEN_MIN;
+            let is_much = state.taken >= WINDOW_UPDATE_MIN;
             drop(state);
             self.left = self.left.map(|left| left.saturating_sub(data.len() as u64));
             if is_much {
-                self.tell(cx);
+                self.wake_connection(cx);
             }
             return Poll::Ready(Some(Ok(Frame::data(data))));
         }
@@ -343,7 +343,7 @@ impl HttpBody for Received {
         let is_owed = state.taken > 0;
         drop(state);
         if is_owed || (is_news && self.expects) {
-            self.tell(cx);
+            self.wake_connection(cx);
         }
         Poll::Pending
     }
@@ -361,7 +361,7 @@ impl HttpBody for Received {
     }
 }
 
-impl Drop for Received {
+impl Drop for RequestBody {
     fn drop(&mut self) {
         let mut state = self.cell.lock();
         state.is_dropped = true;

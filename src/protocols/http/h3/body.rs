@@ -14,7 +14,7 @@ use crate::interim::Interim;
 use crate::{Body, BodyError, Late, h1};
 
 /// The body of request `id`, which must be sent within its time; `length` is what its head says.
-pub(super) async fn received(
+pub(super) async fn request_body(
     incoming: Incoming,
     length: Option<u64>,
     shared: Arc<Shared>,
@@ -22,10 +22,17 @@ pub(super) async fn received(
 ) -> Result<Body, Error> {
     let mut timer = Timer::default();
     timer.set_after(shared.settings.read_timeout);
-    let interim = shared.interims.of(id);
+    let interim = shared.interims.for_stream(id);
     let section = Section::new(shared.heads.clone());
-    let mut body =
-        Received { incoming, shared, left: length, state: State::Between, section, timer, interim };
+    let mut body = RequestBody {
+        incoming,
+        shared,
+        left: length,
+        state: State::Between,
+        section,
+        timer,
+        interim,
+    };
     // Who has no body says so along with the head: then the server is not told of one.
     let ended = std::future::poll_fn(|cx| match body.poll_next(cx) {
         Poll::Ready(Ok(())) => Poll::Ready(Ok(body.state == State::Ended)),
@@ -46,7 +53,7 @@ enum State {
     Ended,
 }
 
-struct Received {
+struct RequestBody {
     incoming: Incoming,
     shared: Arc<Shared>,
     /// Where the client has said it.
@@ -58,7 +65,7 @@ struct Received {
     interim: Interim,
 }
 
-impl Received {
+impl RequestBody {
     /// Ready in a state that has something to give.
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         while matches!(self.state, State::Between | State::Last) {
@@ -83,7 +90,7 @@ impl Received {
                 (Some(Head { kind: frames::DATA | frames::HEADERS, .. }), _) => {
                     return Poll::Ready(Err(UNEXPECTED));
                 }
-                (Some(Head { kind, .. }), _) if frames::is_misplaced(kind) => {
+                (Some(Head { kind, .. }), _) if frames::is_unexpected(kind) => {
                     return Poll::Ready(Err(UNEXPECTED));
                 }
                 // Unknown frames mean nothing.
@@ -139,7 +146,7 @@ const WRONG_LENGTH: Error =
 const UNEXPECTED: Error =
     Error::Connection(code::FRAME_UNEXPECTED, "unexpected frame on a request stream");
 
-impl HttpBody for Received {
+impl HttpBody for RequestBody {
     type Data = Bytes;
     type Error = BodyError;
 
@@ -154,7 +161,7 @@ impl HttpBody for Received {
         if self.state != State::Ended && self.timer.poll(cx).is_ready() {
             return Poll::Ready(Some(Err(Late.into())));
         }
-        let polled = ready!(Received::poll_frame(&mut self, cx));
+        let polled = ready!(RequestBody::poll_frame(&mut self, cx));
         if let Err(error) = &polled {
             self.fail(error);
         }
@@ -174,10 +181,10 @@ impl HttpBody for Received {
     }
 }
 
-impl Drop for Received {
+impl Drop for RequestBody {
     fn drop(&mut self) {
         if self.state != State::Ended {
-            self.incoming.leave();
+            self.incoming.abandon();
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quinn::{RecvStream, SendStream, VarInt};
 use tokio::sync::mpsc;
 
-use super::frames::{self, Error, Frames, Head};
+use super::frames::{self, Error, FrameReader, Head};
 use super::{Shared, code, varint};
 
 const CONTROL: u64 = 0x0;
@@ -24,9 +24,9 @@ const FRAME_BYTES_MAX: u64 = varint::BYTES_MAX as u64;
 
 /// Which of its streams a client has opened: there is one of each kind.
 #[derive(Debug, Default)]
-pub(super) struct Opened(std::sync::atomic::AtomicU8);
+pub(super) struct OpenedStreams(std::sync::atomic::AtomicU8);
 
-impl Opened {
+impl OpenedStreams {
     fn open(&self, kind: u64) -> Result<(), Error> {
         let bit = 1 << kind;
         let before = self.0.fetch_or(bit, std::sync::atomic::Ordering::Relaxed);
@@ -78,7 +78,7 @@ const CLOSED: Error =
 
 /// Follows a stream of the client's to its end. Gives true for one that means nothing.
 pub(super) async fn receive(shared: Arc<Shared>, stream: RecvStream) -> Result<bool, Error> {
-    let mut frames = Frames::new(stream);
+    let mut frames = FrameReader::new(stream);
     let Ok(Some(kind)) = poll_fn(|cx| frames.poll_integer(cx)).await else { return Ok(true) };
     if matches!(kind, CONTROL | ENCODER | DECODER) {
         shared.opened.open(kind)?;
@@ -96,7 +96,7 @@ pub(super) async fn receive(shared: Arc<Shared>, stream: RecvStream) -> Result<b
 }
 
 /// Settings first, then what clients may say about pushes, of which there are none.
-async fn control(frames: &mut Frames) -> Result<bool, Error> {
+async fn control(frames: &mut FrameReader) -> Result<bool, Error> {
     let mut begun = false;
     loop {
         let head = critical(poll_fn(|cx| frames.poll_head(cx)).await)?.ok_or(CLOSED)?;
@@ -123,7 +123,7 @@ async fn control(frames: &mut Frames) -> Result<bool, Error> {
                 return Err(Error::Connection(code::ID_ERROR, "server push is not supported"));
             }
             kind if matches!(kind, frames::DATA | frames::HEADERS)
-                || frames::is_misplaced(kind) =>
+                || frames::is_unexpected(kind) =>
             {
                 return Err(Error::Connection(
                     code::FRAME_UNEXPECTED,
@@ -136,7 +136,7 @@ async fn control(frames: &mut Frames) -> Result<bool, Error> {
     }
 }
 
-async fn payload(frames: &mut Frames, head: Head, bytes_max: u64) -> Result<Vec<u8>, Error> {
+async fn payload(frames: &mut FrameReader, head: Head, bytes_max: u64) -> Result<Vec<u8>, Error> {
     if head.length > bytes_max {
         return Err(Error::Connection(code::EXCESSIVE_LOAD, "frame too large"));
     }
@@ -169,23 +169,23 @@ fn check_settings(bytes: &[u8]) -> Result<(), &'static str> {
 }
 
 /// There is no dynamic table, which a client may say again; it can have no entries.
-async fn encoder(frames: &mut Frames) -> Result<bool, Error> {
-    const CAPACITY_OF_NOTHING: u8 = 0b0010_0000;
+async fn encoder(frames: &mut FrameReader) -> Result<bool, Error> {
+    const SET_CAPACITY_ZERO: u8 = 0b0010_0000;
     loop {
         match critical(poll_fn(|cx| frames.poll_byte(cx)).await)? {
-            Some(CAPACITY_OF_NOTHING) => {}
-            Some(_) => return Err(wrong(code::ENCODER_STREAM_ERROR)),
+            Some(SET_CAPACITY_ZERO) => {}
+            Some(_) => return Err(connection_error(code::ENCODER_STREAM_ERROR)),
             None => return Err(CLOSED),
         }
     }
 }
 
 /// Nothing of ours is there to be acknowledged; a client may say that it has cancelled a stream.
-async fn decoder(frames: &mut Frames) -> Result<bool, Error> {
+async fn decoder(frames: &mut FrameReader) -> Result<bool, Error> {
     loop {
         let first = critical(poll_fn(|cx| frames.poll_byte(cx)).await)?.ok_or(CLOSED)?;
         if first & 0b1100_0000 != 0b0100_0000 {
-            return Err(wrong(code::DECODER_STREAM_ERROR));
+            return Err(connection_error(code::DECODER_STREAM_ERROR));
         }
         let mut more = first & 0b0011_1111 == 0b0011_1111;
         while more {
@@ -195,7 +195,7 @@ async fn decoder(frames: &mut Frames) -> Result<bool, Error> {
     }
 }
 
-fn wrong(code: VarInt) -> Error {
+fn connection_error(code: VarInt) -> Error {
     Error::Connection(code, "unexpected QPACK dynamic table instruction")
 }
 

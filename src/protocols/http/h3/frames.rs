@@ -65,13 +65,13 @@ pub(super) struct Head {
 }
 
 /// True for frames that requests may not hold, and for those of HTTP/2 that HTTP/3 does not have.
-pub(super) fn is_misplaced(kind: u64) -> bool {
+pub(super) fn is_unexpected(kind: u64) -> bool {
     let of_http2 = matches!(kind, 0x2 | 0x6 | 0x8 | 0x9);
     of_http2 || matches!(kind, CANCEL_PUSH | SETTINGS | PUSH_PROMISE | GOAWAY | MAX_PUSH_ID)
 }
 
 /// What comes on a stream.
-pub(super) struct Frames {
+pub(super) struct FrameReader {
     stream: RecvStream,
     /// Received, not taken yet.
     chunk: Bytes,
@@ -81,7 +81,7 @@ pub(super) struct Frames {
     left: u64,
 }
 
-impl Frames {
+impl FrameReader {
     pub(super) fn new(stream: RecvStream) -> Self {
         Self { stream, chunk: Bytes::new(), partial: Vec::new(), left: 0 }
     }
@@ -198,7 +198,7 @@ impl Frames {
 pub(super) struct Incoming(Arc<Mutex<State>>);
 
 struct State {
-    frames: Frames,
+    frames: FrameReader,
     unread: bool,
     /// Of who waits to throw away.
     waker: Option<Waker>,
@@ -206,17 +206,17 @@ struct State {
 
 impl Incoming {
     pub(super) fn new(stream: RecvStream) -> Self {
-        let frames = Frames::new(stream);
+        let frames = FrameReader::new(stream);
         Self(Arc::new(Mutex::new(State { frames, unread: false, waker: None })))
     }
 
     /// Reads; never across an await, and by one task at a time.
-    pub(super) fn with<T>(&self, read: impl FnOnce(&mut Frames) -> T) -> T {
+    pub(super) fn with<T>(&self, read: impl FnOnce(&mut FrameReader) -> T) -> T {
         read(&mut self.lock().frames)
     }
 
     /// Nobody reads any more.
-    pub(super) fn leave(&self) {
+    pub(super) fn abandon(&self) {
         let mut state = self.lock();
         state.unread = true;
         if let Some(waker) = state.waker.take() {

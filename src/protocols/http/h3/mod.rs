@@ -40,12 +40,12 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tracing::{debug, error};
 
-use self::control::Opened;
+use self::control::OpenedStreams;
 use self::frames::Error;
 use self::pause::Pause;
-use self::stream::End;
-use self::turns::Turns;
-use super::interim::Interims;
+use self::stream::Outcome;
+use self::turns::WriteScheduler;
+use super::interim::InterimQueue;
 use super::{Body, CancelLimit, Drain, Informational, Response};
 
 /// The protocol's name in TLS.
@@ -54,7 +54,7 @@ pub const PROTOCOL: &[u8] = b"h3";
 /// Requests under way on one connection, at most. Traefik has the same.
 const STREAMS_MAX: u32 = 100;
 /// Streams of a client's that belong to no request: three are needed, unknown ones come and go.
-const OTHER_STREAMS_MAX: u32 = 16;
+const UNI_STREAMS_MAX: u32 = 16;
 /// Of unknown kind, over a connection's life.
 const UNKNOWN_STREAMS_MAX: u32 = 100;
 /// Bytes of a request's body that a client may send ahead.
@@ -66,20 +66,20 @@ const SEND_WINDOW_BYTES: u64 = 2 * 1024 * 1024;
 /// Of heads that have come in part, at least: for all requests of a connection. At most it is one of the longest.
 const HEADS_BYTES_MIN: usize = 64 * 1024;
 /// Silence after which a client is taken for dead, and what keeps a living one from being silent.
-const SILENCE_MAX: Duration = Duration::from_mins(1);
+const QUIC_IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// A connection that ends takes requests for two round trips more, since some are on their way.
-const NOTICE: std::ops::RangeInclusive<Duration> =
+const GOAWAY_GRACE: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(20)..=Duration::from_secs(1);
 /// In a drain, browsers are told after so long without a request: what they are about to send just then would be lost.
-const QUIET: Duration = Duration::from_millis(100);
+const DRAIN_QUIET_PERIOD: Duration = Duration::from_millis(100);
 /// Where there is no such time, responses are held back for so long.
-const PAUSE: Duration = Duration::from_millis(100);
+const DRAIN_PAUSE: Duration = Duration::from_millis(100);
 /// And it stays so long after its last response, unless its client closes it: browsers forget a response with its connection
 /// that the page has not read yet.
-const FAREWELL: Duration = Duration::from_millis(300);
+const LINGER_TIMEOUT: Duration = Duration::from_millis(300);
 /// The id of a GOAWAY that says only that the connection will end.
-const ANY_REQUEST: u64 = (1 << 62) - 4;
+const STREAM_ID_MAX: u64 = (1 << 62) - 4;
 
 /// Limits of a client's HTTP/3 connection. `None`: no limit.
 #[derive(Debug, Clone)]
@@ -97,13 +97,13 @@ pub fn transport() -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(STREAMS_MAX.into())
-        .max_concurrent_uni_streams(OTHER_STREAMS_MAX.into())
+        .max_concurrent_uni_streams(UNI_STREAMS_MAX.into())
         .stream_receive_window(STREAM_WINDOW_BYTES.into())
         .receive_window(RECEIVE_WINDOW_BYTES.into())
         .send_window(SEND_WINDOW_BYTES)
         .datagram_receive_buffer_size(None)
         .keep_alive_interval(Some(PING_INTERVAL))
-        .max_idle_timeout(SILENCE_MAX.try_into().ok());
+        .max_idle_timeout(QUIC_IDLE_TIMEOUT.try_into().ok());
     transport
 }
 
@@ -113,10 +113,10 @@ struct Shared {
     settings: Arc<Settings>,
     /// Bytes of heads that may be gathered.
     heads: Arc<Semaphore>,
-    interims: Arc<Interims>,
-    opened: Opened,
+    interims: Arc<InterimQueue>,
+    opened: OpenedStreams,
     pause: Pause,
-    turns: Turns,
+    turns: WriteScheduler,
 }
 
 impl Shared {
@@ -138,24 +138,24 @@ pub async fn serve<S, F>(
 {
     let mut drained = pin!(drain.begun());
     let mut server = Server::new(connection.clone(), service, settings);
-    while !server.is_over() {
+    while !server.is_finished() {
         server.set_timer();
         tokio::select! {
             biased;
             () = drained.as_mut(), if server.until.is_none() => {
-                server.until = Some(Instant::now() + drain.patience_for_next());
+                server.until = Some(Instant::now() + drain.next_request_timeout());
             }
-            Some((end, begun)) = server.requests.next() => server.ended(end, begun),
-            Some(end) = server.others.next() => server.other_ended(&end),
+            Some((end, begun)) = server.requests.next() => server.on_request_end(end, begun),
+            Some(end) = server.others.next() => server.on_uni_stream_end(&end),
             accepted = connection.accept_bi() => match accepted {
                 Ok((send, receive)) => server.begin(send, receive),
                 Err(error) => return debug!(%error, "HTTP/3 connection ended"),
             },
             accepted = connection.accept_uni() => match accepted {
-                Ok(receive) => server.begin_other(receive),
+                Ok(receive) => server.accept_uni_stream(receive),
                 Err(error) => return debug!(%error, "HTTP/3 connection ended"),
             },
-            () = poll_fn(|cx| server.timer.poll(cx)) => server.look_at_the_clock(),
+            () = poll_fn(|cx| server.timer.poll(cx)) => server.on_timeout(),
         }
     }
     server.shared.close(code::NO_ERROR, "");
@@ -168,7 +168,7 @@ struct Server<S> {
     shared: Arc<Shared>,
     service: Arc<S>,
     /// Each gives how it ended, and when it began.
-    requests: FuturesUnordered<Task<(End, Instant)>>,
+    requests: FuturesUnordered<Task<(Outcome, Instant)>>,
     /// The streams that no request has. True for one that means nothing.
     others: FuturesUnordered<Task<Result<bool, Error>>>,
     goaways: mpsc::Sender<u64>,
@@ -180,13 +180,13 @@ struct Server<S> {
     unknown: u32,
     /// In a drain: when it is told to end, however busy it is.
     until: Option<Instant>,
-    ending: Option<Ending>,
+    ending: Option<ShutdownState>,
     timer: Timer,
 }
 
 /// A connection that takes no more requests, or soon will not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ending {
+enum ShutdownState {
     /// Responses are held back until then.
     Paused(Instant),
     /// Requests that are on their way are taken until then.
@@ -229,7 +229,7 @@ where
 
     fn begin(&mut self, mut send: SendStream, mut receive: RecvStream) {
         let id = VarInt::from(send.id()).into_inner();
-        if let Some(Ending::Last(first_refused)) = self.ending
+        if let Some(ShutdownState::Last(first_refused)) = self.ending
             && id >= first_refused
         {
             // An error means that the client has taken it back already.
@@ -239,23 +239,23 @@ where
         }
         self.next = self.next.max(id + 4);
         let (shared, service) = (self.shared.clone(), self.service.clone());
-        let request = AssertUnwindSafe(stream::answer(shared, service, send, receive));
+        let request = AssertUnwindSafe(stream::serve_request(shared, service, send, receive));
         let begun = coarse_now();
         self.requests.push(Box::pin(request.catch_unwind().map(move |end| {
             let end = end.unwrap_or_else(|_panic| {
                 error!("a request handler panicked");
-                End::Answered
+                Outcome::Completed
             });
             (end, begun)
         })));
     }
 
-    fn begin_other(&mut self, receive: RecvStream) {
+    fn accept_uni_stream(&mut self, receive: RecvStream) {
         self.others.push(Box::pin(control::receive(self.shared.clone(), receive)));
     }
 
-    fn ended(&mut self, end: End, begun: Instant) {
-        if end == End::Answered {
+    fn on_request_end(&mut self, end: Outcome, begun: Instant) {
+        if end == Outcome::Completed {
             self.cancels.refund();
         } else if !self.cancels.allows_request(begun, coarse_now()) {
             self.shared.close(code::EXCESSIVE_LOAD, "too many requests were canceled");
@@ -266,7 +266,7 @@ where
         }
     }
 
-    fn other_ended(&mut self, end: &Result<bool, Error>) {
+    fn on_uni_stream_end(&mut self, end: &Result<bool, Error>) {
         match end {
             Ok(means_nothing) => self.unknown += u32::from(*means_nothing),
             Err(Error::Connection(code, reason)) => self.shared.close(*code, reason),
@@ -279,9 +279,10 @@ where
 
     /// Takes no more requests but those that are on their way; those under way go on.
     fn end(&mut self) {
-        let notice = (2 * self.shared.connection.rtt()).clamp(*NOTICE.start(), *NOTICE.end());
-        self.ending = Some(Ending::Announced(Instant::now() + notice));
-        self.goaway(ANY_REQUEST);
+        let notice =
+            (2 * self.shared.connection.rtt()).clamp(*GOAWAY_GRACE.start(), *GOAWAY_GRACE.end());
+        self.ending = Some(ShutdownState::Announced(Instant::now() + notice));
+        self.goaway(STREAM_ID_MAX);
     }
 
     fn goaway(&mut self, id: u64) {
@@ -290,19 +291,22 @@ where
         }
     }
 
-    fn is_over(&self) -> bool {
-        matches!(self.ending, Some(Ending::Last(_)))
+    fn is_finished(&self) -> bool {
+        matches!(self.ending, Some(ShutdownState::Last(_)))
             && self.requests.is_empty()
-            && self.idle_since.elapsed() >= FAREWELL
+            && self.idle_since.elapsed() >= LINGER_TIMEOUT
     }
 
     fn set_timer(&mut self) {
         let idle = |limit| Some(limit).filter(|_| self.requests.is_empty());
         let time = match self.ending {
-            Some(Ending::Paused(until) | Ending::Announced(until)) => Some(until),
-            Some(Ending::Last(_)) => idle(FAREWELL).map(|limit| self.idle_since + limit),
+            Some(ShutdownState::Paused(until) | ShutdownState::Announced(until)) => Some(until),
+            Some(ShutdownState::Last(_)) => {
+                idle(LINGER_TIMEOUT).map(|limit| self.idle_since + limit)
+            }
             None => {
-                let quiet = self.until.filter(|_| self.next > 0).and_then(|_| idle(QUIET));
+                let quiet =
+                    self.until.filter(|_| self.next > 0).and_then(|_| idle(DRAIN_QUIET_PERIOD));
                 let limits = [self.shared.settings.idle_timeout.and_then(idle), quiet];
                 let ends = limits.into_iter().flatten().map(|limit| self.idle_since + limit);
                 ends.chain(self.until).min()
@@ -312,19 +316,19 @@ where
     }
 
     /// Does what its time has come for.
-    fn look_at_the_clock(&mut self) {
+    fn on_timeout(&mut self) {
         match self.ending {
-            Some(Ending::Announced(_)) => {
-                self.ending = Some(Ending::Last(self.next));
+            Some(ShutdownState::Announced(_)) => {
+                self.ending = Some(ShutdownState::Last(self.next));
                 self.goaway(self.next);
                 self.shared.pause.end();
             }
-            Some(Ending::Last(_)) => {}
+            Some(ShutdownState::Last(_)) => {}
             None if !self.requests.is_empty() => {
-                self.ending = Some(Ending::Paused(Instant::now() + PAUSE));
+                self.ending = Some(ShutdownState::Paused(Instant::now() + DRAIN_PAUSE));
                 self.shared.pause.begin();
             }
-            Some(Ending::Paused(_)) | None => self.end(),
+            Some(ShutdownState::Paused(_)) | None => self.end(),
         }
     }
 }

@@ -25,7 +25,7 @@ impl Pause {
     }
 
     /// Ready when responses may be sent. All who use this are polled by the connection's task.
-    pub(super) async fn over(&self) {
+    pub(super) async fn resumed(&self) {
         if self.is_on.load(Ordering::Relaxed) {
             // In a box: a request holds no memory for it.
             Box::pin(self.over.notified()).await;

@@ -14,7 +14,7 @@ use quinn::{RecvStream, SendStream, VarInt};
 use tracing::debug;
 
 use super::frames::{self, Error, Incoming, Section};
-use super::turns::Turns;
+use super::turns::WriteScheduler;
 use super::{Shared, body, code, head, varint};
 use crate::h2;
 use crate::interim::Interim;
@@ -22,27 +22,28 @@ use crate::{Body, Informational, Late, Response, pinned, plain_text};
 
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum Outcome {
     /// With a response, or with a reset of ours.
-    Answered,
+    Completed,
     /// The client took it back before there was a response.
     Cancelled,
 }
 
 /// Answers one request, from its first byte until the client has acknowledged the last one of its response.
-pub(super) async fn answer<S, F>(
+pub(super) async fn serve_request<S, F>(
     shared: Arc<Shared>,
     service: Arc<S>,
     send: SendStream,
     receive: RecvStream,
-) -> End
+) -> Outcome
 where
     S: Fn(Box<Parts>, Body, Option<Informational>) -> F,
     F: Future<Output = Response>,
 {
     let incoming = Incoming::new(receive);
     let id = send.id().into();
-    let mut reply = Reply { stream: send, turns: &shared.turns, reset: Some(code::INTERNAL_ERROR) };
+    let mut reply =
+        ResponseStream { stream: send, turns: &shared.turns, reset: Some(code::INTERNAL_ERROR) };
     // Ready when the client wants no response any more; after its end, when all of it has arrived.
     let mut stopped = pin!(reply.stream.stopped());
     let mut timer = Timer::default();
@@ -50,11 +51,11 @@ where
     let read = tokio::select! {
         biased;
         read = read(&shared, &incoming, id) => read,
-        _ = stopped.as_mut() => return End::Cancelled,
-        () = poll_fn(|cx| timer.poll(cx)) => Err(LATE),
+        _ = stopped.as_mut() => return Outcome::Cancelled,
+        () = poll_fn(|cx| timer.poll(cx)) => Err(TIMED_OUT),
     };
     timer.set_after(shared.settings.write_timeout);
-    let interim = shared.interims.of(id);
+    let interim = shared.interims.for_stream(id);
     let mut late = poll_fn(|cx| {
         if let Some(deadline) = interim.take_write_deadline() {
             timer.set(deadline.into());
@@ -71,43 +72,43 @@ where
                 biased;
                 response = reply.wait(response, &interim) => match response {
                     Ok(response) => response,
-                    Err(_stopped) => return End::Cancelled,
+                    Err(_stopped) => return Outcome::Cancelled,
                 },
-                _ = stopped.as_mut() => return End::Cancelled,
-                () = &mut late => return End::Answered,
+                _ = stopped.as_mut() => return Outcome::Cancelled,
+                () = &mut late => return Outcome::Completed,
             };
             (response, is_head)
         }
         // Without a body, because the unread method may be HEAD.
         Err(Error::TooLong) => (plain_text(TOO_LONG, ""), false),
-        Err(error) => return reply.refuse(&shared, &error),
+        Err(error) => return reply.reject(&shared, &error),
     };
     tokio::select! {
         biased;
         sent = async {
-            shared.pause.over().await;
+            shared.pause.resumed().await;
             reply.send(response, is_head).await
         } => if let Err(failure) = sent {
             debug!(%failure, "response aborted");
-            return End::Answered;
+            return Outcome::Completed;
         },
-        _ = stopped.as_mut() => return End::Answered,
+        _ = stopped.as_mut() => return Outcome::Completed,
         () = late => {
             debug!(reason = %Late, "response abandoned");
-            return End::Answered;
+            return Outcome::Completed;
         }
         never = incoming.discard() => match never {},
     }
     // What has not arrived would be lost with the connection.
     tokio::select! {
         biased;
-        _ = stopped.as_mut() => End::Answered,
+        _ = stopped.as_mut() => Outcome::Completed,
         never = incoming.discard() => match never {},
     }
 }
 
 const TOO_LONG: StatusCode = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-const LATE: Error =
+const TIMED_OUT: Error =
     Error::Request(code::REQUEST_INCOMPLETE, "timed out reading the request headers");
 const UNEXPECTED: Error =
     Error::Connection(code::FRAME_UNEXPECTED, "a request must begin with HEADERS");
@@ -123,13 +124,13 @@ async fn read(
         Err(error) => {
             match error {
                 Error::Request(code, _) => incoming.with(|it| it.stop(code)),
-                Error::Gone | Error::Connection(..) | Error::TooLong => incoming.leave(),
+                Error::Gone | Error::Connection(..) | Error::TooLong => incoming.abandon(),
             }
             return Err(error);
         }
     };
     let head::Request { parts, length } = request;
-    Ok((parts, body::received(incoming.clone(), length, shared.clone(), id).await?))
+    Ok((parts, body::request_body(incoming.clone(), length, shared.clone(), id).await?))
 }
 
 async fn read_head(shared: &Arc<Shared>, incoming: &Incoming) -> Result<head::Request, Error> {
@@ -145,7 +146,7 @@ async fn read_head(shared: &Arc<Shared>, incoming: &Incoming) -> Result<head::Re
             }
             break;
         }
-        if begun.kind == frames::DATA || frames::is_misplaced(begun.kind) {
+        if begun.kind == frames::DATA || frames::is_unexpected(begun.kind) {
             return Err(UNEXPECTED);
         }
     }
@@ -156,14 +157,14 @@ async fn read_head(shared: &Arc<Shared>, incoming: &Incoming) -> Result<head::Re
 
 /// Our side of a request's stream. Unless the response was sent to its end, a drop tells the client that it is not
 /// whole.
-struct Reply<'a> {
+struct ResponseStream<'a> {
     stream: SendStream,
-    turns: &'a Turns,
+    turns: &'a WriteScheduler,
     /// `None` once all is sent.
     reset: Option<VarInt>,
 }
 
-impl Drop for Reply<'_> {
+impl Drop for ResponseStream<'_> {
     fn drop(&mut self) {
         if let Some(code) = self.reset {
             // An error means that the client has stopped it already.
@@ -181,20 +182,20 @@ enum Failure {
     Body(crate::BodyError),
 }
 
-impl Reply<'_> {
+impl ResponseStream<'_> {
     /// Tells the client what is wrong with its request.
-    fn refuse(mut self, shared: &Shared, error: &Error) -> End {
+    fn reject(mut self, shared: &Shared, error: &Error) -> Outcome {
         debug!(%error, "request rejected");
         match error {
             Error::Gone => {
                 self.reset = Some(code::REQUEST_INCOMPLETE);
-                return End::Cancelled;
+                return Outcome::Cancelled;
             }
             Error::Request(code, _) => self.reset = Some(*code),
             Error::Connection(code, reason) => shared.close(*code, reason),
             Error::TooLong => {}
         }
-        End::Answered
+        Outcome::Completed
     }
 
     /// Waits for the response, and sends what comes before it.
@@ -239,7 +240,7 @@ impl Reply<'_> {
                     Ok(data) => self.send_data(data).await?,
                     Err(frame) => {
                         if let Ok(mut trailers) = frame.into_trailers() {
-                            h2::remove_foreign(&mut trailers);
+                            h2::remove_connection_specific(&mut trailers);
                             let frame = head::trailer_frame(&trailers);
                             self.turns.write(&mut self.stream, &mut [frame.into()]).await?;
                             break;

@@ -451,7 +451,7 @@ async fn a_busy_client_hears_of_the_end_while_it_waits_for_a_response() {
         waited = hearing => waited,
         () = asking => unreachable!("it goes on"),
     };
-    assert!(waited >= PAUSE / 2, "{waited:?}");
+    assert!(waited >= DRAIN_PAUSE / 2, "{waited:?}");
 }
 
 /// The order to stop came before the response.

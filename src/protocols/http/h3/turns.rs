@@ -14,16 +14,16 @@ use parking_lot::Mutex;
 use quinn::{SendStream, WriteError};
 
 /// The writers of one connection.
-pub(super) struct Turns {
+pub(super) struct WriteScheduler {
     queue: Arc<Queue>,
     waker: Waker,
 }
 
 #[derive(Default)]
-struct Queue(Mutex<Waiting>);
+struct Queue(Mutex<Waiter>);
 
 #[derive(Default)]
-struct Waiting {
+struct Waiter {
     by_ticket: BTreeMap<u64, Waker>,
     tickets: u64,
     /// Counts wake-ups, so that one between an attempt and its entry in `by_ticket` is not lost.
@@ -40,14 +40,14 @@ impl Wake for Queue {
     }
 }
 
-impl Default for Turns {
+impl Default for WriteScheduler {
     fn default() -> Self {
         let queue = Arc::new(Queue::default());
         Self { waker: Arc::clone(&queue).into(), queue }
     }
 }
 
-impl Turns {
+impl WriteScheduler {
     /// Writes all chunks. After each partial write, the stream goes to the end of the queue.
     pub(super) async fn write(
         &self,

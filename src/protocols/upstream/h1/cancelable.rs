@@ -7,11 +7,11 @@ use http_body::SizeHint;
 use pontoon_http::socket::Socket;
 use pontoon_http::{BodyError, Piece, Source};
 
-use super::{Connection, Receiving};
+use super::{Connection, ResponseBody};
 
 const DISCARDED_BYTES_MAX: u64 = 128 * 1024;
 
-pub(super) struct Cancelable<IO, G>(pub(super) Receiving<IO, G>)
+pub(super) struct Cancelable<IO, G>(pub(super) ResponseBody<IO, G>)
 where
     IO: Socket + Send + 'static,
     G: FnOnce(Connection<IO>) + Send + Unpin + 'static;

@@ -17,31 +17,34 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::PollSender;
 
-use super::{Connection, REUSE_MAX, Receiving, SEND_ON_BYTES_MAX, SEND_ON_TIME_MAX, Talk};
+use super::{
+    Connection, REMAINING_BODY_BYTES_MAX, REMAINING_BODY_TIMEOUT, REUSE_TIMEOUT, ResponseBody,
+    RoundTrip,
+};
 
 /// Sends what is left of a request whose response is through.
-pub(super) async fn send_on<IO, G>(mut talk: Talk<IO>, give_back: Option<G>)
+pub(super) async fn finish_request<IO, G>(mut round_trip: RoundTrip<IO>, give_back: Option<G>)
 where
     IO: Socket + Send + 'static,
     G: FnOnce(Connection<IO>) + Send + Unpin + 'static,
 {
     let answered = Instant::now();
-    let bytes_max = talk.wire.written.saturating_add(SEND_ON_BYTES_MAX);
+    let bytes_max = round_trip.wire.written.saturating_add(REMAINING_BODY_BYTES_MAX);
     let mut closed = false;
     let sending = poll_fn(|cx| {
-        let is_sent = match talk.sending.poll(cx, &mut talk.wire) {
+        let is_sent = match round_trip.sending.poll(cx, &mut round_trip.wire) {
             Ok(is_sent) => is_sent,
             Err(error) => {
                 tracing::debug!(%error, "the response arrived before the request was fully sent");
                 return Poll::Ready(false);
             }
         };
-        if is_sent || !talk.sending.goes_on() || talk.wire.written > bytes_max {
+        if is_sent || !round_trip.sending.is_sending() || round_trip.wire.written > bytes_max {
             return Poll::Ready(is_sent);
         }
         // A server that ends its side may still read; one that has broken off does not.
-        if !closed && talk.wire.read.is_empty() {
-            match talk.wire.poll_fill_lazy(cx) {
+        if !closed && round_trip.wire.read.is_empty() {
+            match round_trip.wire.poll_fill_lazy(cx) {
                 Poll::Ready(Ok(count)) => closed = count == 0,
                 Poll::Ready(Err(_)) => return Poll::Ready(false),
                 Poll::Pending => {}
@@ -49,19 +52,19 @@ where
         }
         Poll::Pending
     });
-    let is_sent = timeout(SEND_ON_TIME_MAX, sending).await.unwrap_or(false);
+    let is_sent = timeout(REMAINING_BODY_TIMEOUT, sending).await.unwrap_or(false);
     if let Some(give_back) = give_back
         && is_sent
         && !closed
-        && talk.is_over()
-        && answered.elapsed() <= REUSE_MAX
+        && round_trip.is_reusable()
+        && answered.elapsed() <= REUSE_TIMEOUT
     {
-        give_back(Connection::idle(talk.wire));
+        give_back(Connection::idle(round_trip.wire));
     }
 }
 
 /// The body of a response, received by a task that sends the rest of the request even while nobody takes the response.
-pub(super) fn receive<IO, G>(mut receiving: Receiving<IO, G>) -> Body
+pub(super) fn receive<IO, G>(mut receiving: ResponseBody<IO, G>) -> Body
 where
     IO: Socket + Send + 'static,
     G: FnOnce(Connection<IO>) + Send + Unpin + 'static,
@@ -73,17 +76,17 @@ where
         let mut sender = PollSender::new(sender);
         tokio::select! {
             () = taken.closed() => {}
-            () = poll_fn(|cx| poll_pass(&mut receiving, &mut sender, cx)) => {}
+            () = poll_fn(|cx| poll_forward(&mut receiving, &mut sender, cx)) => {}
         }
     });
-    Body::stream(Received { frames, left })
+    Body::stream(ForwardedBody { frames, left })
 }
 
 type Item = Result<Frame<Bytes>, BodyError>;
 
 /// Passes the response on to its end, as fast as it is taken.
-fn poll_pass<IO, G>(
-    receiving: &mut Receiving<IO, G>,
+fn poll_forward<IO, G>(
+    receiving: &mut ResponseBody<IO, G>,
     sender: &mut PollSender<Item>,
     cx: &mut Context<'_>,
 ) -> Poll<()>
@@ -110,13 +113,13 @@ where
 }
 
 /// The other end.
-struct Received {
+struct ForwardedBody {
     frames: mpsc::Receiver<Item>,
     /// Bytes that are still to come, where that is known.
     left: Option<u64>,
 }
 
-impl HttpBody for Received {
+impl HttpBody for ForwardedBody {
     type Data = Bytes;
     type Error = BodyError;
 

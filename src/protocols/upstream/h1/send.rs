@@ -10,9 +10,10 @@ use pontoon_http::socket::Socket;
 use pontoon_http::{Body, Connection as Client, HeaderCase, forwarded};
 
 use super::Error;
+use crate::outbound::AbsoluteForm;
 
 /// What of a request is still to be sent.
-pub(super) struct Sending {
+pub(super) struct RequestWriter {
     body: Body,
     /// A second copy of a body that is in memory, for another try.
     again: Option<Body>,
@@ -31,7 +32,7 @@ pub(super) struct Sending {
     stopped: bool,
 }
 
-impl Sending {
+impl RequestWriter {
     pub(super) fn new(parts: &Parts, body: Body) -> Self {
         let encoder = match body.size_hint().exact() {
             Some(0) => BodyEncoder::Done,
@@ -72,6 +73,9 @@ impl Sending {
         out.reserve(HEAD_WRITE);
         out.extend_from_slice(parts.method.as_str().as_bytes());
         out.push(b' ');
+        if let Some(AbsoluteForm(origin)) = parts.extensions.get() {
+            out.extend_from_slice(origin.as_bytes());
+        }
         let authority = parts.uri.authority().map(::http::uri::Authority::as_str);
         let path = parts.uri.path_and_query().map_or("/", ::http::uri::PathAndQuery::as_str);
         // Only `*` does without a slash.
@@ -126,7 +130,7 @@ impl Sending {
     }
 
     /// Stops holding the body back.
-    pub(super) fn go_on(&mut self) {
+    pub(super) fn resume_body(&mut self) {
         self.held = false;
     }
 
@@ -149,12 +153,12 @@ impl Sending {
     }
 
     /// True while there is more to send, and a server that takes it.
-    pub(super) fn goes_on(&self) -> bool {
+    pub(super) fn is_sending(&self) -> bool {
         !self.sent && !self.stopped && self.failed.is_none()
     }
 
     /// The body as it was before anything of it was sent, if that still exists.
-    pub(super) fn whole_body(&mut self) -> Option<Body> {
+    pub(super) fn replayable_body(&mut self) -> Option<Body> {
         if self.touched { self.again.take() } else { Some(std::mem::take(&mut self.body)) }
     }
 

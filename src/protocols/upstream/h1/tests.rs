@@ -50,10 +50,10 @@ fn pair() -> (Connection<DuplexStream>, DuplexStream) {
     (Connection::new(near), far)
 }
 
-fn response(answer: Result<Answer, Failure>) -> Response {
+fn response(answer: Result<Outcome, Failure>) -> Response {
     match answer {
-        Ok(Answer::Response(response)) => response,
-        Ok(Answer::Switched(..)) => panic!("switched"),
+        Ok(Outcome::Response(response)) => response,
+        Ok(Outcome::Upgraded(..)) => panic!("switched"),
         Err(failure) => panic!("{failure:?}"),
     }
 }
@@ -67,7 +67,7 @@ async fn ask(
     parts: Parts,
     answer: &str,
     close: bool,
-) -> (Result<Answer, Failure>, Returned, String) {
+) -> (Result<Outcome, Failure>, Returned, String) {
     let (connection, mut far) = pair();
     far.write_all(answer.as_bytes()).await.unwrap();
     let (returned, keep) = keeper();
@@ -277,7 +277,7 @@ async fn an_upgrade_hands_the_stream_over() {
     let mut parts = get("/");
     parts.headers.insert("upgrade", "x".parse().unwrap());
     let (result, _, _) = ask(parts, answer, false).await;
-    let Ok(Answer::Switched(response, mut stream)) = result else { panic!("not switched") };
+    let Ok(Outcome::Upgraded(response, mut stream)) = result else { panic!("not switched") };
     assert_eq!(response.status(), 101);
     let mut five = [0; 5];
     stream.read_exact(&mut five).await.unwrap();

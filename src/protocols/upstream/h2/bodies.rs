@@ -11,7 +11,7 @@ use pontoon_http::{Body, BodyError};
 use tokio::sync::oneshot;
 
 use super::SEND_BUFFER;
-use super::usage::{Awaited, Slot};
+use super::usage::{CancelGuard, Slot};
 
 /// An upload of less than this is not what uses up a connection's window, which is at least 64 KiB.
 const LARGE_BYTES: usize = 32 * 1024;
@@ -111,11 +111,11 @@ struct Truncated;
 /// A response's body.
 struct Download {
     body: Incoming,
-    awaited: Awaited,
+    awaited: CancelGuard,
 }
 
 /// The body of a response, which holds its stream until it ends.
-pub(super) fn download(body: Incoming, mut awaited: Awaited) -> Body {
+pub(super) fn download(body: Incoming, mut awaited: CancelGuard) -> Body {
     if body.is_end_stream() {
         awaited.end();
         return Body::Empty;

@@ -56,9 +56,9 @@ impl Slot {
 }
 
 /// A response that has not ended. Dropping it resets the stream, which counts as a cancel.
-pub(super) struct Awaited(Option<Arc<Slot>>);
+pub(super) struct CancelGuard(Option<Arc<Slot>>);
 
-impl Awaited {
+impl CancelGuard {
     pub(super) fn new(slot: Arc<Slot>) -> Self {
         Self(Some(slot))
     }
@@ -69,7 +69,7 @@ impl Awaited {
     }
 }
 
-impl Drop for Awaited {
+impl Drop for CancelGuard {
     fn drop(&mut self) {
         if let Some(Slot(usage)) = self.0.as_deref()
             && !usage.cancels.lock().take(Instant::now())
@@ -87,11 +87,11 @@ mod tests {
     fn only_cancels_retire_a_connection() {
         let usage = Usage::new();
         for _ in 0..10 * CANCELS_BURST {
-            Awaited::new(Slot::new(&usage)).end();
+            CancelGuard::new(Slot::new(&usage)).end();
         }
         assert!(!usage.is_retired());
         for _ in 0..10 * CANCELS_BURST {
-            drop(Awaited::new(Slot::new(&usage)));
+            drop(CancelGuard::new(Slot::new(&usage)));
         }
         assert!(usage.is_retired());
         assert_eq!(Arc::strong_count(&usage), 1);

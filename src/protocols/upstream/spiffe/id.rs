@@ -45,7 +45,7 @@ fn is_trust_domain(text: &str) -> bool {
 }
 
 /// The id in a leaf: its only URI, and the leaf signs no others.
-pub(super) fn of_certificate(der: &[u8]) -> Option<Id> {
+pub(super) fn from_certificate(der: &[u8]) -> Option<Id> {
     let (_, parsed) = X509Certificate::from_der(der).ok()?;
     if parsed.is_ca() {
         return None;
@@ -61,13 +61,13 @@ pub(super) fn of_certificate(der: &[u8]) -> Option<Id> {
 
 /// Which servers are talked to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Allowed {
+pub(crate) enum Authorizer {
     Any,
     Member(String),
     OneOf(Vec<Id>),
 }
 
-impl Allowed {
+impl Authorizer {
     /// Ids win over a trust domain, as in Traefik.
     pub(crate) fn parse(options: &options::Spiffe) -> Result<Self, String> {
         if !options.ids.is_empty() {
@@ -141,9 +141,9 @@ mod tests {
     fn ids_win_over_the_trust_domain_and_nothing_permits_any() {
         let allowed = |ids: &[&str], trust_domain: &str| {
             let ids = ids.iter().map(ToString::to_string).collect();
-            Allowed::parse(&options::Spiffe { ids, trust_domain: trust_domain.to_owned() })
+            Authorizer::parse(&options::Spiffe { ids, trust_domain: trust_domain.to_owned() })
         };
-        let permits = |allowed: &Allowed, id: &str| allowed.permits(&Id::parse(id).unwrap());
+        let permits = |allowed: &Authorizer, id: &str| allowed.permits(&Id::parse(id).unwrap());
         let both = allowed(&["spiffe://a.test/one", "spiffe://b.test/two"], "c.test").unwrap();
         assert!(permits(&both, "spiffe://b.test/two") && !permits(&both, "spiffe://c.test/x"));
         assert!(!permits(&both, "spiffe://a.test/one/more"));
@@ -166,7 +166,7 @@ mod tests {
             params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().der().clone()
         };
         assert_eq!(
-            of_certificate(&certificate(&["spiffe://a/b"], false)),
+            from_certificate(&certificate(&["spiffe://a/b"], false)),
             Id::parse("spiffe://a/b")
         );
         for (uris, is_ca) in [
@@ -175,8 +175,8 @@ mod tests {
             (&["https://a/b"][..], false),
             (&[][..], false),
         ] {
-            assert_eq!(of_certificate(&certificate(uris, is_ca)), None, "{uris:?}");
+            assert_eq!(from_certificate(&certificate(uris, is_ca)), None, "{uris:?}");
         }
-        assert_eq!(of_certificate(b"nonsense"), None);
+        assert_eq!(from_certificate(b"nonsense"), None);
     }
 }

@@ -25,7 +25,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::{Svid, id};
 
 /// Longest wait for the connection and for the first answer; later ones come when they come.
-const CONNECT_MAX: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest message, as gRPC's clients have it.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Trust domains whose authorities are kept.
@@ -64,7 +64,7 @@ pub(super) enum Error {
     Address(String),
     #[error("connecting: {0}")]
     Connect(#[source] io::Error),
-    #[error("no response within {CONNECT_MAX:?}")]
+    #[error("no response within {CONNECT_TIMEOUT:?}")]
     Timeout,
     #[error("communicating: {0}")]
     Protocol(#[from] h2::Error),
@@ -106,12 +106,13 @@ pub(super) async fn follow(
 ) -> Result<(), Error> {
     match endpoint {
         Endpoint::Unix(path) => {
-            let connected = tokio::time::timeout(CONNECT_MAX, UnixStream::connect(path)).await;
+            let connected = tokio::time::timeout(CONNECT_TIMEOUT, UnixStream::connect(path)).await;
             let stream = connected.map_err(|_elapsed| Error::Timeout)?.map_err(Error::Connect)?;
             call(stream, delivered).await
         }
         Endpoint::Tcp(address) => {
-            let connected = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await;
+            let connected =
+                tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
             let stream = connected.map_err(|_elapsed| Error::Timeout)?.map_err(Error::Connect)?;
             call(stream, delivered).await
         }
@@ -122,7 +123,7 @@ async fn call<IO>(io: IO, delivered: impl FnMut(Svid, &str)) -> Result<(), Error
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let handshake = tokio::time::timeout(CONNECT_MAX, h2::client::handshake(io)).await;
+    let handshake = tokio::time::timeout(CONNECT_TIMEOUT, h2::client::handshake(io)).await;
     let (sender, connection) = handshake.map_err(|_elapsed| Error::Timeout)??;
     // Both are polled here: the connection lives no longer than the call.
     tokio::select! {
@@ -130,11 +131,11 @@ where
             ended?;
             Err(Error::Ended)
         }
-        ended = converse(sender, delivered) => ended,
+        ended = stream_updates(sender, delivered) => ended,
     }
 }
 
-async fn converse(
+async fn stream_updates(
     sender: h2::client::SendRequest<Bytes>,
     mut delivered: impl FnMut(Svid, &str),
 ) -> Result<(), Error> {
@@ -147,12 +148,12 @@ async fn converse(
     grpc::set_request_headers(request.headers_mut());
     let (response, mut body) = sender.send_request(request, false)?;
     body.send_data(Bytes::from_static(grpc::EMPTY_FRAME), true)?;
-    let response = tokio::time::timeout(CONNECT_MAX, response).await;
+    let response = tokio::time::timeout(CONNECT_TIMEOUT, response).await;
     let (head, mut body) = response.map_err(|_elapsed| Error::Timeout)??.into_parts();
     if head.status != StatusCode::OK {
         return Err(Error::Status(head.status));
     }
-    refusal(&head.headers)?;
+    check_status(&head.headers)?;
     let mut received = BytesMut::new();
     while let Some(data) = body.data().await {
         let data = data?;
@@ -164,13 +165,13 @@ async fn converse(
         }
     }
     if let Some(trailers) = body.trailers().await? {
-        refusal(&trailers)?;
+        check_status(&trailers)?;
     }
     Err(Error::Ended)
 }
 
 /// An error where gRPC's status is one.
-fn refusal(headers: &HeaderMap) -> Result<(), Error> {
+fn check_status(headers: &HeaderMap) -> Result<(), Error> {
     match grpc::Status::new(headers, None).failure() {
         Some(grpc::Failure { code, message }) => Err(Error::Refused { code, message }),
         None => Ok(()),
@@ -193,7 +194,7 @@ fn read(message: &[u8]) -> Result<(Svid, String), Error> {
     let svid = response.svids.into_iter().next().ok_or_else(|| wrong("there is no identity"))?;
     let id = id::Id::parse(&svid.spiffe_id).ok_or_else(|| wrong("its id is invalid"))?;
     let chain = certificates(&svid.x509_svid).ok_or_else(|| wrong("its chain is invalid"))?;
-    if chain.first().and_then(|leaf| id::of_certificate(leaf)).as_ref() != Some(&id) {
+    if chain.first().and_then(|leaf| id::from_certificate(leaf)).as_ref() != Some(&id) {
         return Err(wrong("its certificate is for another id"));
     }
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(svid.x509_svid_key));

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{Balancer, FNV_START, Member, fnv1a};
+use super::{Balancer, FNV_OFFSET_BASIS, Member, fnv1a};
 
 pub(crate) struct Hrw {
     members: Box<[(Arc<str>, u32)]>,
@@ -20,7 +20,7 @@ impl Hrw {
 
 impl Balancer for Hrw {
     fn pick(&self, client: &[u8], usable: &dyn Fn(usize) -> bool) -> Option<usize> {
-        let start = fnv1a(FNV_START, client);
+        let start = fnv1a(FNV_OFFSET_BASIS, client);
         let mut best: Option<(usize, f64)> = None;
         for (index, (name, weight)) in self.members.iter().enumerate() {
             if *weight == 0 || !usable(index) {

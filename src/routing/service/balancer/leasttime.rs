@@ -65,7 +65,7 @@ mod tests {
         let members =
             members(&times.iter().map(|&(name, weight, _)| (name, weight)).collect::<Vec<_>>());
         for (member, (_, _, milliseconds)) in members.iter().zip(times) {
-            member.load.answered_after(Duration::from_millis(*milliseconds));
+            member.load.record_latency(Duration::from_millis(*milliseconds));
         }
         members
     }

@@ -47,7 +47,7 @@ impl Load {
     }
 
     /// Notes that a response's head came after `time`.
-    pub(crate) fn answered_after(&self, time: Duration) {
+    pub(crate) fn record_latency(&self, time: Duration) {
         let time = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let latency = self.latency.get_or_init(Box::default);
         let place = latency.answers.fetch_add(1, Relaxed) % SAMPLES;
@@ -95,11 +95,11 @@ mod tests {
     fn averages_the_last_hundred_answers() {
         let load = Load::default();
         assert!(load.latency_ms().abs() < 1e-9);
-        load.answered_after(Duration::from_millis(10));
-        load.answered_after(Duration::from_millis(20));
+        load.record_latency(Duration::from_millis(10));
+        load.record_latency(Duration::from_millis(20));
         assert!((load.latency_ms() - 15.0).abs() < 1e-9);
         for _ in 0..100 {
-            load.answered_after(Duration::from_millis(2));
+            load.record_latency(Duration::from_millis(2));
         }
         assert!((load.latency_ms() - 2.0).abs() < 1e-9, "older answers are forgotten");
     }

@@ -62,10 +62,10 @@ pub trait Balancer: Send + Sync {
     }
 }
 
-type Make = fn(&[Member], &Phases) -> Box<dyn Balancer>;
+type Constructor = fn(&[Member], &Phases) -> Box<dyn Balancer>;
 
 /// Values of `strategy`.
-const STRATEGIES: &[(&str, Make)] = &[
+const STRATEGIES: &[(&str, Constructor)] = &[
     ("wrr", |members, phases| Box::new(Wrr::new(members, phases))),
     ("p2c", |members, _| Box::new(p2c::P2c::new(members))),
     ("hrw", |members, _| Box::new(Hrw::new(members))),
@@ -87,7 +87,7 @@ pub(crate) fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
 }
 
 /// Where FNV-1a starts.
-pub(crate) const FNV_START: u64 = 0xcbf2_9ce4_8422_2325;
+pub(crate) const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 
 #[cfg(test)]
 pub(crate) mod testing {
@@ -102,9 +102,9 @@ pub(crate) mod testing {
 
     #[test]
     fn fnv_matches_its_published_vectors() {
-        assert_eq!(fnv1a(FNV_START, b""), 0xcbf2_9ce4_8422_2325);
-        assert_eq!(fnv1a(FNV_START, b"a"), 0xaf63_dc4c_8601_ec8c);
-        assert_eq!(fnv1a(FNV_START, b"foobar"), 0x8594_4171_f739_67e8);
+        assert_eq!(fnv1a(FNV_OFFSET_BASIS, b""), 0xcbf2_9ce4_8422_2325);
+        assert_eq!(fnv1a(FNV_OFFSET_BASIS, b"a"), 0xaf63_dc4c_8601_ec8c);
+        assert_eq!(fnv1a(FNV_OFFSET_BASIS, b"foobar"), 0x8594_4171_f739_67e8);
     }
 
     #[test]

@@ -63,7 +63,7 @@ struct Version {
 }
 
 impl Version {
-    fn of(status: &Stat) -> (FileType, Self) {
+    fn from_stat(status: &Stat) -> (FileType, Self) {
         let time = |seconds: i64, nanos: u64| {
             Duration::from_secs(seconds.max(0).cast_unsigned()) + Duration::from_nanos(nanos)
         };
@@ -100,10 +100,10 @@ impl File {
     }
 }
 
-pub(super) enum Found {
+pub(super) enum Resolved {
     File(Arc<File>),
     Directory,
-    Nothing,
+    Missing,
 }
 
 pub(super) struct Root {
@@ -117,7 +117,7 @@ impl Root {
     }
 
     /// `name` is relative, and has no hidden segment.
-    pub(super) async fn find(self: &Arc<Self>, name: &Path) -> Result<Found, ProxyError> {
+    pub(super) async fn find(self: &Arc<Self>, name: &Path) -> Result<Resolved, ProxyError> {
         if let Some(found) = self.find_cached(name) {
             return Ok(found);
         }
@@ -128,10 +128,12 @@ impl Root {
                     ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename
                 ) =>
             {
-                Ok(Found::Nothing)
+                Ok(Resolved::Missing)
             }
             // A loop of links.
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => Ok(Found::Nothing),
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => {
+                Ok(Resolved::Missing)
+            }
             found => found.map_err(|error| {
                 ProxyError::Internal(format!(
                     "reading a file below {}: {error}",
@@ -146,7 +148,7 @@ impl Root {
     }
 
     /// `None` where a blocking thread has to look.
-    fn find_cached(&self, name: &Path) -> Option<Found> {
+    fn find_cached(&self, name: &Path) -> Option<Resolved> {
         if !self.locality.is_local() {
             return None;
         }
@@ -162,8 +164,8 @@ impl Root {
             openat2(CWD, path.as_slice(), flags, Mode::empty(), ResolveFlags::CACHED)
                 .and_then(fstat)
         };
-        match status.map(|status| Version::of(&status)) {
-            Ok((FileType::Directory, _)) => Some(Found::Directory),
+        match status.map(|status| Version::from_stat(&status)) {
+            Ok((FileType::Directory, _)) => Some(Resolved::Directory),
             Ok((_, version)) => {
                 let file = known.filter(|file| {
                     file.version == version && !matches!(file.content, Content::Disk(_))
@@ -171,18 +173,22 @@ impl Root {
                 if !is_hot {
                     file.resolved.store(now, Relaxed);
                 }
-                Some(Found::File(file))
+                Some(Resolved::File(file))
             }
-            Err(error) => (error == Errno::NOENT).then_some(Found::Nothing),
+            Err(error) => (error == Errno::NOENT).then_some(Resolved::Missing),
         }
     }
 
-    async fn load(self: Arc<Self>, name: PathBuf) -> io::Result<Found> {
+    async fn load(self: Arc<Self>, name: PathBuf) -> io::Result<Resolved> {
         let (key, media_type) = (self.key(&name), media_type(&name));
         let (file, kind, version) =
             run_blocking(&Handle::current(), &OPENS, move || self.open(&name)).await??;
         if kind != FileType::RegularFile {
-            return Ok(if kind == FileType::Directory { Found::Directory } else { Found::Nothing });
+            return Ok(if kind == FileType::Directory {
+                Resolved::Directory
+            } else {
+                Resolved::Missing
+            });
         }
         let is_new = cached(&key, version).is_none();
         let mut fetch = pin!(fetch(key, file, version, media_type));
@@ -199,7 +205,7 @@ impl Root {
             Some(file) => file,
             None => fetch.await,
         }
-        .map(Found::File)
+        .map(Resolved::File)
     }
 
     /// Follows links only if they end below the root, at a name that is not hidden.
@@ -221,7 +227,7 @@ impl Root {
             opened => fs::File::from(opened?),
         };
         self.locality.note(fstatfs(&file));
-        let (kind, version) = Version::of(&fstat(&file)?);
+        let (kind, version) = Version::from_stat(&fstat(&file)?);
         Ok((file, kind, version))
     }
 }
@@ -354,7 +360,7 @@ mod tests {
             let requests = (0..20).map(|_| root.find(Path::new(name)));
             let mut reads = Vec::new();
             for found in futures_util::future::join_all(requests).await {
-                let Ok(Found::File(file)) = found else { panic!("{name} is not found") };
+                let Ok(Resolved::File(file)) = found else { panic!("{name} is not found") };
                 assert_eq!(file.size(), size);
                 // Each read allocates its own `resolved`.
                 reads.push(file.resolved.clone());

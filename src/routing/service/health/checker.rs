@@ -101,24 +101,24 @@ impl Checker {
             rise: check.rise,
             fall: check.fall,
         };
-        let rhythm = Schedule::new(service, &times(options), &times(&HealthCheck::default()));
+        let schedule = Schedule::new(service, &times(options), &times(&HealthCheck::default()));
         let mut targets: Vec<Target> = Vec::new();
         for (url, health) in servers {
-            let probe = HttpProbe::new(options, &url, rhythm.timeout, transport)?;
+            let probe = HttpProbe::new(options, &url, schedule.timeout, transport)?;
             targets.push((Box::new(probe), health));
         }
-        Ok(Self::with_probes(service, targets, &rhythm))
+        Ok(Self::with_probes(service, targets, &schedule))
     }
 
     /// A checker that asks by any means.
-    pub fn with_probes(service: &str, targets: Vec<Target>, rhythm: &Schedule) -> Self {
+    pub fn with_probes(service: &str, targets: Vec<Target>, schedule: &Schedule) -> Self {
         Self {
             service: service.into(),
             targets: targets.into(),
-            interval: rhythm.interval,
-            unhealthy_interval: rhythm.unhealthy_interval,
-            rise: rhythm.rise,
-            fall: rhythm.fall,
+            interval: schedule.interval,
+            unhealthy_interval: schedule.unhealthy_interval,
+            rise: schedule.rise,
+            fall: schedule.fall,
             permits: Semaphore::new(PROBES_MAX),
         }
     }
@@ -130,7 +130,7 @@ impl Checker {
     }
 
     async fn watch(&self, probe: &dyn Probe, health: &Health) {
-        let mut due = health.due_within(self.interval_of(health), Instant::now());
+        let mut due = health.due_within(self.interval_for(health), Instant::now());
         loop {
             sleep_until(due).await;
             // Closed never: the semaphore lives as long as this.
@@ -138,18 +138,24 @@ impl Checker {
             let asked = Instant::now();
             let result = probe.check().await;
             drop(permit);
-            self.note(probe, health, result, asked.elapsed());
+            self.record(probe, health, result, asked.elapsed());
             // Counted from when it was due, so that slow answers do not stretch the rhythm.
-            due = (due + self.interval_of(health)).max(Instant::now());
+            due = (due + self.interval_for(health)).max(Instant::now());
             health.set_due(due);
         }
     }
 
-    fn interval_of(&self, health: &Health) -> Duration {
+    fn interval_for(&self, health: &Health) -> Duration {
         if health.is_up() { self.interval } else { self.unhealthy_interval }
     }
 
-    fn note(&self, probe: &dyn Probe, health: &Health, result: Result<(), String>, took: Duration) {
+    fn record(
+        &self,
+        probe: &dyn Probe,
+        health: &Health,
+        result: Result<(), String>,
+        took: Duration,
+    ) {
         let (service, url) = (&self.service, probe.server());
         if !health.is_confirmed(result.is_ok(), if result.is_ok() { self.rise } else { self.fall })
         {
@@ -158,8 +164,8 @@ impl Checker {
         }
         let news = health.set_up(result.is_ok());
         match &result {
-            Ok(()) => health.set_checked(&format!("healthy, in {} ms", took.as_millis()), news),
-            Err(reason) => health.set_checked(reason, news),
+            Ok(()) => health.record_probe(&format!("healthy, in {} ms", took.as_millis()), news),
+            Err(reason) => health.record_probe(reason, news),
         }
         match result {
             Ok(()) if news => info!(%service, %url, "server is up"),
@@ -197,12 +203,12 @@ mod tests {
         let options = HealthCheck { unhealthy_interval, ..HealthCheck::default() };
         let built = checker(&options, "http://a").unwrap();
         let health = &built.targets[0].1;
-        assert_eq!(built.interval_of(health), Duration::from_secs(30));
+        assert_eq!(built.interval_for(health), Duration::from_secs(30));
         let took = Duration::from_millis(3);
-        built.note(&*built.targets[0].0, health, Err("refused".into()), took);
+        built.record(&*built.targets[0].0, health, Err("refused".into()), took);
         assert_eq!(&*health.checked().unwrap().said, "refused");
-        assert_eq!(built.interval_of(health), Duration::from_secs(2));
-        built.note(&*built.targets[0].0, health, Ok(()), took);
+        assert_eq!(built.interval_for(health), Duration::from_secs(2));
+        built.record(&*built.targets[0].0, health, Ok(()), took);
         assert_eq!(&*health.checked().unwrap().said, "healthy, in 3 ms");
         assert!(health.is_up());
     }

@@ -25,7 +25,7 @@ pub struct Health {
     contrary: AtomicU32,
     /// True while `trouble` holds something: the request path looks no further otherwise.
     troubled: AtomicBool,
-    trouble: Mutex<Trouble>,
+    trouble: Mutex<PassiveState>,
     /// When the next probe is due; a new checker goes on from there.
     due: Mutex<Option<Instant>>,
     /// None until the first probe.
@@ -42,7 +42,7 @@ pub struct ProbeResult {
 }
 
 #[derive(Debug, Default)]
-struct Trouble {
+struct PassiveState {
     /// Failures since `first`, which is within the window.
     failures: u32,
     first: Option<Instant>,
@@ -66,7 +66,7 @@ impl Default for Health {
 impl Health {
     /// True for a server that may get requests.
     pub fn is_up(&self) -> bool {
-        self.up.load(Relaxed) && (!self.troubled.load(Relaxed) || !self.is_out(Instant::now()))
+        self.up.load(Relaxed) && (!self.troubled.load(Relaxed) || !self.is_ejected(Instant::now()))
     }
 
     /// Takes over what a probe found; true if that is news.
@@ -86,7 +86,7 @@ impl Health {
     }
 
     /// Keeps what a probe was told. `news`: the server was otherwise before.
-    fn set_checked(&self, said: &str, news: bool) {
+    fn record_probe(&self, said: &str, news: bool) {
         let mut checked = self.checked.lock();
         let since = checked.as_ref().map(|checked| checked.since).filter(|_| !news);
         let since = since.unwrap_or_else(|| pontoon_base::clock::now().as_secs());
@@ -96,16 +96,16 @@ impl Health {
     /// Whether the server counts as up at a given time.
     #[cfg(test)]
     pub(super) fn is_up_at(&self, now: Instant) -> bool {
-        self.up.load(Relaxed) && !self.is_out(now)
+        self.up.load(Relaxed) && !self.is_ejected(now)
     }
 
-    fn is_out(&self, now: Instant) -> bool {
+    fn is_ejected(&self, now: Instant) -> bool {
         let mut trouble = self.trouble.lock();
         let Some(until) = trouble.out_until else { return false };
         if now < until {
             return true;
         }
-        *trouble = Trouble::default();
+        *trouble = PassiveState::default();
         self.troubled.store(false, Relaxed);
         false
     }
@@ -116,7 +116,7 @@ impl Health {
             let mut trouble = self.trouble.lock();
             // A slow answer from before does not bring a server back that has been taken out since.
             if trouble.out_until.is_none() {
-                *trouble = Trouble::default();
+                *trouble = PassiveState::default();
                 self.troubled.store(false, Relaxed);
             }
         }
@@ -161,7 +161,7 @@ impl Passive {
             return false;
         }
         if trouble.first.is_none_or(|first| now.duration_since(first) > self.window) {
-            *trouble = Trouble { failures: 0, first: Some(now), out_until: None };
+            *trouble = PassiveState { failures: 0, first: Some(now), out_until: None };
         }
         trouble.failures = trouble.failures.saturating_add(1);
         if trouble.failures < self.failures_max {
@@ -169,7 +169,7 @@ impl Passive {
             return false;
         }
         if self.probed {
-            *trouble = Trouble::default();
+            *trouble = PassiveState::default();
             health.troubled.store(false, Relaxed);
             return health.set_up(false);
         }

@@ -19,7 +19,7 @@ use super::super::options::HealthCheck;
 use super::checker::Probe;
 
 /// Longest answer of a gRPC server.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// `grpc.health.v1.HealthCheckResponse` with status `SERVING`: field 1, varint 1.
 const GRPC_SERVING: &[u8] = &[0x08, 0x01];
@@ -96,12 +96,12 @@ impl HttpProbe {
             match self.mode {
                 // The body does not count: it may be long, or have no end.
                 Mode::Http(_) => server.fetch_head(request, self.follow_redirects, timeout).await,
-                Mode::Grpc => server.fetch(request, false, timeout, ANSWER_BYTES_MAX).await,
+                Mode::Grpc => server.fetch(request, false, timeout, RESPONSE_BYTES_MAX).await,
             }
         };
         // `fetch` keeps the limit itself; a second look at the clock costs nothing and trusts nobody.
         match tokio::time::timeout(self.timeout, answer).await {
-            Ok(Ok(answer)) => judge(self.mode, &answer),
+            Ok(Ok(answer)) => check_response(self.mode, &answer),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_elapsed) => Err(format!("no response within {:?}", self.timeout)),
         }
@@ -136,7 +136,7 @@ impl Probe for HttpProbe {
 }
 
 /// Whether an answer is a healthy one.
-fn judge(mode: Mode, answer: &Response<Bytes>) -> Result<(), String> {
+fn check_response(mode: Mode, answer: &Response<Bytes>) -> Result<(), String> {
     let status = answer.status().as_u16();
     match mode {
         Mode::Http(0) if (200..400).contains(&status) => Ok(()),
@@ -329,18 +329,18 @@ mod tests {
             (418, 418, true),
             (418, 200, false),
         ] {
-            assert_eq!(judge(Mode::Http(expected), &answer(status, b"")).is_ok(), healthy);
+            assert_eq!(check_response(Mode::Http(expected), &answer(status, b"")).is_ok(), healthy);
         }
     }
 
     #[test]
     fn grpc_has_to_say_serving() {
-        assert!(judge(Mode::Grpc, &answer(200, b"\0\0\0\0\x02\x08\x01")).is_ok());
-        assert!(judge(Mode::Grpc, &answer(200, b"\0\0\0\0\x02\x08\x02")).is_err());
-        assert!(judge(Mode::Grpc, &answer(200, b"")).is_err());
+        assert!(check_response(Mode::Grpc, &answer(200, b"\0\0\0\0\x02\x08\x01")).is_ok());
+        assert!(check_response(Mode::Grpc, &answer(200, b"\0\0\0\0\x02\x08\x02")).is_err());
+        assert!(check_response(Mode::Grpc, &answer(200, b"")).is_err());
         let mut unknown = answer(200, b"\0\0\0\0\x02\x08\x01");
         let trailers = [("grpc-status".parse().unwrap(), HeaderValue::from_static("5"))];
         unknown.extensions_mut().insert(Trailers(trailers.into_iter().collect()));
-        assert!(judge(Mode::Grpc, &unknown).is_err());
+        assert!(check_response(Mode::Grpc, &unknown).is_err());
     }
 }

@@ -12,10 +12,10 @@ fn sessions() -> Sessions {
     sessions
 }
 
-fn learned(names: &[String], sessions: &Sessions) -> Learned {
+fn learned(names: &[String], sessions: &Sessions) -> LearnedSessions {
     let options: Learn = serde_json::from_value(json!({"header": "x-user"})).unwrap();
     let servers = names.iter().map(|name| (name.as_str(), 1));
-    Learned::new(&options, "app@p", servers, sessions).unwrap()
+    LearnedSessions::new(&options, "app@p", servers, sessions).unwrap()
 }
 
 fn names(numbers: impl IntoIterator<Item = usize>) -> Vec<String> {
@@ -27,7 +27,7 @@ fn any(_: usize) -> bool {
 }
 
 /// The name of the server that a client gets.
-fn chosen<'a>(learned: &Learned, names: &'a [String], client: usize) -> &'a str {
+fn chosen<'a>(learned: &LearnedSessions, names: &'a [String], client: usize) -> &'a str {
     let value = format!("client-{client}");
     &names[learned.choose(value.as_bytes(), &any, &any).unwrap()]
 }
@@ -36,7 +36,7 @@ fn chosen<'a>(learned: &Learned, names: &'a [String], client: usize) -> &'a str 
 fn a_session_is_known_by_what_is_configured() {
     let found = |options: serde_json::Value| {
         let options: Learn = serde_json::from_value(options).unwrap();
-        let source = Source::of(&options).map_err(|error| error.to_string())?;
+        let source = Source::from_options(&options).map_err(|error| error.to_string())?;
         let (mut request, _) = request("/x?a=1&sid=ann&sid=bob");
         request.headers_mut().insert("x-user", "carl".parse().unwrap());
         request.headers_mut().insert("cookie", "b=2; app=\"dora\"".parse().unwrap());
@@ -62,7 +62,8 @@ fn a_session_is_known_by_what_is_configured() {
 fn clients_are_spread_by_weight() {
     let options: Learn = serde_json::from_value(json!({"clientIP": true})).unwrap();
     let servers = [("http://a", 3), ("http://b", 1), ("http://c", 0)];
-    let learned = Learned::new(&options, "app@p", servers.into_iter(), &sessions()).unwrap();
+    let learned =
+        LearnedSessions::new(&options, "app@p", servers.into_iter(), &sessions()).unwrap();
     let mut counts = [0_usize; 3];
     for client in 0..4000_u32 {
         counts[learned.choose(&client.to_be_bytes(), &any, &any).unwrap()] += 1;
@@ -75,11 +76,11 @@ fn a_session_belongs_to_the_server_that_set_its_cookie() {
     let options: Learn = serde_json::from_value(json!({"cookie": "sid"})).unwrap();
     let names = names(0..8);
     let servers = names.iter().map(|name| (name.as_str(), 1));
-    let learned = Learned::new(&options, "app@p", servers, &sessions()).unwrap();
+    let learned = LearnedSessions::new(&options, "app@p", servers, &sessions()).unwrap();
     for (number, name) in names.iter().enumerate() {
         let mut headers = HeaderMap::new();
         headers.insert(header::SET_COOKIE, format!("sid=s{number}; Path=/").parse().unwrap());
-        learned.note_answer(&headers, name);
+        learned.learn_from_response(&headers, name);
         let value = format!("s{number}");
         assert_eq!(learned.choose(value.as_bytes(), &any, &any), Some(number));
     }

@@ -42,7 +42,8 @@ pub(super) fn checker<'a>(
         rise: check.rise,
         fall: check.fall,
     };
-    let rhythm = Schedule::new(service, &times(options), &times(&options::HealthCheck::default()));
+    let schedule =
+        Schedule::new(service, &times(options), &times(&options::HealthCheck::default()));
     let mut seen = Vec::new();
     let mut targets: Vec<Target> = Vec::new();
     for (server, health) in servers {
@@ -60,11 +61,11 @@ pub(super) fn checker<'a>(
             header: header.map(Version::header_of_our_own).unwrap_or_default(),
             send: options.send.clone(),
             expect: options.expect.clone(),
-            timeout: rhythm.timeout,
+            timeout: schedule.timeout,
         };
         targets.push((Box::new(talk), health));
     }
-    Ok(Arc::new(Checker::with_probes(service, targets, &rhythm)))
+    Ok(Arc::new(Checker::with_probes(service, targets, &schedule)))
 }
 
 /// What is said to a server, and what must come back.

@@ -47,7 +47,7 @@ struct Server {
     address: Arc<str>,
     upstream: StreamServer,
     health: Arc<Health>,
-    ruling: AdminState,
+    admin_state: AdminState,
     rest: Cooldown,
     outcomes: Outcomes,
 }
@@ -78,12 +78,12 @@ impl LoadBalancer {
                 .map_err(|error| health::bad_server(&address, &error))?;
             let health = known.entry(address.clone()).or_default().clone();
             members.push(Member::new(address.clone(), None, Arc::default()));
-            let (ruling, rest) = (AdminState::default(), Cooldown::default());
+            let (admin_state, rest) = (AdminState::default(), Cooldown::default());
             servers.push(Server {
                 address,
                 upstream,
                 health,
-                ruling,
+                admin_state,
                 rest,
                 outcomes: Outcomes::default(),
             });
@@ -171,7 +171,7 @@ impl LoadBalancer {
 
 impl Server {
     fn usable(&self) -> bool {
-        self.health.is_up() && self.ruling.accepts_new_sessions()
+        self.health.is_up() && self.admin_state.accepts_new_sessions()
     }
 
     async fn connect(&self, header: &[u8], starttls: bool) -> Result<ServerStream, Error> {
@@ -221,7 +221,7 @@ impl Service for LoadBalancer {
         let status = |server: &Server| ServerStatus {
             server: server.address.clone(),
             healthy: server.health.is_up(),
-            state: server.ruling.state(),
+            state: server.admin_state.state(),
             checked: server.health.checked(),
         };
         self.servers.iter().map(status).collect()
@@ -229,7 +229,7 @@ impl Service for LoadBalancer {
 
     fn set_server_state(&self, server: &str, state: State) {
         let named = self.servers.iter().filter(|known| *known.address == *server);
-        named.for_each(|known| known.ruling.set(state));
+        named.for_each(|known| known.admin_state.set(state));
     }
 
     fn checkers(&self) -> Vec<Arc<Checker>> {

@@ -10,13 +10,13 @@ use http_body::Body as _;
 use tokio::time::Instant;
 
 use super::{
-    After, CloseReason, Connection, DISCARD_BYTES_MAX, DISCARD_TIME_MAX, HAND_ON_OPEN,
-    HAND_ON_TIME_MAX, Service,
+    CloseReason, Connection, DISCARD_BYTES_MAX, DISCARD_TIMEOUT, Disposition, FORWARD_BODY_TIMEOUT,
+    HALF_CLOSE_DELAY, Service,
 };
 use crate::h1::encode::{BodyEncoder, HEAD_WRITE, put_field, put_length, put_status_line};
 use crate::h1::framing::{Decoder, Framing};
 use crate::h1::head::{RequestHead, parse_length};
-use crate::h1::incoming::{Fault, Incoming, Interim};
+use crate::h1::incoming::{Incoming, Interim, ReadError};
 use crate::socket::Socket;
 use crate::splice;
 use crate::{Body, Drain, Informational, Piece, Response, date, linger, upgrade};
@@ -48,7 +48,7 @@ impl<IO: Socket> Connection<'_, IO> {
         head: RequestHead,
         service: &S,
         drain: &Drain,
-    ) -> Result<After, CloseReason> {
+    ) -> Result<Disposition, CloseReason> {
         let (Call { parts, body, interim }, meta, upgrade) = self.begin(head);
         let response = {
             let mut call = pin!(service.call(parts, body, interim));
@@ -56,8 +56,8 @@ impl<IO: Socket> Connection<'_, IO> {
         };
         let (parts, mut body) = match upgrade {
             Some(upgrade) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
-                self.put_switch(&response)?;
-                return self.switch(upgrade).await;
+                self.put_upgrade_head(&response)?;
+                return self.finish_upgrade(upgrade).await;
             }
             _ if response.status().is_informational() => bad_gateway().into_parts(),
             _ => response.into_parts(),
@@ -160,7 +160,7 @@ impl<IO: Socket> Connection<'_, IO> {
     fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
         let (wanted, is_read, interim, deadlines) = {
             let mut state = self.cell.lock();
-            state.attend(cx);
+            state.register_waker(cx);
             let interim = std::mem::take(&mut state.interim);
             (state.wanted, state.is_read, interim, state.deadlines.take())
         };
@@ -190,20 +190,20 @@ impl<IO: Socket> Connection<'_, IO> {
             return Ok(false);
         }
         if self.decoder.is_done() {
-            return self.poll_gone(cx);
+            return self.poll_disconnect(cx);
         }
         if wanted {
             return self.poll_body(cx);
         }
         if self.head_put && !is_read {
-            self.poll_unwanted(cx);
+            self.poll_unread_body(cx);
         }
         Ok(false)
     }
 
     /// Takes the rest of a request that nobody reads, while its response is written: a client that looks at the response
     /// only when all is sent would else wait for us, and we for it.
-    fn poll_unwanted(&mut self, cx: &mut Context<'_>) {
+    fn poll_unread_body(&mut self, cx: &mut Context<'_>) {
         match self.poll_discard(cx, &mut 0, u64::MAX) {
             Poll::Ready(true) => self.set_timer(),
             Poll::Ready(false) => self.broken = true,
@@ -218,12 +218,12 @@ impl<IO: Socket> Connection<'_, IO> {
         self.broken = true;
         self.read_deadline = None;
         self.set_timer();
-        self.cell.lock().finish(Err(Fault::TooSlow));
+        self.cell.lock().finish(Err(ReadError::Timeout));
         Ok(true)
     }
 
     /// Looks whether the client has gone. What it sends ahead is read once; then the look-out ends.
-    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
+    fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
         if self.wire.read.is_empty() {
             match self.wire.poll_fill_lazy(cx) {
                 Poll::Ready(Ok(0) | Err(_)) => return Err(CloseReason::ClientGone),
@@ -246,7 +246,7 @@ impl<IO: Socket> Connection<'_, IO> {
                 Ok(None) => {}
                 Err(error) => {
                     self.broken = true;
-                    self.cell.lock().finish(Err(Fault::Decode(error)));
+                    self.cell.lock().finish(Err(ReadError::Decode(error)));
                     return Ok(true);
                 }
             }
@@ -290,7 +290,7 @@ impl<IO: Socket> Connection<'_, IO> {
         let mut keep_alive = meta.keep_alive
             && encoder != BodyEncoder::UntilClose
             && !(drain.has_begun() && self.wire.read.is_empty())
-            && self.may_stay();
+            && self.may_keep_alive();
         let mut dated = false;
         let out = self.wire.flat();
         out.reserve(HEAD_WRITE);
@@ -298,7 +298,7 @@ impl<IO: Socket> Connection<'_, IO> {
         put_status_line(out, meta.version, parts.status);
         for (name, value) in &parts.headers {
             if *name == header::CONNECTION {
-                keep_alive &= !says_close(value);
+                keep_alive &= !has_close_option(value);
             } else if *name != header::CONTENT_LENGTH && *name != header::TRANSFER_ENCODING {
                 dated |= *name == header::DATE;
                 put_field(out, name, value.as_bytes());
@@ -323,7 +323,7 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 
     /// False where the connection's limits are reached, or where the rest of the request is in the way.
-    fn may_stay(&self) -> bool {
+    fn may_keep_alive(&self) -> bool {
         let settings = &self.session.settings;
         let unread = if self.decoder.is_done() {
             false
@@ -354,7 +354,7 @@ impl<IO: Socket> Connection<'_, IO> {
             loop {
                 let mut waits = false;
                 let hopes = matches!(encoder, BodyEncoder::Length(splice::BYTES_MIN..))
-                    && self.wire.hopes_for_pipe();
+                    && self.wire.expects_splice();
                 if *encoder != BodyEncoder::Done && (hopes || self.wire.has_capacity()) {
                     match encoder.poll_put(cx, &mut self.wire, body) {
                         Poll::Ready(Ok(_)) => continue,
@@ -388,17 +388,17 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 
     /// Makes the connection ready for the next request, or finds that it cannot be.
-    async fn finish(&mut self, keep_alive: bool) -> Result<After, CloseReason> {
+    async fn finish(&mut self, keep_alive: bool) -> Result<Disposition, CloseReason> {
         if self.cell.lock().is_read && !self.broken && !self.expects_continue {
-            Box::pin(self.hand_on(keep_alive)).await;
+            Box::pin(self.forward_remaining_body(keep_alive)).await;
         }
         // The handles of this request are dead from here.
         self.cell.lock().begin(false);
         if !keep_alive || self.broken {
-            return Ok(After::Close);
+            return Ok(Disposition::Close);
         }
         if !self.decoder.is_done() {
-            self.session.timer.set_after(Some(DISCARD_TIME_MAX));
+            self.session.timer.set_after(Some(DISCARD_TIMEOUT));
             let mut discarded = 0;
             let discard =
                 poll_fn(|cx| match self.poll_discard(cx, &mut discarded, DISCARD_BYTES_MAX) {
@@ -406,21 +406,21 @@ impl<IO: Socket> Connection<'_, IO> {
                     ready @ Poll::Ready(_) => ready,
                 });
             if !discard.await {
-                return Ok(After::Close);
+                return Ok(Disposition::Close);
             }
         }
-        Ok(After::KeepAlive)
+        Ok(Disposition::KeepAlive)
     }
 
     /// Gives the rest of the body to whoever still reads it, for a while: many servers acknowledge first and read then.
-    async fn hand_on(&mut self, keep_alive: bool) {
+    async fn forward_remaining_body(&mut self, keep_alive: bool) {
         self.cell.lock().lingers = true;
-        let latest = Instant::now() + HAND_ON_TIME_MAX;
+        let latest = Instant::now() + FORWARD_BODY_TIMEOUT;
         let latest = self.read_deadline.take().map_or(latest, |read| read.min(latest));
         if !keep_alive {
-            self.session.write_deadline = Some(latest.min(Instant::now() + HAND_ON_OPEN));
+            self.session.write_deadline = Some(latest.min(Instant::now() + HALF_CLOSE_DELAY));
             self.set_timer();
-            if poll_fn(|cx| self.poll_hand_on(cx)).await
+            if poll_fn(|cx| self.poll_forward_body(cx)).await
                 || poll_fn(|cx| self.wire.poll_shutdown(cx)).await.is_err()
             {
                 return;
@@ -428,15 +428,15 @@ impl<IO: Socket> Connection<'_, IO> {
         }
         self.session.write_deadline = Some(latest);
         self.set_timer();
-        poll_fn(|cx| self.poll_hand_on(cx)).await;
+        poll_fn(|cx| self.poll_forward_body(cx)).await;
     }
 
     /// True once nobody reads on, false where that takes too long.
-    fn poll_hand_on(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+    fn poll_forward_body(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         loop {
             let wanted = {
                 let mut state = self.cell.lock();
-                state.attend(cx);
+                state.register_waker(cx);
                 if !state.is_read {
                     return Poll::Ready(true);
                 }
@@ -477,7 +477,7 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 
     /// Puts the head that ends HTTP on this connection.
-    fn put_switch(&mut self, response: &Response) -> Result<(), CloseReason> {
+    fn put_upgrade_head(&mut self, response: &Response) -> Result<(), CloseReason> {
         // What follows the body could not be told from the new protocol.
         if !self.decoder.is_done() {
             return Err(CloseReason::Aborted);
@@ -499,13 +499,16 @@ impl<IO: Socket> Connection<'_, IO> {
     }
 
     /// Writes it.
-    async fn switch(&mut self, upgrade: upgrade::Sender) -> Result<After, CloseReason> {
+    async fn finish_upgrade(
+        &mut self,
+        upgrade: upgrade::Sender,
+    ) -> Result<Disposition, CloseReason> {
         poll_fn(|cx| match self.wire.poll_flush(cx) {
             Poll::Ready(result) => Poll::Ready(result.map_err(|_error| CloseReason::ClientGone)),
             Poll::Pending => self.session.timer.poll(cx).map(|()| Err(CloseReason::TimedOut)),
         })
         .await?;
-        Ok(After::Upgrade(upgrade))
+        Ok(Disposition::Upgrade(upgrade))
     }
 }
 
@@ -517,7 +520,7 @@ fn bad_gateway() -> Response {
 }
 
 /// A line of `Connection`.
-fn says_close(value: &HeaderValue) -> bool {
+fn has_close_option(value: &HeaderValue) -> bool {
     let mut options = value.as_bytes().split(|&byte| byte == b',');
     options.any(|option| option.trim_ascii().eq_ignore_ascii_case(b"close"))
 }

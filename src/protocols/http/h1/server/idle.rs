@@ -61,11 +61,11 @@ impl Session {
     }
 
     /// Leaves the next request less time.
-    pub(super) fn hurry(&mut self, patience: Duration) {
+    pub(super) fn shorten_timeout(&mut self, grace: Duration) {
         self.hurried = true;
         let left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
-        let left = self.timer.deadline().map_or(patience, left);
-        self.timer.set_after(Some(left.min(patience)));
+        let left = self.timer.deadline().map_or(grace, left);
+        self.timer.set_after(Some(left.min(grace)));
     }
 
     pub(super) fn poll_event(
@@ -96,12 +96,12 @@ impl Session {
     ) -> Poll<CloseReason> {
         if !self.hurried && draining.poll(cx).is_ready() {
             let is_first = self.requests == 0;
-            let patience =
-                if is_first { drain.patience_for_first() } else { drain.patience_for_next() };
-            if patience.is_zero() {
+            let grace =
+                if is_first { drain.first_request_timeout() } else { drain.next_request_timeout() };
+            if grace.is_zero() {
                 return Poll::Ready(CloseReason::Closed);
             }
-            self.hurry(patience);
+            self.shorten_timeout(grace);
         }
         self.timer
             .poll(cx)

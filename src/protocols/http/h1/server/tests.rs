@@ -303,7 +303,7 @@ async fn nobody_is_listened_to_for_ever() {
         }
     };
     let both = async { tokio::join!(silent, dribbling) };
-    tokio::time::timeout(LINGER_MAX_DRAINING * 2, both).await.unwrap();
+    tokio::time::timeout(DRAIN_LINGER_TIMEOUT * 2, both).await.unwrap();
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ pub(in crate::h2) fn put_status(out: &mut Vec<u8>, status: StatusCode) {
         500 => 14,
         _ => {
             out.push(STATUS);
-            return put_text(out, status.as_str().as_bytes());
+            return put_string(out, status.as_str().as_bytes());
         }
     };
     out.push(0x80 | index);
@@ -29,18 +29,18 @@ pub(in crate::h2) fn put_status(out: &mut Vec<u8>, status: StatusCode) {
 
 /// Puts a field.
 pub(in crate::h2) fn put_field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
-    match place(name.as_str()) {
+    match static_index(name.as_str()) {
         0 => {
             out.push(0);
-            put_text(out, name.as_str().as_bytes());
+            put_string(out, name.as_str().as_bytes());
         }
         place => put_integer(out, 4, usize::from(place)),
     }
-    put_text(out, value);
+    put_string(out, value);
 }
 
 /// Where names that responses have stand in the static table; 0 for all others.
-fn place(name: &str) -> u8 {
+fn static_index(name: &str) -> u8 {
     match name {
         "accept-ranges" => 18,
         "access-control-allow-origin" => 20,
@@ -73,7 +73,7 @@ fn place(name: &str) -> u8 {
     }
 }
 
-fn put_text(out: &mut Vec<u8>, text: &[u8]) {
+fn put_string(out: &mut Vec<u8>, text: &[u8]) {
     put_integer(out, 7, text.len());
     out.extend_from_slice(text);
 }
@@ -108,7 +108,7 @@ mod tests {
     fn places_are_those_of_the_static_table() {
         let mut found = 0;
         for (index, (name, _)) in (1_u8..).zip(ENTRIES) {
-            match place(name) {
+            match static_index(name) {
                 0 => {}
                 place => {
                     assert_eq!(place, index, "{name}");

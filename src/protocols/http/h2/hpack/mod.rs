@@ -116,7 +116,7 @@ impl Decoder {
             let field = self.literal(&mut rest, &mut texts, is_kept)?;
             bytes = bytes.saturating_add(field.size());
             if is_kept {
-                self.keep(field.clone());
+                self.insert(field.clone());
             }
             if bytes <= bytes_max {
                 take(field.name, field.value);
@@ -185,7 +185,7 @@ impl Decoder {
         Ok(texts.split().freeze())
     }
 
-    fn keep(&mut self, field: Field) {
+    fn insert(&mut self, field: Field) {
         let size = field.size();
         self.evict(size);
         // One that is larger than the table only empties it (RFC 7541, 4.4).

@@ -10,7 +10,7 @@ fn get(stream: u32, path: &str) -> Vec<u8> {
     let length = u8::try_from(path.len()).unwrap();
     let block = [b"\x82\x86\x01\x01a\x04", &[length][..], path.as_bytes()].concat();
     let head = Head { length: block.len(), kind: HEADERS, flags: END_STREAM | END_HEADERS, stream };
-    [&head.written()[..], &block].concat()
+    [&head.to_bytes()[..], &block].concat()
 }
 
 /// The stream of the next DATA frame.

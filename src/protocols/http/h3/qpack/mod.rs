@@ -5,7 +5,7 @@ mod table;
 
 use std::borrow::Cow;
 
-use self::table::Found;
+use self::table::Match;
 use crate::huffman;
 
 /// What a field counts besides its name and its value (RFC 9114, 4.2.2).
@@ -128,19 +128,19 @@ pub(super) fn begin(out: &mut Vec<u8>) {
 /// Appends a field. Its name is in lower case.
 pub(super) fn put(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     match table::find(name, value) {
-        Found::Whole(index) => put_integer(out, 0b1100_0000, 6, index),
-        Found::Name(index) => {
+        Match::Field(index) => put_integer(out, 0b1100_0000, 6, index),
+        Match::Name(index) => {
             put_integer(out, 0b0101_0000, 4, index);
-            put_text(out, 0, 7, value);
+            put_string(out, 0, 7, value);
         }
-        Found::Nothing => {
-            put_text(out, 0b0010_0000, 3, name.as_bytes());
-            put_text(out, 0, 7, value);
+        Match::Nothing => {
+            put_string(out, 0b0010_0000, 3, name.as_bytes());
+            put_string(out, 0, 7, value);
         }
     }
 }
 
-fn put_text(out: &mut Vec<u8>, flags: u8, bits: u32, text: &[u8]) {
+fn put_string(out: &mut Vec<u8>, flags: u8, bits: u32, text: &[u8]) {
     put_integer(out, flags, bits, text.len());
     out.extend_from_slice(text);
 }

@@ -106,7 +106,7 @@ static ENTRIES: [(&str, &str); 99] = [
 ];
 
 /// Where each name stands.
-static PLACES: LazyLock<HashMap<&'static str, Vec<usize>>> = LazyLock::new(|| {
+static INDICES: LazyLock<HashMap<&'static str, Vec<usize>>> = LazyLock::new(|| {
     let mut places: HashMap<&str, Vec<usize>> = HashMap::new();
     for (place, (name, _)) in ENTRIES.iter().enumerate() {
         places.entry(name).or_default().push(place);
@@ -121,22 +121,22 @@ pub(super) fn get(index: u64) -> Option<(&'static str, &'static str)> {
 
 /// What the table has of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum Match {
     /// Its name and its value, at this index.
-    Whole(usize),
+    Field(usize),
     /// Its name.
     Name(usize),
     Nothing,
 }
 
-pub(super) fn find(name: &str, value: &[u8]) -> Found {
-    let Some(places) = PLACES.get(name) else { return Found::Nothing };
+pub(super) fn find(name: &str, value: &[u8]) -> Match {
+    let Some(places) = INDICES.get(name) else { return Match::Nothing };
     let has_value =
         |place: &&usize| ENTRIES.get(**place).is_some_and(|(_, known)| known.as_bytes() == value);
     match (places.iter().find(has_value), places.first()) {
-        (Some(&place), _) => Found::Whole(place),
-        (None, Some(&place)) => Found::Name(place),
-        (None, None) => Found::Nothing,
+        (Some(&place), _) => Match::Field(place),
+        (None, Some(&place)) => Match::Name(place),
+        (None, None) => Match::Nothing,
     }
 }
 
@@ -155,10 +155,10 @@ mod tests {
         ] {
             assert_eq!(get(index), Some((name, value)));
             let place = usize::try_from(index).unwrap();
-            assert_eq!(find(name, value.as_bytes()), Found::Whole(place));
+            assert_eq!(find(name, value.as_bytes()), Match::Field(place));
         }
         assert_eq!(get(99), None);
-        assert_eq!(find(":status", b"201"), Found::Name(24));
-        assert_eq!(find("x-other", b""), Found::Nothing);
+        assert_eq!(find(":status", b"201"), Match::Name(24));
+        assert_eq!(find("x-other", b""), Match::Nothing);
     }
 }

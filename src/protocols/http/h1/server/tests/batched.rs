@@ -104,7 +104,7 @@ async fn closing_without_room(
 #[tokio::test]
 async fn a_last_response_that_a_batch_leaves_waits_for_a_slow_client() {
     let (mut far, ahead, serving) = closing_without_room(settings()).await;
-    tokio::time::sleep(SILENCE_MAX + Duration::from_millis(500)).await;
+    tokio::time::sleep(LINGER_IDLE_TIMEOUT + Duration::from_millis(500)).await;
     let mut all = String::new();
     far.read_to_string(&mut all).await.unwrap();
     let (_, response) = all.split_at(ahead);

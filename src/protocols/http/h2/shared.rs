@@ -6,55 +6,55 @@ use ::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::flow::{Allowance, Intake};
+use super::flow::{ReceiveWindow, SendWindow};
 use super::frame;
-use super::guard::Guard;
+use super::guard::FloodGuard;
 use super::head;
 use super::hpack;
 use super::output::Output;
 use super::upload;
 use crate::date;
 
-/// With more unread bytes of uploads than this, the window of each stream shrinks to [`FIRST_WINDOW`]; at half of it, it grows again.
+/// With more unread bytes of uploads than this, the window of each stream shrinks to [`DEFAULT_WINDOW`]; at half of it, it grows again.
 const UNREAD_MAX: u32 = 4 * upload::WINDOW_BYTES;
 /// The connection's window holds a small one for so many streams, at most.
 const SMALL_WINDOWS_MAX: u32 = 1000;
 /// A client's windows before it has said anything (RFC 9113, 6.9.2).
-pub(super) const FIRST_WINDOW: u32 = 65_535;
+pub(super) const DEFAULT_WINDOW: u32 = 65_535;
 
 /// A connection as its requests see it.
-pub(super) struct Line {
+pub(super) struct Shared {
     pub(super) output: Output,
     /// What the client takes of all responses.
-    pub(super) allowance: Allowance,
+    pub(super) send_window: SendWindow,
     /// Bytes of DATA that the stream that is being polled may send in this turn.
     pub(super) quota: usize,
-    pub(super) intake: Intake,
+    pub(super) receive_window: ReceiveWindow,
     /// The initial window that the client was told last.
     upload_window: u32,
-    pub(super) guard: Guard,
+    pub(super) guard: FloodGuard,
     /// The client has set the size of our table: it is to be told that there is none.
     pub(super) has_table_set: bool,
 }
 
-impl Line {
+impl Shared {
     pub(super) fn new(streams_max: u32, now: Instant) -> Self {
         // Twice the threshold, because more is in flight when the windows shrink.
-        let window = 2 * UNREAD_MAX + streams_max.min(SMALL_WINDOWS_MAX) * FIRST_WINDOW;
+        let window = 2 * UNREAD_MAX + streams_max.min(SMALL_WINDOWS_MAX) * DEFAULT_WINDOW;
         Self {
             output: Output::default(),
-            allowance: Allowance(FIRST_WINDOW.into()),
+            send_window: SendWindow(DEFAULT_WINDOW.into()),
             quota: 0,
-            intake: Intake::new(window),
+            receive_window: ReceiveWindow::new(window),
             upload_window: upload::WINDOW_BYTES,
-            guard: Guard::new(streams_max, now),
+            guard: FloodGuard::new(streams_max, now),
             has_table_set: false,
         }
     }
 
     /// The client has room again for `bytes`, whatever the request.
-    pub(super) fn give_back(&mut self, bytes: usize) {
-        if let Some(room) = self.intake.give_back(bytes, upload::WINDOW_BYTES / 2) {
+    pub(super) fn release_capacity(&mut self, bytes: usize) {
+        if let Some(room) = self.receive_window.release_capacity(bytes, upload::WINDOW_BYTES / 2) {
             self.output.put_window(0, room);
         }
     }
@@ -66,8 +66,8 @@ impl Line {
 
     /// The initial window that the client has to be told, if it changes.
     pub(super) fn new_upload_window(&mut self) -> Option<u32> {
-        let window = match self.intake.unread() {
-            unread if unread > UNREAD_MAX => FIRST_WINDOW,
+        let window = match self.receive_window.unread() {
+            unread if unread > UNREAD_MAX => DEFAULT_WINDOW,
             unread if unread <= UNREAD_MAX / 2 => upload::WINDOW_BYTES,
             _ => return None,
         };
@@ -83,7 +83,7 @@ impl Line {
         ends: bool,
     ) {
         let (status, headers) = (response.status, &mut response.headers);
-        let known = head::survey(headers);
+        let known = head::sanitize(headers);
         let resets_table = std::mem::take(&mut self.has_table_set);
         self.output.put_fields(stream, ends, |out| {
             begin(out, resets_table, status);
@@ -96,7 +96,7 @@ impl Line {
                 );
             }
             if !known.is_dated {
-                date::with_today(|today| hpack::put_field(out, &DATE, today.as_bytes()));
+                date::with_current(|today| hpack::put_field(out, &DATE, today.as_bytes()));
             }
         });
     }
@@ -111,7 +111,7 @@ impl Line {
     }
 
     pub(super) fn put_trailers(&mut self, stream: u32, mut trailers: HeaderMap) {
-        head::survey(&mut trailers);
+        head::sanitize(&mut trailers);
         let resets_table = std::mem::take(&mut self.has_table_set);
         self.output.put_fields(stream, true, |out| {
             out.extend(resets_table.then_some(hpack::NO_TABLE));
@@ -120,13 +120,13 @@ impl Line {
     }
 
     /// Bytes that a frame can carry now, for a stream that has `room`.
-    pub(super) fn room(&self, room: Allowance) -> usize {
-        room.room().min(self.allowance.room()).min(self.quota).min(frame::PAYLOAD_MAX)
+    pub(super) fn available(&self, room: SendWindow) -> usize {
+        room.available().min(self.send_window.available()).min(self.quota).min(frame::PAYLOAD_MAX)
     }
 
     /// A frame of a response. `is_whole`: no window has cut it short.
     pub(super) fn put_data(&mut self, stream: u32, data: Bytes, ends: bool, is_whole: bool) {
-        self.allowance.spend(data.len());
+        self.send_window.consume(data.len());
         self.quota = self.quota.saturating_sub(data.len());
         self.guard.sent_data(data.len(), is_whole);
         self.output.put_data(stream, data, ends);
